@@ -23,8 +23,9 @@ use super::table_scan::TableScan;
 pub(super) struct RaisedAlarms(Arc<[AlarmMember]>);
 
 impl RaisedAlarms {
+    /// Reads all raised alarms from their table.
     pub(super) fn read(reader: &EngineReader) -> Checked<Self> {
-        let mut records = TableScan::new(reader, &keys::alarm(0, 0), keys::alarm_key)?;
+        let mut records = TableScan::new(reader, &keys::alarm(0, 0), keys::parse_alarm_key)?;
         let mut alarms = Vec::new();
         while let Some(((alarm, member_id), _)) = records.try_next()? {
             alarms.push(AlarmMember { member_id, alarm });
@@ -33,9 +34,9 @@ impl RaisedAlarms {
     }
 
     /// The alarms of a kind; of all kinds for [`AlarmType::None`].
-    pub(super) fn of_kind(&self, wanted: AlarmType) -> Vec<AlarmMember> {
+    pub(super) fn of_kind(&self, kind: AlarmType) -> Vec<AlarmMember> {
         let raised = self.0.iter().copied();
-        raised.filter(|alarm| wanted == AlarmType::None || wanted == alarm.alarm()).collect()
+        raised.filter(|alarm| kind == AlarmType::None || kind == alarm.alarm()).collect()
     }
 
     fn has(&self, kind: AlarmType) -> bool {
@@ -43,8 +44,8 @@ impl RaisedAlarms {
     }
 
     /// The error for `command` if a raised `NOSPACE` or `CORRUPT` alarm forbids it.
-    pub(super) fn refusal(&self, command: &Command) -> Option<Rejected> {
-        let changes = matches!(
+    pub(super) fn rejection_of(&self, command: &Command) -> Option<Rejected> {
+        let changes_data = matches!(
             command,
             Command::Put(_)
                 | Command::DeleteRange(_)
@@ -56,10 +57,10 @@ impl RaisedAlarms {
                 | Command::LeaseRevoke(_)
                 | Command::V2(_)
         );
-        if changes && self.has(AlarmType::Corrupt) {
+        if changes_data && self.has(AlarmType::Corrupt) {
             return Some(Rejected::Corrupt);
         }
-        if self.has(AlarmType::Nospace) && grows(command) {
+        if self.has(AlarmType::Nospace) && may_grow_data(command) {
             return Some(Rejected::NoSpace);
         }
         None
@@ -67,7 +68,7 @@ impl RaisedAlarms {
 }
 
 /// Whether a request may make the data grow. True for any transaction with a put, even if it also deletes.
-fn grows(command: &Command) -> bool {
+fn may_grow_data(command: &Command) -> bool {
     match command {
         Command::Put(_) | Command::CompressedPut(_) | Command::LeaseGrant(_) => true,
         Command::Txn(request) | Command::CompressedTxn(request) => any_put(request, &|_| true),
@@ -85,10 +86,10 @@ pub(super) fn apply(
 ) -> Checked<AlarmResponse> {
     let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
     let key = keys::alarm(alarm.alarm, alarm.member_id);
-    let is_known = alarm.alarm() != AlarmType::None;
+    let has_alarm_type = alarm.alarm() != AlarmType::None;
     let alarms = match request.action() {
         AlarmAction::Get => RaisedAlarms::read(engine)?.of_kind(request.alarm()),
-        AlarmAction::Activate if is_known => {
+        AlarmAction::Activate if has_alarm_type => {
             engine.insert(&key, b"")?;
             vec![alarm]
         }

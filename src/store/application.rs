@@ -12,7 +12,7 @@ use urd_engine::Checked;
 
 use super::apply::{Applier, RequestProgress};
 use super::command::Batch;
-use super::failure::separate;
+use super::failure::separate_damage;
 use super::outcome::CommandOutcome;
 
 /// How far a raft entry is applied. The store keeps it while a long entry is paused.
@@ -22,7 +22,7 @@ pub(super) struct EntryProgress {
     /// The outcomes of the requests applied so far.
     outcomes: Vec<CommandOutcome>,
     /// How far the next request is applied.
-    progress: RequestProgress,
+    request_progress: RequestProgress,
 }
 
 impl EntryProgress {
@@ -30,28 +30,29 @@ impl EntryProgress {
         Self {
             index,
             outcomes: Vec::with_capacity(batch.len()),
-            progress: RequestProgress::default(),
+            request_progress: RequestProgress::default(),
         }
     }
 
     /// Applies the requests of `batch` that have no outcome yet, and then returns the outcomes of all. `Pending` if the budget
     /// `work` runs out first: the next call continues where this one has paused, even within a request.
-    pub(super) fn run(
+    pub(super) fn apply_remaining(
         &mut self,
         applier: &mut Applier<'_>,
         batch: &Batch,
         work: &mut usize,
     ) -> Poll<Checked<Vec<CommandOutcome>>> {
         for (command, caller) in batch.requests().skip(self.outcomes.len()) {
-            let position = self.outcomes.len();
-            applier.look_up_puts(batch, position)?;
+            let request_index = self.outcomes.len();
+            // Look up the keys of several puts together, which is faster than one by one, and changes no outcome.
+            applier.look_up_puts(batch, request_index)?;
             if *work == 0 {
                 RarePath::PausedBetweenRequests.mark();
                 return Poll::Pending;
             }
-            let result = ready!(applier.apply(command, caller, &mut self.progress, work));
+            let result = ready!(applier.apply(command, caller, &mut self.request_progress, work));
             // A rejection is an outcome, equal on all members. Damage concerns only this member, and ends the whole entry.
-            let outcome = separate(result)?;
+            let outcome = separate_damage(result)?;
             self.end_request(outcome);
         }
         assert_eq!(self.outcomes.len(), batch.len(), "invariant: each request has one outcome");
@@ -61,9 +62,9 @@ impl EntryProgress {
     /// Records the outcome of the current request, so that the next one begins.
     #[inline]
     fn end_request(&mut self, outcome: CommandOutcome) {
-        self.progress.assert_ended();
+        self.request_progress.assert_ended();
         self.outcomes.push(outcome);
-        self.progress = RequestProgress::default();
+        self.request_progress = RequestProgress::default();
     }
 
     /// Panics unless this application has paused in the entry `index`, which has the requests `batch`.

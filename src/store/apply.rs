@@ -37,18 +37,19 @@ pub(super) struct RequestProgress {
     /// Whether the request has passed the checks of alarms and permissions.
     is_admitted: bool,
     /// Number of key changes so far in the request's new revision.
-    changes: u32,
+    change_count: u32,
     drafting: Drafting,
     txn: txn::TxnProgress,
     /// In a request that expires a list of leases: the position of the next lease to expire.
-    leases: usize,
-    copied: mirror::Unwritten,
+    next_lease_position: usize,
+    unwritten_changes: mirror::UnwrittenChanges,
     v2: v2::V2Progress,
 }
 
 impl RequestProgress {
+    /// Checks in debug builds that a finished request has left no key changes and no deferred reads behind.
     pub(super) fn assert_ended(&self) {
-        debug_assert_eq!(self.changes, 0, "invariant: a request ends its revision");
+        debug_assert_eq!(self.change_count, 0, "invariant: a request ends its revision");
         debug_assert!(self.drafting.is_empty(), "invariant: a response takes its reads");
     }
 }
@@ -69,28 +70,35 @@ pub(super) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Looks up the keys of the puts from command number `next` on, unless that is done already.
-    pub(super) fn look_up_puts(&mut self, batch: &Batch, next: usize) -> Checked<()> {
-        if self.look_ups.are_due(batch, next) {
-            self.look_ups.prepare(self.engine, batch, next)?;
+    /// Looks up the keys of the puts from position `next_command` of `batch` on, unless that is done already. The engine caches
+    /// the results for the writes that follow.
+    pub(super) fn look_up_puts(&mut self, batch: &Batch, next_command: usize) -> Checked<()> {
+        if self.look_ups.are_missing_for(batch, next_command) {
+            self.look_ups.load_into_engine(self.engine, batch, next_command)?;
         }
         Ok(())
     }
 
     /// Rejects a request that an alarm, a running migration or missing permissions forbid.
-    fn admit(&self, command: &Command, caller: Option<&Caller>) -> Result<(), RequestFailure> {
+    fn check_allowed(
+        &self,
+        command: &Command,
+        caller: Option<&Caller>,
+    ) -> Result<(), RequestFailure> {
         // Other members may have applied this v2 request while they ran etcd, where no alarm blocks it. The result must be equal.
         if self.is_from_etcd && matches!(command, Command::V2(_)) {
             return Ok(());
         }
-        if let Some(refusal) = self.state.alarms.refusal(command) {
+        if let Some(refusal) = self.state.alarms.rejection_of(command) {
             return Err(refusal.into());
         }
+        // `mirror` is set while a migration copies another cluster into this one.
         if self.state.mirror.is_some() && !command.is_allowed_in_migration() {
             return Err(Rejected::Migrating.into());
         }
         if self.state.auth.is_enabled() {
-            // A guest has not authenticated as a v3 user. It may write to v2 only if v2's own users and roles guard that API.
+            // A guest is a v2 client that has not authenticated as a v3 user. It may write to v2 only if v2's own users and roles
+            // guard that API.
             if matches!(command, Command::V2(request) if request.is_guest)
                 && !self.state.v2.auth_enabled
             {
@@ -109,41 +117,43 @@ impl Applier<'_> {
         progress: &mut RequestProgress,
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
+        // Check only in the first call, not again when a paused request continues.
         if !progress.is_admitted {
             progress.is_admitted = true;
-            self.admit(command, caller)?;
+            self.check_allowed(command, caller)?;
         }
-        let RequestProgress { changes, drafting, .. } = progress;
+        let RequestProgress { change_count, drafting, .. } = progress;
         let response = match command {
             Command::Put(request) => {
-                return self.put(request, ValueEncoding::Plain, progress, work);
+                return self.apply_put(request, ValueEncoding::Plain, progress, work);
             }
             Command::CompressedPut(request) => {
-                return self.put(request, ValueEncoding::Marked, progress, work);
+                return self.apply_put(request, ValueEncoding::Marked, progress, work);
             }
             Command::Txn(request) => {
-                return self.txn(request, ValueEncoding::Plain, progress, work);
+                return self.apply_txn(request, ValueEncoding::Plain, progress, work);
             }
             Command::CompressedTxn(request) => {
-                return self.txn(request, ValueEncoding::Marked, progress, work);
+                return self.apply_txn(request, ValueEncoding::Marked, progress, work);
             }
             Command::DeleteRange(request) => {
-                let response = ready!(self.write(ValueEncoding::Plain, changes, |writer, _| {
-                    drafting.delete(writer, request, work).map_err(RequestFailure::from)
-                }))?;
+                let response =
+                    ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _| {
+                        drafting.apply_delete(writer, request, work).map_err(RequestFailure::from)
+                    }))?;
                 std::mem::take(drafting).into_response(Operation::ResponseDeleteRange(response))
             }
             Command::LeaseRevoke(request) => {
                 let id = LeaseId(request.id);
                 lease::find(self.engine, id)?.ok_or(Rejected::LeaseNotFound)?;
-                ready!(self.revoke(id, false, changes, work))?;
+                ready!(self.revoke_lease(id, false, change_count, work))?;
                 CommandResponse::LeaseRevoke(LeaseRevokeResponse {
                     header: header(self.state.meta.revision),
                 })
             }
-            Command::LeaseExpiry(request) => return self.expire(request, progress, work),
+            Command::LeaseExpiry(request) => return self.expire_leases(request, progress, work),
             Command::Mirror(request) => {
-                ready!(self.migrator().apply(request, &mut progress.copied, work))?;
+                ready!(self.migrator().apply(request, &mut progress.unwritten_changes, work))?;
                 CommandResponse::Mirror
             }
             Command::V2(request) => {
@@ -152,7 +162,7 @@ impl Applier<'_> {
             }
             Command::V2Expiry(request) => {
                 let numbers = &mut self.state.v2;
-                CommandResponse::V2Expiry(ready!(progress.v2.expire(
+                CommandResponse::V2Expiry(ready!(progress.v2.expire_nodes(
                     self.engine,
                     numbers,
                     request,
@@ -160,7 +170,7 @@ impl Applier<'_> {
                 ))?)
             }
             _ => {
-                spend(work, work::OPERATION);
+                spend(work, work::OPERATION_COST);
                 self.apply_short(command)?
             }
         };
@@ -176,7 +186,7 @@ impl Applier<'_> {
                 Ok(CommandResponse::Compaction(CompactionResponse { header }))
             }
             &Command::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
-                self.leases().grant(LeaseId(id), ttl)?;
+                self.lease_writer().grant(LeaseId(id), ttl)?;
                 Ok(CommandResponse::LeaseGrant(LeaseGrantResponse {
                     header,
                     id,
@@ -185,7 +195,7 @@ impl Applier<'_> {
                 }))
             }
             Command::LeaseCheckpoints(request) => {
-                self.leases().checkpoint(request)?;
+                self.lease_writer().record_remaining_ttls(request)?;
                 Ok(CommandResponse::LeaseCheckpoints)
             }
             Command::Alarm(request) => {
@@ -218,10 +228,11 @@ impl Applier<'_> {
         }
     }
 
-    fn leases(&mut self) -> LeaseWriter<'_> {
-        LeaseWriter { engine: self.engine, index: self.index, changes: self.lease_changes }
+    fn lease_writer(&mut self) -> LeaseWriter<'_> {
+        LeaseWriter { engine: self.engine, index: self.index, lease_changes: self.lease_changes }
     }
 
+    /// Lends the store's parts to the code that applies the steps of a migration from another cluster.
     fn migrator(&mut self) -> Migrator<'_> {
         Migrator {
             engine: self.engine,
@@ -234,100 +245,109 @@ impl Applier<'_> {
         }
     }
 
-    /// Checks and applies a put, in its own revision. `values` says whether its value begins with a compression byte.
-    fn put(
+    /// Checks and applies a put, in its own revision. `value_encoding` says whether its value begins with a compression byte. The
+    /// response lacks `prev_kv`, which is read later.
+    fn apply_put(
         &mut self,
         request: &PutRequest,
-        values: ValueEncoding,
+        value_encoding: ValueEncoding,
         progress: &mut RequestProgress,
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
-        let RequestProgress { changes, drafting, .. } = progress;
-        let response = ready!(self.write(values, changes, |writer, _| {
+        let RequestProgress { change_count, drafting, .. } = progress;
+        let response = ready!(self.write_keys(value_encoding, change_count, |writer, _| {
             check_put(writer.engine(), request)?;
-            Poll::Ready(Ok(drafting.put(writer, request, work)?))
+            Poll::Ready(Ok(drafting.apply_put(writer, request, work)?))
         }))?;
         Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponsePut(response))))
     }
 
     /// Applies a transaction, in one revision at most. Returns `Pending` when the budget `work` is spent.
-    fn txn(
+    fn apply_txn(
         &mut self,
         request: &TxnRequest,
-        values: ValueEncoding,
+        value_encoding: ValueEncoding,
         progress: &mut RequestProgress,
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
-        let RequestProgress { changes, drafting, txn, .. } = progress;
+        let RequestProgress { change_count, drafting, txn, .. } = progress;
         // All members must decide alike, so compares are limited only once all know the limit, and never in etcd's entries.
         let limits_compares =
             self.state.members.version().has(Feature::LimitedCompares) && !self.is_from_etcd;
-        let response = ready!(self.write(values, changes, |writer, meta| {
+        let response = ready!(self.write_keys(value_encoding, change_count, |writer, meta| {
             txn.apply(writer, drafting, meta, limits_compares, request, work)
         }))?;
         Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponseTxn(response))))
     }
 
     /// Revokes expired leases until `work` is spent. Each lease's keys are deleted in a separate revision.
-    fn expire(
+    fn expire_leases(
         &mut self,
         request: &LeaseExpiry,
         progress: &mut RequestProgress,
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
-        while let Some(&id) = request.leases.get(progress.leases) {
+        while let Some(&id) = request.leases.get(progress.next_lease_position) {
             if *work == 0 {
                 return Poll::Pending;
             }
-            if self.leases().find_as_of(LeaseId(id), Index(request.as_of))?.is_some() {
-                ready!(self.revoke(LeaseId(id), true, &mut progress.changes, work))?;
+            // Skip a lease that is gone, or whose id was granted again after the leader found it expired.
+            if self.lease_writer().find_as_of(LeaseId(id), Index(request.as_of))?.is_some() {
+                ready!(self.revoke_lease(LeaseId(id), true, &mut progress.change_count, work))?;
             }
-            progress.leases += 1;
+            progress.next_lease_position += 1;
         }
         Poll::Ready(Ok(CommandResponse::LeaseExpiry))
     }
 
     /// Deletes a lease's keys, and then the lease. Returns `Pending` when the budget `work` is spent: call it again to continue.
-    fn revoke(
+    /// `expired` is false if a client has revoked the lease.
+    fn revoke_lease(
         &mut self,
         id: LeaseId,
         expired: bool,
-        changes: &mut u32,
+        change_count: &mut u32,
         work: &mut usize,
     ) -> Poll<Result<(), RequestFailure>> {
-        ready!(self.write(ValueEncoding::Plain, changes, |writer, _| {
+        ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _| {
             writer.delete_attached(id, work).map_err(RequestFailure::from)
         }))?;
-        spend(work, work::OPERATION);
-        Poll::Ready(Ok(self.leases().remove(id, expired)?))
+        spend(work, work::OPERATION_COST);
+        Poll::Ready(Ok(self.lease_writer().remove(id, expired)?))
     }
 
-    /// Runs `request`, which may change keys and may pause, and advances the store's revision once it has finished. `changes`
-    /// carries the number of its key changes across pauses.
-    fn write<T>(
+    /// Runs `request`, which may change keys and may pause, and advances the store's revision once it has finished.
+    /// `change_count` carries the number of its key changes across pauses.
+    fn write_keys<T>(
         &mut self,
-        values: ValueEncoding,
-        changes: &mut u32,
+        value_encoding: ValueEncoding,
+        change_count: &mut u32,
         request: impl FnOnce(&mut KeyWriter<'_>, &Meta) -> Poll<Result<T, RequestFailure>>,
     ) -> Poll<Result<T, RequestFailure>> {
-        if values == ValueEncoding::Marked {
-            self.state.mark_compressed(self.engine)?;
+        // Marked values begin with a byte that names their compression, so the store may now get a compressed one.
+        if value_encoding == ValueEncoding::Marked {
+            self.state.record_has_compressed(self.engine)?;
         }
-        let begin = self.state.meta.revision;
-        let mut writer = KeyWriter::new(self.engine, self.scratch, begin).resume(values, *changes);
+        let revision_before = self.state.meta.revision;
+        let mut writer = KeyWriter::new(self.engine, self.scratch, revision_before)
+            .with_progress(value_encoding, *change_count);
         let result = request(&mut writer, &self.state.meta);
-        *changes = writer.changes();
+        *change_count = writer.change_count();
         let result = ready!(result);
+        // After damage the request may be applied in part, so the checks below do not hold. The store applies nothing more.
         if let Err(RequestFailure::Damaged(_)) = result {
             return Poll::Ready(result);
         }
-        assert!(result.is_ok() || *changes == 0, "invariant: a rejected request changes no key");
+        assert!(
+            result.is_ok() || *change_count == 0,
+            "invariant: a rejected request changes no key"
+        );
         debug_assert!(
-            *changes == 0 || writer.engine().change(writer.last_change().into()) != Ok(None),
+            *change_count == 0 || writer.engine().change(writer.last_change().into()) != Ok(None),
             "invariant: the history has each revision that a request makes"
         );
         self.state.meta.revision = writer.revision();
-        *changes = 0;
+        *change_count = 0;
         Poll::Ready(result)
     }
 }

@@ -9,15 +9,15 @@ use urd_base::ids::Revision;
 use urd_engine::{Checked, HistoryChange};
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, KeyValueShape, encode_key, field_bytes};
-use super::record::Loaded;
+use super::encoding::{KeyValueFields, KeyValueShape, delimited_field_bytes, encode_key};
+use super::record::LoadedKeyValue;
 use super::view::View;
-use super::walk::is_newest;
+use super::walk::is_newest_at;
 
 /// The most changes in one block of an export to etcd's format.
-const CHANGES_MAX: usize = 32 * 1024;
+const BLOCK_CHANGES_MAX: usize = 32 * 1024;
 /// [`HistoryMeasure::step`] handles a limited number of records per call. A value counts as one extra record per this many bytes.
-const RECORD_BYTES: usize = 1024;
+const VALUE_BYTES_PER_RECORD: usize = 1024;
 
 /// The position of a put or deletion in the history: main revision and sub revision, as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,9 +49,10 @@ pub struct ChangeBlock {
 pub struct ChangeKeyValue<'a>(pub(super) &'a HistoryChange<'a>);
 
 impl ChangeKeyValue<'_> {
+    /// Appends the change's `mvccpb.KeyValue` to `out`. For a deletion it has only the key.
     #[inline]
     pub fn encode(&self, out: &mut BytesMut) {
-        match Loaded::of_change(self.0) {
+        match LoadedKeyValue::of_change(self.0) {
             Some(live) => KeyValueFields::of(&live, KeyValueShape::Whole).encode(out),
             None => encode_key(self.0.key, out),
         }
@@ -62,44 +63,48 @@ impl ChangeKeyValue<'_> {
 #[derive(Debug)]
 pub struct HistoryMeasure {
     view: View,
-    block_bytes: u64,
-    next: urd_engine::ChangeId,
+    block_bytes_max: u64,
+    next_change: urd_engine::ChangeId,
     blocks: Vec<ChangeBlock>,
 }
 
 impl HistoryMeasure {
-    /// Begins to divide the history of `view` into blocks of about `block_bytes`, for an export to etcd's format.
-    pub fn new(view: View, block_bytes: u64) -> Self {
-        Self { view, block_bytes, next: Default::default(), blocks: Vec::new() }
+    /// Begins to divide the history of `view` into blocks of about `block_bytes_max`, for an export to etcd's format.
+    pub fn new(view: View, block_bytes_max: u64) -> Self {
+        Self { view, block_bytes_max, next_change: Default::default(), blocks: Vec::new() }
     }
 
-    /// Measures about `records` more changes for an export to etcd's format. Returns all blocks once every change is measured.
-    pub fn step(&mut self, mut records: usize) -> Checked<Option<Vec<ChangeBlock>>> {
-        let mut changes = self.view.snapshot().changes(self.next)?;
+    /// Divides about `records_left` more changes into blocks, and adds up their encoded sizes, for an export to etcd's format. A
+    /// long value counts as several records. Returns all blocks once every change is measured.
+    pub fn step(&mut self, mut records_left: usize) -> Checked<Option<Vec<ChangeBlock>>> {
+        let mut changes = self.view.snapshot().changes(self.next_change)?;
         while let Some(change) = changes.try_next()? {
-            if records == 0 {
-                self.next = change.id;
+            if records_left == 0 {
+                self.next_change = change.id;
                 return Ok(None);
             }
-            records = records.saturating_sub(1 + change.value.len() / RECORD_BYTES);
-            if !self.view.keeps(&change)? {
+            records_left =
+                records_left.saturating_sub(1 + change.value.len() / VALUE_BYTES_PER_RECORD);
+            if !self.view.survives_compaction(&change)? {
                 continue;
             }
-            let bytes = match Loaded::of_change(&change) {
+            let encoded_bytes = match LoadedKeyValue::of_change(&change) {
                 Some(live) => KeyValueFields::of(&live, KeyValueShape::Whole).encoded_len(),
-                None => field_bytes(change.key.len()),
+                // The `KeyValue` of a deletion has only the key.
+                None => delimited_field_bytes(change.key.len()),
             } as u64;
             match self.blocks.last_mut() {
-                Some(last)
-                    if last.bytes + bytes <= self.block_bytes && last.changes < CHANGES_MAX =>
+                Some(last_block)
+                    if last_block.bytes + encoded_bytes <= self.block_bytes_max
+                        && last_block.changes < BLOCK_CHANGES_MAX =>
                 {
-                    last.changes += 1;
-                    last.bytes += bytes;
+                    last_block.changes += 1;
+                    last_block.bytes += encoded_bytes;
                 }
                 _ => self.blocks.push(ChangeBlock {
                     first: ChangePlace::of(&change),
                     changes: 1,
-                    bytes,
+                    bytes: encoded_bytes,
                 }),
             }
         }
@@ -109,34 +114,36 @@ impl HistoryMeasure {
 
 impl View {
     /// Whether a change survives the last compaction, regardless of how much this member has physically removed so far.
-    pub(super) fn keeps(&self, change: &HistoryChange<'_>) -> Checked<bool> {
-        let main = ChangeId::from(change.id).main;
+    pub(super) fn survives_compaction(&self, change: &HistoryChange<'_>) -> Checked<bool> {
+        let revision = ChangeId::from(change.id).main;
         let compacted = self.compacted();
+        // Up to the compacted revision, a put survives if it is its key's newest change there, and a tombstone only at that
+        // revision itself. Once the removal has finished, all remaining changes are survivors.
         Ok(match change.is_live {
-            _ if main > compacted || self.finished_compaction() == compacted => true,
-            true => is_newest(self.snapshot(), change, compacted)?,
-            false => main == compacted,
+            _ if revision > compacted || self.finished_compaction() == compacted => true,
+            true => is_newest_at(self.snapshot(), change, compacted)?,
+            false => revision == compacted,
         })
     }
 
-    /// Calls `show` for `changes` consecutive changes from `first` on. Compacted changes are skipped, and not counted.
+    /// Calls `visit` for `change_count` consecutive changes from `first` on. Compacted changes are skipped, and not counted.
     pub fn for_each_change(
         &self,
         first: ChangePlace,
-        changes: usize,
-        mut show: impl FnMut(ChangePlace, ChangeKeyValue<'_>),
+        change_count: usize,
+        mut visit: impl FnMut(ChangePlace, ChangeKeyValue<'_>),
     ) -> Checked<()> {
         let first = ChangeId { main: first.main, sub: first.sub };
         let mut cursor = self.snapshot().changes(first.into())?;
-        let mut left = changes;
-        while left > 0
+        let mut changes_left = change_count;
+        while changes_left > 0
             && let Some(change) = cursor.try_next()?
         {
-            if !self.keeps(&change)? {
+            if !self.survives_compaction(&change)? {
                 continue;
             }
-            left -= 1;
-            show(ChangePlace::of(&change), ChangeKeyValue(&change));
+            changes_left -= 1;
+            visit(ChangePlace::of(&change), ChangeKeyValue(&change));
         }
         Ok(())
     }

@@ -17,12 +17,12 @@ use urd_engine::Checked;
 
 use super::auth::{self, Auth};
 use super::change_id::ChangeId;
-use super::fault::{StoreFault, if_valid};
+use super::fault::{StoreFault, none_if_invalid};
 use super::keys;
 use super::lease::{self, Lease};
 use super::members::Members;
 use super::meta::Meta;
-use super::record::{self, Live, VersionRecord};
+use super::record::{self, LiveKeyValue, VersionRecord};
 use super::table_scan::TableScan;
 use super::value::UnreadValue;
 use super::view::View;
@@ -33,14 +33,15 @@ const FAULTS_MAX: usize = 20;
 
 /// Checks the store's data in `view` for damage and inconsistencies. Returns the faults found, if any.
 pub fn check(view: &View) -> Vec<StoreFault> {
-    let mut check = Check { view, faults: Vec::new(), leased: 0 };
+    let mut check = Check { view, faults: Vec::new(), leased_keys: 0 };
+    // The engine's files and the encoding of the records come first: the other checks assume that both are valid.
     if let Err(damage) = view.snapshot().check() {
         return vec![StoreFault::from(damage)];
     }
     if let Err(fault) = check_records(view) {
         return vec![fault];
     }
-    if let Err(damage) = check.all() {
+    if let Err(damage) = check.check_all() {
         check.faults.push(damage.into());
     }
     check.faults
@@ -53,8 +54,8 @@ pub fn check(view: &View) -> Vec<StoreFault> {
 pub fn check_records(view: &View) -> Result<(), StoreFault> {
     let mut records = view.snapshot().cursor_at(&[])?;
     while let Some((key, value)) = records.try_next()? {
-        if !is_readable(key, value) {
-            return Err(StoreFault::new(&unreadable(key)));
+        if !is_valid_record(key, value) {
+            return Err(StoreFault::new(&unreadable_record_message(key)));
         }
     }
     let mut cursor = view.snapshot().changes(Default::default())?;
@@ -67,7 +68,7 @@ pub fn check_records(view: &View) -> Result<(), StoreFault> {
                 view.revision()
             )));
         }
-        if !record::is_sound(&change) {
+        if !record::is_valid_change(&change) {
             return Err(StoreFault::new(&format!("{key} is not readable at revision {}", id.main)));
         }
     }
@@ -75,16 +76,16 @@ pub fn check_records(view: &View) -> Result<(), StoreFault> {
 }
 
 /// Whether a record of the store's tables is well-formed, by the rules of the table that its key belongs to.
-pub(super) fn is_readable(key: &[u8], value: &[u8]) -> bool {
+pub(super) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
     match key {
-        _ if keys::is_v2(key) => v2::is_sound(key, value),
-        _ if keys::is_auth(key) => auth::is_sound(key, value),
-        _ if !keys::is_sound(key, value) => false,
-        _ => keys::lease_key(key).is_none() || Lease::is_sound(value),
+        _ if keys::is_v2(key) => v2::is_valid_record(key, value),
+        _ if keys::is_auth(key) => auth::is_valid_record(key, value),
+        _ if !keys::is_well_formed(key, value) => false,
+        _ => keys::parse_lease_key(key).is_none() || Lease::is_valid_record(value),
     }
 }
 
-pub(super) fn unreadable(key: &[u8]) -> String {
+pub(super) fn unreadable_record_message(key: &[u8]) -> String {
     format!("the record at {} is not readable", key.escape_ascii())
 }
 
@@ -92,44 +93,47 @@ struct Check<'a> {
     view: &'a View,
     faults: Vec<StoreFault>,
     /// Number of live keys with a lease that the check has seen so far.
-    leased: u64,
+    leased_keys: u64,
 }
 
 impl Check<'_> {
-    fn all(&mut self) -> Checked<()> {
-        self.meta()?;
-        self.versions()?;
-        self.attachments()?;
-        self.members()?;
-        self.auth()?;
-        self.mirror()?;
-        v2::check(self.view, |text| self.fault(text))
+    /// Runs all consistency checks, and collects their faults. Fails only if a file is damaged.
+    fn check_all(&mut self) -> Checked<()> {
+        self.check_meta()?;
+        self.check_versions()?;
+        self.check_attachment_count()?;
+        self.check_members()?;
+        self.check_auth()?;
+        self.check_migration()?;
+        v2::check(self.view, |text| self.add_fault(text))
     }
 
-    fn fault(&mut self, text: String) {
+    /// Records an inconsistency, unless `FAULTS_MAX` are recorded already.
+    fn add_fault(&mut self, text: String) {
         if self.faults.len() < FAULTS_MAX {
             self.faults.push(StoreFault::new(&text));
         }
     }
 
-    fn meta(&mut self) -> Checked<()> {
+    /// Checks that the view's log position and revisions equal those in the stored meta record.
+    fn check_meta(&mut self) -> Checked<()> {
         let stored = self.view.snapshot().get(keys::META_KEY)?.and_then(Meta::decode);
         if stored.as_ref() != Some(self.view.meta()) {
-            self.fault(format!("the view has {:?}, its tables {stored:?}", self.view.meta()));
+            self.add_fault(format!("the view has {:?}, its tables {stored:?}", self.view.meta()));
         }
         Ok(())
     }
 
     /// Checks that the view's decoded members equal the stored records, and are consistent.
-    fn members(&mut self) -> Checked<()> {
-        match if_valid(Members::read(self.view.snapshot()))? {
+    fn check_members(&mut self) -> Checked<()> {
+        match none_if_invalid(Members::read(self.view.snapshot()))? {
             Some(members) if members == *self.view.members() => {
-                for fault in members.faults() {
-                    self.fault(fault);
+                for fault in members.inconsistencies() {
+                    self.add_fault(fault);
                 }
             }
             stored => {
-                self.fault(format!(
+                self.add_fault(format!(
                     "the view has members {:?}, its tables {stored:?}",
                     self.view.members()
                 ));
@@ -139,88 +143,99 @@ impl Check<'_> {
     }
 
     /// Checks that the view's decoded users and roles equal the stored records, and are consistent.
-    fn auth(&mut self) -> Checked<()> {
-        match if_valid(Auth::read(self.view.snapshot()))? {
+    fn check_auth(&mut self) -> Checked<()> {
+        match none_if_invalid(Auth::read(self.view.snapshot()))? {
             Some(auth) if auth == **self.view.auth() => {
-                for fault in auth.faults() {
-                    self.fault(fault);
+                for fault in auth.inconsistencies() {
+                    self.add_fault(fault);
                 }
             }
             stored => {
-                self.fault(format!("the view has {:?}, its tables {stored:?}", self.view.auth()));
+                self.add_fault(format!(
+                    "the view has {:?}, its tables {stored:?}",
+                    self.view.auth()
+                ));
             }
         }
         Ok(())
     }
 
     /// Checks that the view's decoded migration state equals the stored record.
-    fn mirror(&mut self) -> Checked<()> {
+    fn check_migration(&mut self) -> Checked<()> {
         let stored = mirror::read(self.view.snapshot())?;
         if stored.as_ref().map(Option::as_ref) != Ok(self.view.mirror()) {
-            self.fault(format!("the view has {:?}, its tables {stored:?}", self.view.mirror()));
+            self.add_fault(format!("the view has {:?}, its tables {stored:?}", self.view.mirror()));
         }
         Ok(())
     }
 
     /// Checks that each key's `version` and `create_revision` are consistent across its history, and checks live keys' leases.
-    fn versions(&mut self) -> Checked<()> {
+    fn check_versions(&mut self) -> Checked<()> {
         let reader = self.view.snapshot();
-        // The key version that was visited last: its key, and its record unless it is a deletion.
-        let mut newer: Option<(&[u8], Option<VersionRecord<UnreadValue<'_>>>)> = None;
+        // The cursor yields each key's versions from the newest to the oldest. This is the version that it yielded last: its key,
+        // and its record unless it is a deletion.
+        let mut last_visited: Option<(&[u8], Option<VersionRecord<UnreadValue<'_>>>)> = None;
         let mut cursor = reader.versions(&[])?;
         while let Some(entry) = cursor.try_next()? {
-            let name = || format!("{} at revision {}", entry.key.escape_ascii(), entry.id.revision);
-            let record = Live::of_entry(reader, entry).map(|live| live.record);
-            match newer {
+            let describe =
+                || format!("{} at revision {}", entry.key.escape_ascii(), entry.id.revision);
+            let record = LiveKeyValue::of_entry(reader, entry).map(|live| live.record);
+            match last_visited {
                 Some((key, newer)) if key == entry.key => {
                     if let Some(newer) = newer {
-                        self.sequence(name, record, newer);
+                        self.check_version_sequence(describe, record, newer);
                     }
                 }
                 _ => {
+                    // This is the newest version of another key. Only that one is attached to a lease.
                     if let Some(record) = record
                         && record.lease != Lease::NONE
                     {
-                        self.leased += 1;
-                        self.attached(&name(), record.lease, entry.key)?;
+                        self.leased_keys += 1;
+                        self.check_attached(&describe(), record.lease, entry.key)?;
                     }
                 }
             }
-            newer = Some((entry.key, record));
+            last_visited = Some((entry.key, record));
         }
         Ok(())
     }
 
-    /// Checks that the lease of a live key exists, and that the key is attached to it.
-    fn attached(&mut self, name: &str, id: LeaseId, user_key: &[u8]) -> Checked<()> {
+    /// Checks that the lease of a live key exists, and that the key is attached to it. `description` names the key's version in
+    /// faults.
+    fn check_attached(&mut self, description: &str, id: LeaseId, user_key: &[u8]) -> Checked<()> {
         let snapshot = self.view.snapshot();
-        let mut attached = Vec::new();
-        keys::attached(&mut attached, id, user_key);
-        if snapshot.get(&attached)?.is_none() {
-            self.fault(format!("{name} is not attached to its lease {id}"));
+        let mut attachment_key = Vec::new();
+        keys::encode_attached(&mut attachment_key, id, user_key);
+        if snapshot.get(&attachment_key)?.is_none() {
+            self.add_fault(format!("{description} is not attached to its lease {id}"));
         }
         if lease::find(snapshot, id)?.is_none() {
-            self.fault(format!("{name} has lease {id}, which is not there"));
+            self.add_fault(format!("{description} has lease {id}, which is not there"));
         }
         Ok(())
     }
 
     /// Checks that there are as many lease-to-key records as live keys with a lease. Each such key's record was found earlier, so
     /// equal counts rule out stray records.
-    fn attachments(&mut self) -> Checked<()> {
+    fn check_attachment_count(&mut self) -> Checked<()> {
         let records =
-            TableScan::new(self.view.snapshot(), keys::ATTACHED_BEGIN, keys::attached_key)?;
-        let attached = records.count()?;
-        if attached != self.leased {
-            self.fault(format!("{attached} keys are attached, {} have a lease", self.leased));
+            TableScan::new(self.view.snapshot(), keys::ATTACHED_BEGIN, keys::parse_attached_key)?;
+        let attached_keys = records.count()?;
+        if attached_keys != self.leased_keys {
+            self.add_fault(format!(
+                "{attached_keys} keys are attached, {} have a lease",
+                self.leased_keys
+            ));
         }
         Ok(())
     }
 
     /// Reports a fault unless the create revision and version of `newer` may follow those of `older`. `None` is a tombstone.
-    fn sequence(
+    /// `describe` names the older version in the fault.
+    fn check_version_sequence(
         &mut self,
-        name: impl Fn() -> String,
+        describe: impl Fn() -> String,
         older: Option<VersionRecord<UnreadValue<'_>>>,
         newer: VersionRecord<UnreadValue<'_>>,
     ) {
@@ -231,11 +246,11 @@ impl Check<'_> {
             }
         };
         if !follows {
-            let numbers =
+            let create_revision_and_version =
                 |record: VersionRecord<UnreadValue<'_>>| (record.create_revision, record.version);
-            let older = older.map(numbers);
-            let newer = numbers(newer);
-            self.fault(format!("{} is {older:?}, the version after it {newer:?}", name()));
+            let older = older.map(create_revision_and_version);
+            let newer = create_revision_and_version(newer);
+            self.add_fault(format!("{} is {older:?}, the version after it {newer:?}", describe()));
         }
     }
 }

@@ -54,9 +54,9 @@ use super::{compressed, mirror};
 /// The version of the entry format, which is an entry's first byte. Other versions are rejected with a distinct error.
 pub const FORMAT_VERSION: u8 = 1;
 
-const HEADER: [u8; 1] = [FORMAT_VERSION];
+const ENTRY_HEADER: [u8; 1] = [FORMAT_VERSION];
 /// Size of the header before each request in a raft entry: its kind (1) and its length (4).
-const REQUEST_HEAD_BYTES: usize = 1 + 4;
+const RECORD_HEADER_BYTES: usize = 1 + 4;
 
 /// The type of a request, as the byte before its length in a raft entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
@@ -88,9 +88,9 @@ pub enum CommandKind {
 }
 
 /// The type byte of an entry's record that names the user who sent the next request.
-const CALLER: u8 = 18;
+const CALLER_KIND: u8 = 18;
 /// The type byte of the record that marks an entry as translated from etcd's log ([`FromEtcd`]).
-const FROM_ETCD: u8 = 24;
+const FROM_ETCD_KIND: u8 = 24;
 
 /// A request that changes the store.
 #[derive(Clone, Debug, PartialEq)]
@@ -138,6 +138,7 @@ impl ClusterVersion {
     }
 
     pub fn version(&self) -> Version {
+        // A number that is too large becomes the highest version, which decoding then refuses as unknown.
         Version(u8::try_from(self.version).unwrap_or(u8::MAX))
     }
 }
@@ -155,21 +156,23 @@ pub struct Downgrade {
 
 /// The new cluster version, if `entry` raises it. For other entries this reads only the first two bytes.
 pub fn raised_version(entry: &Bytes) -> Option<Version> {
-    let request = ClusterVersion::decode(sole_message(entry, CommandKind::ClusterVersion)?).ok()?;
+    let request =
+        ClusterVersion::decode(message_if_first_is(entry, CommandKind::ClusterVersion)?).ok()?;
     Some(request.version())
 }
 
 /// The random number with which a leader has begun its term, if `entry` has one. Of other entries this reads only two bytes.
 pub fn mark_of(entry: &Bytes) -> Option<Mark> {
-    Identify::decode(sole_message(entry, CommandKind::Identify)?).ok()?.mark
+    Identify::decode(message_if_first_is(entry, CommandKind::Identify)?).ok()?.mark
 }
 
-/// The message of an entry that begins with a request of `kind`. Members propose such a request alone.
-fn sole_message(entry: &[u8], kind: CommandKind) -> Option<&[u8]> {
+/// The protobuf message of the first request in a raft entry, if that request is of `kind`. Only for kinds that members propose
+/// alone: the message is taken to run to the entry's end.
+fn message_if_first_is(entry: &[u8], kind: CommandKind) -> Option<&[u8]> {
     if entry.get(..2)? != [FORMAT_VERSION, kind as u8] {
         return None;
     }
-    entry.get(HEADER.len() + REQUEST_HEAD_BYTES..)
+    entry.get(ENTRY_HEADER.len() + RECORD_HEADER_BYTES..)
 }
 
 /// Marks an entry that was translated from etcd's log. Other members may have applied it while they still ran etcd, so Urd must
@@ -234,7 +237,8 @@ pub struct LeaseExpiry {
 }
 
 impl Command {
-    /// Whether the request may be applied while a migration copies another cluster into this one.
+    /// Whether the request may be applied while a migration copies another cluster into this one. Keys, leases and users then
+    /// change only through the migration's own steps (`Mirror`).
     pub(super) fn is_allowed_in_migration(&self) -> bool {
         match self {
             Self::Put(_)
@@ -280,21 +284,24 @@ impl Command {
     /// A copy of this put or transaction with its values decompressed. `None` for a request without compressed values.
     pub fn decompressed(&self) -> Option<Self> {
         match self {
-            Self::CompressedPut(request) => Some(Self::Put(compressed::plain_put(request))),
-            Self::CompressedTxn(request) => Some(Self::Txn(compressed::plain_txn(request))),
+            Self::CompressedPut(request) => Some(Self::Put(compressed::decompress_put(request))),
+            Self::CompressedTxn(request) => Some(Self::Txn(compressed::decompress_txn(request))),
             _ => None,
         }
     }
 
     /// Whether `is_value_valid` accepts every value in a `CompressedPut`, `CompressedTxn` or `Mirror`. True for other requests.
-    fn all_values(&self, is_value_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
-        let is_valid = |marked: &[u8]| compressed::value(marked).is_some_and(&is_value_valid);
+    fn all_values_satisfy(&self, is_value_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
+        // A marked value begins with a byte that names its compression.
+        let is_valid = |marked_value: &[u8]| {
+            compressed::parse_marked(marked_value).is_some_and(&is_value_valid)
+        };
         match self {
             Self::CompressedPut(request) => is_valid(&request.value),
             Self::CompressedTxn(request) => {
                 !compressed::any_put(request, &|put| !is_valid(&put.value))
             }
-            Self::Mirror(request) => request.all_values(is_value_valid),
+            Self::Mirror(request) => request.all_values_satisfy(is_value_valid),
             _ => true,
         }
     }
@@ -309,7 +316,7 @@ impl Command {
                 .map(|expiry| Cow::Owned(Self::LeaseExpiry(expiry)))
                 .collect(),
             Self::Mirror(request) => {
-                let parts = request.revisions().into_iter();
+                let parts = request.split_by_revision().into_iter();
                 parts.map(|part| Cow::Owned(Self::Mirror(part))).collect()
             }
             other => vec![Cow::Borrowed(other)],
@@ -357,7 +364,7 @@ impl Command {
 pub struct BatchBuilder {
     /// The raft entry's data so far: the format version, then the encoded requests.
     bytes: BytesMut,
-    len: usize,
+    request_count: usize,
 }
 
 impl Default for BatchBuilder {
@@ -369,9 +376,9 @@ impl Default for BatchBuilder {
 impl BatchBuilder {
     /// A batch without requests, with space for `bytes` bytes of them.
     pub fn with_capacity(bytes: usize) -> Self {
-        let mut buffer = BytesMut::with_capacity(HEADER.len() + bytes);
-        buffer.put_slice(&HEADER);
-        Self { bytes: buffer, len: 0 }
+        let mut buffer = BytesMut::with_capacity(ENTRY_HEADER.len() + bytes);
+        buffer.put_slice(&ENTRY_HEADER);
+        Self { bytes: buffer, request_count: 0 }
     }
 
     /// A batch with `command` as its only request.
@@ -381,18 +388,18 @@ impl BatchBuilder {
         batch
     }
 
-    /// Starts a batch with a copy of the data of a raft entry, which has `len` requests.
-    pub fn of_entry(entry: &Bytes, len: usize) -> Self {
-        Self { bytes: BytesMut::from(&entry[..]), len }
+    /// Starts a batch with a copy of the data of a raft entry, which has `request_count` requests.
+    pub fn of_entry(entry: &Bytes, request_count: usize) -> Self {
+        Self { bytes: BytesMut::from(&entry[..]), request_count }
     }
 
     /// Appends a request by its protobuf bytes. They must be those of a message that was decoded and validated: every
     /// member stops at an entry that it cannot read.
     pub fn append(&mut self, kind: CommandKind, message: &[u8]) {
-        self.bytes.reserve(REQUEST_HEAD_BYTES + message.len());
-        self.append_head(kind as u8, message.len());
+        self.bytes.reserve(RECORD_HEADER_BYTES + message.len());
+        self.append_record_header(kind as u8, message.len());
         self.bytes.put_slice(message);
-        self.len += 1;
+        self.request_count += 1;
     }
 
     /// Encodes a request, and appends it to the raft entry that is being built.
@@ -437,9 +444,10 @@ impl BatchBuilder {
             Command::Downgrade(message) => self.append_message(CommandKind::Downgrade, message),
             Command::Identify(message) => self.append_message(CommandKind::Identify, message),
             Command::Auth(request) => {
-                self.append_head(CommandKind::Auth as u8, request.encoded_len());
+                // `AuthRequest` is a protobuf oneof, not a message, so `append_message` cannot encode it.
+                self.append_record_header(CommandKind::Auth as u8, request.encoded_len());
                 request.encode(&mut self.bytes);
-                self.len += 1;
+                self.request_count += 1;
             }
         }
     }
@@ -449,12 +457,12 @@ impl BatchBuilder {
     pub fn append_caller(&mut self, caller: &Caller) {
         let Caller { user, revision } = caller;
         let record = CallerRecord { user: user.to_string(), revision: *revision };
-        self.append_record(CALLER, &record);
+        self.append_record(CALLER_KIND, &record);
     }
 
     /// Marks the entry as one from etcd's log.
     pub fn append_origin(&mut self, origin: FromEtcd) {
-        self.append_record(FROM_ETCD, &origin);
+        self.append_record(FROM_ETCD_KIND, &origin);
     }
 
     pub fn append_v2(&mut self, request: &V2Request) {
@@ -463,16 +471,17 @@ impl BatchBuilder {
 
     fn append_message(&mut self, kind: CommandKind, message: &impl Message) {
         self.append_record(kind as u8, message);
-        self.len += 1;
+        self.request_count += 1;
     }
 
     /// Appends a message with its kind and its length, and does not count it as a request.
     fn append_record(&mut self, kind: u8, message: &impl Message) {
-        self.append_head(kind, message.encoded_len());
+        self.append_record_header(kind, message.encoded_len());
         message.encode(&mut self.bytes).expect("invariant: a BytesMut grows as needed");
     }
 
-    fn append_head(&mut self, kind: u8, message_bytes: usize) {
+    /// Appends the header of a record in the entry: its kind, and the length of its message.
+    fn append_record_header(&mut self, kind: u8, message_bytes: usize) {
         let length = u32::try_from(message_bytes)
             .expect("invariant: a request is at most limits::REQUEST_BYTES_MAX");
         self.bytes.put_u8(kind);
@@ -486,19 +495,20 @@ impl BatchBuilder {
 
     /// Appends all requests of another batch.
     pub fn join(&mut self, other: &Self) {
-        let mut body = other.bytes.as_ref();
-        body.advance(HEADER.len());
-        self.bytes.put_slice(body);
-        self.len += other.len;
+        let mut other_records = other.bytes.as_ref();
+        // Skip the other batch's format version: an entry has only one.
+        other_records.advance(ENTRY_HEADER.len());
+        self.bytes.put_slice(other_records);
+        self.request_count += other.request_count;
     }
 
     /// Number of requests in the batch.
     pub fn len(&self) -> usize {
-        self.len
+        self.request_count
     }
 
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.request_count == 0
     }
 
     /// Encoded size of the raft entry that is being built.
@@ -506,7 +516,8 @@ impl BatchBuilder {
         self.bytes.len()
     }
 
-    /// The data of the raft entry. They keep at most twice their length in memory, since the log's bounds count only lengths.
+    /// The data of the raft entry. They are copied if the buffer has more than twice their length, since the limits on the log's
+    /// memory count only lengths.
     pub fn finish(self) -> Bytes {
         if self.bytes.capacity() > 2 * self.bytes.len() {
             return Bytes::copy_from_slice(&self.bytes);
@@ -521,13 +532,13 @@ pub struct Batch {
     commands: Vec<Command>,
     /// The users who sent the entry's requests, each with the index of its command, in order.
     callers: Vec<(usize, Caller)>,
-    origin: Option<FromEtcd>,
+    from_etcd: Option<FromEtcd>,
 }
 
 enum Record {
     Command(Command),
     Caller(Caller),
-    Origin(FromEtcd),
+    FromEtcd(FromEtcd),
 }
 
 /// Why a raft entry cannot be decoded. In the variants, `at` is the byte offset of the bad request in the entry.
@@ -563,6 +574,7 @@ pub enum DecodeError {
 
 impl DecodeError {
     /// Whether a newer release wrote the entry. An unknown format or request is not damage, since the entry's checksum was right.
+    /// `Auth` and `Mirror` mean an unknown kind of auth request or of migration step.
     pub fn is_newer(&self) -> bool {
         matches!(
             self,
@@ -579,7 +591,8 @@ impl Batch {
     /// Decodes the requests of a raft entry. Their keys and values point into `entry`, without a copy.
     pub fn decode(entry: Bytes) -> Result<Self, DecodeError> {
         let mut batch = Self::default();
-        batch.origin = Self::for_each_request(entry, |command, caller| {
+        batch.from_etcd = Self::for_each_request(entry, |command, caller| {
+            // Remember each caller with the index of its command.
             batch.callers.extend(caller.map(|caller| (batch.commands.len(), caller)));
             batch.commands.push(command);
         })?;
@@ -589,104 +602,112 @@ impl Batch {
     /// Checks that [`Batch::decode`] can read an entry of another member, and that all its values can be decompressed. Returns
     /// the number of requests, and how many of them are [changes of the configuration](Command::is_conf_change).
     pub fn check(entry: Bytes) -> Result<(usize, usize), DecodeError> {
-        let mut requests = 0;
-        let mut changes = 0;
+        let mut request_count = 0;
+        let mut conf_changes = 0;
         let mut is_readable = true;
         Self::for_each_request(entry, |command, _| {
-            is_readable = is_readable && command.all_values(|value| value.is_readable());
-            requests += 1;
+            is_readable = is_readable && command.all_values_satisfy(|value| value.is_readable());
+            request_count += 1;
             if command.is_conf_change() {
-                changes += 1;
+                conf_changes += 1;
             }
         })?;
-        if is_readable { Ok((requests, changes)) } else { Err(DecodeError::Value) }
+        if is_readable { Ok((request_count, conf_changes)) } else { Err(DecodeError::Value) }
     }
 
-    /// Decodes a raft entry, and calls `each` with each request and its user. Returns the entry's `FromEtcd` marker, if any.
+    /// Decodes a raft entry, and calls `visit` with each request and its user. Returns the entry's `FromEtcd` marker, if any.
     fn for_each_request(
         mut entry: Bytes,
-        mut each: impl FnMut(Command, Option<Caller>),
+        mut visit: impl FnMut(Command, Option<Caller>),
     ) -> Result<Option<FromEtcd>, DecodeError> {
         let entry_bytes = entry.len();
+        // Raft's empty entries, such as a new leader's first, have no format version and no requests.
         if entry.is_empty() {
             return Ok(None);
         }
-        let found = entry.get_u8();
-        if found != FORMAT_VERSION {
-            return Err(DecodeError::Version { found });
+        let version = entry.get_u8();
+        if version != FORMAT_VERSION {
+            return Err(DecodeError::Version { found: version });
         }
         // The user who sent the entry's next request, and the offset of the record that names the user, for error messages.
         let mut caller: Option<(usize, Caller)> = None;
-        let mut origin = None;
+        let mut from_etcd = None;
         while entry.has_remaining() {
-            let at = entry_bytes - entry.remaining();
-            match (Self::decode_record(at, &mut entry)?, caller.take()) {
-                (Record::Command(command), caller) => each(command, caller.map(|(_, it)| it)),
-                (Record::Caller(next), None) => caller = Some((at, next)),
-                (Record::Origin(found), None) => origin = Some(found),
-                (_, Some((at, _))) => return Err(DecodeError::Caller { at }),
+            let offset = entry_bytes - entry.remaining();
+            match (Self::decode_record(offset, &mut entry)?, caller.take()) {
+                (Record::Command(command), caller) => visit(command, caller.map(|(_, it)| it)),
+                (Record::Caller(next_caller), None) => caller = Some((offset, next_caller)),
+                (Record::FromEtcd(marker), None) => from_etcd = Some(marker),
+                // A record that names a user must be directly followed by a request.
+                (_, Some((offset, _))) => return Err(DecodeError::Caller { at: offset }),
             }
         }
-        caller.map_or(Ok(origin), |(at, _)| Err(DecodeError::Caller { at }))
+        caller.map_or(Ok(from_etcd), |(offset, _)| Err(DecodeError::Caller { at: offset }))
     }
 
     /// Takes the next record from `entry`: a request, the user who sent the next request, or the marker of an entry from etcd's
-    /// log. `at` is the record's offset, for errors.
-    fn decode_record(at: usize, entry: &mut Bytes) -> Result<Record, DecodeError> {
-        require(at, entry, REQUEST_HEAD_BYTES)?;
-        let invalid = |source| DecodeError::Message { at, source };
-        let found = entry.get_u8();
+    /// log. `offset` is the record's position in the entry, for errors.
+    fn decode_record(offset: usize, entry: &mut Bytes) -> Result<Record, DecodeError> {
+        require_bytes(offset, entry, RECORD_HEADER_BYTES)?;
+        let invalid = |source| DecodeError::Message { at: offset, source };
+        let kind_byte = entry.get_u8();
         let length = entry.get_u32_le() as usize;
-        if found == CALLER {
-            let message = take(at, entry, length)?;
+        if kind_byte == CALLER_KIND {
+            let message = take_message(offset, entry, length)?;
             let CallerRecord { user, revision } = CallerRecord::decode(message).map_err(invalid)?;
             return Ok(Record::Caller(Caller { user: user.into(), revision }));
         }
-        if found == FROM_ETCD {
-            return FromEtcd::decode(take(at, entry, length)?).map(Record::Origin).map_err(invalid);
+        if kind_byte == FROM_ETCD_KIND {
+            return FromEtcd::decode(take_message(offset, entry, length)?)
+                .map(Record::FromEtcd)
+                .map_err(invalid);
         }
-        let kind =
-            CommandKind::try_from(i32::from(found)).map_err(|_| DecodeError::Kind { at, found })?;
-        Self::decode_request(at, kind, take(at, entry, length)?).map(Record::Command)
+        let kind = CommandKind::try_from(i32::from(kind_byte))
+            .map_err(|_| DecodeError::Kind { at: offset, found: kind_byte })?;
+        Self::decode_request(offset, kind, take_message(offset, entry, length)?)
+            .map(Record::Command)
     }
 
-    /// Decodes a request, and rejects contents that are valid protobuf but that this release cannot apply. `at` is for errors.
+    /// Decodes a request, and rejects contents that are valid protobuf but that this release cannot apply. `offset` is the
+    /// request's position in its entry, for errors.
     fn decode_request(
-        at: usize,
+        offset: usize,
         kind: CommandKind,
         message: Bytes,
     ) -> Result<Command, DecodeError> {
         let command = Command::decode(kind, message);
-        let command = command.map_err(|source| DecodeError::Message { at, source })?;
-        match command.ok_or(DecodeError::Auth { at })? {
+        let command = command.map_err(|source| DecodeError::Message { at: offset, source })?;
+        // `None` is an auth request, and `step: None` a migration step, that this release does not know.
+        match command.ok_or(DecodeError::Auth { at: offset })? {
             Command::Mirror(mirror::MirrorRequest { step: None }) => {
-                Err(DecodeError::Mirror { at })
+                Err(DecodeError::Mirror { at: offset })
             }
             Command::V2(V2Request { action: found, .. }) if !V2Action::is_valid(found) => {
-                Err(DecodeError::V2Action { at, found })
+                Err(DecodeError::V2Action { at: offset, found })
             }
             Command::ClusterVersion(request) if request.version() > UNDERSTOOD.highest => {
                 Err(DecodeError::ClusterVersion { found: request.version() })
             }
             // This checks only the structure of compressed values, and does not decompress them.
-            command if !command.all_values(|_| true) => Err(DecodeError::Value),
+            command if !command.all_values_satisfy(|_| true) => Err(DecodeError::Value),
             command => Ok(command),
         }
     }
 
     /// The marker of an entry that was translated from etcd's log. `None` for all other entries.
     pub fn origin(&self) -> Option<FromEtcd> {
-        self.origin
+        self.from_etcd
     }
 
     pub fn commands(&self) -> &[Command] {
         &self.commands
     }
 
+    /// Each request of the entry in order, with the user who sent it, if the entry names one.
     pub fn requests(&self) -> impl Iterator<Item = (&Command, Option<&Caller>)> {
         let mut callers = self.callers.iter().peekable();
-        self.commands.iter().enumerate().map(move |(at, command)| {
-            (command, callers.next_if(|(of, _)| *of == at).map(|(_, caller)| caller))
+        self.commands.iter().enumerate().map(move |(index, command)| {
+            (command, callers.next_if(|(position, _)| *position == index).map(|(_, caller)| caller))
         })
     }
 
@@ -699,16 +720,17 @@ impl Batch {
     }
 }
 
-/// Takes the message of the record that begins at byte `at`: the next `length` bytes of `entry`.
+/// Takes the message of the record that begins at byte `offset`: the next `length` bytes of `entry`.
 #[inline]
-fn take(at: usize, entry: &mut Bytes, length: usize) -> Result<Bytes, DecodeError> {
-    require(at, entry, length)?;
+fn take_message(offset: usize, entry: &mut Bytes, length: usize) -> Result<Bytes, DecodeError> {
+    require_bytes(offset, entry, length)?;
     Ok(entry.split_to(length))
 }
 
-fn require(at: usize, entry: &Bytes, bytes: usize) -> Result<(), DecodeError> {
-    match bytes.saturating_sub(entry.remaining()) {
+/// Fails unless `entry` has `needed_bytes` left. `offset` is the current record's position in the entry, for the error.
+fn require_bytes(offset: usize, entry: &Bytes, needed_bytes: usize) -> Result<(), DecodeError> {
+    match needed_bytes.saturating_sub(entry.remaining()) {
         0 => Ok(()),
-        missing => Err(DecodeError::Truncated { at, missing }),
+        missing => Err(DecodeError::Truncated { at: offset, missing }),
     }
 }

@@ -9,7 +9,7 @@ use super::meta::Meta;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Compactions {
     /// The revision up to which a compaction has begun to remove old versions of keys, so that they may be missing.
-    pub(super) started: Revision,
+    pub(super) removal_started: Revision,
     /// `None` if there was no compaction since the store was opened.
     pub(super) last: Option<CompactionSpan>,
 }
@@ -22,7 +22,8 @@ pub(super) struct CompactionSpan {
 }
 
 impl Compactions {
-    /// Makes the revisions before `revision` unreadable.
+    /// Makes the revisions before `revision` unreadable. The engine removes them later, in background jobs. Fails for a compacted
+    /// or future revision.
     pub(super) fn compact(&mut self, meta: &mut Meta, revision: Revision) -> Result<(), Rejected> {
         if revision <= meta.compacted {
             return Err(Rejected::Compacted);
@@ -36,7 +37,7 @@ impl Compactions {
     }
 
     /// Records that superseded changes up to `revision` may be missing.
-    pub(super) fn record_removal(&mut self, revision: Revision) {
-        self.started = self.started.max(revision);
+    pub(super) fn record_removal_started(&mut self, revision: Revision) {
+        self.removal_started = self.removal_started.max(revision);
     }
 }

@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb::Compare;
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
 use super::failure::RequestFailure;
-use super::record::Live;
+use super::record::LiveKeyValue;
 use super::value::{StoredValue, UnreadValue};
 use super::walk::{KeyBounds, walk_newest};
 use super::work::{self, spend};
@@ -22,13 +22,13 @@ use super::work::{self, spend};
 /// Progress in the compares of one transaction and those nested in it.
 #[derive(Debug, Default)]
 pub(super) struct Compares {
-    /// Number of the current transaction's compares that were true so far. A paused evaluation resumes after them.
-    held: usize,
+    /// Index of the current transaction's next compare. All earlier ones were true. A paused evaluation resumes here.
+    next_compare: usize,
     /// The keys that a paused compare has yet to visit. `None` if no compare is paused.
-    rest: Option<KeyBounds>,
+    unvisited_keys: Option<KeyBounds>,
     /// Cost of the keys and values compared so far; a transaction that exceeds a limit is rejected. Deleted keys cost nothing, so
     /// that all members compute the same cost.
-    compared: u64,
+    compared_cost: u64,
 }
 
 impl Compares {
@@ -42,54 +42,60 @@ impl Compares {
         work: &mut usize,
     ) -> Poll<Result<bool, RequestFailure>> {
         let mut all_hold = true;
-        while all_hold && let Some(compare) = compares.get(self.held) {
+        while all_hold && let Some(compare) = compares.get(self.next_compare) {
             if *work == 0 {
                 return Poll::Pending;
             }
-            all_hold = ready!(self.holds(reader, compare, work))?;
-            self.held += 1;
+            all_hold = ready!(self.holds_for_range(reader, compare, work))?;
+            self.next_compare += 1;
             if is_limited && self.is_over_limit(reader) {
                 return Poll::Ready(Err(Rejected::TooManyCompared.into()));
             }
         }
-        self.held = 0;
+        // The next call evaluates the compares of a nested transaction, from its first one.
+        self.next_compare = 0;
         Poll::Ready(Ok(all_hold))
     }
 
+    /// Whether the transaction has compared more than `COMPARED_KEYS_MAX` keys beyond the number of live keys in the store.
     fn is_over_limit(&self, reader: &EngineReader) -> bool {
-        let keys = self.compared / work::COMPARED_KEY as u64;
-        keys > limits::COMPARED_KEYS_MAX && keys > limits::COMPARED_KEYS_MAX + reader.live_keys()
+        let compared_keys = self.compared_cost / work::COMPARED_KEY_COST as u64;
+        compared_keys > limits::COMPARED_KEYS_MAX
+            && compared_keys > limits::COMPARED_KEYS_MAX + reader.live_keys()
     }
 
     /// Whether `compare` holds for every key of its range. `Pending` if the budget `work` runs out first: the next call
     /// continues.
-    fn holds(
+    fn holds_for_range(
         &mut self,
         reader: &EngineReader,
         compare: &Compare,
         work: &mut usize,
     ) -> Poll<Checked<bool>> {
-        let mut has_keys = self.rest.is_some();
-        let mut rest =
-            self.rest.take().unwrap_or_else(|| KeyBounds::new(&compare.key, &compare.range_end));
+        // A compare that has paused has already seen a key.
+        let mut has_keys = self.unvisited_keys.is_some();
+        let mut unvisited_keys = self
+            .unvisited_keys
+            .take()
+            .unwrap_or_else(|| KeyBounds::new(&compare.key, &compare.range_end));
         let mut holds = true;
-        let walked = walk_newest(reader, &mut rest, work, |live| {
-            let (order, bytes) = order(compare, Some(&live))?;
+        let walk_progress = walk_newest(reader, &mut unvisited_keys, work, |live| {
+            let (order, value_bytes) = order_against_operand(compare, Some(&live))?;
             has_keys = true;
             holds = relation_holds(compare, order);
-            let units = work::COMPARED_KEY + bytes;
-            self.compared += units as u64;
-            Ok(if holds { ControlFlow::Continue(units) } else { ControlFlow::Break(units) })
+            let cost = work::COMPARED_KEY_COST + value_bytes;
+            self.compared_cost += cost as u64;
+            Ok(if holds { ControlFlow::Continue(cost) } else { ControlFlow::Break(cost) })
         })?;
-        if walked.is_pending() {
-            self.rest = Some(rest);
+        if walk_progress.is_pending() {
+            self.unvisited_keys = Some(unvisited_keys);
             return Poll::Pending;
         }
-        spend(work, work::OPERATION);
+        spend(work, work::OPERATION_COST);
         // As in etcd, the value of a missing key fails every compare, and its numbers count as zero.
         if !has_keys {
             holds = compare.target != CompareTarget::Value as i32
-                && relation_holds(compare, order(compare, None)?.0);
+                && relation_holds(compare, order_against_operand(compare, None)?.0);
         }
         Poll::Ready(Ok(holds))
     }
@@ -97,22 +103,26 @@ impl Compares {
 
 /// Whether a compare tests values with `>` or `<`. Unlike `=` and `!=`, these must read a stored value even if the lengths
 /// differ.
-pub(super) fn orders_values(compare: &Compare) -> bool {
+pub(super) fn compares_value_order(compare: &Compare) -> bool {
     compare.target == CompareTarget::Value as i32
         && [CompareResult::Greater as i32, CompareResult::Less as i32].contains(&compare.result)
 }
 
 /// The value that a compare tests against. Empty if its `target_union` is not a value.
-pub(super) fn given_value(compare: &Compare) -> &[u8] {
+pub(super) fn value_operand(compare: &Compare) -> &[u8] {
     match &compare.target_union {
         Some(TargetUnion::Value(value)) => value,
         _ => &[],
     }
 }
 
-/// Orders the key's target field against the operand in `compare`. Also returns how many bytes of the stored value were read. An
-/// operand that is missing or of the wrong type counts as zero or empty. An unknown target gives `Equal`.
-fn order(compare: &Compare, live: Option<&Live<'_>>) -> Checked<(Ordering, usize)> {
+/// Orders the target field of `live` (`None`: a missing key) against the operand in `compare`. Also returns how many bytes of the
+/// stored value were read. An operand that is missing or of the wrong type counts as zero or empty. An unknown target gives
+/// `Equal`.
+fn order_against_operand(
+    compare: &Compare,
+    live: Option<&LiveKeyValue<'_>>,
+) -> Checked<(Ordering, usize)> {
     let Ok(target) = CompareTarget::try_from(compare.target) else {
         return Ok((Ordering::Equal, 0));
     };
@@ -120,27 +130,28 @@ fn order(compare: &Compare, live: Option<&Live<'_>>) -> Checked<(Ordering, usize
     let actual = match target {
         CompareTarget::Value => {
             let value = record.map(|record| record.value);
-            let given = given_value(compare);
-            let bytes = value.map_or(0, |value| value.len);
-            if !orders_values(compare) && bytes != given.len() {
-                return Ok((bytes.cmp(&given.len()), 0));
+            let operand = value_operand(compare);
+            let value_bytes = value.map_or(0, |value| value.len);
+            // For `=` and `!=`, different lengths decide without reading the stored value.
+            if !compares_value_order(compare) && value_bytes != operand.len() {
+                return Ok((value_bytes.cmp(&operand.len()), 0));
             }
             let value = value.map_or(Ok(StoredValue::EMPTY), UnreadValue::read)?;
-            return Ok((value.with(|value| value.cmp(given)), bytes));
+            return Ok((value.with(|value| value.cmp(operand)), value_bytes));
         }
         CompareTarget::Version => record.map_or(0, |record| record.version),
         CompareTarget::Create => record.map_or(0, |record| record.create_revision.0),
         CompareTarget::Mod => live.map_or(0, |live| live.mod_revision().0),
         CompareTarget::Lease => record.map_or(0, |record| record.lease.0),
     };
-    let given = match (target, &compare.target_union) {
-        (CompareTarget::Version, Some(TargetUnion::Version(given)))
-        | (CompareTarget::Create, Some(TargetUnion::CreateRevision(given)))
-        | (CompareTarget::Mod, Some(TargetUnion::ModRevision(given)))
-        | (CompareTarget::Lease, Some(TargetUnion::Lease(given))) => *given,
+    let operand = match (target, &compare.target_union) {
+        (CompareTarget::Version, Some(TargetUnion::Version(operand)))
+        | (CompareTarget::Create, Some(TargetUnion::CreateRevision(operand)))
+        | (CompareTarget::Mod, Some(TargetUnion::ModRevision(operand)))
+        | (CompareTarget::Lease, Some(TargetUnion::Lease(operand))) => *operand,
         _ => 0,
     };
-    Ok((actual.cmp(&given), 0))
+    Ok((actual.cmp(&operand), 0))
 }
 
 /// Whether `order` satisfies the compare's operator. An unknown operator always holds, as in etcd.

@@ -16,9 +16,9 @@ const COMPRESSED_BYTES_PER_REQUEST: usize = 1 << 20;
 pub const VALUE_BYTES_MIN: usize = 1536;
 /// A value is stored compressed only if it shrinks to this fraction or less. This excludes random text such as base64, for which
 /// compression would save only a quarter and double the time of a read.
-const KEPT_PARTS: (usize, usize) = (2, 3);
+const COMPRESSED_FRACTION_MAX: (usize, usize) = (2, 3);
 /// Values with a higher compression ratio are stored uncompressed, so that little data on disk cannot expand to a huge response.
-const SHRINKAGE_MAX: usize = 32;
+const COMPRESSION_RATIO_MAX: usize = 32;
 /// [`looks_random`] reads so many bytes at so many places of a value.
 const SAMPLE_BYTES: usize = 32;
 const SAMPLES: usize = 16;
@@ -26,36 +26,38 @@ const SAMPLES: usize = 16;
 /// text and Kubernetes' objects act like 30 at most. Without repetitions, 40 shrink to two thirds.
 const RANDOM_SYMBOLS_MIN: usize = 50;
 
-/// A copy of the put with a compressed value. `None` if that saves too little.
+/// A copy of the put with a compressed value. `None` if that saves too little. The compressed value begins with a byte that names
+/// the compression.
 pub fn put(request: &PutRequest) -> Option<PutRequest> {
-    let mut budget = COMPRESSED_BYTES_PER_REQUEST;
-    let value = compressed(&request.value, &mut budget)?;
+    let mut budget_bytes = COMPRESSED_BYTES_PER_REQUEST;
+    let value = compress_and_mark(&request.value, &mut budget_bytes)?;
     Some(PutRequest { value, ..request.clone() })
 }
 
-/// A copy of the transaction with compressed values. `None` if that saves too little.
+/// A copy of the transaction with compressed values. `None` if that saves too little. In the copy, each put's value begins with a
+/// byte that names its compression, also if it stays uncompressed.
 pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
     if !any_put(request, &|put| put.value.len() >= VALUE_BYTES_MIN) {
         return None;
     }
     let mut request = request.clone();
-    let mut budget = COMPRESSED_BYTES_PER_REQUEST;
-    let mut saves = false;
-    change_puts(&mut request, &mut |put| {
-        let value = compressed(&put.value, &mut budget);
-        saves |= value.is_some();
-        put.value = value.unwrap_or_else(|| marked(&put.value));
+    let mut budget_bytes = COMPRESSED_BYTES_PER_REQUEST;
+    let mut any_compressed = false;
+    for_each_put_mut(&mut request, &mut |put| {
+        let value = compress_and_mark(&put.value, &mut budget_bytes);
+        any_compressed |= value.is_some();
+        put.value = value.unwrap_or_else(|| mark_as_plain(&put.value));
     });
-    if saves { Some(request) } else { None }
+    if any_compressed { Some(request) } else { None }
 }
 
 /// Compresses a value, and prefixes the byte that marks it as zstd. `None` if that saves too little, or if the value is longer
-/// than `budget`, the bytes that the request may still compress.
-fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
-    if value.len() > *budget {
+/// than `budget_bytes`, the bytes that the request may still compress.
+fn compress_and_mark(value: &[u8], budget_bytes: &mut usize) -> Option<Bytes> {
+    if value.len() > *budget_bytes {
         return None;
     }
-    *budget -= value.len();
+    *budget_bytes -= value.len();
     let mut marked = vec![ValueForm::Zstd as u8];
     if !compress(value, &mut marked) {
         return None;
@@ -65,23 +67,25 @@ fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
 
 /// Appends the compressed value to `out`. False if the value is to stay plain: it is short, or shrinks too little or too much.
 fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
-    let begin = out.len();
-    let (part, of) = KEPT_PARTS;
-    let bytes_max = value.len() / of * part;
+    let len_before = out.len();
+    let (numerator, denominator) = COMPRESSED_FRACTION_MAX;
+    let bytes_max = value.len() / denominator * numerator;
     value.len() >= VALUE_BYTES_MIN
+        // Values that look random get a quick trial first, which usually spares the full compression.
         && (!looks_random(value) || compression::has_repetitions(value, bytes_max))
         && compression::compress(value, bytes_max, out)
-        && out.len() - begin > value.len() / SHRINKAGE_MAX
+        // Refuse extreme ratios, so that little data on disk cannot expand to a huge response.
+        && out.len() - len_before > value.len() / COMPRESSION_RATIO_MAX
 }
 
 /// Whether the bytes of `value` are spread as evenly as those of encrypted data or of base64, so that only repetitions shrink it.
 fn looks_random(value: &[u8]) -> bool {
-    let mut counts = [0_usize; 256];
+    let mut occurrences = [0_usize; 256];
     let mut equal_pairs = 0;
     let mut sampled = 0;
     for part in value.chunks(value.len().div_ceil(SAMPLES)) {
         for byte in part.iter().take(SAMPLE_BYTES) {
-            let count = &mut counts[usize::from(*byte)];
+            let count = &mut occurrences[usize::from(*byte)];
             equal_pairs += *count;
             *count += 1;
             sampled += 1;
@@ -92,14 +96,17 @@ fn looks_random(value: &[u8]) -> bool {
 }
 
 /// The form in which to store an imported value: compressed into `buffer` if that saves enough, or else unchanged.
-pub(super) fn for_record<'a>(value: StoredValue<'a>, buffer: &'a mut Vec<u8>) -> StoredValue<'a> {
+pub(super) fn compress_if_worthwhile<'a>(
+    value: StoredValue<'a>,
+    buffer: &'a mut Vec<u8>,
+) -> StoredValue<'a> {
     buffer.clear();
     let is_compressed = value.form() == ValueForm::Plain && compress(value.stored_bytes(), buffer);
     if is_compressed { StoredValue::stored(ValueForm::Zstd, buffer) } else { value }
 }
 
 /// Prefixes a value with the byte that marks it as uncompressed. An empty value stays empty.
-fn marked(value: &[u8]) -> Bytes {
+fn mark_as_plain(value: &[u8]) -> Bytes {
     if value.is_empty() { Bytes::new() } else { [&[ValueForm::Plain as u8], value].concat().into() }
 }
 
@@ -112,54 +119,59 @@ pub(super) enum ValueEncoding {
 }
 
 impl ValueEncoding {
-    pub(super) fn of(self, request: &PutRequest) -> StoredValue<'_> {
+    /// The value of a put as it is to be stored: with `Marked`, without its first byte, which names the compression.
+    pub(super) fn value_of(self, request: &PutRequest) -> StoredValue<'_> {
         match self {
             Self::Plain => StoredValue::plain(&request.value),
-            Self::Marked => {
-                value(&request.value).expect("invariant: marked values were checked by decoding")
-            }
+            Self::Marked => parse_marked(&request.value)
+                .expect("invariant: marked values were checked by decoding"),
         }
     }
 }
 
 /// Parses a put's value, in which the first byte names the compression. `None` if it is invalid, but damage within a compressed
 /// value is only found by [`StoredValue::is_readable`].
-pub(super) fn value(marked: &[u8]) -> Option<StoredValue<'_>> {
+pub(super) fn parse_marked(marked: &[u8]) -> Option<StoredValue<'_>> {
     let Some((&form, stored)) = marked.split_first() else { return Some(StoredValue::EMPTY) };
     Some(StoredValue::stored(ValueForm::from_number(form)?, stored))
-        .filter(|value| value.is_sound())
+        .filter(|value| value.is_well_formed())
 }
 
 /// Decompresses the value of a put, which gives the request as its client sent it.
-pub(super) fn plain_put(request: &PutRequest) -> PutRequest {
-    PutRequest { value: plain(&request.value), ..request.clone() }
+pub(super) fn decompress_put(request: &PutRequest) -> PutRequest {
+    PutRequest { value: decompress_marked(&request.value), ..request.clone() }
 }
 
 /// Decompresses the values of a transaction, which gives the request as its client sent it.
-pub(super) fn plain_txn(request: &TxnRequest) -> TxnRequest {
+pub(super) fn decompress_txn(request: &TxnRequest) -> TxnRequest {
     let mut request = request.clone();
-    change_puts(&mut request, &mut |put| put.value = plain(&put.value));
+    for_each_put_mut(&mut request, &mut |put| put.value = decompress_marked(&put.value));
     request
 }
 
-fn plain(marked: &[u8]) -> Bytes {
-    value(marked).filter(|value| value.is_readable()).map(StoredValue::to_bytes).unwrap_or_default()
+/// Decompresses a value whose first byte names its compression. An invalid value gives an empty one.
+fn decompress_marked(marked: &[u8]) -> Bytes {
+    parse_marked(marked)
+        .filter(|value| value.is_readable())
+        .map(StoredValue::to_bytes)
+        .unwrap_or_default()
 }
 
-/// Whether `holds` is true for a put of the transaction, in any branch and at any depth.
-pub(super) fn any_put(request: &TxnRequest, holds: &impl Fn(&PutRequest) -> bool) -> bool {
+/// Whether `predicate` is true for a put of the transaction, in any branch and at any depth.
+pub(super) fn any_put(request: &TxnRequest, predicate: &impl Fn(&PutRequest) -> bool) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match &op.request {
-        Some(Request::RequestPut(put)) => holds(put),
-        Some(Request::RequestTxn(nested)) => any_put(nested, holds),
+        Some(Request::RequestPut(put)) => predicate(put),
+        Some(Request::RequestTxn(nested)) => any_put(nested, predicate),
         _ => false,
     })
 }
 
-fn change_puts(request: &mut TxnRequest, change: &mut impl FnMut(&mut PutRequest)) {
+/// Calls `change` for each put of the transaction, in both branches and at any depth.
+fn for_each_put_mut(request: &mut TxnRequest, change: &mut impl FnMut(&mut PutRequest)) {
     for RequestOp { request } in request.success.iter_mut().chain(&mut request.failure) {
         match request {
             Some(Request::RequestPut(put)) => change(put),
-            Some(Request::RequestTxn(nested)) => change_puts(nested, change),
+            Some(Request::RequestTxn(nested)) => for_each_put_mut(nested, change),
             _ => {}
         }
     }

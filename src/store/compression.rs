@@ -20,7 +20,7 @@ use super::dictionary::DICTIONARY;
 const LEVELS: [i32; 2] = [-1, 1];
 /// A level that skips quickly over bytes without repetitions.
 const TRIAL_LEVEL: i32 = -3;
-const VALID: &str = "invariant: zstd accepts these constant parameters";
+const PARAMETERS_ARE_VALID: &str = "invariant: zstd accepts these constant parameters";
 
 static ENCODERS: LazyLock<[EncoderDictionary<'static>; LEVELS.len()]> =
     LazyLock::new(|| LEVELS.map(|level| EncoderDictionary::copy(DICTIONARY, level)));
@@ -29,10 +29,10 @@ static DECODER: LazyLock<DecoderDictionary<'static>> =
 
 thread_local! {
     static COMPRESSORS: RefCell<[Compressor<'static>; LEVELS.len()]> =
-        RefCell::new(ENCODERS.each_ref().map(|encoder| new_compressor(encoder).expect(VALID)));
-    static TRIAL: RefCell<Compressor<'static>> = RefCell::new(Compressor::new(TRIAL_LEVEL).expect(VALID));
+        RefCell::new(ENCODERS.each_ref().map(|encoder| new_compressor(encoder).expect(PARAMETERS_ARE_VALID)));
+    static TRIAL: RefCell<Compressor<'static>> = RefCell::new(Compressor::new(TRIAL_LEVEL).expect(PARAMETERS_ARE_VALID));
     static DECOMPRESSOR: RefCell<Decompressor<'static>> =
-        RefCell::new(Decompressor::with_prepared_dictionary(&DECODER).expect(VALID));
+        RefCell::new(Decompressor::with_prepared_dictionary(&DECODER).expect(PARAMETERS_ARE_VALID));
 }
 
 /// Appends `value` to `out`, compressed with zstd. Returns false, and appends nothing, if the result would exceed `bytes_max`, or
@@ -42,13 +42,16 @@ pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> boo
         return false;
     }
     // Give zstd a slice of `bytes_max` bytes at the end of `out`, so that it fails if the result would be longer.
-    let begin = out.len();
-    out.resize(begin + bytes_max, 0);
-    let written = COMPRESSORS.with_borrow_mut(|compressors| {
-        compressors.iter_mut().find_map(|it| it.compress_to_buffer(value, &mut out[begin..]).ok())
+    let len_before = out.len();
+    out.resize(len_before + bytes_max, 0);
+    // Try zstd's levels in order, and take the first whose result fits.
+    let written_bytes = COMPRESSORS.with_borrow_mut(|compressors| {
+        compressors
+            .iter_mut()
+            .find_map(|it| it.compress_to_buffer(value, &mut out[len_before..]).ok())
     });
-    out.truncate(begin + written.unwrap_or(0));
-    written.is_some()
+    out.truncate(len_before + written_bytes.unwrap_or(0));
+    written_bytes.is_some()
 }
 
 /// Whether `value` shrinks to `bytes_max` without the dictionary. For random bytes, this is much quicker than [`compress`].
@@ -57,8 +60,12 @@ pub(super) fn has_repetitions(value: &[u8], bytes_max: usize) -> bool {
     TRIAL.with_borrow_mut(|compressor| compressor.compress_to_buffer(value, &mut out).is_ok())
 }
 
-fn new_compressor(encoder: &'static EncoderDictionary<'static>) -> io::Result<Compressor<'static>> {
-    let mut compressor = Compressor::with_prepared_dictionary(encoder)?;
+/// A zstd compressor with the built-in dictionary. Its frames declare the value's length. They have no checksum, since entries
+/// and pages have theirs, and no dictionary id.
+fn new_compressor(
+    dictionary: &'static EncoderDictionary<'static>,
+) -> io::Result<Compressor<'static>> {
+    let mut compressor = Compressor::with_prepared_dictionary(dictionary)?;
     compressor.set_parameter(CParameter::ContentSizeFlag(true))?;
     compressor.set_parameter(CParameter::ChecksumFlag(false))?;
     compressor.set_parameter(CParameter::DictIdFlag(false))?;

@@ -20,7 +20,7 @@ use urd_proto::etcdserverpb::{
 
 use super::change_id::ChangeId;
 use super::encoding::header;
-use super::failure::separate;
+use super::failure::separate_damage;
 use super::mvcc::KeyWriter;
 use super::scan::Scan;
 use super::view::View;
@@ -36,23 +36,24 @@ pub struct ResponseDraft {
     /// The pending reads of key-values that the response lacks, in the order of the operations.
     pub(super) reads: Vec<DeferredRead>,
     /// Number of ranges, puts and deletions in the request, including those of nested transactions.
-    pub(super) operations: usize,
+    pub(super) operation_count: usize,
 }
 
 /// A read of the key-values for one operation's response, postponed until the entry is applied and published.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct DeferredRead {
     /// Which operation of the request gets the key-values. Counts ranges, puts and deletions from 0, nested ones included.
-    pub(super) operation: usize,
+    pub(super) operation_index: usize,
     request: RangeRequest,
     /// The response's key-values are read from the store as it was right after this change.
     until: ChangeId,
 }
 
 impl DeferredRead {
-    pub(super) fn scan(&self, view: &View) -> Checked<Scan> {
+    /// Prepares the scan that reads the deferred key-values from `view`, as they were right after the change `until`.
+    pub(super) fn begin_scan(&self, view: &View) -> Checked<Scan> {
         assert!(self.until.main <= view.revision(), "invariant: the view contains the request");
-        let scan = separate(Scan::new(view, &self.request, self.until))?;
+        let scan = separate_damage(Scan::new(view, &self.request, self.until))?;
         Ok(scan.expect("invariant: all operations were checked before the first one ran"))
     }
 }
@@ -61,89 +62,99 @@ impl DeferredRead {
 #[derive(Debug, Default)]
 pub(super) struct Drafting {
     pub(super) reads: Vec<DeferredRead>,
-    operations: usize,
+    operation_count: usize,
     /// While a range deletion is paused: the last change before it began, and how many changes the request had made by then.
-    before_deletion: Option<(ChangeId, u32)>,
+    paused_deletion_start: Option<(ChangeId, u32)>,
 }
 
 impl Drafting {
-    /// Postpones the read of a validated range request, and returns its response without key-values. `newest` is the store's last
-    /// change before this operation.
-    pub(super) fn range(
+    /// Postpones the read of a validated range request, and returns its response without key-values. `last_change` is the store's
+    /// last change before this operation.
+    pub(super) fn defer_range(
         &mut self,
         request: &RangeRequest,
-        newest: ChangeId,
+        last_change: ChangeId,
         work: &mut usize,
     ) -> Operation {
-        let is_newest = request.revision <= 0;
-        let until = if is_newest { newest } else { ChangeId::last_of(Revision(request.revision)) };
+        let reads_newest = request.revision <= 0;
+        let until =
+            if reads_newest { last_change } else { ChangeId::last_of(Revision(request.revision)) };
         self.defer_read(request.clone(), until);
-        self.end_operation();
-        spend(work, work::OPERATION);
+        self.count_operation();
+        spend(work, work::OPERATION_COST);
         Operation::ResponseRange(RangeResponse {
-            header: header(newest.main),
+            header: header(last_change.main),
             ..Default::default()
         })
     }
 
     /// Applies a validated put. If it asks for `prev_kv`, records that the previous key-value must be read later.
-    pub(super) fn put(
+    pub(super) fn apply_put(
         &mut self,
         writer: &mut KeyWriter<'_>,
         request: &PutRequest,
         work: &mut usize,
     ) -> Checked<PutResponse> {
-        let before = writer.last_change();
-        let has_previous = writer.put(request, work)?;
-        if request.prev_kv && has_previous {
+        let change_before_put = writer.last_change();
+        let key_existed = writer.put(request, work)?;
+        if request.prev_kv && key_existed {
             self.defer_read(
                 RangeRequest { key: request.key.clone(), ..RangeRequest::default() },
-                before,
+                change_before_put,
             );
         }
-        self.end_operation();
+        self.count_operation();
         Ok(PutResponse { header: header(writer.revision()), prev_kv: None })
     }
 
     /// Deletes the keys of a range, and postpones the read for `prev_kv`. `Pending` if the budget `work` runs out first.
-    pub(super) fn delete(
+    pub(super) fn apply_delete(
         &mut self,
         writer: &mut KeyWriter<'_>,
         request: &DeleteRangeRequest,
         work: &mut usize,
     ) -> Poll<Checked<DeleteRangeResponse>> {
-        let (before, changes) =
-            *self.before_deletion.get_or_insert((writer.last_change(), writer.changes()));
+        // Remember where the deletion began. A call that continues a paused deletion keeps that position.
+        let (change_before_deletion, change_count_before) = *self
+            .paused_deletion_start
+            .get_or_insert((writer.last_change(), writer.change_count()));
         ready!(writer.delete_range(request, work))?;
-        self.before_deletion = None;
-        let deleted = i64::from(writer.changes() - changes);
+        self.paused_deletion_start = None;
+        let deleted = i64::from(writer.change_count() - change_count_before);
         if request.prev_kv && deleted > 0 {
             let key = request.key.clone();
             let range_end = request.range_end.clone();
-            self.defer_read(RangeRequest { key, range_end, ..RangeRequest::default() }, before);
+            self.defer_read(
+                RangeRequest { key, range_end, ..RangeRequest::default() },
+                change_before_deletion,
+            );
         }
-        self.end_operation();
+        self.count_operation();
         let header = header(writer.revision());
         Poll::Ready(Ok(DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() }))
     }
 
     /// Records that the current operation's response needs the key-values of `request`, as they were after the change `until`.
     fn defer_read(&mut self, request: RangeRequest, until: ChangeId) {
-        self.reads.push(DeferredRead { operation: self.operations, request, until });
+        self.reads.push(DeferredRead { operation_index: self.operation_count, request, until });
     }
 
-    fn end_operation(&mut self) {
-        debug_assert!(self.before_deletion.is_none(), "invariant: a paused deletion ends first");
-        self.operations += 1;
+    /// Moves on to the request's next range, put or deletion. Deferred reads name their operation by this count.
+    fn count_operation(&mut self) {
+        debug_assert!(
+            self.paused_deletion_start.is_none(),
+            "invariant: a paused deletion ends first"
+        );
+        self.operation_count += 1;
     }
 
     /// Whether the request being applied has neither postponed reads of key-values nor a partly applied range deletion.
     pub(super) fn is_empty(&self) -> bool {
-        self.reads.is_empty() && self.before_deletion.is_none()
+        self.reads.is_empty() && self.paused_deletion_start.is_none()
     }
 
-    pub(super) fn finish(self, response: Operation) -> ResponseDraft {
-        ResponseDraft { response, reads: self.reads, operations: self.operations }
+    pub(super) fn into_draft(self, response: Operation) -> ResponseDraft {
+        ResponseDraft { response, reads: self.reads, operation_count: self.operation_count }
     }
 }
 

@@ -8,7 +8,7 @@ use urd_proto::etcdserverpb::range_request::SortTarget;
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use urd_proto::mvccpb::KeyValue;
 
-use super::record::{Live, Loaded};
+use super::record::{LiveKeyValue, LoadedKeyValue};
 use super::value::{StoredValue, ValueLength};
 
 /// Tag of `RangeResponse.kvs`: field 2, length-delimited.
@@ -34,33 +34,36 @@ pub(super) fn header(revision: Revision) -> Option<ResponseHeader> {
 pub(super) enum KeyValueShape {
     Whole,
     /// A key-value without value and lease. etcd serves `keys_only` from its index, which has neither.
-    Index,
+    WithoutValueAndLease,
     /// A key-value with its lease but no value, as etcd returns it for a `keys_only` range that is sorted by value.
     WithoutValue,
 }
 
 impl KeyValueShape {
+    /// The fields that the key-values in the response to `request` have. etcd serves `keys_only` from its index, which has no
+    /// leases, unless the range is sorted by value.
     pub(super) fn of(request: &RangeRequest) -> Self {
         match request.keys_only {
             false => Self::Whole,
             true if request.sort_target == SortTarget::Value as i32 => Self::WithoutValue,
-            true => Self::Index,
+            true => Self::WithoutValueAndLease,
         }
     }
 
     /// Reads the value of `live` if this shape has it. Otherwise the result has an empty value.
     #[inline]
-    pub(super) fn load<'a>(self, live: &Live<'a>) -> Checked<Loaded<'a>> {
+    pub(super) fn load<'a>(self, live: &LiveKeyValue<'a>) -> Checked<LoadedKeyValue<'a>> {
         if self == Self::Whole { live.load() } else { Ok(live.with_value(StoredValue::EMPTY)) }
     }
 
+    /// The lease to report for a key: 0 if this shape leaves it out.
     pub(super) fn lease(self, lease: LeaseId) -> LeaseId {
-        if self == Self::Index { LeaseId(0) } else { lease }
+        if self == Self::WithoutValueAndLease { LeaseId(0) } else { lease }
     }
 }
 
 /// Copies a stored version into a `KeyValue` message, with the fields that `shape` selects.
-pub(super) fn key_value(live: &Loaded<'_>, shape: KeyValueShape) -> KeyValue {
+pub(super) fn to_key_value(live: &LoadedKeyValue<'_>, shape: KeyValueShape) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(live.key),
         create_revision: live.record.create_revision.0,
@@ -77,56 +80,61 @@ pub(super) fn key_value(live: &Loaded<'_>, shape: KeyValueShape) -> KeyValue {
 
 /// A `KeyValue` message that is encoded directly from the engine's bytes.
 pub(super) struct KeyValueFields<'a, V = StoredValue<'a>> {
-    live: &'a Live<'a, V>,
+    live: &'a LiveKeyValue<'a, V>,
     /// Uncompressed length of the value.
     value_bytes: usize,
     lease: LeaseId,
 }
 
 impl<'a, V: ValueLength> KeyValueFields<'a, V> {
-    pub(super) fn of(live: &'a Live<'a, V>, shape: KeyValueShape) -> Self {
+    /// Prepares to encode `live` as a `KeyValue` with the fields that `shape` selects.
+    pub(super) fn of(live: &'a LiveKeyValue<'a, V>, shape: KeyValueShape) -> Self {
         let value_bytes =
             if shape == KeyValueShape::Whole { live.record.value.length() } else { 0 };
         let lease = shape.lease(live.record.lease);
         Self { live, value_bytes, lease }
     }
 
+    /// Length of the `KeyValue` as protobuf. Empty and zero fields take no bytes, and each tag takes one.
     pub(super) fn encoded_len(&self) -> usize {
-        let delimited = |len| if len == 0 { 0 } else { field_bytes(len) };
-        let numbers = self.numbers();
-        let numbers = numbers.iter().map(|&(_, number)| match number {
+        let bytes_field_len = |len| if len == 0 { 0 } else { delimited_field_bytes(len) };
+        let integer_fields = self.integer_fields();
+        let integer_lens = integer_fields.iter().map(|&(_, number)| match number {
             0 => 0,
             number => 1 + encoded_len_varint(number as u64),
         });
-        delimited(self.live.key.len()) + delimited(self.value_bytes) + numbers.sum::<usize>()
+        bytes_field_len(self.live.key.len())
+            + bytes_field_len(self.value_bytes)
+            + integer_lens.sum::<usize>()
     }
 
     /// Encoded size of this `KeyValue` in `RangeResponse.kvs`, with its tag and length.
     pub(super) fn field_len(&self) -> usize {
-        field_bytes(self.encoded_len())
+        delimited_field_bytes(self.encoded_len())
     }
 
     /// Writes the tag and length that precede this `KeyValue` in `RangeResponse.kvs`. Also reserves space for the `KeyValue`,
-    /// unless its value is [long](LONG_VALUE_BYTES).
-    pub(super) fn encode_length(&self, out: &mut BytesMut) {
+    /// unless its value is [long](LONG_VALUE_BYTES): such a value may be copied in parts.
+    pub(super) fn encode_tag_and_length(&self, out: &mut BytesMut) {
         let bytes = self.encoded_len();
-        if !self.is_long() {
-            out.reserve(field_bytes(bytes));
+        if !self.has_long_value() {
+            out.reserve(delimited_field_bytes(bytes));
         }
         encode_tagged(KVS_TAG, bytes as u64, out);
     }
 
     /// Writes the beginning of a `RangeResponse.kvs` element: all bytes before those of the value.
     pub(super) fn encode_until_value(&self, out: &mut BytesMut) {
-        self.encode_length(out);
-        self.encode_head(out);
+        self.encode_tag_and_length(out);
+        self.encode_before_value(out);
     }
 
     /// Encodes the `KeyValue` up to its value's bytes: key, revisions, version, and the value's tag and length.
-    fn encode_head(&self, out: &mut impl BufMut) {
+    fn encode_before_value(&self, out: &mut impl BufMut) {
         encode_key(self.live.key, out);
-        let [numbers @ .., _] = self.numbers();
-        for (tag, number) in numbers {
+        // The last integer field, the lease, follows the value.
+        let [integer_fields @ .., _] = self.integer_fields();
+        for (tag, number) in integer_fields {
             encode_number(tag, number, out);
         }
         if self.value_bytes > 0 {
@@ -135,17 +143,17 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
     }
 
     /// Whether the value is longer than [`LONG_VALUE_BYTES`].
-    pub(super) fn is_long(&self) -> bool {
+    pub(super) fn has_long_value(&self) -> bool {
         self.value_bytes > LONG_VALUE_BYTES
     }
 
     /// Encodes the lease, the only field of a `KeyValue` that follows the value.
-    pub(super) fn encode_tail(&self, out: &mut impl BufMut) {
+    pub(super) fn encode_after_value(&self, out: &mut impl BufMut) {
         encode_number(LEASE_TAG, self.lease.0, out);
     }
 
     /// Protobuf tags and values of the integer fields of `KeyValue`, in field order. The last, `lease`, is encoded after `value`.
-    fn numbers(&self) -> [(u8, i64); 4] {
+    fn integer_fields(&self) -> [(u8, i64); 4] {
         let record = &self.live.record;
         [
             (CREATE_REVISION_TAG, record.create_revision.0),
@@ -157,14 +165,16 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
 }
 
 impl<'a> KeyValueFields<'a> {
+    /// The value to encode: empty if the shape leaves it out.
     pub(super) fn value(&self) -> StoredValue<'a> {
         if self.value_bytes == 0 { StoredValue::EMPTY } else { self.live.record.value }
     }
 
+    /// Appends the `KeyValue` as protobuf, with its value decompressed.
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        self.encode_head(out);
-        self.value().write(out);
-        self.encode_tail(out);
+        self.encode_before_value(out);
+        self.value().append_uncompressed(out);
+        self.encode_after_value(out);
     }
 }
 
@@ -184,7 +194,7 @@ pub(super) fn encode_tagged(tag: u8, number: u64, out: &mut impl BufMut) {
 
 /// The size of a length-delimited protobuf field with a tag of one byte and `content` bytes.
 #[inline]
-pub(super) fn field_bytes(content: usize) -> usize {
+pub(super) fn delimited_field_bytes(content: usize) -> usize {
     1 + encoded_len_varint(content as u64) + content
 }
 

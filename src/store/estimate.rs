@@ -4,68 +4,75 @@ use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, TxnRequest};
 
 use super::command::{Batch, Command};
-use super::compare::{given_value, orders_values};
-use super::work::{CHECK, COMPARED_KEY, DELETED_KEY, OPERATION};
+use super::compare::{compares_value_order, value_operand};
+use super::work::{CHECK_COST, COMPARED_KEY_COST, DELETED_KEY_COST, OPERATION_COST};
 
 /// The estimated work of a request that has no upper bound, since it depends on the stored data: practically infinite.
-const OPEN_ENDED: usize = usize::MAX / 2;
+const UNBOUNDED_WORK: usize = usize::MAX / 2;
 
 impl Batch {
     /// The most work that applying this batch may take, whatever the store contains, in units of about one copied byte. Half of
     /// `usize::MAX` if there is no such bound.
     pub fn work_max(&self) -> usize {
-        sum(self.commands().iter().map(of_command))
+        capped_sum(self.commands().iter().map(command_work_max))
     }
 }
 
-fn sum(parts: impl Iterator<Item = usize>) -> usize {
-    parts.fold(0, |sum, part| sum.saturating_add(part).min(OPEN_ENDED))
+fn capped_sum(parts: impl Iterator<Item = usize>) -> usize {
+    parts.fold(0, |sum, part| sum.saturating_add(part).min(UNBOUNDED_WORK))
 }
 
-/// The most work that applying a request may take. `OPEN_ENDED` if that depends on the stored data, as for a lease's keys.
-fn of_command(command: &Command) -> usize {
+/// The most work that applying a request may take. `UNBOUNDED_WORK` if that depends on the stored data, as for a lease's keys.
+fn command_work_max(command: &Command) -> usize {
     match command {
-        Command::Put(request) | Command::CompressedPut(request) => of_put(request),
-        Command::DeleteRange(request) => of_deletion(request),
-        Command::Txn(request) | Command::CompressedTxn(request) => of_txn(request),
+        Command::Put(request) | Command::CompressedPut(request) => put_work_max(request),
+        Command::DeleteRange(request) => deletion_work_max(request),
+        Command::Txn(request) | Command::CompressedTxn(request) => txn_work_max(request),
         Command::LeaseRevoke(_)
         | Command::LeaseExpiry(_)
         | Command::V2Expiry(_)
-        | Command::Mirror(_) => OPEN_ENDED,
-        Command::V2(request) if request.recursive => OPEN_ENDED,
-        _ => OPERATION,
+        | Command::Mirror(_) => UNBOUNDED_WORK,
+        Command::V2(request) if request.recursive => UNBOUNDED_WORK,
+        _ => OPERATION_COST,
     }
 }
 
-fn of_put(request: &PutRequest) -> usize {
+/// The most work that a put may take, in units of about one copied byte. `ignore_value` copies a stored value of any length.
+fn put_work_max(request: &PutRequest) -> usize {
     match request.ignore_value {
-        true => OPEN_ENDED,
-        false => OPERATION + request.key.len() + request.value.len(),
+        true => UNBOUNDED_WORK,
+        false => OPERATION_COST + request.key.len() + request.value.len(),
     }
 }
 
-fn of_deletion(request: &DeleteRangeRequest) -> usize {
+/// The most work that a deletion may take, in units of about one copied byte. A range may have any number of keys.
+fn deletion_work_max(request: &DeleteRangeRequest) -> usize {
     match request.range_end.is_empty() {
-        true => OPERATION + DELETED_KEY + request.key.len(),
-        false => OPEN_ENDED,
+        true => OPERATION_COST + DELETED_KEY_COST + request.key.len(),
+        false => UNBOUNDED_WORK,
     }
 }
 
 /// The most work that applying a transaction may take. It counts both branches, since either may be chosen.
-fn of_txn(request: &TxnRequest) -> usize {
+fn txn_work_max(request: &TxnRequest) -> usize {
     let operations = request.success.iter().chain(&request.failure).map(|op| match &op.request {
-        Some(Request::RequestPut(put)) => of_put(put),
-        Some(Request::RequestDeleteRange(delete)) => of_deletion(delete),
-        Some(Request::RequestTxn(nested)) => of_txn(nested),
-        Some(Request::RequestRange(_)) | None => OPERATION,
+        Some(Request::RequestPut(put)) => put_work_max(put),
+        Some(Request::RequestDeleteRange(delete)) => deletion_work_max(delete),
+        Some(Request::RequestTxn(nested)) => txn_work_max(nested),
+        Some(Request::RequestRange(_)) | None => OPERATION_COST,
     });
-    let operations = operations.map(|work| work + CHECK);
-    sum(request.compare.iter().map(of_compare).chain(operations).chain([OPERATION]))
+    // Each operation is also checked once before it runs.
+    let operations = operations.map(|work| work + CHECK_COST);
+    capped_sum(
+        request.compare.iter().map(compare_work_max).chain(operations).chain([OPERATION_COST]),
+    )
 }
 
-fn of_compare(compare: &Compare) -> usize {
-    match orders_values(compare) || !compare.range_end.is_empty() {
-        true => OPEN_ENDED,
-        false => OPERATION + COMPARED_KEY + given_value(compare).len(),
+/// The most work that a compare may take, in units of about one copied byte. A range may have any number of keys, and `<` or `>`
+/// on values reads a stored value of any length.
+fn compare_work_max(compare: &Compare) -> usize {
+    match compares_value_order(compare) || !compare.range_end.is_empty() {
+        true => UNBOUNDED_WORK,
+        false => OPERATION_COST + COMPARED_KEY_COST + value_operand(compare).len(),
     }
 }

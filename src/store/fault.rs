@@ -39,8 +39,9 @@ impl From<Box<Damage>> for StoreFault {
     }
 }
 
-/// Keeps the damage of a failed read as an error. Any other fault gives `None`: the records were read, and are invalid.
-pub(super) fn if_valid<T>(result: Result<T, StoreFault>) -> Checked<Option<T>> {
+/// Turns the result of decoding tables into an option: `None` if the records were read, and are invalid. Damaged files stay an
+/// error.
+pub(super) fn none_if_invalid<T>(result: Result<T, StoreFault>) -> Checked<Option<T>> {
     match result {
         Err(StoreFault { damage: Some(damage), .. }) => Err(damage),
         result => Ok(result.ok()),

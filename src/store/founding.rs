@@ -7,7 +7,7 @@ use urd_base::version::{Feature, UNDERSTOOD};
 use urd_engine::Checked;
 
 use super::keys;
-use super::members::{FIRST_INDEX, FIRST_TERM, Member, remove, write};
+use super::members::{FIRST_INDEX, FIRST_TERM, Member, remove_member, write_member};
 use super::store::Store;
 use super::v2::Numbers;
 
@@ -19,24 +19,26 @@ impl Store {
             "invariant: the store is empty"
         );
         self.set_members(members)?;
+        // The v2 index begins where that of a new etcd cluster with these members would.
         self.state.v2 = Numbers::of_cluster(members.len());
-        self.begin_at(FIRST_INDEX, FIRST_TERM);
+        self.set_log_position(FIRST_INDEX, FIRST_TERM);
         self.publish();
         Ok(())
     }
 
     /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store. Readers see the change at
-    /// once. Sets the highest cluster version of this release, which all new members must understand. The data
-    /// [leave their timeline](Store::branch_off).
+    /// once. Sets the highest cluster version of this release, which all new members must understand. Records that the data
+    /// [branch off](Store::branch_off) from the log of the cluster that they came from.
     pub fn begin_cluster(&mut self, members: &[Member]) -> Checked<()> {
         self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END)?;
         self.engine.insert(keys::VERSION_KEY, &[UNDERSTOOD.highest.0])?;
         self.engine.remove(keys::DOWNGRADE_KEY)?;
+        // Data without v2 changes get the v2 index of a new etcd cluster with these members.
         if self.state.v2 == Numbers::default() {
             self.state.v2 = Numbers::of_cluster(members.len());
         }
         for member in members {
-            write(&mut self.engine, member)?;
+            write_member(&mut self.engine, member)?;
         }
         self.branch_off()
     }
@@ -51,10 +53,10 @@ impl Store {
         term: Term,
     ) -> Checked<()> {
         for id in removed {
-            remove(&mut self.engine, *id)?;
+            remove_member(&mut self.engine, *id)?;
         }
         self.engine.insert(keys::VERSION_KEY, &[Feature::EntriesOfEtcd.needs().0])?;
-        self.begin_at(index, term);
+        self.set_log_position(index, term);
         self.set_members(members)
     }
 
@@ -62,24 +64,27 @@ impl Store {
     pub fn set_members(&mut self, members: &[Member]) -> Checked<()> {
         assert!(self.state.members.is_empty(), "invariant: the store has no members");
         for member in members {
-            write(&mut self.engine, member)?;
+            write_member(&mut self.engine, member)?;
         }
         self.publish_members()
     }
 
-    /// Keeps `member` as the only member, marks the others as removed, and begins a timeline and a log, whose ids are drawn from
-    /// `random`. No raft entry records this change, so the caller must make a checkpoint before any other write.
-    pub fn force_new_cluster(&mut self, member: &Member, random: u64) -> Checked<()> {
+    /// Keeps `member` as the only member, and marks the others as removed, as for `--force-new-cluster`. The new cluster gets a
+    /// new timeline and log id, so that its entries cannot be mistaken for the old cluster's. `seed` makes these ids. No raft
+    /// entry records this change, so the caller must make a checkpoint before any other write.
+    pub fn force_new_cluster(&mut self, member: &Member, seed: u64) -> Checked<()> {
         for other in self.state.members.to_vec().iter().filter(|other| other.id != member.id) {
-            remove(&mut self.engine, MemberId(other.id))?;
+            remove_member(&mut self.engine, MemberId(other.id))?;
         }
-        self.engine.remove(&keys::removed(MemberId(member.id)))?;
+        // The remaining member must not count as removed, and must be a voter.
+        self.engine.remove(&keys::removed_member(MemberId(member.id)))?;
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
-        write(&mut self.engine, &member)?;
+        write_member(&mut self.engine, &member)?;
         self.branch_off()?;
-        let mut random = SplitMix64::new(random);
-        let drawn = Origin::from_random(random.draw());
-        let origin = self.members().history().map_or(drawn, |history| history.origin);
+        let mut random = SplitMix64::new(seed);
+        // The origin names the data from their beginning, so it is new only if they have none yet.
+        let new_origin = Origin::from_random(random.draw());
+        let origin = self.members().history().map_or(new_origin, |history| history.origin);
         self.found(LogId { origin, timeline: Timeline::from_random(random.draw()), is_late: false })
     }
 
@@ -99,12 +104,14 @@ impl Store {
             let pending = history.branch(Timeline::PENDING, self.applied(), self.revision());
             self.engine.insert(keys::HISTORY_KEY, &pending.encode())?;
         }
+        // This range has the log's id, the random marks of its leaders' terms, and the members' disk ids.
         self.engine.remove_range(keys::LOG_ID_KEY, keys::DISKS_END)?;
         self.publish_members()
     }
 
-    /// Records the id of a new cluster's raft log, on which its initial members have agreed, and the history that the id names.
-    /// No raft entry records this change: each of these members makes it. Raises the cluster version to `Feature::Histories`.
+    /// Founds a cluster: records the id of its new raft log, on which its initial members have agreed, and the data's origin and
+    /// timeline from that id. Earlier branches of the history stay. No raft entry records this change: each of these members
+    /// makes it. Raises the cluster version to `Feature::Histories`.
     pub fn found(&mut self, log: LogId) -> Checked<()> {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
@@ -117,15 +124,15 @@ impl Store {
     }
 
     /// Sets the applied index and term of a new store. Its raft log will begin after that entry.
-    fn begin_at(&mut self, applied: Index, term: Term) {
+    fn set_log_position(&mut self, applied: Index, term: Term) {
         assert!(!self.is_applying(), "invariant: the position changes between entries");
         self.state.meta.applied = applied;
         self.state.meta.term = term;
     }
 
-    /// Makes changed records of the members and of the history visible to readers.
+    /// Decodes the changed records of the members and of the cluster's history, and makes them visible to readers.
     fn publish_members(&mut self) -> Checked<()> {
-        self.state.read_members(&self.engine)?;
+        self.state.reload_members(&self.engine)?;
         self.publish();
         Ok(())
     }

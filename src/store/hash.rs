@@ -28,11 +28,11 @@ use super::view::View;
 use super::walk::{Direction, KeyBounds, Walk, WalkProgress};
 
 /// The name of etcd's bucket of keys, which HashKV hashes first.
-const BUCKET: &[u8] = b"key";
+const ETCD_KEY_BUCKET: &[u8] = b"key";
 /// Fixed overhead that each hashed change adds to its size, when it is charged to the `budget_bytes` of a `step` call.
 const CHANGE_COST_BYTES: usize = 64;
 /// Bytes that are hashed at once: CRC-32C is several times as fast on long pieces.
-const PIECE_BYTES: usize = 32 << 10;
+const HASHED_AT_ONCE_BYTES: usize = 32 << 10;
 
 /// The CRC-32C of the keys' history as etcd's `HashKV` returns it, with the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,11 +55,11 @@ pub struct HashScan {
     /// Superseded key versions up to the compacted revision, which HashKV skips. `None` until the scan begins to collect them.
     replaced: Option<ReplacedVersions>,
     /// A resumable search for any live key at `revision`: etcd's HashKV treats compacted revisions differently if there is none.
-    search: Walk,
+    live_key_search: Walk,
     hash: u32,
-    next: ChangeId,
+    next_change: ChangeId,
     /// Encoded changes that are not hashed yet. They are gathered because CRC-32C is faster on long inputs.
-    buffer: BytesMut,
+    unhashed: BytesMut,
 }
 
 impl View {
@@ -81,9 +81,11 @@ impl HashScan {
         let compacted = view.compacted();
         let revision = match revision {
             Revision(0) => newest,
-            asked if asked > Revision(0) && asked < compacted => return Err(Rejected::Compacted),
-            asked if asked > newest => return Err(Rejected::FutureRevision),
-            asked => asked,
+            requested if requested > Revision(0) && requested < compacted => {
+                return Err(Rejected::Compacted);
+            }
+            requested if requested > newest => return Err(Rejected::FutureRevision),
+            requested => requested,
         };
         Ok(Self::up_to(view, revision, compacted))
     }
@@ -91,34 +93,45 @@ impl HashScan {
     /// Begins a HashKV up to the last compacted revision, over the data as they were before that compaction. `None` if superseded
     /// changes may have been removed since, or if nothing was compacted since the member started.
     pub fn before_compaction(view: View) -> Option<Self> {
-        let before = view.compacted_before()?;
-        if view.started_compaction() > before.max(Revision(0)) {
+        let previous_compacted = view.compacted_before()?;
+        if view.started_compaction() > previous_compacted.max(Revision(0)) {
             return None;
         }
         let revision = view.compacted();
-        Some(Self::up_to(view, revision, before))
+        Some(Self::up_to(view, revision, previous_compacted))
     }
 
+    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at `compacted`. Like etcd, it hashes the
+    /// name of the bucket first.
     fn up_to(view: View, revision: Revision, compacted: Revision) -> Self {
         Self {
             view,
             revision,
             compacted,
             replaced: None,
-            search: Walk::new(KeyBounds::all(), ChangeId::last_of(revision), Direction::Ascending),
-            hash: crc32c(BUCKET),
-            next: ChangeId::first_of(Revision(0)),
-            buffer: BytesMut::new(),
+            live_key_search: Walk::new(
+                KeyBounds::all(),
+                ChangeId::last_of(revision),
+                Direction::Ascending,
+            ),
+            hash: crc32c(ETCD_KEY_BUCKET),
+            next_change: ChangeId::first_of(Revision(0)),
+            unhashed: BytesMut::new(),
         }
     }
 
     /// Continues the HashKV over about `budget_bytes` of the store. Returns `None` until the hash is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<HashKv>> {
         let view = self.view.clone();
+        // First set up `replaced`: the versions up to the compacted revision that were overwritten or deleted by the reference
+        // revision. HashKV skips them.
         if self.replaced.is_none() {
-            let Some(kept) = self.find_kept(&view, &mut budget_bytes)? else { return Ok(None) };
+            let Some(reference) = self.find_reference_revision(&view, &mut budget_bytes)? else {
+                return Ok(None);
+            };
             let unsigned = |revision: Revision| revision.0.max(0).cast_unsigned();
-            self.replaced = Some(ReplacedVersions::new(unsigned(self.compacted), unsigned(kept)));
+            self.replaced =
+                Some(ReplacedVersions::new(unsigned(self.compacted), unsigned(reference)));
         }
         if !self.hash_slice(&view, budget_bytes)? {
             return Ok(None);
@@ -130,37 +143,43 @@ impl HashScan {
         }))
     }
 
-    /// Of the key versions up to the compacted revision, HashKV includes only those still current at a certain revision. Returns
-    /// that revision: the requested one, or the compacted one if the requested one has no live key. `None` if `budget` runs out.
-    fn find_kept(&mut self, view: &View, budget: &mut usize) -> Checked<Option<Revision>> {
+    /// Of the key versions up to the compacted revision, HashKV includes only those still current at a reference revision.
+    /// Returns that revision: the requested one, or as in etcd the compacted one if the requested one has no live key. `None` if
+    /// `budget_bytes` run out.
+    fn find_reference_revision(
+        &mut self,
+        view: &View,
+        budget_bytes: &mut usize,
+    ) -> Checked<Option<Revision>> {
         let compacted = self.compacted;
         if compacted < Revision(0) || self.revision < Revision(0) {
             // Skip the search for a live key: with nothing compacted or a negative revision, HashKV hashes no compacted version.
             return Ok(Some(compacted));
         }
-        let mut kept = compacted;
-        let progress = self.search.run(view.snapshot(), budget, |_| {
-            kept = self.revision;
+        let mut reference = compacted;
+        let progress = self.live_key_search.run(view.snapshot(), budget_bytes, |_| {
+            reference = self.revision;
             Ok(ControlFlow::Break(()))
         })?;
-        Ok(if progress == WalkProgress::Done { Some(kept) } else { None })
+        Ok(if progress == WalkProgress::Done { Some(reference) } else { None })
     }
 
-    /// Hashes changes until `budget` is spent. True if the hash is complete.
-    fn hash_slice(&mut self, view: &View, mut budget: usize) -> Checked<bool> {
-        let Self { revision, compacted, replaced, hash, next, buffer, .. } = self;
+    /// Hashes changes until `budget_bytes` are spent. True if the hash is complete.
+    fn hash_slice(&mut self, view: &View, mut budget_bytes: usize) -> Checked<bool> {
+        let Self { revision, compacted, replaced, hash, next_change, unhashed, .. } = self;
         let reader = view.snapshot();
         let replaced = replaced.as_mut().expect("invariant: the search has ended");
-        if !reader.collect_replaced(replaced, &mut budget)? {
+        // Before any change is hashed, find all overwritten or deleted versions that HashKV skips. That may take several calls.
+        if !reader.collect_replaced(replaced, &mut budget_bytes)? {
             return Ok(false);
         }
-        let mut changes = reader.changes((*next).into())?;
+        let mut changes = reader.changes((*next_change).into())?;
         while let Some(id) = changes.peek()?.map(ChangeId::from).filter(|id| id.main <= *revision) {
-            if budget == 0 {
-                *next = id;
+            if budget_bytes == 0 {
+                *next_change = id;
                 return Ok(false);
             }
-            budget = budget.saturating_sub(CHANGE_COST_BYTES);
+            budget_bytes = budget_bytes.saturating_sub(CHANGE_COST_BYTES);
             // Skip what the compaction removes, whether this member has removed it yet or not: superseded versions here, and
             // tombstones below.
             if replaced.skip(&mut changes) {
@@ -168,21 +187,22 @@ impl HashScan {
             }
             let change = changes.try_next()?.expect("invariant: it was peeked");
             if id.main > *compacted || change.is_live {
-                let before = buffer.len();
-                encode_change(id, &change, buffer);
-                budget = budget.saturating_sub(buffer.len() - before);
+                let len_before = unhashed.len();
+                encode_change(id, &change, unhashed);
+                budget_bytes = budget_bytes.saturating_sub(unhashed.len() - len_before);
             }
-            if buffer.len() >= PIECE_BYTES {
-                *hash = crc32c_append(*hash, buffer);
-                buffer.clear();
+            if unhashed.len() >= HASHED_AT_ONCE_BYTES {
+                *hash = crc32c_append(*hash, unhashed);
+                unhashed.clear();
             }
         }
-        *hash = crc32c_append(*hash, &std::mem::take(buffer));
+        *hash = crc32c_append(*hash, &std::mem::take(unhashed));
         Ok(true)
     }
 }
 
-/// Appends the bytes that etcd's HashKV hashes for a change: its revision and its `KeyValue`.
+/// Appends the bytes that etcd's HashKV hashes for a change: its key in etcd's bucket (main revision, `_`, sub revision, and `t`
+/// for a tombstone), and its `KeyValue`.
 fn encode_change(id: ChangeId, change: &HistoryChange<'_>, out: &mut BytesMut) {
     out.put_i64(id.main.0);
     out.put_u8(b'_');
@@ -199,20 +219,26 @@ pub struct StoreHash {
     view: View,
     hash: u32,
     /// The next key to hash in the store's unversioned tables, such as leases and users. `None` once all are hashed.
-    next: Option<Vec<u8>>,
+    next_table_key: Option<Vec<u8>>,
     next_change: urd_engine::ChangeId,
 }
 
 impl StoreHash {
     pub fn new(view: View) -> Self {
-        Self { view, hash: crc32c(&[]), next: Some(Vec::new()), next_change: Default::default() }
+        Self {
+            view,
+            hash: crc32c(&[]),
+            next_table_key: Some(Vec::new()),
+            next_change: Default::default(),
+        }
     }
 
     /// Hashes about `budget_bytes` more of the store's tables and history. Returns `None` until the hash is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<u32>> {
-        let Self { view, hash, next, next_change } = self;
-        // Adds `parts` to the hash. Returns false, and adds nothing, once the budget is spent.
-        let mut add = |parts: &[&[u8]]| {
+        let Self { view, hash, next_table_key, next_change } = self;
+        // Adds the `parts` of one record to the hash. Each costs its length and a fixed amount. Returns false, and adds nothing,
+        // once the budget is spent.
+        let mut add_to_hash = |parts: &[&[u8]]| {
             if budget_bytes == 0 {
                 return false;
             }
@@ -222,18 +248,24 @@ impl StoreHash {
             }
             true
         };
-        if let Some(from) = next.take() {
+        // The tables come first. Once they are hashed, `next_table_key` stays `None`, and later calls continue in the history.
+        if let Some(from) = next_table_key.take() {
             let mut cursor = view.snapshot().cursor_at(&from)?;
             while let Some((key, value)) = cursor.try_next()? {
-                if !add(&[key, value]) {
-                    *next = Some(key.to_vec());
+                if !add_to_hash(&[key, value]) {
+                    *next_table_key = Some(key.to_vec());
                     return Ok(None);
                 }
             }
         }
         let mut cursor = view.snapshot().changes(*next_change)?;
         while let Some(change) = cursor.try_next()? {
-            if !add(&[&change.id.revision.to_be_bytes(), change.key, change.head, change.value]) {
+            if !add_to_hash(&[
+                &change.id.revision.to_be_bytes(),
+                change.key,
+                change.head,
+                change.value,
+            ]) {
                 *next_change = change.id;
                 return Ok(None);
             }

@@ -71,33 +71,40 @@ impl Identify {
         self
     }
 
-    /// The history that this request sets, if any.
+    /// The history that this request sets. `None` if it sets none, or one whose timeline is not chosen yet.
     #[must_use]
     pub fn next_history(&self) -> Option<ClusterHistory> {
         ClusterHistory::decode(&self.history).filter(|next| next.timeline != Timeline::PENDING)
     }
 
+    /// The members and disk ids that this request records. A disk id of 0 means unknown, and is skipped.
     pub fn disks(&self) -> impl Iterator<Item = (MemberId, DiskId)> {
-        let known =
+        let to_ids =
             |(member, disk): (&u64, &u64)| Some((MemberId(*member), DiskId::unless_zero(*disk)?));
-        self.disks.iter().filter_map(known)
+        self.disks.iter().filter_map(to_ids)
     }
 
     /// Stores this request's parts: the next history, unless the timeline has changed since the proposal; the mark, a random
     /// number for a leader's term; and the disks of members that have none yet. `recorded` is the state before the request.
     pub(super) fn apply(&self, engine: &mut Engine, recorded: &Recorded) -> Checked<()> {
-        let current = recorded.history.as_ref().map_or(0, |history| history.timeline.0);
-        if let Some(next) = self.next_history()
-            && current == self.after
+        // `self.after` is the timeline that the proposer saw, or 0 for none.
+        let current_timeline = recorded.history.as_ref().map_or(0, |history| history.timeline.0);
+        if let Some(next_history) = self.next_history()
+            && current_timeline == self.after
         {
-            engine.insert(keys::HISTORY_KEY, &next.encode())?;
+            engine.insert(keys::HISTORY_KEY, &next_history.encode())?;
             // A log that an earlier release or etcd began has no id, and gets it late: from this entry.
             if recorded.log.is_none() {
-                let log = LogId { origin: next.origin, timeline: next.timeline, is_late: true };
+                let log = LogId {
+                    origin: next_history.origin,
+                    timeline: next_history.timeline,
+                    is_late: true,
+                };
                 engine.insert(keys::LOG_ID_KEY, &log.encode())?;
             }
         }
         if let Some(Mark { index, term, number }) = self.mark {
+            // Only the newest `MARKS_MAX` marks are kept.
             if let Some(oldest) = recorded.marks.first()
                 && recorded.marks.len() >= MARKS_MAX
             {
@@ -128,7 +135,8 @@ pub struct Recorded {
 }
 
 impl Recorded {
-    /// Reads the tables. Fails with the fault that `invalid` makes if a record is invalid.
+    /// Reads the cluster's history, the id of its log, the random marks of its leaders' terms, and its members' disk ids. Fails
+    /// with the fault that `invalid` makes if a record is invalid.
     pub(super) fn read(
         reader: &EngineReader,
         invalid: fn() -> StoreFault,
@@ -140,13 +148,13 @@ impl Recorded {
         if let Some(bytes) = reader.get(keys::LOG_ID_KEY)? {
             recorded.log = Some(LogId::decode(bytes).ok_or_else(invalid)?);
         }
-        let mut records = TableScan::new(reader, &keys::mark(0), keys::mark_key)?;
+        let mut records = TableScan::new(reader, &keys::mark(0), keys::parse_mark_key)?;
         while let Some((index, value)) = records.try_next()? {
             let (&[term, number], []) = value.as_chunks::<8>() else { return Err(invalid()) };
             let term = u64::from_be_bytes(term);
             recorded.marks.push(Mark { index, term, number: u64::from_be_bytes(number) });
         }
-        let mut records = TableScan::new(reader, &keys::disk(MemberId(0)), keys::disk_key)?;
+        let mut records = TableScan::new(reader, &keys::disk(MemberId(0)), keys::parse_disk_key)?;
         while let Some((member, value)) = records.try_next()? {
             let disk = value.try_into().ok().map(u64::from_le_bytes).and_then(DiskId::unless_zero);
             recorded.disks.insert(member, disk.ok_or_else(invalid)?);

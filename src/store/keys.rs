@@ -77,7 +77,7 @@ pub(super) const MIRROR_KEY: &[u8] = &[MIRROR];
 pub(super) const HOLD_KEY: &[u8] = &[MIRROR, 0];
 pub(super) const SOURCE_KEY: &[u8] = &[MIRROR, 1];
 pub(super) const DOWNGRADE_KEY: &[u8] = &[DOWNGRADE];
-pub(super) const COMPRESSED_KEY: &[u8] = &[COMPRESSED];
+pub(super) const HAS_COMPRESSED_KEY: &[u8] = &[COMPRESSED];
 pub(super) const HISTORY_KEY: &[u8] = &[HISTORY];
 /// `LOG_ID_KEY..DISKS_END` spans the id of the log, the marks and the table `disk`.
 pub(super) const LOG_ID_KEY: &[u8] = &[HISTORY, 0];
@@ -93,7 +93,7 @@ pub(super) fn alarm(kind: i32, member: u64) -> Vec<u8> {
 }
 
 /// The alarm type and the member id in an `alarm` key; `None` if the key is of another table.
-pub(super) fn alarm_key(key: &[u8]) -> Option<(i32, u64)> {
+pub(super) fn parse_alarm_key(key: &[u8]) -> Option<(i32, u64)> {
     let (kind, member) = key.strip_prefix(&[ALARM])?.split_first_chunk::<4>()?;
     Some((i32::from_be_bytes(*kind), u64::from_be_bytes(member.try_into().ok()?)))
 }
@@ -103,25 +103,26 @@ pub(super) fn member(id: MemberId) -> [u8; 9] {
 }
 
 /// The member id in a `member` key; `None` if the key is of another table.
-pub(super) fn member_key(key: &[u8]) -> Option<MemberId> {
-    number(MEMBER, key).map(MemberId)
+pub(super) fn parse_member_key(key: &[u8]) -> Option<MemberId> {
+    parse_number(MEMBER, key).map(MemberId)
 }
 
-pub(super) fn removed(id: MemberId) -> [u8; 9] {
+pub(super) fn removed_member(id: MemberId) -> [u8; 9] {
     numbered(REMOVED, id.0)
 }
 
 /// The member id in a `removed` key; `None` if the key is of another table.
-pub(super) fn removed_key(key: &[u8]) -> Option<MemberId> {
-    number(REMOVED, key).map(MemberId)
+pub(super) fn parse_removed_key(key: &[u8]) -> Option<MemberId> {
+    parse_number(REMOVED, key).map(MemberId)
 }
 
+/// The key of the random number with which a leader began its term at raft index `index`.
 pub(super) fn mark(index: u64) -> Vec<u8> {
     [&[HISTORY, 1][..], &index.to_be_bytes()].concat()
 }
 
 /// The index in the key of a mark; `None` for any other key.
-pub(super) fn mark_key(key: &[u8]) -> Option<u64> {
+pub(super) fn parse_mark_key(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.strip_prefix(&[HISTORY, 1])?.try_into().ok()?))
 }
 
@@ -130,11 +131,11 @@ pub(super) fn disk(id: MemberId) -> [u8; 9] {
 }
 
 /// The member id in a `disk` key; `None` if the key is of another table.
-pub(super) fn disk_key(key: &[u8]) -> Option<MemberId> {
-    number(DISK, key).map(MemberId)
+pub(super) fn parse_disk_key(key: &[u8]) -> Option<MemberId> {
+    parse_number(DISK, key).map(MemberId)
 }
 
-/// The key of record `number` in a table.
+/// The key of record `number` in a table: the table's byte, and the number in big-endian order.
 pub(super) fn numbered(table: u8, number: u64) -> [u8; 9] {
     let mut key = [table; 9];
     key[1..].copy_from_slice(&number.to_be_bytes());
@@ -142,7 +143,7 @@ pub(super) fn numbered(table: u8, number: u64) -> [u8; 9] {
 }
 
 /// The record number in a key made by `numbered`; `None` if the key is of another table.
-pub(super) fn number(table: u8, key: &[u8]) -> Option<u64> {
+pub(super) fn parse_number(table: u8, key: &[u8]) -> Option<u64> {
     let number = key.strip_prefix(&[table])?;
     Some(u64::from_be_bytes(number.try_into().ok()?))
 }
@@ -152,7 +153,7 @@ pub(super) fn user(name: &[u8]) -> Vec<u8> {
 }
 
 /// The user's name in a key of the table `user`; `None` if the key is of another table.
-pub(super) fn user_key(key: &[u8]) -> Option<&[u8]> {
+pub(super) fn parse_user_key(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[USER])
 }
 
@@ -161,11 +162,12 @@ pub(super) fn role(name: &[u8]) -> Vec<u8> {
 }
 
 /// The role's name in a `role` key; `None` if the key is of another table.
-pub(super) fn role_key(key: &[u8]) -> Option<&[u8]> {
+pub(super) fn parse_role_key(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[ROLE])
 }
 
-pub(super) fn mirror_part(part: u32) -> Vec<u8> {
+/// The key under which a migration stores part number `part` of a revision that spans several raft entries.
+pub(super) fn staged_part(part: u32) -> Vec<u8> {
     [&[MIRROR][..], &part.to_be_bytes()].concat()
 }
 
@@ -180,18 +182,20 @@ pub(super) fn is_auth(key: &[u8]) -> bool {
 }
 
 /// Whether `key` is well-formed for its table. Checks `value` only for the cluster version. Not for the tables of auth and v2.
-pub(super) fn is_sound(key: &[u8], value: &[u8]) -> bool {
+pub(super) fn is_well_formed(key: &[u8], value: &[u8]) -> bool {
     match key.first() {
+        // These keys are the table's byte and an id of 8 bytes.
         Some(&LEASE | &MEMBER | &REMOVED | &DISK) => key.len() == LEASE_KEY_BYTES,
         Some(&ATTACHED) => key.len() >= LEASE_KEY_BYTES,
         Some(&META) => key == META_KEY,
         Some(&VERSION) => key == VERSION_KEY && value.len() == 1,
-        // A migration's progress has only the table's byte. A stored part of a revision adds its number (4).
+        // The key of a migration's progress is only the table's byte. That of a staged part of a revision adds a number of 4
+        // bytes.
         Some(&MIRROR) => matches!(key.len(), 1 | 5) || key == HOLD_KEY || key == SOURCE_KEY,
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
-        Some(&COMPRESSED) => key == COMPRESSED_KEY,
-        Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY || mark_key(key).is_some(),
-        Some(&ALARM) => alarm_key(key).is_some(),
+        Some(&COMPRESSED) => key == HAS_COMPRESSED_KEY,
+        Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY || parse_mark_key(key).is_some(),
+        Some(&ALARM) => parse_alarm_key(key).is_some(),
         _ => false,
     }
 }
@@ -206,12 +210,12 @@ pub(super) fn lease(id: LeaseId) -> [u8; LEASE_KEY_BYTES] {
 }
 
 /// The lease id in a `lease` key; `None` if the key is of another table.
-pub(super) fn lease_key(key: &[u8]) -> Option<LeaseId> {
-    lease_and_rest(key, LEASE).map(|(id, _)| id)
+pub(super) fn parse_lease_key(key: &[u8]) -> Option<LeaseId> {
+    parse_lease_and_rest(key, LEASE).map(|(id, _)| id)
 }
 
 /// Writes the table key that attaches `user_key` to a lease. An empty `user_key` gives the prefix of all the lease's keys.
-pub(super) fn attached(buffer: &mut Vec<u8>, id: LeaseId, user_key: &[u8]) {
+pub(super) fn encode_attached(buffer: &mut Vec<u8>, id: LeaseId, user_key: &[u8]) {
     buffer.clear();
     buffer.extend_from_slice(&table_and_lease(ATTACHED, id));
     buffer.extend_from_slice(user_key);
@@ -224,11 +228,12 @@ pub(super) fn attached_end(id: LeaseId) -> Vec<u8> {
 }
 
 /// The lease id and the user key in an `attached` key; `None` if the key is of another table.
-pub(super) fn attached_key(key: &[u8]) -> Option<(LeaseId, &[u8])> {
-    lease_and_rest(key, ATTACHED)
+pub(super) fn parse_attached_key(key: &[u8]) -> Option<(LeaseId, &[u8])> {
+    parse_lease_and_rest(key, ATTACHED)
 }
 
-fn lease_and_rest(key: &[u8], table: u8) -> Option<(LeaseId, &[u8])> {
+/// Splits a key of `table` into its lease id, with the sign bit flipped back, and the bytes after it. `None` for another table.
+fn parse_lease_and_rest(key: &[u8], table: u8) -> Option<(LeaseId, &[u8])> {
     let (id, rest) = key.strip_prefix(&[table])?.split_first_chunk()?;
     Some((LeaseId(i64::from_be_bytes(*id) ^ i64::MIN), rest))
 }

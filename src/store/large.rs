@@ -17,7 +17,7 @@ use super::change_id::ChangeId;
 use super::draft::{DeferredRead, OPERATION_BYTES, ResponseDraft};
 use super::encoding::{KVS_TAG, KeyValueFields, KeyValueShape};
 use super::range_scan::RangeScan;
-use super::record::{Live, Loaded};
+use super::record::{LiveKeyValue, LoadedKeyValue};
 use super::scan::{RangeSink, Scan, ScanEnd, ScanMeasure};
 use super::view::View;
 use super::work::{self, spend};
@@ -37,34 +37,36 @@ pub struct LargeRead {
     /// The large response without its key-values, which are read from the store while it is sent.
     response: Operation,
     /// The key-values of a range request that were already encoded when its response turned out to be large.
-    begun: Bytes,
+    encoded_prefix: Bytes,
     /// The response's reads of ranges and `prev_kv`s that are still to be measured, in order.
-    waiting: std::vec::IntoIter<DeferredRead>,
+    unmeasured_reads: std::vec::IntoIter<DeferredRead>,
     /// The range or `prev_kv` read that is being measured: (index of its operation, its scan, its encoded size so far).
-    current: Option<(usize, Box<Scan>, ScanMeasure)>,
-    measured: VecDeque<Measured>,
+    current_read: Option<(usize, Box<Scan>, ScanMeasure)>,
+    measured_reads: VecDeque<MeasuredRead>,
     /// Encoded size of the large response's key-values, counting only the ranges and `prev_kv`s that are completely measured.
-    bytes: u64,
+    measured_bytes: u64,
     /// Estimated memory that the unsent response holds, except for the range scan in progress.
     held_bytes: usize,
 }
 
 #[derive(Debug)]
-struct Measured {
-    operation: usize,
+struct MeasuredRead {
+    operation_index: usize,
     scan: Box<Scan>,
     bytes: u64,
     end: ScanEnd,
 }
 
 impl LargeRead {
-    /// Continues a range request after its response turned out to be large. `begun` has the key-values that are already encoded.
-    pub fn range(scan: RangeScan, begun: Bytes) -> Self {
+    /// Continues a range request after its response turned out to be large. `encoded_prefix` has the key-values that are already
+    /// encoded. The running `scan` becomes the response's only read, for operation 0.
+    pub fn range(scan: RangeScan, encoded_prefix: Bytes) -> Self {
         let (view, scan) = scan.into_parts();
         let response = Operation::ResponseRange(RangeResponse::default());
-        let read = Self::draft(view, ResponseDraft { response, reads: Vec::new(), operations: 0 });
-        let current = Some((0, Box::new(scan), ScanMeasure::default()));
-        Self { held_bytes: begun.len(), begun, current, ..read }
+        let read =
+            Self::draft(view, ResponseDraft { response, reads: Vec::new(), operation_count: 0 });
+        let current_read = Some((0, Box::new(scan), ScanMeasure::default()));
+        Self { held_bytes: encoded_prefix.len(), encoded_prefix, current_read, ..read }
     }
 
     /// Prepares to read from `view` the key-values that the response in `draft` lacks.
@@ -72,84 +74,91 @@ impl LargeRead {
         Self {
             view,
             response: draft.response,
-            begun: Bytes::new(),
-            waiting: draft.reads.into_iter(),
-            current: None,
-            measured: VecDeque::new(),
-            bytes: 0,
-            held_bytes: draft.operations * OPERATION_BYTES,
+            encoded_prefix: Bytes::new(),
+            unmeasured_reads: draft.reads.into_iter(),
+            current_read: None,
+            measured_reads: VecDeque::new(),
+            measured_bytes: 0,
+            held_bytes: draft.operation_count * OPERATION_BYTES,
         }
     }
 
-    /// Adds up the response's length until about `budget_bytes` have been read. True once the length is known.
+    /// Adds up the encoded size of the response's key-values, one range or `prev_kv` read after the other, until about
+    /// `budget_bytes` have been read. True once the length is known.
     pub fn measure(&mut self, mut budget_bytes: usize) -> Checked<bool> {
         let snapshot = self.view.snapshot();
         loop {
-            if self.current.is_none()
-                && let Some(read) = self.waiting.next()
+            if self.current_read.is_none()
+                && let Some(read) = self.unmeasured_reads.next()
             {
-                let scan = Box::new(read.scan(&self.view)?);
-                self.current = Some((read.operation, scan, ScanMeasure::default()));
+                let scan = Box::new(read.begin_scan(&self.view)?);
+                self.current_read = Some((read.operation_index, scan, ScanMeasure::default()));
             }
-            let Some((operation, mut scan, mut measure)) = self.current.take() else { break };
+            let Some((operation_index, mut scan, mut measure)) = self.current_read.take() else {
+                break;
+            };
             let Some(end) = scan.measure(snapshot, &mut budget_bytes, &mut measure)? else {
-                self.current = Some((operation, scan, measure));
+                self.current_read = Some((operation_index, scan, measure));
                 return Ok(false);
             };
-            let bytes = measure.bytes.0;
-            self.bytes += bytes;
+            let bytes = measure.encoded.bytes;
+            self.measured_bytes += bytes;
             self.held_bytes += scan.held_bytes();
-            self.measured.push_back(Measured { operation, scan, bytes, end });
-            spend(&mut budget_bytes, work::OPERATION);
+            self.measured_reads.push_back(MeasuredRead { operation_index, scan, bytes, end });
+            spend(&mut budget_bytes, work::OPERATION_COST);
             if budget_bytes == 0 {
                 break;
             }
         }
-        Ok(self.waiting.len() == 0)
+        Ok(self.unmeasured_reads.len() == 0)
     }
 
     /// Encoded size of the key-values measured so far: a lower bound of the large response's length.
     pub fn bytes(&self) -> u64 {
-        let current = self.current.as_ref().map_or(0, |(.., measure)| measure.bytes.0);
-        self.begun.len() as u64 + self.bytes + current
+        let current = self.current_read.as_ref().map_or(0, |(.., measure)| measure.encoded.bytes);
+        self.encoded_prefix.len() as u64 + self.measured_bytes + current
     }
 
     /// Estimated memory that the unsent response holds. It grows while a range is sorted, but not after the response is measured.
     pub fn held_bytes(&self) -> usize {
-        self.held_bytes + self.current.as_ref().map_or(0, |(_, scan, _)| scan.held_bytes())
+        self.held_bytes + self.current_read.as_ref().map_or(0, |(_, scan, _)| scan.held_bytes())
     }
 
-    /// Turns the response into a message to encode, with `head` as its header. [`LargeRead::measure`] must have returned true.
-    pub fn into_message(mut self, head: ResponseHeader) -> LargeMessage {
-        let is_measured = self.current.is_none() && self.waiting.len() == 0;
+    /// Turns the response into a message to encode, with the given `header`. [`LargeRead::measure`] must have returned true.
+    pub fn into_message(mut self, header: ResponseHeader) -> LargeMessage {
+        let is_measured = self.current_read.is_none() && self.unmeasured_reads.len() == 0;
         assert!(is_measured, "invariant: the response's length is known");
         *match &mut self.response {
             Operation::ResponseRange(response) => &mut response.header,
             Operation::ResponsePut(response) => &mut response.header,
             Operation::ResponseDeleteRange(response) => &mut response.header,
             Operation::ResponseTxn(response) => &mut response.header,
-        } = Some(head);
-        let mut layout =
-            Layout { message: LargeMessage::new(self.view), measured: self.measured, operation: 0 };
-        layout.message.push_bytes(self.begun);
-        layout.add(self.response);
-        assert!(layout.measured.is_empty(), "invariant: each read belongs to an operation");
-        layout.message
+        } = Some(header);
+        let mut builder = MessageBuilder {
+            message: LargeMessage::new(self.view),
+            measured_reads: self.measured_reads,
+            operation_index: 0,
+        };
+        builder.message.push_bytes(self.encoded_prefix);
+        builder.add_response(self.response);
+        assert!(builder.measured_reads.is_empty(), "invariant: each read belongs to an operation");
+        builder.message
     }
 }
 
 /// Lays out a response as a sequence of encoded bytes and of range scans that are encoded later.
-struct Layout {
+struct MessageBuilder {
     message: LargeMessage,
-    measured: VecDeque<Measured>,
-    /// Index of the next range, put or deletion to add to the response. Used to find that operation's key-values in `measured`.
-    operation: usize,
+    measured_reads: VecDeque<MeasuredRead>,
+    /// Index of the next range, put or deletion to add to the response. Used to find that operation's key-values in
+    /// `measured_reads`.
+    operation_index: usize,
 }
 
-impl Layout {
+impl MessageBuilder {
     /// Appends an operation's response to the outgoing message. The key-values of a range come before its other fields, those of
     /// a put or a deletion after them.
-    fn add(&mut self, response: Operation) {
+    fn add_response(&mut self, response: Operation) {
         match response {
             Operation::ResponseRange(response) => {
                 let end = self.add_key_values(KVS_TAG);
@@ -178,40 +187,47 @@ impl Layout {
     /// Adds the key-values of the response's next range, put or deletion, as a scan that runs while the response is sent. Returns
     /// the scan's `more` and `count`, or `None` if that operation reads no key-values.
     fn add_key_values(&mut self, tag: u8) -> Option<ScanEnd> {
-        let operation = self.operation;
-        self.operation += 1;
-        let Measured { scan, bytes, end, .. } =
-            self.measured.pop_front_if(|measured| measured.operation == operation)?;
-        self.message.left += bytes;
-        self.message.pieces.push_back(Piece::Range { scan, tag, left: bytes });
+        let operation_index = self.operation_index;
+        self.operation_index += 1;
+        let MeasuredRead { scan, bytes: encoded_bytes, end, .. } = self
+            .measured_reads
+            .pop_front_if(|measured| measured.operation_index == operation_index)?;
+        self.message.left_bytes += encoded_bytes;
+        self.message.pieces.push_back(Piece::Range { scan, tag, left_bytes: encoded_bytes });
         Some(end)
     }
 
     /// Adds an element of `TxnResponse.responses`. The protobuf tags and lengths before it are filled in once its size is known.
     fn add_to_txn(&mut self, response: Option<Operation>) {
-        let place = self.message.pieces.len();
-        let before = self.message.left;
+        let prefix_index = self.message.pieces.len();
+        let len_before = self.message.left_bytes;
+        // A placeholder for the prefix. While the message is built, `left_bytes` is its length so far.
         self.message.push_bytes(Bytes::new());
-        let mut head = BytesMut::new();
-        encode_key(RESPONSES_FIELD, WireType::LengthDelimited, &mut head);
+        let mut prefix = BytesMut::new();
+        encode_key(RESPONSES_FIELD, WireType::LengthDelimited, &mut prefix);
         if let Some(response) = response {
             // The field number of the response in the oneof of `ResponseOp`.
-            let field = match &response {
+            let field_number = match &response {
                 Operation::ResponseRange(_) => 1,
                 Operation::ResponsePut(_) => 2,
                 Operation::ResponseDeleteRange(_) => 3,
                 Operation::ResponseTxn(_) => 4,
             };
-            self.add(response);
-            let bytes = self.message.left - before;
-            encode_varint((key_len(field) + encoded_len_varint(bytes)) as u64 + bytes, &mut head);
-            encode_key(field, WireType::LengthDelimited, &mut head);
-            encode_varint(bytes, &mut head);
+            self.add_response(response);
+            let response_bytes = self.message.left_bytes - len_before;
+            // The length of the `ResponseOp`, and then the tag and the length of its only field.
+            encode_varint(
+                (key_len(field_number) + encoded_len_varint(response_bytes)) as u64
+                    + response_bytes,
+                &mut prefix,
+            );
+            encode_key(field_number, WireType::LengthDelimited, &mut prefix);
+            encode_varint(response_bytes, &mut prefix);
         } else {
-            encode_varint(0, &mut head);
+            encode_varint(0, &mut prefix);
         }
-        self.message.left += head.len() as u64;
-        self.message.pieces[place] = Piece::Bytes(head.freeze());
+        self.message.left_bytes += prefix.len() as u64;
+        self.message.pieces[prefix_index] = Piece::Bytes(prefix.freeze());
     }
 }
 
@@ -221,19 +237,19 @@ pub struct LargeMessage {
     view: View,
     pieces: VecDeque<Piece>,
     /// Bytes of the large response that are not encoded yet.
-    left: u64,
+    left_bytes: u64,
     /// A long value that did not fit into the previous part of the response. The next part continues it.
-    long: Option<LongValue>,
+    unfinished_value: Option<LongValue>,
 }
 
 #[derive(Debug)]
 enum Piece {
     Bytes(Bytes),
-    /// Key-values of the response that `scan` has yet to read: `left` encoded bytes, in fields with the protobuf `tag`.
+    /// Key-values of the response that `scan` has yet to read: `left_bytes` when encoded, in fields with the protobuf `tag`.
     Range {
         scan: Box<Scan>,
         tag: u8,
-        left: u64,
+        left_bytes: u64,
     },
 }
 
@@ -241,117 +257,129 @@ enum Piece {
 struct LongValue {
     id: ChangeId,
     /// Number of the value's bytes that were already written to the response.
-    made: usize,
+    written_bytes: usize,
     /// A long value, decompressed once for all parts of the response. `None` if it is stored plain, or too long to keep.
     decompressed: Option<Bytes>,
 }
 
 impl LargeMessage {
     fn new(view: View) -> Self {
-        Self { view, pieces: VecDeque::new(), left: 0, long: None }
+        Self { view, pieces: VecDeque::new(), left_bytes: 0, unfinished_value: None }
     }
 
     fn push_bytes(&mut self, bytes: Bytes) {
-        self.left += bytes.len() as u64;
+        self.left_bytes += bytes.len() as u64;
         self.pieces.push_back(Piece::Bytes(bytes));
     }
 
     /// Bytes of the large response that are not encoded yet: at first its whole length, at the end 0.
     pub fn left(&self) -> u64 {
-        self.left
+        self.left_bytes
     }
 
-    /// Encodes the next `space` bytes of the large response, or more by up to one short key-value. Returns fewer bytes, or none,
+    /// Encodes the next `part_bytes` of the large response, or more by up to one short key-value. Returns fewer bytes, or none,
     /// if the range scan has spent its budget on records that it skips.
-    pub fn part(&mut self, space: usize) -> Checked<Bytes> {
-        let mut out = BytesMut::with_capacity(space);
+    pub fn part(&mut self, part_bytes: usize) -> Checked<Bytes> {
+        let mut out = BytesMut::with_capacity(part_bytes);
         let view = &self.view;
         let mut work = PART_WORK_BYTES;
-        while out.len() < space
+        while out.len() < part_bytes
             && let Some(piece) = self.pieces.front_mut()
         {
-            let before = out.len();
+            let len_before = out.len();
             match piece {
                 Piece::Bytes(bytes) => {
-                    out.put_slice(&bytes.split_to(bytes.len().min(space - before)));
+                    out.put_slice(&bytes.split_to(bytes.len().min(part_bytes - len_before)));
                     if bytes.is_empty() {
                         self.pieces.pop_front();
                     }
                 }
-                Piece::Range { left: 0, .. } => drop(self.pieces.pop_front()),
-                Piece::Range { left, .. } if self.long.is_some() => {
-                    if let Some(long) = &mut self.long
-                        && long.copy(view, space - before, &mut out)?
+                // `left_bytes` is the measured size of the range's key-values that are not encoded yet.
+                Piece::Range { left_bytes: 0, .. } => drop(self.pieces.pop_front()),
+                // Finish a long value that did not fit, before the scan continues.
+                Piece::Range { left_bytes, .. } if self.unfinished_value.is_some() => {
+                    if let Some(unfinished_value) = &mut self.unfinished_value
+                        && unfinished_value.copy_part(view, part_bytes - len_before, &mut out)?
                     {
-                        self.long = None;
+                        self.unfinished_value = None;
                     }
-                    *left -= (out.len() - before) as u64;
+                    *left_bytes -= (out.len() - len_before) as u64;
                 }
-                Piece::Range { scan, tag, left } => {
-                    let mut sink = Part { out: &mut out, space, tag: *tag, long: &mut self.long };
+                Piece::Range { scan, tag, left_bytes } => {
+                    let mut sink = PartSink {
+                        out: &mut out,
+                        part_bytes,
+                        tag: *tag,
+                        unfinished_value: &mut self.unfinished_value,
+                    };
                     let end = scan.step(view.snapshot(), &mut work, &mut sink)?;
-                    *left -= (out.len() - before) as u64;
-                    if self.long.is_none() && *left > 0 {
+                    *left_bytes -= (out.len() - len_before) as u64;
+                    // The scan has paused, because the part is full or its budget is spent.
+                    if self.unfinished_value.is_none() && *left_bytes > 0 {
                         assert!(end.is_none(), "invariant: a range is as long as it was measured");
                         break;
                     }
-                    if work == 0 && self.long.is_none() {
+                    if work == 0 && self.unfinished_value.is_none() {
                         break;
                     }
                 }
             }
         }
-        self.left -= out.len() as u64;
+        self.left_bytes -= out.len() as u64;
         Ok(out.freeze())
     }
 }
 
 /// Encodes scanned key-values into one part of a large response until it is full. A long value that does not fit is deferred.
-struct Part<'a> {
+struct PartSink<'a> {
     out: &'a mut BytesMut,
-    space: usize,
+    part_bytes: usize,
     tag: u8,
-    long: &'a mut Option<LongValue>,
+    unfinished_value: &'a mut Option<LongValue>,
 }
 
-impl RangeSink for Part<'_> {
-    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> Checked<usize> {
+impl RangeSink for PartSink<'_> {
+    /// Encodes a key-value into the current part of a large response. Of a long value that does not fit, it writes only the bytes
+    /// before the value, and leaves the rest to `unfinished_value`. Returns `usize::MAX` as the cost if the scan must pause.
+    fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
         let fields = KeyValueFields::of(live, shape);
-        let begin = self.out.len();
-        if fields.is_long() && self.out.len() + fields.field_len() > self.space {
+        let tag_offset = self.out.len();
+        if fields.has_long_value() && self.out.len() + fields.field_len() > self.part_bytes {
             fields.encode_until_value(self.out);
             // The encoder writes the tag of `RangeResponse.kvs`, but a `prev_kv` has another one.
-            self.out[begin] = self.tag;
-            *self.long = Some(LongValue { id: live.id, made: 0, decompressed: None });
+            self.out[tag_offset] = self.tag;
+            *self.unfinished_value =
+                Some(LongValue { id: live.id, written_bytes: 0, decompressed: None });
             // This cost spends the scan's whole budget, so that it stops here.
             return Ok(usize::MAX);
         }
-        let bytes = self.out.push(live, shape)?;
-        self.out[begin] = self.tag;
-        Ok(if self.out.len() < self.space { bytes } else { usize::MAX })
+        let encoded_bytes = self.out.push(live, shape)?;
+        self.out[tag_offset] = self.tag;
+        Ok(if self.out.len() < self.part_bytes { encoded_bytes } else { usize::MAX })
     }
 }
 
 impl LongValue {
-    /// Appends up to `space` more bytes of a long value to `out`. Returns true once its key-value is completely encoded.
-    fn copy(&mut self, view: &View, space: usize, out: &mut BytesMut) -> Checked<bool> {
-        let live = Loaded::known(view.snapshot(), self.id)?;
+    /// Appends up to `free_bytes` more of a long value to `out`. Returns true once its key-value is completely encoded.
+    fn copy_part(&mut self, view: &View, free_bytes: usize, out: &mut BytesMut) -> Checked<bool> {
+        let live = LoadedKeyValue::read_existing(view.snapshot(), self.id)?;
         let fields = KeyValueFields::of(&live, KeyValueShape::Whole);
         let value = fields.value();
-        let end = value.len().min(self.made.saturating_add(space));
-        let part = self.made..end;
+        let end = value.len().min(self.written_bytes.saturating_add(free_bytes));
+        let part = self.written_bytes..end;
         if part.len() == value.len() {
-            value.write(out);
-        } else if value.is_kept_decompressed() {
+            value.append_uncompressed(out);
+        } else if value.should_cache_decompressed() {
             out.put_slice(&self.decompressed.get_or_insert_with(|| value.to_bytes())[part]);
         } else {
+            // The value is not compressed, or is too long to cache: then it is decompressed again for each part.
             value.with(|value| out.put_slice(&value[part]));
         }
-        self.made = end;
-        let is_over = end == value.len();
-        if is_over {
-            fields.encode_tail(out);
+        self.written_bytes = end;
+        let is_complete = end == value.len();
+        if is_complete {
+            fields.encode_after_value(out);
         }
-        Ok(is_over)
+        Ok(is_complete)
     }
 }

@@ -40,18 +40,23 @@ impl Lease {
         if self.remaining == 0 { self.ttl } else { self.remaining }
     }
 
-    /// Whether these bytes are a valid lease.
-    pub(super) fn is_sound(mut bytes: &[u8]) -> bool {
+    /// Whether `bytes` is a valid record of the table `lease`: three varints.
+    pub(super) fn is_valid_record(mut bytes: &[u8]) -> bool {
         (0..3).all(|_| decode_varint(&mut bytes).is_ok())
     }
 
     /// Decodes a record of the table `lease`. Panics if it is invalid.
     pub fn read(mut bytes: &[u8]) -> Self {
-        let mut number =
+        let mut next_varint =
             || decode_varint(&mut bytes).expect("invariant: a lease's numbers are whole");
-        Self { ttl: number() as i64, remaining: number() as i64, granted: Index(number()) }
+        Self {
+            ttl: next_varint() as i64,
+            remaining: next_varint() as i64,
+            granted: Index(next_varint()),
+        }
     }
 
+    /// The lease's record: varints of its TTL, its remaining TTL, and the raft index of its grant.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut record = Vec::new();
         for number in [self.ttl as u64, self.remaining as u64, self.granted.0] {
@@ -97,14 +102,14 @@ pub(super) fn remove(engine: &mut Engine, id: LeaseId) -> Checked<bool> {
 }
 
 /// The keys that are attached to a lease, in ascending order from `from` on.
-pub(super) fn attached<'a>(
+pub(super) fn attached_keys<'a>(
     reader: &'a EngineReader,
     id: LeaseId,
     from: &[u8],
 ) -> Checked<AttachedKeys<'a>> {
-    let mut place = Vec::new();
-    keys::attached(&mut place, id, from);
-    reader.cursor_in(&place, keys::attached_end(id)).map(AttachedKeys)
+    let mut start_key = Vec::new();
+    keys::encode_attached(&mut start_key, id, from);
+    reader.cursor_in(&start_key, keys::attached_end(id)).map(AttachedKeys)
 }
 
 /// Reads the keys that are attached to a lease, in their order.
@@ -113,7 +118,7 @@ pub(super) struct AttachedKeys<'a>(TableCursor<'a>);
 impl<'a> AttachedKeys<'a> {
     pub(super) fn try_next(&mut self) -> Checked<Option<&'a [u8]>> {
         let record = self.0.try_next()?;
-        Ok(record.and_then(|(key, _)| keys::attached_key(key)).map(|(_, user_key)| user_key))
+        Ok(record.and_then(|(key, _)| keys::parse_attached_key(key)).map(|(_, user_key)| user_key))
     }
 }
 
@@ -122,48 +127,49 @@ impl View {
         find(self.snapshot(), id)
     }
 
-    /// Calls `show` for up to `leases_max` leases, from `from` on, sorted by id. Returns the next id, if there are more.
+    /// Calls `visit` for up to `leases_max` leases, from `from` on, sorted by id. Returns the next id, if there are more.
     pub fn for_each_lease(
         &self,
         from: LeaseId,
         leases_max: usize,
-        mut show: impl FnMut(LeaseId, Lease),
+        mut visit: impl FnMut(LeaseId, Lease),
     ) -> Checked<Option<LeaseId>> {
-        let mut records = TableScan::new(self.snapshot(), &keys::lease(from), keys::lease_key)?;
-        for shown in 0.. {
+        let mut records =
+            TableScan::new(self.snapshot(), &keys::lease(from), keys::parse_lease_key)?;
+        for visited in 0.. {
             let Some((id, value)) = records.try_next()? else { break };
-            if shown == leases_max {
+            if visited == leases_max {
                 return Ok(Some(id));
             }
-            show(id, Lease::read(value));
+            visit(id, Lease::read(value));
         }
         Ok(None)
     }
 
-    /// Calls `show` for the keys attached to a lease, from `from` on in key order, up to about `bytes_max` bytes of keys. Returns
-    /// the next key, if there are more.
+    /// Calls `visit` for the keys attached to a lease, from `from` on in key order, up to about `bytes_max` bytes of keys.
+    /// Returns the next key, if there are more.
     pub fn for_each_attached(
         &self,
         id: LeaseId,
         from: &[u8],
         bytes_max: usize,
-        mut show: impl FnMut(&[u8]),
+        mut visit: impl FnMut(&[u8]),
     ) -> Checked<Option<Vec<u8>>> {
-        let mut bytes = 0;
-        let mut user_keys = attached(self.snapshot(), id, from)?;
+        let mut spent_bytes = 0;
+        let mut user_keys = attached_keys(self.snapshot(), id, from)?;
         while let Some(user_key) = user_keys.try_next()? {
-            if bytes >= bytes_max {
+            if spent_bytes >= bytes_max {
                 return Ok(Some(user_key.to_vec()));
             }
-            bytes += user_key.len() + ATTACHED_COST_BYTES;
-            show(user_key);
+            spent_bytes += user_key.len() + ATTACHED_COST_BYTES;
+            visit(user_key);
         }
         Ok(None)
     }
 
     /// Counts the keys attached to a lease, up to `max`.
     pub fn count_attached(&self, id: LeaseId, max: usize) -> Checked<usize> {
-        let mut user_keys = attached(self.snapshot(), id, &[])?;
+        let mut user_keys = attached_keys(self.snapshot(), id, &[])?;
         let mut count = 0;
         while count < max && user_keys.try_next()?.is_some() {
             count += 1;
@@ -179,15 +185,16 @@ impl View {
 
     /// The ids of the leases that came from etcd in a migration and may not expire yet, ascending. This reads all leases.
     pub fn held_leases(&self) -> Checked<Vec<LeaseId>> {
-        let mut held = Vec::new();
+        let mut held_ids = Vec::new();
+        // After a migration, the hold keeps the leases that were granted up to its end from expiring.
         if let Some(hold) = self.hold() {
             self.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
                 if hold.covers(lease.granted) {
-                    held.push(id);
+                    held_ids.push(id);
                 }
             })?;
         }
-        Ok(held)
+        Ok(held_ids)
     }
 }
 

@@ -12,10 +12,12 @@ pub(super) struct LeaseWriter<'a> {
     pub(super) engine: &'a mut Engine,
     /// Raft index of the entry that is being applied.
     pub(super) index: Index,
-    pub(super) changes: &'a mut Vec<LeaseChange>,
+    pub(super) lease_changes: &'a mut Vec<LeaseChange>,
 }
 
 impl LeaseWriter<'_> {
+    /// Creates a lease of `ttl` seconds, and reports it in `lease_changes` for the leader's expiry timers. The proposer must have
+    /// chosen the id: 0 is refused.
     pub(super) fn grant(&mut self, id: LeaseId, ttl: i64) -> Result<(), RequestFailure> {
         if id == Lease::NONE {
             return Err(Rejected::LeaseNotFound.into());
@@ -24,12 +26,12 @@ impl LeaseWriter<'_> {
             return Err(Rejected::LeaseExists.into());
         }
         insert(self.engine, id, &Lease { ttl, remaining: 0, granted: self.index })?;
-        self.changes.push(LeaseChange::Granted { id, ttl });
+        self.lease_changes.push(LeaseChange::Granted { id, ttl });
         Ok(())
     }
 
     /// Records the remaining TTLs of leases for the next leader. Skips leases that were revoked since the leader read the TTLs.
-    pub(super) fn checkpoint(&mut self, request: &LeaseCheckpoints) -> Checked<()> {
+    pub(super) fn record_remaining_ttls(&mut self, request: &LeaseCheckpoints) -> Checked<()> {
         for checkpoint in &request.checkpoints {
             let id = LeaseId(checkpoint.id);
             let remaining = checkpoint.remaining_ttl;
@@ -45,11 +47,12 @@ impl LeaseWriter<'_> {
         Ok(find(self.engine, id)?.filter(|lease| lease.granted <= as_of))
     }
 
-    /// Removes a lease that exists, and has no keys left.
+    /// Removes a lease that exists and has no keys left, and reports it in `lease_changes` for the leader's expiry timers.
+    /// `expired` is false if a client has revoked it.
     pub(super) fn remove(&mut self, id: LeaseId, expired: bool) -> Checked<()> {
-        let found = remove(self.engine, id)?;
-        assert!(found, "invariant: lease {id} was found");
-        self.changes.push(LeaseChange::Revoked { id, expired });
+        let existed = remove(self.engine, id)?;
+        assert!(existed, "invariant: lease {id} was found");
+        self.lease_changes.push(LeaseChange::Revoked { id, expired });
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use urd_proto::authpb;
 use urd_proto::etcdserverpb::AlarmMember;
 
 use super::change_id::ChangeId;
-use super::compressed::for_record;
+use super::compressed::compress_if_worthwhile;
 use super::fault::StoreFault;
 use super::lease::Lease;
 use super::meta::Meta;
@@ -71,6 +71,7 @@ pub struct ImportedTables {
 impl ImportedTables {
     /// Adds a lease. `remaining` is its remaining TTL in seconds; 0 means all of `ttl`.
     pub fn lease(&mut self, id: LeaseId, ttl: i64, remaining: i64) {
+        // No raft entry has granted an imported lease, so its index is 0.
         let record = Lease { ttl, remaining, granted: Index(0) }.encode();
         self.records.insert(keys::lease(id).to_vec(), record);
         self.leases.insert(id);
@@ -82,7 +83,8 @@ impl ImportedTables {
 
     /// Sets whether authentication is enabled, and the auth revision.
     pub fn auth(&mut self, is_enabled: bool, revision: u64) {
-        if let Some(record) = auth::numbers(is_enabled, revision) {
+        // The defaults of a new cluster need no record.
+        if let Some(record) = auth::status_record(is_enabled, revision) {
             self.records.insert(keys::AUTH_KEY.to_vec(), record);
         }
     }
@@ -90,16 +92,17 @@ impl ImportedTables {
     /// Adds a user. Fails for example if its name is not UTF-8.
     pub fn user(&mut self, mut user: authpb::User) -> Result<(), &'static str> {
         user.roles.sort_unstable();
-        self.auth_record(keys::user(&user.name), user.encode_to_vec())
+        self.add_auth_record(keys::user(&user.name), user.encode_to_vec())
     }
 
     pub fn role(&mut self, mut role: authpb::Role) -> Result<(), &'static str> {
         role.key_permission.sort_by(|a, b| a.key.cmp(&b.key));
-        self.auth_record(keys::role(&role.name), role.encode_to_vec())
+        self.add_auth_record(keys::role(&role.name), role.encode_to_vec())
     }
 
-    fn auth_record(&mut self, key: Vec<u8>, record: Vec<u8>) -> Result<(), &'static str> {
-        if !auth::is_sound(&key, &record) {
+    /// Adds the encoded record of a user or a role. Fails if the store could not decode it.
+    fn add_auth_record(&mut self, key: Vec<u8>, record: Vec<u8>) -> Result<(), &'static str> {
+        if !auth::is_valid_record(&key, &record) {
             return Err("the name is empty, or not UTF-8");
         }
         self.records.insert(key, record);
@@ -108,15 +111,16 @@ impl ImportedTables {
 
     /// Adds a record of v2's tables.
     pub fn v2(&mut self, key: &[u8], record: &[u8]) -> Result<(), &'static str> {
-        if !keys::is_v2(key) || !v2::is_sound(key, record) {
+        if !keys::is_v2(key) || !v2::is_valid_record(key, record) {
             return Err("no record of v2's keys");
         }
         self.records.insert(key.to_vec(), record.to_vec());
         Ok(())
     }
 
-    /// Builds the store in an empty engine. `changes` returns all changes in the order of revisions, and is called twice.
-    /// `after_change` is called after each change, so that the caller can write a checkpoint to free memory.
+    /// Builds the store in an empty engine. `changes` returns all changes in the order of revisions. It is called twice: first to
+    /// check them and to find keys whose lease is missing, then to write them. `after_change` is called after each change, so
+    /// that the caller can write a checkpoint to free memory.
     pub fn build<'a, E, I: Iterator<Item = Result<ImportedChange<'a>, E>>>(
         self,
         position: &LoadPosition,
@@ -124,7 +128,7 @@ impl ImportedTables {
         engine: Engine,
         mut after_change: impl FnMut(&mut Engine) -> Result<(), E>,
     ) -> Result<Store, LoadError<E>> {
-        let mut loader = Loader::new(engine, self.check(changes())?);
+        let mut loader = Loader::new(engine, self.check_changes(changes())?);
         for change in changes() {
             loader.add(&change.map_err(LoadError::Other)?)?;
             after_change(loader.engine()).map_err(LoadError::Other)?;
@@ -134,44 +138,52 @@ impl ImportedTables {
 
     /// Checks that the imported changes are valid and ascend by revision. Returns the orphans: if a live key names a lease
     /// that does not exist, its newest change is an orphan.
-    fn check<'a, E>(
+    fn check_changes<'a, E>(
         &self,
         changes: impl Iterator<Item = Result<ImportedChange<'a>, E>>,
     ) -> Result<Orphans, LoadError<E>> {
         let mut orphans = BTreeMap::new();
-        let mut last = None;
+        let mut last_change = None;
         for change in changes {
             let change = change.map_err(LoadError::Other)?;
-            let at = next_id(&change, &mut last)?;
+            let change_id = check_next_change(&change, &mut last_change)?;
             let lease = change.put.map_or(Lease::NONE, |put| put.lease);
             if lease == Lease::NONE || self.leases.contains(&lease) {
                 orphans.remove(change.key);
             } else {
-                orphans.insert(change.key, at);
+                orphans.insert(change.key, change_id);
             }
         }
-        Ok(Orphans(orphans.into_values().collect()))
+        Ok(Orphans { changes: orphans.into_values().collect() })
     }
 }
 
 /// The newest changes of live keys that name a missing lease. As in etcd, such a key is kept without a lease.
 #[derive(Clone, Debug, Default)]
-pub struct Orphans(BTreeSet<ChangeId>);
+pub struct Orphans {
+    changes: BTreeSet<ChangeId>,
+}
 
 /// A store that is being built from changes, which arrive in the order of revisions.
 #[derive(Debug)]
 pub struct Loader {
     engine: Engine,
     orphans: Orphans,
-    last: Option<ChangeId>,
+    last_change: Option<ChangeId>,
     scratch: Scratch,
-    compressed: Vec<u8>,
+    compression_buffer: Vec<u8>,
 }
 
 impl Loader {
     /// Begins in an empty engine.
     pub fn new(engine: Engine, orphans: Orphans) -> Self {
-        Self { engine, orphans, last: None, scratch: Scratch::default(), compressed: Vec::new() }
+        Self {
+            engine,
+            orphans,
+            last_change: None,
+            scratch: Scratch::default(),
+            compression_buffer: Vec::new(),
+        }
     }
 
     /// The engine, so that the caller can run its jobs between two changes.
@@ -183,53 +195,63 @@ impl Loader {
         &self.orphans
     }
 
-    /// Adds the next change, and compresses its value if that saves enough. An orphan, whose lease is missing, gets no lease.
+    /// Adds the next change, and compresses its value if that saves enough. A change in `orphans` names a lease that does not
+    /// exist, and is stored without a lease.
     pub fn add<E>(&mut self, change: &ImportedChange<'_>) -> Result<(), LoadError<E>> {
-        let at = next_id(change, &mut self.last)?;
-        let Self { engine, orphans, scratch, compressed, .. } = self;
+        let change_id = check_next_change(change, &mut self.last_change)?;
+        let Self { engine, orphans, scratch, compression_buffer, .. } = self;
         let put = change.put.map(|put| {
-            let lease = if orphans.0.contains(&at) { Lease::NONE } else { put.lease };
-            KeyRecord { lease, value: for_record(put.value, compressed), ..put }
+            let lease = if orphans.changes.contains(&change_id) { Lease::NONE } else { put.lease };
+            KeyRecord { lease, value: compress_if_worthwhile(put.value, compression_buffer), ..put }
         });
-        KeyWriter::new(engine, scratch, at.main).copy(at, change.key, put.as_ref())?;
+        KeyWriter::new(engine, scratch, change_id.main).write_copied(
+            change_id,
+            change.key,
+            put.as_ref(),
+        )?;
         if put.is_some_and(|put| put.value.form() != ValueForm::Plain) {
-            engine.insert(keys::COMPRESSED_KEY, &[])?;
+            // This empty record says that the store may have compressed values.
+            engine.insert(keys::HAS_COMPRESSED_KEY, &[])?;
         }
         Ok(())
     }
 
-    /// Looks for orphans: live keys with a lease that `contents` lack. If there are new ones, returns all, and the caller must
+    /// Looks for orphans: live keys with a lease that `tables` lack. If there are new ones, returns all, and the caller must
     /// begin again with a new loader, which stores them without a lease.
-    pub fn find_orphans(&self, contents: &ImportedTables) -> Checked<Option<Orphans>> {
+    pub fn find_orphans(&self, tables: &ImportedTables) -> Checked<Option<Orphans>> {
         let mut orphans = self.orphans.clone();
-        let mut attached =
+        let mut attachments =
             self.engine.cursor_in(keys::ATTACHED_BEGIN, keys::ATTACHED_END.to_vec())?;
-        while let Some((record, _)) = attached.try_next()?
-            && let Some((lease, key)) = keys::attached_key(record)
+        while let Some((attachment_key, _)) = attachments.try_next()?
+            && let Some((lease, key)) = keys::parse_attached_key(attachment_key)
         {
-            if !contents.leases.contains(&lease) {
+            if !tables.leases.contains(&lease) {
+                // Nothing is written here: this only finds the key's newest change.
                 let (_, newest) = self.engine.look_up_for_write(key)?;
-                orphans.0.insert(newest.expect("invariant: an attached key is live").id.into());
+                orphans
+                    .changes
+                    .insert(newest.expect("invariant: an attached key is live").id.into());
             }
         }
-        Ok(if orphans.0.len() > self.orphans.0.len() { Some(orphans) } else { None })
+        Ok(if orphans.changes.len() > self.orphans.changes.len() { Some(orphans) } else { None })
     }
 
-    /// Adds the tables in `contents`, and opens the store at `position`. `contents` must have the lease of each live key, unless
-    /// the loader knew from its start that this lease is missing.
+    /// Adds `tables`, and opens the store at `position`. `tables` must have the lease of each live key, except for the orphans
+    /// with which the loader was created.
     pub fn finish(
         self,
-        contents: &ImportedTables,
+        tables: &ImportedTables,
         position: &LoadPosition,
     ) -> Result<Store, StoreFault> {
         let mut engine = self.engine;
-        for (key, record) in &contents.records {
+        for (key, record) in &tables.records {
             engine.insert(key, record)?;
         }
         let meta = Meta {
             applied: position.index,
             term: position.term,
             revision: position.revision,
+            // -1 means that nothing was compacted.
             compacted: position.compacted.unwrap_or(Revision(-1)),
             ..Meta::default()
         };
@@ -239,21 +261,21 @@ impl Loader {
     }
 }
 
-/// The id of a valid change that follows the change `last`. Sets `last` to it.
-fn next_id<E>(
+/// Validates an imported change, and checks that it comes after `last_change`. Returns its id, and stores that in `last_change`.
+fn check_next_change<E>(
     change: &ImportedChange<'_>,
-    last: &mut Option<ChangeId>,
+    last_change: &mut Option<ChangeId>,
 ) -> Result<ChangeId, LoadError<E>> {
     let refused = |reason| LoadError::Change { revision: change.revision, sub: change.sub, reason };
-    let at = change_id(change).map_err(refused)?;
-    if last.replace(at) >= Some(at) {
+    let id = checked_change_id(change).map_err(refused)?;
+    if last_change.replace(id) >= Some(id) {
         return Err(refused("not after the change before it"));
     }
-    Ok(at)
+    Ok(id)
 }
 
 /// The id of an imported change. Fails if its key is empty, or a revision or its version is out of range.
-fn change_id(change: &ImportedChange<'_>) -> Result<ChangeId, &'static str> {
+fn checked_change_id(change: &ImportedChange<'_>) -> Result<ChangeId, &'static str> {
     let main = change.revision;
     let is_in_range = u64::try_from(main.0).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);
     let sub = match u32::try_from(change.sub) {

@@ -11,35 +11,36 @@ use super::prefetch::LookUp;
 #[derive(Debug, Default)]
 pub(super) struct LookUps {
     /// Results that other threads have found, in the order of the entry's commands.
-    offered: VecDeque<LookUp>,
+    made_in_advance: VecDeque<LookUp>,
     /// Number of the entry's commands, from the first on, for which the look-ups are done.
-    done: usize,
+    covered_commands: usize,
 }
 
 impl LookUps {
     pub(super) fn offer(&mut self, mut look_ups: Vec<LookUp>) {
         look_ups.sort_unstable_by_key(|it| it.commands.start);
-        self.offered = look_ups.into();
+        self.made_in_advance = look_ups.into();
     }
 
-    /// Whether command number `next` of `batch` needs new look-ups. A single command needs none.
-    pub(super) fn are_due(&self, batch: &Batch, next: usize) -> bool {
-        next >= self.done && batch.len() > 1
+    /// Whether command number `command_index` of `batch` needs new look-ups. A single command needs none.
+    pub(super) fn are_missing_for(&self, batch: &Batch, command_index: usize) -> bool {
+        command_index >= self.covered_commands && batch.len() > 1
     }
 
-    /// Gives the engine the look-ups for the puts from command `first` on. Does the look-ups if no other thread has.
-    pub(super) fn prepare(
+    /// Gives the engine's cache the index look-ups for the keys that `batch` puts, for a group of commands from `first_command`
+    /// on. Takes them from another thread if it has made them in advance, or else makes them now.
+    pub(super) fn load_into_engine(
         &mut self,
         engine: &mut Engine,
         batch: &Batch,
-        first: usize,
+        first_command: usize,
     ) -> Checked<()> {
         let LookUp { commands, found } =
-            match self.offered.pop_front_if(|it| it.commands.start == first) {
-                Some(offered) => offered,
-                None => LookUp::of(engine, batch, first..batch.len(), Residence::Memory),
+            match self.made_in_advance.pop_front_if(|it| it.commands.start == first_command) {
+                Some(look_up) => look_up,
+                None => LookUp::of(engine, batch, first_command..batch.len(), Residence::Memory),
             };
-        self.done = commands.end;
+        self.covered_commands = commands.end;
         engine.cache_look_ups(found?);
         Ok(())
     }

@@ -42,11 +42,13 @@ pub struct Members {
 }
 
 impl Members {
-    /// Reads the members, the cluster version and the downgrade target from the tables. Fails if a record is invalid.
+    /// Reads the members, the ids of removed ones, the cluster version, the downgrade target and the cluster's history from the
+    /// tables. Fails if a record is invalid.
     pub(super) fn read(reader: &EngineReader) -> Result<Self, StoreFault> {
         let invalid = || StoreFault::new("a member's record is not readable");
         let mut members = Vec::new();
-        let mut records = TableScan::new(reader, &keys::member(MemberId(0)), keys::member_key)?;
+        let mut records =
+            TableScan::new(reader, &keys::member(MemberId(0)), keys::parse_member_key)?;
         while let Some((id, value)) = records.try_next()? {
             let member = Member::decode(value).ok().filter(|member| member.id == id.0);
             members.push(member.ok_or_else(invalid)?);
@@ -60,7 +62,8 @@ impl Members {
             None => None,
         };
         let mut removed = Vec::new();
-        let mut records = TableScan::new(reader, &keys::removed(MemberId(0)), keys::removed_key)?;
+        let mut records =
+            TableScan::new(reader, &keys::removed_member(MemberId(0)), keys::parse_removed_key)?;
         while let Some((id, _)) = records.try_next()? {
             removed.push(id);
         }
@@ -152,24 +155,24 @@ impl Members {
         (ids(false), ids(true))
     }
 
-    /// Whether another member than `id` has one of these peer URLs.
-    pub(super) fn have_url(&self, id: u64, peer_urls: &[String]) -> bool {
-        let others = self.list.iter().filter(|member| member.id != id);
+    /// Whether a member other than `except_id` has one of these peer URLs.
+    pub(super) fn is_peer_url_taken(&self, except_id: u64, peer_urls: &[String]) -> bool {
+        let others = self.list.iter().filter(|member| member.id != except_id);
         others.flat_map(|member| &member.peer_ur_ls).any(|url| peer_urls.contains(url))
     }
 
     /// Reports removed members that are still listed, and peer URLs that two members share, for the store's consistency check.
-    pub(super) fn faults(&self) -> Vec<String> {
+    pub(super) fn inconsistencies(&self) -> Vec<String> {
         let mut faults = Vec::new();
-        let mut urls = BTreeSet::new();
+        let mut seen_urls = BTreeSet::new();
         for member in &self.list {
             let id = MemberId(member.id);
             if self.is_removed(id) {
                 faults.push(format!("member {id} was removed, and is there"));
             }
             // Deduplicate a member's own URLs first: as in etcd, it may name one twice.
-            let own: BTreeSet<&String> = member.peer_ur_ls.iter().collect();
-            for url in own.into_iter().filter(|url| !urls.insert(*url)) {
+            let member_urls: BTreeSet<&String> = member.peer_ur_ls.iter().collect();
+            for url in member_urls.into_iter().filter(|url| !seen_urls.insert(*url)) {
                 faults.push(format!("member {id} has the peer URL {url} of another one"));
             }
         }
@@ -187,22 +190,24 @@ pub fn has_run(member: &Member) -> bool {
     !member.client_ur_ls.is_empty()
 }
 
-pub(super) fn write(engine: &mut Engine, member: &Member) -> Checked<()> {
+pub(super) fn write_member(engine: &mut Engine, member: &Member) -> Checked<()> {
     engine.insert(&keys::member(MemberId(member.id)), &member.encode_to_vec())
 }
 
-pub(super) fn remove(engine: &mut Engine, id: MemberId) -> Checked<()> {
+/// Removes a member's record, and records its id as removed, so that it is never used again.
+pub(super) fn remove_member(engine: &mut Engine, id: MemberId) -> Checked<()> {
     engine.remove(&keys::member(id))?;
-    engine.insert(&keys::removed(id), b"")
+    engine.insert(&keys::removed_member(id), b"")
 }
 
-/// Reads the members of a store that may be damaged.
+/// Reads the members when the store is opened. Fails if a record is invalid, or if the cluster version is newer than this
+/// release.
 pub(super) fn open(reader: &EngineReader) -> Result<Members, StoreFault> {
     let members = Members::read(reader)?;
-    let found = members.version;
+    let version = members.version;
     let highest = UNDERSTOOD.highest;
-    if found > highest {
-        let text = format!("the cluster has version {found}, this binary understands {highest}");
+    if version > highest {
+        let text = format!("the cluster has version {version}, this binary understands {highest}");
         return Err(StoreFault::newer(&text));
     }
     Ok(members)

@@ -14,36 +14,38 @@ use super::command::{Command, Downgrade, MemberAdd};
 use super::failure::RequestFailure;
 use super::history::write_disk;
 use super::keys;
-use super::members::{Member, Members, remove, write};
+use super::members::{Member, Members, remove_member, write_member};
 use super::outcome::CommandResponse;
 use super::state::StoreState;
 use super::view::View;
 
-struct Change<'a> {
+struct MembershipEditor<'a> {
     engine: &'a mut Engine,
     /// The cluster's members before this membership change is applied.
     members: &'a Members,
 }
 
-impl Change<'_> {
+impl MembershipEditor<'_> {
     fn find(&self, id: u64) -> Result<&Member, Rejected> {
         self.members.get(MemberId(id)).ok_or(Rejected::MemberNotFound)
     }
 
-    /// Adds a member. If the request `replaces` another member, removes that one, whose peer URLs the new one may take.
+    /// Adds a member. If the request `replaces` another member (0: none), removes that one, whose peer URLs the new one may take.
+    /// Records the id of the new member's disk, if the request has it.
     fn add(&mut self, request: &MemberAdd) -> Result<(), RequestFailure> {
         let MemberAdd { id, ref peer_urls, is_learner, learners_max, auto_promotes, .. } = *request;
+        // 0 is not a valid id, and the id of a removed member is never used again.
         if id == 0 || self.members.is_removed(MemberId(id)) {
             return Err(Rejected::MemberNotFound.into());
         }
         if self.members.get(MemberId(id)).is_some() {
             return Err(Rejected::MemberExists.into());
         }
-        if self.members.have_url(request.replaces, peer_urls) {
+        if self.members.is_peer_url_taken(request.replaces, peer_urls) {
             return Err(Rejected::PeerUrlExists.into());
         }
-        let learners = self.members.iter().filter(|member| member.is_learner).count() as u64;
-        if is_learner && learners >= learners_max {
+        let learner_count = self.members.iter().filter(|member| member.is_learner).count() as u64;
+        if is_learner && learner_count >= learners_max {
             return Err(Rejected::TooManyLearners.into());
         }
         if request.replaces != 0 {
@@ -59,7 +61,7 @@ impl Change<'_> {
             urd_auto_promote: is_learner && auto_promotes,
             ..Member::default()
         };
-        write(self.engine, &member)?;
+        write_member(self.engine, &member)?;
         Ok(())
     }
 
@@ -69,33 +71,35 @@ impl Change<'_> {
         if !member.is_learner && self.members.voters().count() == 1 {
             return Err(Rejected::LastVoter.into());
         }
-        remove(self.engine, MemberId(id))?;
+        remove_member(self.engine, MemberId(id))?;
         Ok(())
     }
 
+    /// Makes a learner a voter.
     fn promote(&mut self, id: u64) -> Result<(), RequestFailure> {
         let member = self.find(id)?;
         if !member.is_learner {
             return Err(Rejected::MemberNotLearner.into());
         }
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
-        write(self.engine, &member)?;
+        write_member(self.engine, &member)?;
         Ok(())
     }
 
-    fn update(&mut self, request: &MemberUpdateRequest) -> Result<(), RequestFailure> {
+    fn update_peer_urls(&mut self, request: &MemberUpdateRequest) -> Result<(), RequestFailure> {
         let member = self.find(request.id)?;
-        if self.members.have_url(request.id, &request.peer_ur_ls) {
+        if self.members.is_peer_url_taken(request.id, &request.peer_ur_ls) {
             return Err(Rejected::PeerUrlExists.into());
         }
         let member = Member { peer_ur_ls: request.peer_ur_ls.clone(), ..member.clone() };
-        write(self.engine, &member)?;
+        write_member(self.engine, &member)?;
         Ok(())
     }
 
-    fn raise_version(&mut self, to: Version) -> Checked<()> {
-        if to > self.members.version() {
-            self.engine.insert(keys::VERSION_KEY, &[to.0])?;
+    /// Raises the cluster version to `version`. It never falls.
+    fn raise_version(&mut self, version: Version) -> Checked<()> {
+        if version > self.members.version() {
+            self.engine.insert(keys::VERSION_KEY, &[version.0])?;
         }
         Ok(())
     }
@@ -113,35 +117,36 @@ impl Change<'_> {
     }
 
     /// Stores the name and the client URLs that a member announces after its start.
-    fn publish(&mut self, published: &Member) -> Result<(), RequestFailure> {
+    fn publish_attributes(&mut self, published: &Member) -> Result<(), RequestFailure> {
         let member = self.find(published.id)?;
         let name = published.name.clone();
         let client_ur_ls = published.client_ur_ls.clone();
         let member = Member { name, client_ur_ls, ..member.clone() };
-        write(self.engine, &member)?;
+        write_member(self.engine, &member)?;
         Ok(())
     }
 }
 
-/// Applies a request about the members, the cluster version, the history or a downgrade.
+/// Applies a request about the members, the cluster version, the history or a downgrade. `Identify` records the cluster's history
+/// and the ids of the members' disks.
 pub(super) fn apply(
     engine: &mut Engine,
     state: &mut StoreState,
     command: &Command,
 ) -> Result<CommandResponse, RequestFailure> {
-    let mut change = Change { engine, members: &state.members };
+    let mut editor = MembershipEditor { engine, members: &state.members };
     match command {
-        Command::MemberAdd(request) => change.add(request)?,
-        Command::MemberRemove(request) => change.remove(request.id)?,
-        Command::MemberPromote(request) => change.promote(request.id)?,
-        Command::MemberUpdate(request) => change.update(request)?,
-        Command::MemberPublish(member) => change.publish(member)?,
-        Command::ClusterVersion(request) => change.raise_version(request.version())?,
-        Command::Identify(request) => request.apply(change.engine, change.members.recorded())?,
-        Command::Downgrade(request) => change.downgrade(request)?,
+        Command::MemberAdd(request) => editor.add(request)?,
+        Command::MemberRemove(request) => editor.remove(request.id)?,
+        Command::MemberPromote(request) => editor.promote(request.id)?,
+        Command::MemberUpdate(request) => editor.update_peer_urls(request)?,
+        Command::MemberPublish(member) => editor.publish_attributes(member)?,
+        Command::ClusterVersion(request) => editor.raise_version(request.version())?,
+        Command::Identify(request) => request.apply(editor.engine, editor.members.recorded())?,
+        Command::Downgrade(request) => editor.downgrade(request)?,
         _ => unreachable!("invariant: the caller hands over requests about members"),
     }
-    state.read_members(engine)?;
+    state.reload_members(engine)?;
     Ok(response(state, command))
 }
 
@@ -169,6 +174,7 @@ fn response(state: &StoreState, command: &Command) -> CommandResponse {
             header: crate::encoding::header(state.meta.revision),
             version: request.version.clone(),
         }),
+        // No client waits for these two, so they share a response without content.
         Command::ClusterVersion(_) | Command::Identify(_) => CommandResponse::ClusterVersion,
         _ => unreachable!("invariant: the caller hands over requests about members"),
     }

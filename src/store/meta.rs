@@ -35,6 +35,7 @@ pub(super) struct Meta {
 }
 
 impl Default for Meta {
+    /// An empty store: at revision 1, as in etcd. -1 means that nothing was compacted.
     fn default() -> Self {
         Self {
             applied: Index(0),
@@ -47,6 +48,7 @@ impl Default for Meta {
 }
 
 impl Meta {
+    /// The store's meta record: its log position and its revisions, as five big-endian numbers.
     pub(super) fn encode(&self) -> [u8; META_BYTES] {
         let numbers = [
             self.applied.0.to_be_bytes(),
@@ -71,11 +73,11 @@ impl Meta {
             compacted: Revision(i64::from_be_bytes(compacted)),
             finished_compaction: Revision(i64::from_be_bytes(finished_compaction)),
         };
-        if meta.is_sound() { Some(meta) } else { None }
+        if meta.has_valid_revisions() { Some(meta) } else { None }
     }
 
     /// The revision that a request for `revision` reads; 0 or less means the newest.
-    pub(super) fn readable(&self, revision: Revision) -> Result<Revision, Rejected> {
+    pub(super) fn revision_to_read(&self, revision: Revision) -> Result<Revision, Rejected> {
         match revision {
             future if future > self.revision => Err(Rejected::FutureRevision),
             Revision(..=0) => Ok(self.revision),
@@ -84,11 +86,15 @@ impl Meta {
         }
     }
 
-    pub(super) fn check(&self) {
-        assert!(self.is_sound(), "invariant: the revisions are in range and in order: {self:?}");
+    pub(super) fn assert_valid(&self) {
+        assert!(
+            self.has_valid_revisions(),
+            "invariant: the revisions are in range and in order: {self:?}"
+        );
     }
 
-    fn is_sound(&self) -> bool {
+    /// Whether the revision is in range, and -1 (no compaction) <= finished compaction <= compacted revision <= revision.
+    fn has_valid_revisions(&self) -> bool {
         (1..=NUMBER_MAX).contains(&self.revision.0.cast_unsigned())
             && self.compacted <= self.revision
             && (-1..=self.compacted.0).contains(&self.finished_compaction.0)

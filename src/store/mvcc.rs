@@ -20,13 +20,13 @@ use super::compressed::ValueEncoding;
 use super::failure::RequestFailure;
 use super::keys;
 use super::lease::{self, Lease};
-use super::record::{KeyRecord, Live, VersionRecord};
+use super::record::{KeyRecord, LiveKeyValue, VersionRecord};
 use super::value::{StoredValue, UnreadValue};
-use super::walk::{KeyBounds, newest, walk_newest};
+use super::walk::{KeyBounds, find_newest, walk_newest};
 use super::work::{self, spend};
 
 /// Work budget for one batch of a range deletion or a lease revocation, which collects up to 1024 keys and then deletes them.
-const ROUND_WORK: usize = 1024 * work::DELETED_KEY;
+const BATCH_WORK: usize = 1024 * work::DELETED_KEY_COST;
 
 /// Buffers for encoding table keys and the metadata of versions, reused by all requests.
 #[derive(Debug, Default)]
@@ -41,20 +41,30 @@ pub(super) struct KeyWriter<'a> {
     engine: &'a mut Engine,
     scratch: &'a mut Scratch,
     /// The newest revision before this request.
-    begin: Revision,
-    changes: u32,
+    revision_before: Revision,
+    change_count: u32,
     /// Whether the values of the request's puts begin with a byte that names their compression.
-    values: ValueEncoding,
+    value_encoding: ValueEncoding,
 }
 
 impl<'a> KeyWriter<'a> {
-    pub(super) fn new(engine: &'a mut Engine, scratch: &'a mut Scratch, begin: Revision) -> Self {
-        Self { engine, scratch, begin, changes: 0, values: ValueEncoding::Plain }
+    pub(super) fn new(
+        engine: &'a mut Engine,
+        scratch: &'a mut Scratch,
+        revision_before: Revision,
+    ) -> Self {
+        Self {
+            engine,
+            scratch,
+            revision_before,
+            change_count: 0,
+            value_encoding: ValueEncoding::Plain,
+        }
     }
 
-    /// Sets how the request's values are encoded, and how many key `changes` it made before a pause; 0 for a new request.
-    pub(super) fn resume(self, values: ValueEncoding, changes: u32) -> Self {
-        Self { values, changes, ..self }
+    /// Sets how the request's values are encoded, and how many key changes it made before a pause; 0 for a new request.
+    pub(super) fn with_progress(self, value_encoding: ValueEncoding, change_count: u32) -> Self {
+        Self { value_encoding, change_count, ..self }
     }
 
     /// The engine, which includes the changes that the request has made so far.
@@ -69,89 +79,93 @@ impl<'a> KeyWriter<'a> {
 
     /// The store's revision, counting the request's own once it has changed a key.
     pub(super) fn revision(&self) -> Revision {
-        if self.changes == 0 { self.begin } else { self.begin.next() }
+        if self.change_count == 0 { self.revision_before } else { self.revision_before.next() }
     }
 
     /// The last change so far, of this request or an earlier one.
     pub(super) fn last_change(&self) -> ChangeId {
-        match self.changes.checked_sub(1) {
-            Some(sub) => ChangeId { main: self.begin.next(), sub },
-            None => ChangeId::last_of(self.begin),
+        match self.change_count.checked_sub(1) {
+            Some(sub) => ChangeId { main: self.revision_before.next(), sub },
+            None => ChangeId::last_of(self.revision_before),
         }
     }
 
-    pub(super) fn changes(&self) -> u32 {
-        self.changes
+    pub(super) fn change_count(&self) -> u32 {
+        self.change_count
     }
 
-    fn next_change(&mut self) -> ChangeId {
-        let change = ChangeId { main: self.begin.next(), sub: self.changes };
-        self.changes = self.changes.checked_add(1).expect("invariant: fewer keys than u32::MAX");
+    /// The id for the request's next key change: the request's new revision, and the next sub-revision.
+    fn take_next_change_id(&mut self) -> ChangeId {
+        let change = ChangeId { main: self.revision_before.next(), sub: self.change_count };
+        self.change_count =
+            self.change_count.checked_add(1).expect("invariant: fewer keys than u32::MAX");
         change
     }
 
     /// Applies a put that [`check_put`] has accepted. Returns whether the key existed.
     pub(super) fn put(&mut self, request: &PutRequest, work: &mut usize) -> Checked<bool> {
-        let at = self.next_change();
-        let (place, previous) = self.place(&request.key)?;
+        let change_id = self.take_next_change_id();
+        let (insertion_point, previous) = self.look_up_key(&request.key)?;
         let lease_before = previous.map_or(Lease::NONE, |previous| previous.lease);
         let lease = if request.ignore_lease { lease_before } else { LeaseId(request.lease) };
         let (create_revision, version) =
-            previous.map_or((at.main, 1), |it| (it.create_revision, it.version + 1));
+            previous.map_or((change_id.main, 1), |it| (it.create_revision, it.version + 1));
         // With `ignore_value` the old value is copied, because it borrows from the engine that is about to be written.
-        let kept;
+        let old_value;
         let value = match previous {
             Some(previous) if request.ignore_value => {
-                kept = previous.value.read()?.stored_bytes().to_vec();
-                StoredValue::stored(previous.value.form, &kept)
+                old_value = previous.value.read()?.stored_bytes().to_vec();
+                StoredValue::stored(previous.value.form, &old_value)
             }
-            _ => self.values.of(request),
+            _ => self.value_encoding.value_of(request),
         };
-        spend(work, work::OPERATION + request.key.len() + value.stored_bytes().len());
+        spend(work, work::OPERATION_COST + request.key.len() + value.stored_bytes().len());
         let existed = previous.is_some();
         let record = KeyRecord { create_revision, version, lease, value };
-        self.write(place, lease_before, at, &request.key, Some(&record));
+        self.write_change(insertion_point, lease_before, change_id, &request.key, Some(&record));
         Ok(existed)
     }
 
     /// Writes a change with the revision and version that another store gave it, in a migration or an import. Earlier versions of
-    /// the key may be missing. `at` must be later than all stored changes. Without a record, the change is a deletion.
-    pub(super) fn copy(
+    /// the key may be missing. `change_id` must be later than all stored changes. Without a record, the change is a deletion.
+    pub(super) fn write_copied(
         &mut self,
-        at: ChangeId,
+        change_id: ChangeId,
         key: &[u8],
         record: Option<&KeyRecord<'_>>,
     ) -> Checked<()> {
-        let (place, previous) = self.place(key)?;
+        let (insertion_point, previous) = self.look_up_key(key)?;
         let lease_before = previous.map_or(Lease::NONE, |previous| previous.lease);
-        self.write(place, lease_before, at, key, record);
+        self.write_change(insertion_point, lease_before, change_id, key, record);
         Ok(())
     }
 
     /// Looks up a key. Returns the index position at which to insert its next change, and its newest version if the key exists.
     #[inline]
-    fn place(
+    fn look_up_key(
         &self,
         key: &[u8],
     ) -> Checked<(InsertionPoint, Option<VersionRecord<UnreadValue<'_>>>)> {
-        let (place, entry) = self.engine.look_up_for_write(key)?;
+        let (insertion_point, entry) = self.engine.look_up_for_write(key)?;
         Ok((
-            place,
-            entry.and_then(|entry| Live::of_entry(self.engine, entry)).map(|live| live.record),
+            insertion_point,
+            entry
+                .and_then(|entry| LiveKeyValue::of_entry(self.engine, entry))
+                .map(|live| live.record),
         ))
     }
 
-    /// Appends a change, and moves the key from its previous lease to the new one.
+    /// Appends a key's new version, or without `record` its deletion. Moves the key from its previous lease to the new one.
     #[inline]
-    fn write(
+    fn write_change(
         &mut self,
-        place: InsertionPoint,
+        insertion_point: InsertionPoint,
         lease_before: LeaseId,
-        at: ChangeId,
+        change_id: ChangeId,
         key: &[u8],
         record: Option<&KeyRecord<'_>>,
     ) {
-        append(self.engine, place, at, key, record, &mut self.scratch.head);
+        append(self.engine, insertion_point, change_id, key, record, &mut self.scratch.head);
         let lease = record.map_or(Lease::NONE, |record| record.lease);
         if lease != lease_before {
             self.set_attached(lease_before, key, false);
@@ -166,43 +180,44 @@ impl<'a> KeyWriter<'a> {
         work: &mut usize,
     ) -> Poll<Checked<()>> {
         let mut bounds = KeyBounds::new(&request.key, &request.range_end);
-        spend(work, work::OPERATION);
-        self.delete_rounds(work, |engine, victims, work| {
+        spend(work, work::OPERATION_COST);
+        self.delete_in_batches(work, |engine, keys_to_delete, work| {
             walk_newest(engine, &mut bounds, work, |live| {
-                Ok(ControlFlow::Continue(victims.push(&live)))
+                Ok(ControlFlow::Continue(keys_to_delete.push(&live)))
             })
         })
     }
 
     /// Deletes the keys attached to a lease, in key order. `Pending` if the budget `work` runs out first.
     pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<Checked<()>> {
-        self.delete_rounds(work, |engine, victims, work| {
-            let mut attached = lease::attached(engine, id, &[])?;
-            while let Some(user_key) = attached.try_next()? {
-                if *work == 0 && !victims.is_empty() {
+        // Each batch starts at the first attached key again: deleting a key also detaches it.
+        self.delete_in_batches(work, |engine, keys_to_delete, work| {
+            let mut attached_keys = lease::attached_keys(engine, id, &[])?;
+            while let Some(user_key) = attached_keys.try_next()? {
+                if *work == 0 && !keys_to_delete.is_empty() {
                     RarePath::PausedRevocation.mark();
                     return Poll::Pending;
                 }
-                let units = newest(engine, user_key)?.map(|live| victims.push(&live));
-                spend(work, units.expect("invariant: an attached key is live"));
+                let cost = find_newest(engine, user_key)?.map(|live| keys_to_delete.push(&live));
+                spend(work, cost.expect("invariant: an attached key is live"));
             }
             Poll::Ready(Ok(()))
         })
     }
 
     /// Deletes keys in batches, until none is left or the budget `work` is spent. `collect` finds the keys of each batch.
-    fn delete_rounds(
+    fn delete_in_batches(
         &mut self,
         work: &mut usize,
-        mut collect: impl FnMut(&EngineReader, &mut Victims, &mut usize) -> Poll<Checked<()>>,
+        mut collect: impl FnMut(&EngineReader, &mut KeysToDelete, &mut usize) -> Poll<Checked<()>>,
     ) -> Poll<Checked<()>> {
         loop {
-            let given = ROUND_WORK.min(*work);
-            let mut victims = Victims::default();
-            let mut left = given;
-            let progress = collect(self.engine, &mut victims, &mut left)?;
-            self.delete_all(&victims)?;
-            spend(work, given - left);
+            let batch_work = BATCH_WORK.min(*work);
+            let mut keys_to_delete = KeysToDelete::default();
+            let mut batch_work_left = batch_work;
+            let progress = collect(self.engine, &mut keys_to_delete, &mut batch_work_left)?;
+            self.delete_all(&keys_to_delete)?;
+            spend(work, batch_work - batch_work_left);
             if progress.is_ready() || *work == 0 {
                 RarePath::PausedDeletion.mark_if(progress.is_pending());
                 return progress.map(Ok);
@@ -213,7 +228,8 @@ impl<'a> KeyWriter<'a> {
     /// Attaches a key to a lease, or detaches it. Does no look-up: the caller must know that the key is in the opposite state.
     fn set_attached(&mut self, lease: LeaseId, user_key: &[u8], is_attached: bool) {
         if lease != Lease::NONE {
-            keys::attached(&mut self.scratch.key, lease, user_key);
+            keys::encode_attached(&mut self.scratch.key, lease, user_key);
+            // An attachment is a table record with an empty value. `None` means no record.
             let record: Option<&[u8]> = Some(&[]);
             let (before, after) = if is_attached { (None, record) } else { (record, None) };
             self.engine.set_known(&self.scratch.key, before, after);
@@ -221,12 +237,12 @@ impl<'a> KeyWriter<'a> {
     }
 
     /// Writes a tombstone for each of the keys, which must be live, and detaches it from its lease.
-    fn delete_all(&mut self, victims: &Victims) -> Checked<()> {
-        for key in victims.iter() {
-            let at = self.next_change();
-            let (place, previous) = self.place(key)?;
+    fn delete_all(&mut self, keys_to_delete: &KeysToDelete) -> Checked<()> {
+        for key in keys_to_delete.iter() {
+            let change_id = self.take_next_change_id();
+            let (insertion_point, previous) = self.look_up_key(key)?;
             let lease = previous.expect("invariant: a key that was found is live").lease;
-            self.write(place, lease, at, key, None);
+            self.write_change(insertion_point, lease, change_id, key, None);
         }
         Ok(())
     }
@@ -237,15 +253,15 @@ impl<'a> KeyWriter<'a> {
 #[inline]
 pub(super) fn append(
     engine: &mut Engine,
-    place: InsertionPoint,
-    at: ChangeId,
+    insertion_point: InsertionPoint,
+    change_id: ChangeId,
     key: &[u8],
     record: Option<&KeyRecord<'_>>,
     head: &mut Vec<u8>,
 ) {
-    let Some(record) = record else { return engine.delete(place, at.into(), key) };
-    record.write_head(at, head);
-    engine.put(place, at.into(), key, head, record.value.stored_bytes());
+    let Some(record) = record else { return engine.delete(insertion_point, change_id.into(), key) };
+    record.encode_metadata_and_length(change_id, head);
+    engine.put(insertion_point, change_id.into(), key, head, record.value.stored_bytes());
 }
 
 /// Checks that a put's lease exists, and that its key exists if the put has `ignore_value` or `ignore_lease`.
@@ -255,7 +271,7 @@ pub(super) fn check_put(reader: &EngineReader, request: &PutRequest) -> Result<(
         return Err(Rejected::LeaseNotFound.into());
     }
     let needs_previous = request.ignore_value || request.ignore_lease;
-    if needs_previous && newest(reader, &request.key)?.is_none() {
+    if needs_previous && find_newest(reader, &request.key)?.is_none() {
         return Err(Rejected::KeyNotFound.into());
     }
     Ok(())
@@ -263,25 +279,26 @@ pub(super) fn check_put(reader: &EngineReader, request: &PutRequest) -> Result<(
 
 /// The keys to delete, in one allocation. They are collected first, because a deletion would invalidate the iterator over them.
 #[derive(Debug, Default)]
-struct Victims {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
+struct KeysToDelete {
+    key_bytes: Vec<u8>,
+    /// For each key, its end offset in `key_bytes`.
+    key_ends: Vec<usize>,
 }
 
-impl Victims {
+impl KeysToDelete {
     /// Adds a key to those to delete. Returns the cost of its deletion, in units of about one copied byte.
-    fn push(&mut self, live: &Live<'_>) -> usize {
-        self.bytes.extend_from_slice(live.key);
-        self.ends.push(self.bytes.len());
-        work::DELETED_KEY + live.key.len()
+    fn push(&mut self, live: &LiveKeyValue<'_>) -> usize {
+        self.key_bytes.extend_from_slice(live.key);
+        self.key_ends.push(self.key_bytes.len());
+        work::DELETED_KEY_COST + live.key.len()
     }
 
     fn is_empty(&self) -> bool {
-        self.ends.is_empty()
+        self.key_ends.is_empty()
     }
 
     fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        let starts = std::iter::once(0).chain(self.ends.iter().copied());
-        starts.zip(&self.ends).map(|(start, &end)| &self.bytes[start..end])
+        let starts = std::iter::once(0).chain(self.key_ends.iter().copied());
+        starts.zip(&self.key_ends).map(|(start, &end)| &self.key_bytes[start..end])
     }
 }

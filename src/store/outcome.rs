@@ -56,13 +56,14 @@ impl Drafting {
     /// response.
     pub(super) fn into_response(self, response: Operation) -> CommandResponse {
         match self.reads.is_empty() {
-            true => whole(response),
-            false => CommandResponse::Draft(Box::new(self.finish(response))),
+            true => final_response(response),
+            false => CommandResponse::Draft(Box::new(self.into_draft(response))),
         }
     }
 }
 
-fn whole(response: Operation) -> CommandResponse {
+/// The outcome of a put, a deletion or a transaction whose response has all its key-values.
+fn final_response(response: Operation) -> CommandResponse {
     match response {
         Operation::ResponsePut(response) => CommandResponse::Put(response),
         Operation::ResponseDeleteRange(response) => CommandResponse::DeleteRange(response),
@@ -78,22 +79,26 @@ impl ResponseDraft {
         view: &View,
         mut work: usize,
     ) -> Checked<Result<CommandResponse, Self>> {
-        let mut found = Vec::new();
+        let mut read_results = Vec::new();
         for read in &self.reads {
             if work == 0 {
                 return Ok(Err(self));
             }
             let mut kvs = Vec::new();
-            let Some(end) = read.scan(view)?.step(view.snapshot(), &mut work, &mut kvs)? else {
+            let Some(end) = read.begin_scan(view)?.step(view.snapshot(), &mut work, &mut kvs)?
+            else {
                 return Ok(Err(self));
             };
-            spend(&mut work, work::OPERATION);
-            found.push((read.operation, kvs, end));
+            spend(&mut work, work::OPERATION_COST);
+            read_results.push((read.operation_index, kvs, end));
         }
-        let mut found = found.into_iter().peekable();
-        let mut number = 0;
+        // All reads were within the budget. Move each result into the response of its operation.
+        let mut read_results = read_results.into_iter().peekable();
+        let mut operation_index = 0;
         for_each_operation(&mut self.response, &mut |response| {
-            if let Some((_, mut kvs, end)) = found.next_if(|(of, ..)| *of == number) {
+            if let Some((_, mut kvs, end)) =
+                read_results.next_if(|(read_index, ..)| *read_index == operation_index)
+            {
                 match response {
                     Operation::ResponseRange(range) => {
                         let ScanEnd { more, count } = end;
@@ -106,10 +111,13 @@ impl ResponseDraft {
                     Operation::ResponseTxn(_) => unreachable!("invariant: it has no key-values"),
                 }
             }
-            number += 1;
+            operation_index += 1;
         });
-        debug_assert!(found.next().is_none(), "invariant: each read belongs to an operation");
-        Ok(Ok(whole(self.response)))
+        debug_assert!(
+            read_results.next().is_none(),
+            "invariant: each read belongs to an operation"
+        );
+        Ok(Ok(final_response(self.response)))
     }
 }
 

@@ -16,17 +16,17 @@ use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::command::{Batch, Command};
-use super::lease::{Lease, attached};
+use super::lease::{Lease, attached_keys};
 use super::v2;
 use super::view::View;
-use super::walk::{KeyBounds, newest, walk_newest};
+use super::walk::{KeyBounds, find_newest, walk_newest};
 
 /// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
-/// Most commands in one batched look-up of keys if the index is in memory. If it is on disk, `KEYS_TOGETHER` applies.
-const COMMANDS_TOGETHER: usize = 32;
-const KEYS_TOGETHER: usize = 128;
+/// Most commands in one batched look-up of keys if the index is in memory. If it is on disk, `KEYS_PER_LOOK_UP` applies.
+const COMMANDS_PER_LOOK_UP: usize = 32;
+const KEYS_PER_LOOK_UP: usize = 128;
 
 /// Index look-ups made in advance for a range of a raft entry's commands: the newest version of each key that they put.
 #[derive(Debug)]
@@ -36,24 +36,26 @@ pub struct LookUp {
 }
 
 impl LookUp {
-    /// Looks up the keys that `batch` puts at the positions `commands`. May stop early: the result has the positions covered.
+    /// Looks up the keys that `batch` puts at the positions `commands`. Covers only a limited number of commands: the result has
+    /// their positions. `residence` says whether the index is in memory or on disk.
     pub(super) fn of(
         reader: &EngineReader,
         batch: &Batch,
         commands: Range<usize>,
-        from: Residence,
+        residence: Residence,
     ) -> Self {
-        let count = if from == Residence::Memory { COMMANDS_TOGETHER } else { KEYS_TOGETHER };
-        let commands = commands.start..commands.end.min(commands.start + count);
-        let keys = put_keys(&batch.commands()[commands.clone()]).take(KEYS_TOGETHER);
-        Self { found: reader.look_up(keys, from), commands }
+        let commands_max =
+            if residence == Residence::Memory { COMMANDS_PER_LOOK_UP } else { KEYS_PER_LOOK_UP };
+        let commands = commands.start..commands.end.min(commands.start + commands_max);
+        let keys = put_keys(&batch.commands()[commands.clone()]).take(KEYS_PER_LOOK_UP);
+        Self { found: reader.look_up(keys, residence), commands }
     }
 }
 
-/// Prefetches about `budget` bytes of the pages that applying `command` reads. Keys of puts are left to a separate [`LookUp`].
-pub fn prefetch(view: &View, command: &Command, budget: usize) {
-    // Damage is ignored: the real read meets it.
-    Prefetch { view, budget }.command(command).ok();
+/// Prefetches about `budget_bytes` of the pages that applying `command` reads. Keys of puts are left to a separate [`LookUp`].
+pub fn prefetch(view: &View, command: &Command, budget_bytes: usize) {
+    // A damaged file is ignored here: the read that needs these pages will report it.
+    Prefetch { view, budget_bytes }.prefetch_command(command).ok();
 }
 
 /// The keys that `commands` put if their transactions succeed, without the puts of nested transactions.
@@ -64,41 +66,42 @@ fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
             Command::Txn(txn) | Command::CompressedTxn(txn) => (None, &txn.success[..]),
             _ => (None, &[][..]),
         };
-        let nested = ops.iter().filter_map(|op| match &op.request {
+        let txn_puts = ops.iter().filter_map(|op| match &op.request {
             Some(Request::RequestPut(put)) => Some(put),
             _ => None,
         });
-        put.into_iter().chain(nested).map(|put| &put.key[..])
+        put.into_iter().chain(txn_puts).map(|put| &put.key[..])
     })
 }
 
 impl View {
-    /// Looks up the newest version of each key that `batch` puts in its commands at the positions `commands`.
+    /// Looks up the newest version of each key that `batch` puts in its commands at the positions `commands`, a group of commands
+    /// at a time. `residence` says whether the index is in memory or on disk.
     pub fn look_up(
         &self,
         batch: &Batch,
         mut commands: Range<usize>,
-        from: Residence,
+        residence: Residence,
     ) -> Vec<LookUp> {
-        let mut all = Vec::new();
+        let mut look_ups = Vec::new();
         while !commands.is_empty() {
-            let next = LookUp::of(self.snapshot(), batch, commands.clone(), from);
-            commands.start = next.commands.end;
-            all.push(next);
+            let look_up = LookUp::of(self.snapshot(), batch, commands.clone(), residence);
+            commands.start = look_up.commands.end;
+            look_ups.push(look_up);
         }
-        all
+        look_ups
     }
 
     /// Asks the kernel to read the index leaves of all keys that `commands` put, so that the disk reads them in parallel.
     pub fn request_leaves(&self, commands: &[Command]) {
-        // Damage is ignored: the real read meets it.
+        // A damaged file is ignored here: the read that needs these pages will report it.
         self.snapshot().request_keys(put_keys(commands)).ok();
     }
 
     /// Prefetches the records of `leases`, and up to `keys_max` attached keys of each.
     pub fn prefetch_leases(&self, leases: &[LeaseId], keys_max: usize) {
         for &id in leases {
-            // Damage is ignored: the real read meets it.
+            // A damaged file is ignored here: the read that needs these pages will report it.
             black_box((self.lease(id).ok(), self.count_attached(id, keys_max).ok()));
         }
     }
@@ -106,30 +109,30 @@ impl View {
 
 struct Prefetch<'a> {
     view: &'a View,
-    budget: usize,
+    budget_bytes: usize,
 }
 
 impl Prefetch<'_> {
     /// Reads the pages that applying `command` will need, so that the thread that applies it finds them in memory.
-    fn command(&mut self, command: &Command) -> Checked<()> {
+    fn prefetch_command(&mut self, command: &Command) -> Checked<()> {
         match command {
             // A separate `LookUp` reads the put's key. Only a put with `ignore_value` needs more: the key's old value.
             Command::Put(request) | Command::CompressedPut(request) if !request.ignore_value => {
-                self.lease(LeaseId(request.lease))?;
+                self.prefetch_lease(LeaseId(request.lease))?;
             }
-            Command::Put(request) | Command::CompressedPut(request) => self.put(request)?,
-            Command::DeleteRange(request) => self.walk(&request.key, &request.range_end, false)?,
-            Command::Txn(request) | Command::CompressedTxn(request) => self.txn(request)?,
-            Command::LeaseGrant(request) => self.lease(LeaseId(request.id))?,
-            Command::LeaseRevoke(request) => self.revocation(LeaseId(request.id))?,
+            Command::Put(request) | Command::CompressedPut(request) => self.prefetch_put(request)?,
+            Command::DeleteRange(request) => self.prefetch_range(&request.key, &request.range_end, false)?,
+            Command::Txn(request) | Command::CompressedTxn(request) => self.prefetch_txn(request)?,
+            Command::LeaseGrant(request) => self.prefetch_lease(LeaseId(request.id))?,
+            Command::LeaseRevoke(request) => self.prefetch_revocation(LeaseId(request.id))?,
             Command::LeaseCheckpoints(request) => {
                 for checkpoint in &request.checkpoints {
-                    self.lease(LeaseId(checkpoint.id))?;
+                    self.prefetch_lease(LeaseId(checkpoint.id))?;
                 }
             }
             Command::LeaseExpiry(request) => {
                 for &id in &request.leases {
-                    self.revocation(LeaseId(id))?;
+                    self.prefetch_revocation(LeaseId(id))?;
                 }
             }
             // No prefetch for administrative commands: their tables (members, users, roles) are small, and stay in memory.
@@ -146,21 +149,22 @@ impl Prefetch<'_> {
             | Command::Auth(_)
             // Migration steps need no prefetch: the leader awaits each one's outcome, so slow disk reads only slow the migration.
             | Command::Mirror(_) => {}
-            Command::V2(request) => v2::prefetch(self.view, request, self.budget)?,
-            Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget)?,
+            Command::V2(request) => v2::prefetch(self.view, request, self.budget_bytes)?,
+            Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget_bytes)?,
         }
         Ok(())
     }
 
-    fn put(&mut self, request: &PutRequest) -> Checked<()> {
-        self.newest(&request.key, request.ignore_value)?;
-        self.lease(LeaseId(request.lease))
+    /// Prefetches a put's key and lease, and with `ignore_value` the key's old value.
+    fn prefetch_put(&mut self, request: &PutRequest) -> Checked<()> {
+        self.prefetch_key(&request.key, request.ignore_value)?;
+        self.prefetch_lease(LeaseId(request.lease))
     }
 
     /// Prefetches the newest version of a key, and with `with_value` its value.
-    fn newest(&mut self, user_key: &[u8], with_value: bool) -> Checked<()> {
-        if self.spend(LOOKUP_COST_BYTES) {
-            let live = black_box(newest(self.view.snapshot(), user_key)?);
+    fn prefetch_key(&mut self, user_key: &[u8], with_value: bool) -> Checked<()> {
+        if self.try_spend(LOOKUP_COST_BYTES) {
+            let live = black_box(find_newest(self.view.snapshot(), user_key)?);
             if with_value && let Some(live) = live {
                 black_box(live.record.value.read()?.stored_bytes());
             }
@@ -168,19 +172,20 @@ impl Prefetch<'_> {
         Ok(())
     }
 
-    fn txn(&mut self, request: &TxnRequest) -> Checked<()> {
+    /// Prefetches the keys that a transaction compares, puts or deletes.
+    fn prefetch_txn(&mut self, request: &TxnRequest) -> Checked<()> {
         for compare in &request.compare {
             let with_values = compare.target == CompareTarget::Value as i32;
-            self.walk(&compare.key, &compare.range_end, with_values)?;
+            self.prefetch_range(&compare.key, &compare.range_end, with_values)?;
         }
         // Prefetch both branches: the choice depends on entries that are not applied yet.
         for op in request.success.iter().chain(&request.failure) {
             match &op.request {
-                Some(Request::RequestPut(put)) => self.put(put)?,
+                Some(Request::RequestPut(put)) => self.prefetch_put(put)?,
                 Some(Request::RequestDeleteRange(delete)) => {
-                    self.walk(&delete.key, &delete.range_end, false)?;
+                    self.prefetch_range(&delete.key, &delete.range_end, false)?;
                 }
-                Some(Request::RequestTxn(nested)) => self.txn(nested)?,
+                Some(Request::RequestTxn(nested)) => self.prefetch_txn(nested)?,
                 // Applying does not read a range: the shard that responds does so afterwards.
                 Some(Request::RequestRange(_)) | None => {}
             }
@@ -189,31 +194,37 @@ impl Prefetch<'_> {
     }
 
     /// Prefetches the keys of a range, and with `with_values` their values.
-    fn walk(&mut self, key: &[u8], range_end: &[u8], with_values: bool) -> Checked<()> {
+    fn prefetch_range(&mut self, key: &[u8], range_end: &[u8], with_values: bool) -> Checked<()> {
         let reader = self.view.snapshot();
         // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
-        _ = walk_newest(reader, &mut KeyBounds::new(key, range_end), &mut self.budget, |live| {
-            let value = if with_values { live.record.value.read()?.stored_bytes() } else { &[] };
-            Ok(ControlFlow::Continue(LOOKUP_COST_BYTES + value.len()))
-        })?;
+        _ = walk_newest(
+            reader,
+            &mut KeyBounds::new(key, range_end),
+            &mut self.budget_bytes,
+            |live| {
+                let value =
+                    if with_values { live.record.value.read()?.stored_bytes() } else { &[] };
+                Ok(ControlFlow::Continue(LOOKUP_COST_BYTES + value.len()))
+            },
+        )?;
         Ok(())
     }
 
     /// Prefetches the record of a lease, or the pages where it would be.
-    fn lease(&mut self, id: LeaseId) -> Checked<()> {
-        if id != Lease::NONE && self.spend(LOOKUP_COST_BYTES) {
+    fn prefetch_lease(&mut self, id: LeaseId) -> Checked<()> {
+        if id != Lease::NONE && self.try_spend(LOOKUP_COST_BYTES) {
             black_box(self.view.lease(id)?);
         }
         Ok(())
     }
 
     /// Prefetches the record of a lease and the keys that revoking it will delete, until the budget is spent.
-    fn revocation(&mut self, id: LeaseId) -> Checked<()> {
-        self.lease(id)?;
-        let mut user_keys = attached(self.view.snapshot(), id, &[])?;
+    fn prefetch_revocation(&mut self, id: LeaseId) -> Checked<()> {
+        self.prefetch_lease(id)?;
+        let mut user_keys = attached_keys(self.view.snapshot(), id, &[])?;
         while let Some(user_key) = user_keys.try_next()? {
-            self.newest(user_key, false)?;
-            if self.budget == 0 {
+            self.prefetch_key(user_key, false)?;
+            if self.budget_bytes == 0 {
                 return Ok(());
             }
         }
@@ -221,9 +232,9 @@ impl Prefetch<'_> {
     }
 
     /// Subtracts `bytes` from the prefetch's budget. False if the budget was already spent.
-    fn spend(&mut self, bytes: usize) -> bool {
-        let had = self.budget > 0;
-        self.budget = self.budget.saturating_sub(bytes);
-        had
+    fn try_spend(&mut self, bytes: usize) -> bool {
+        let had_budget = self.budget_bytes > 0;
+        self.budget_bytes = self.budget_bytes.saturating_sub(bytes);
+        had_budget
     }
 }

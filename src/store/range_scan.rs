@@ -8,14 +8,14 @@ use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_proto::mvccpb::KeyValue;
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, KeyValueShape, header, key_value};
-use super::failure::{RequestFailure, separate};
-use super::record::Live;
+use super::encoding::{KeyValueFields, KeyValueShape, header, to_key_value};
+use super::failure::{RequestFailure, separate_damage};
+use super::record::LiveKeyValue;
 use super::scan::{LengthSink, RangeSink, Scan, ScanEnd};
 use super::view::View;
 
 /// When a scan only computes a response's size, it reads no values. A key-value then uses at most this much of a step's budget.
-const MEASURED_BYTES_MAX: usize = 512;
+const MEASURING_COST_BYTES_MAX: usize = 512;
 
 /// Encodes the response to a `RangeRequest` in steps of bounded work, which all read the same view of the store.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub struct RangeTail {
 impl RangeScan {
     /// Prepares a scan of the request's range. Fails for compacted and future revisions.
     pub fn new(view: View, request: &RangeRequest) -> Checked<Result<Self, Rejected>> {
-        let scan = separate(scan(&view, request))?;
+        let scan = separate_damage(new_scan(&view, request))?;
         Ok(scan.map(|scan| Self { scan, view }))
     }
 
@@ -64,11 +64,11 @@ impl RangeScan {
         budget_bytes: usize,
         out: &mut BytesMut,
     ) -> Checked<Result<RangeStart, Rejected>> {
-        let mut scan = match separate(scan(view, request))? {
+        let mut scan = match separate_damage(new_scan(view, request))? {
             Ok(scan) => scan,
             Err(rejected) => return Ok(Err(rejected)),
         };
-        Ok(Ok(match step(view, &mut scan, budget_bytes, out)? {
+        Ok(Ok(match encode_next(view, &mut scan, budget_bytes, out)? {
             RangeStep::More => RangeStart::More(Box::new(Self { view: view.clone(), scan })),
             RangeStep::Done(tail) => RangeStart::Done(tail),
         }))
@@ -77,7 +77,7 @@ impl RangeScan {
     /// Appends key-values, as fields of a `RangeResponse`, until about `budget_bytes` are spent: bytes written, and a small
     /// cost for each record skipped. One key-value may exceed the budget.
     pub fn step(&mut self, budget_bytes: usize, out: &mut BytesMut) -> Checked<RangeStep> {
-        step(&self.view, &mut self.scan, budget_bytes, out)
+        encode_next(&self.view, &mut self.scan, budget_bytes, out)
     }
 
     /// Estimated memory of the keys and values that a sorted range keeps.
@@ -90,13 +90,15 @@ impl RangeScan {
     }
 }
 
+/// Prepares the scan of a range request at its revision. Fails for a compacted or future revision.
 #[inline]
-fn scan(view: &View, request: &RangeRequest) -> Result<Scan, RequestFailure> {
-    let until = ChangeId::last_of(view.meta().readable(Revision(request.revision))?);
+fn new_scan(view: &View, request: &RangeRequest) -> Result<Scan, RequestFailure> {
+    let until = ChangeId::last_of(view.meta().revision_to_read(Revision(request.revision))?);
     Scan::new(view, request, until)
 }
 
-fn step(
+/// Appends the range's next key-values to `out`, until about `budget_bytes` are spent. `Done` has the response's other fields.
+fn encode_next(
     view: &View,
     scan: &mut Scan,
     mut budget_bytes: usize,
@@ -115,7 +117,7 @@ impl View {
     pub fn range(&self, request: &RangeRequest) -> Checked<Result<RangeResponse, Rejected>> {
         let mut kvs = Vec::new();
         let mut budget = usize::MAX;
-        let end = match separate(scan(self, request))? {
+        let end = match separate_damage(new_scan(self, request))? {
             Ok(mut scan) => scan.step(self.snapshot(), &mut budget, &mut kvs)?,
             Err(rejected) => return Ok(Err(rejected)),
         };
@@ -125,8 +127,10 @@ impl View {
 }
 
 impl RangeSink for Vec<KeyValue> {
-    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> Checked<usize> {
-        let kv = key_value(&shape.load(live)?, shape);
+    /// Copies a key-value with the fields of `shape` to the list. Returns the copied bytes, which count against the scan's
+    /// budget.
+    fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
+        let kv = to_key_value(&shape.load(live)?, shape);
         let bytes = kv.key.len() + kv.value.len();
         self.push(kv);
         Ok(bytes)
@@ -134,21 +138,23 @@ impl RangeSink for Vec<KeyValue> {
 }
 
 impl RangeSink for BytesMut {
-    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> Checked<usize> {
-        let before = self.len();
+    /// Encodes a key-value with the fields of `shape` as an element of `RangeResponse.kvs`. Returns the bytes written.
+    fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
+        let len_before = self.len();
         let live = shape.load(live)?;
         let fields = KeyValueFields::of(&live, shape);
-        fields.encode_length(self);
+        fields.encode_tag_and_length(self);
         fields.encode(self);
-        Ok(self.len() - before)
+        Ok(self.len() - len_before)
     }
 }
 
 impl RangeSink for LengthSink {
-    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> Checked<usize> {
+    /// Adds the size that a key-value would have in `RangeResponse.kvs`. Returns its cost for the scan's budget.
+    fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
         let bytes = KeyValueFields::of(live, shape).field_len();
-        self.0 += bytes as u64;
+        self.bytes += bytes as u64;
         // Cap the charge to the scan step's byte budget: measuring a response's size reads only the lengths of values.
-        Ok(bytes.min(MEASURED_BYTES_MAX))
+        Ok(bytes.min(MEASURING_COST_BYTES_MAX))
     }
 }

@@ -19,7 +19,7 @@ use super::value::{StoredValue, UnreadValue, ValueForm};
 
 const HAS_LEASE: u8 = 1 << 1;
 const FORM_SHIFT: u32 = 2;
-const SOUND: &str = "invariant: a head was checked before it was stored";
+const CHECKED_WHEN_STORED: &str = "invariant: a head was checked before it was stored";
 
 /// One version of a key, as a put wrote it: create revision, version, lease and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,16 +37,16 @@ pub type KeyRecord<'a> = VersionRecord<StoredValue<'a>>;
 
 /// A key-value as a put wrote it, never a tombstone, with the id of that change.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Live<'a, V = UnreadValue<'a>> {
+pub(super) struct LiveKeyValue<'a, V = UnreadValue<'a>> {
     pub(super) key: &'a [u8],
     pub(super) id: ChangeId,
     pub(super) record: VersionRecord<V>,
 }
 
 /// A key-value with the bytes of its value.
-pub(super) type Loaded<'a> = Live<'a, StoredValue<'a>>;
+pub(super) type LoadedKeyValue<'a> = LiveKeyValue<'a, StoredValue<'a>>;
 
-impl<'a> Live<'a> {
+impl<'a> LiveKeyValue<'a> {
     /// Decodes the key-value of an index entry; `None` for a deletion. The value is read from the history on demand.
     #[inline]
     pub(super) fn of_entry(reader: &'a EngineReader, entry: IndexEntry<'a>) -> Option<Self> {
@@ -54,29 +54,31 @@ impl<'a> Live<'a> {
             return None;
         }
         let id = ChangeId::from(entry.id);
-        let value = |form, mut rest: &[u8]| {
-            let len = decode_varint(&mut rest).expect(SOUND) as usize;
+        // After the metadata, the index entry has the value's uncompressed length.
+        let make_value = |form, mut after_metadata: &[u8]| {
+            let len = decode_varint(&mut after_metadata).expect(CHECKED_WHEN_STORED) as usize;
             UnreadValue { form, len, reader, id: entry.id }
         };
-        let record = VersionRecord::read(id, entry.payload, value).expect(SOUND);
+        let record = VersionRecord::read(id, entry.payload, make_value).expect(CHECKED_WHEN_STORED);
         Some(Self { key: entry.key, id, record })
     }
 
     /// This key-value with the bytes of its value, from the history.
     #[inline]
-    pub(super) fn load(&self) -> Checked<Loaded<'a>> {
+    pub(super) fn load(&self) -> Checked<LoadedKeyValue<'a>> {
         Ok(self.with_value(self.record.value.read()?))
     }
 
+    /// This key-value with `value` in place of the reference to its unread value.
     #[inline]
-    pub(super) fn with_value(&self, value: StoredValue<'a>) -> Loaded<'a> {
+    pub(super) fn with_value(&self, value: StoredValue<'a>) -> LoadedKeyValue<'a> {
         let VersionRecord { create_revision, version, lease, .. } = self.record;
         let record = KeyRecord { create_revision, version, lease, value };
-        Loaded { key: self.key, id: self.id, record }
+        LoadedKeyValue { key: self.key, id: self.id, record }
     }
 }
 
-impl<'a> Loaded<'a> {
+impl<'a> LoadedKeyValue<'a> {
     /// Decodes the key-value that a change in the history wrote; `None` for a deletion.
     #[inline]
     pub(super) fn of_change(change: &HistoryChange<'a>) -> Option<Self> {
@@ -84,69 +86,71 @@ impl<'a> Loaded<'a> {
             return None;
         }
         let id = ChangeId::from(change.id);
-        let value = |form, _| StoredValue::stored(form, change.value);
-        let record = KeyRecord::read(id, change.head, value).expect(SOUND);
+        let make_value = |form, _| StoredValue::stored(form, change.value);
+        let record = KeyRecord::read(id, change.head, make_value).expect(CHECKED_WHEN_STORED);
         Some(Self { key: change.key, id, record })
     }
 
     /// Reads the key-value that change `id` wrote. Panics if `reader` lacks that change, or if it is a deletion.
-    pub(super) fn known(reader: &'a EngineReader, id: ChangeId) -> Checked<Self> {
+    pub(super) fn read_existing(reader: &'a EngineReader, id: ChangeId) -> Checked<Self> {
         let live = reader.change(id.into())?.and_then(|change| Self::of_change(&change));
         Ok(live.expect("invariant: a snapshot keeps its versions"))
     }
 }
 
-impl<V> Live<'_, V> {
+impl<V> LiveKeyValue<'_, V> {
     pub(super) fn mod_revision(&self) -> Revision {
         self.id.main
     }
 }
 
 /// Checks a stored change for damage: a put's metadata must decode, and its value must decompress to the recorded length.
-pub(super) fn is_sound(change: &HistoryChange<'_>) -> bool {
-    let mut length = None;
+pub(super) fn is_valid_change(change: &HistoryChange<'_>) -> bool {
+    let mut recorded_length = None;
     let record = KeyRecord::read(change.id.into(), change.head, |form, mut rest| {
-        length = decode_varint(&mut rest).ok();
+        recorded_length = decode_varint(&mut rest).ok();
         StoredValue::stored(form, change.value)
     });
-    let is_whole = |record: KeyRecord<'_>| {
-        record.value.is_readable() && length == Some(record.value.len() as u64)
+    let has_valid_value = |record: KeyRecord<'_>| {
+        record.value.is_readable() && recorded_length == Some(record.value.len() as u64)
     };
-    !change.is_live || record.is_some_and(is_whole)
+    !change.is_live || record.is_some_and(has_valid_value)
 }
 
 impl<V> VersionRecord<V> {
-    /// Decodes the metadata of the key-value that change `at` wrote: flags, create revision, version and lease. The closure
-    /// `value` builds the value, and gets the bytes after the metadata. `None` if the metadata are invalid.
+    /// Decodes the metadata of the key-value that change `change_id` wrote: flags, create revision, version and lease. The
+    /// closure `make_value` gets the value's compression and the bytes after the metadata. `None` if the metadata are invalid.
     #[inline]
     pub(super) fn read<'a>(
-        at: ChangeId,
+        change_id: ChangeId,
         bytes: &'a [u8],
-        value: impl FnOnce(ValueForm, &'a [u8]) -> V,
+        make_value: impl FnOnce(ValueForm, &'a [u8]) -> V,
     ) -> Option<Self> {
         let (&flags, mut rest) = bytes.split_first()?;
-        let mut number = || decode_varint(&mut rest).ok().map(u64::cast_signed);
-        let age = number().filter(|age| (0..=at.main.0).contains(age))?;
-        let version = number().filter(|version| *version >= 0)?;
-        let lease = LeaseId(if flags & HAS_LEASE == 0 { 0 } else { number()? });
-        let value = value(ValueForm::from_number(flags >> FORM_SHIFT)?, rest);
-        Some(Self { create_revision: Revision(at.main.0 - age), version, lease, value })
+        let mut next_varint = || decode_varint(&mut rest).ok().map(u64::cast_signed);
+        // The create revision is stored as its distance from the change's revision.
+        let age = next_varint().filter(|age| (0..=change_id.main.0).contains(age))?;
+        let version = next_varint().filter(|version| *version >= 0)?;
+        let lease = LeaseId(if flags & HAS_LEASE == 0 { 0 } else { next_varint()? });
+        let value = make_value(ValueForm::from_number(flags >> FORM_SHIFT)?, rest);
+        Some(Self { create_revision: Revision(change_id.main.0 - age), version, lease, value })
     }
 }
 
 impl KeyRecord<'_> {
     /// Clears `buffer` and encodes the key-value's metadata into it: flags, create revision, version and lease.
     #[inline]
-    pub(super) fn write_numbers(&self, at: ChangeId, buffer: &mut Vec<u8>) {
+    pub(super) fn encode_metadata(&self, change_id: ChangeId, buffer: &mut Vec<u8>) {
         debug_assert!(
-            self.create_revision <= at.main,
+            self.create_revision <= change_id.main,
             "invariant: a key is created before it is changed"
         );
         buffer.clear();
         let has_lease = self.lease != LeaseId(0);
         let lease_flag = if has_lease { HAS_LEASE } else { 0 };
         buffer.push(lease_flag | (self.value.form() as u8) << FORM_SHIFT);
-        encode_varint((at.main.0 - self.create_revision.0) as u64, buffer);
+        // The create revision is stored as its distance from the change's revision.
+        encode_varint((change_id.main.0 - self.create_revision.0) as u64, buffer);
         encode_varint(self.version as u64, buffer);
         if has_lease {
             encode_varint(self.lease.0 as u64, buffer);
@@ -154,8 +158,8 @@ impl KeyRecord<'_> {
     }
 
     #[inline]
-    pub(super) fn write_head(&self, at: ChangeId, buffer: &mut Vec<u8>) {
-        self.write_numbers(at, buffer);
+    pub(super) fn encode_metadata_and_length(&self, change_id: ChangeId, buffer: &mut Vec<u8>) {
+        self.encode_metadata(change_id, buffer);
         encode_varint(self.value.len() as u64, buffer);
     }
 }

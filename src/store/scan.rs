@@ -23,7 +23,7 @@ use super::change_id::ChangeId;
 use super::count::Counter;
 use super::encoding::KeyValueShape;
 use super::failure::RequestFailure;
-use super::record::Live;
+use super::record::LiveKeyValue;
 use super::sorted::Sorted;
 use super::view::View;
 use super::walk::{Direction, KeyBounds, Walk, WalkProgress};
@@ -31,19 +31,21 @@ use super::walk::{Direction, KeyBounds, Walk, WalkProgress};
 /// Accepts the key-values of a range.
 pub(super) trait RangeSink {
     /// Accepts a key-value, and returns its cost in bytes for the scan's budget.
-    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> Checked<usize>;
+    fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize>;
 }
 
 /// A sink that adds up the bytes that key-values take in a `RangeResponse`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LengthSink(pub(super) u64);
+pub(super) struct LengthSink {
+    pub(super) bytes: u64,
+}
 
 /// Progress of [`Scan::measure`], which computes the encoded size of a range's key-values.
 #[derive(Debug, Default)]
 pub(super) struct ScanMeasure {
-    pub(super) bytes: LengthSink,
+    pub(super) encoded: LengthSink,
     /// A copy of the range scan that runs ahead to add up the response's size without reading values. The original does not move.
-    ahead: Option<Box<Scan>>,
+    scan_ahead: Option<Box<Scan>>,
 }
 
 #[derive(Clone, Debug)]
@@ -62,7 +64,8 @@ struct Filter {
 }
 
 impl Filter {
-    fn passes(&self, live: &Live<'_>) -> bool {
+    /// Whether a key-value is within the request's bounds on mod and create revision. A bound of 0 means none.
+    fn passes(&self, live: &LiveKeyValue<'_>) -> bool {
         let within = |revision: Revision, min: Revision, max: Revision| {
             (min == Revision(0) || revision >= min) && (max == Revision(0) || revision <= max)
         };
@@ -74,7 +77,7 @@ impl Filter {
 #[derive(Clone, Debug)]
 pub(super) struct Scan {
     walk: Walk,
-    walked: bool,
+    is_walk_done: bool,
     shape: KeyValueShape,
     filter: Filter,
     order: Order,
@@ -82,8 +85,9 @@ pub(super) struct Scan {
     limit: Option<u64>,
     /// The most keys of the range to consider for the response: 0 for `count_only`, `limit + 1` if the limit is applied before
     /// the sort (as etcd does for a sort target without a sort order).
-    take: Option<u64>,
-    taken: u64,
+    matches_max: Option<u64>,
+    /// Number of keys so far that have passed the filters.
+    matches: u64,
     counter: Counter,
     more: bool,
 }
@@ -96,7 +100,7 @@ pub(super) struct ScanEnd {
 }
 
 /// Whether the scan may stop before the end of the range (`limit`, `count_only`), so that `count` must be computed separately.
-fn stops_early(request: &RangeRequest) -> bool {
+fn may_stop_early(request: &RangeRequest) -> bool {
     !request.range_end.is_empty() && (request.count_only || request.limit > 0)
 }
 
@@ -130,26 +134,32 @@ impl Scan {
         let bounds = KeyBounds::new(&request.key, &request.range_end);
         let limit = u64::try_from(request.limit).ok().filter(|&limit| limit > 0);
         let reader = view.snapshot();
-        let counter = if !stops_early(request) {
-            Counter::walked()
+        // `count` includes keys beyond the limit. If the scan may stop before them, the engine counts: at once for the newest
+        // revision, in steps for a past one.
+        let counter = if !may_stop_early(request) {
+            Counter::by_visiting()
         } else if until == ChangeId::last_of(view.revision()) {
             let (from, to) = bounds.range();
             Counter::known(reader.count(from, to)?)
         } else {
-            Counter::old(view.recent_counts(), &bounds, until)
+            Counter::at_past_revision(view.recent_counts(), &bounds, until)
         };
         let descending_by_key = target == SortTarget::Key && order == SortOrder::Descend;
-        let sorts = target != SortTarget::Key;
+        let needs_sort = target != SortTarget::Key;
         // Given a sort target without a sort order or filters, etcd sorts only the first `limit + 1` keys. This scan does the
         // same.
-        let cuts_before_sort = sorts && is_default_order(request) && !has_revision_filter(request);
+        let cuts_before_sort =
+            needs_sort && is_default_order(request) && !has_revision_filter(request);
         let direction =
             if descending_by_key { Direction::Descending } else { Direction::Ascending };
         let mut walk = Walk::new(bounds, until, direction);
-        walk.reads_values = if sorts { target == SortTarget::Value } else { !request.keys_only };
+        // This only tells the walk whether to prefetch values. A sort reads the values for the response later.
+        walk.reads_values =
+            if needs_sort { target == SortTarget::Value } else { !request.keys_only };
         Ok(Self {
             walk,
-            walked: request.count_only && !counter.needs_all_keys(),
+            // With `count_only`, no walk is needed if the engine does the counting.
+            is_walk_done: request.count_only && !counter.needs_all_keys(),
             shape: KeyValueShape::of(request),
             filter: Filter {
                 mod_min: Revision(request.min_mod_revision),
@@ -157,23 +167,24 @@ impl Scan {
                 create_min: Revision(request.min_create_revision),
                 create_max: Revision(request.max_create_revision),
             },
-            order: match sorts {
+            order: match needs_sort {
                 true => Order::Sorted(Box::new(Sorted::new(target, order))),
                 false => Order::ByKey,
             },
             limit,
-            take: match limit {
+            matches_max: match limit {
                 _ if request.count_only => Some(0),
                 Some(limit) if cuts_before_sort => Some(limit.saturating_add(1)),
                 _ => None,
             },
-            taken: 0,
+            matches: 0,
             counter,
             more: false,
         })
     }
 
-    /// Passes the range's next key-values to `sink`, and charges their bytes to `budget`. `None` if `budget` runs out first.
+    /// Passes the range's next key-values to `sink`, and charges their bytes to `budget`. In key order the walk does so itself; a
+    /// sorted range passes them on once all are sorted. `None` if `budget` runs out first: call it again.
     pub(super) fn step(
         &mut self,
         reader: &EngineReader,
@@ -182,7 +193,7 @@ impl Scan {
     ) -> Checked<Option<ScanEnd>> {
         let Some(end) = self.walk_to_end(reader, budget, sink)? else { return Ok(None) };
         if let Order::Sorted(sorted) = &mut self.order
-            && sorted.visit(reader, budget, |live| sink.push(live, self.shape))?
+            && sorted.drain_in_order(reader, budget, |live| sink.push(live, self.shape))?
                 == WalkProgress::More
         {
             return Ok(None);
@@ -190,15 +201,17 @@ impl Scan {
         Ok(Some(end))
     }
 
-    /// Visits and counts the range's keys, and sorts them if requested. `None` if `budget` runs out first: call it again.
+    /// Visits and counts the range's keys, and sorts them if requested. `None` if `budget` runs out first: call it again. In key
+    /// order, the key-values go directly to `sink`.
     fn walk_to_end(
         &mut self,
         reader: &EngineReader,
         budget: &mut usize,
         sink: &mut impl RangeSink,
     ) -> Checked<Option<ScanEnd>> {
-        self.walked = self.walked || self.walk_slice(reader, budget, sink)? == WalkProgress::Done;
-        if !self.walked {
+        self.is_walk_done =
+            self.is_walk_done || self.walk_slice(reader, budget, sink)? == WalkProgress::Done;
+        if !self.is_walk_done {
             return Ok(None);
         }
         let Some(count) = self.counter.finish(reader, budget)? else { return Ok(None) };
@@ -206,10 +219,10 @@ impl Scan {
         let Order::Sorted(sorted) = &mut self.order else {
             return Ok(Some(ScanEnd { more: self.more, count }));
         };
-        if sorted.settle(budget) != WalkProgress::Done {
+        if sorted.finish_sorting(budget) != WalkProgress::Done {
             return Ok(None);
         }
-        Ok(Some(ScanEnd { more: sorted.has_dropped(), count }))
+        Ok(Some(ScanEnd { more: sorted.has_dropped_keys(), count }))
     }
 
     /// Estimated memory of the keys and values that a sorted range keeps.
@@ -229,9 +242,10 @@ impl Scan {
         measure: &mut ScanMeasure,
     ) -> Checked<Option<ScanEnd>> {
         if matches!(self.order, Order::ByKey) {
-            let ahead = measure.ahead.get_or_insert_with(|| Box::new(self.clone()));
-            ahead.walk.reads_values = false;
-            let Some(end) = ahead.step(reader, budget, &mut measure.bytes)? else {
+            // Run a copy of this scan to its end, into a sink that only adds up lengths.
+            let scan_ahead = measure.scan_ahead.get_or_insert_with(|| Box::new(self.clone()));
+            scan_ahead.walk.reads_values = false;
+            let Some(end) = scan_ahead.step(reader, budget, &mut measure.encoded)? else {
                 return Ok(None);
             };
             // The copy has counted the keys, so this scan need not count them again.
@@ -239,45 +253,46 @@ impl Scan {
             return Ok(Some(end));
         }
         // A sorted scan needs no copy: it keeps the keys that it has walked, and knows their encoded size.
-        let Some(end) = self.walk_to_end(reader, budget, &mut measure.bytes)? else {
+        let Some(end) = self.walk_to_end(reader, budget, &mut measure.encoded)? else {
             return Ok(None);
         };
         if let Order::Sorted(sorted) = &self.order {
-            measure.bytes.0 = sorted.bytes();
+            measure.encoded.bytes = sorted.encoded_bytes();
         }
         Ok(Some(end))
     }
 
-    /// Visits the range's next keys until `budget` is spent. Those that pass the filters go to `sink`, or into the sort. After
-    /// the limit, the walk goes on only if it has to count the remaining keys. `limit` bounds the response, and `take` the keys
-    /// that are looked at for it: one more, to learn whether there are `more`, or all that a sort needs.
+    /// Visits the range's next keys until `budget` is spent. Those that pass the filters (`matches`) go to `sink`, or into the
+    /// sort. `limit` bounds the response: in key order, one further match sets `more`. `matches_max` bounds the matches that are
+    /// considered at all. After either bound, the walk goes on only if it has to count the remaining keys.
     fn walk_slice(
         &mut self,
         reader: &EngineReader,
         budget: &mut usize,
         sink: &mut impl RangeSink,
     ) -> Checked<WalkProgress> {
-        let Self { walk, shape, filter, order, limit, take, taken, counter, more, .. } = self;
+        let Self { walk, shape, filter, order, limit, matches_max, matches, counter, more, .. } =
+            self;
         walk.run(reader, budget, |live| {
-            counter.add_walked();
-            let mut bytes = 0;
-            let mut finished = take.is_some_and(|take| *taken >= take);
-            if !finished && filter.passes(&live) {
-                *taken += 1;
+            counter.count_visited_key();
+            let mut cost_bytes = 0;
+            let mut has_enough = matches_max.is_some_and(|matches_max| *matches >= matches_max);
+            if !has_enough && filter.passes(&live) {
+                *matches += 1;
                 match order {
-                    Order::Sorted(sorted) => bytes = sorted.insert(&live, *limit, *shape)?,
-                    Order::ByKey if limit.is_some_and(|limit| *taken > limit) => {
+                    Order::Sorted(sorted) => cost_bytes = sorted.insert(&live, *limit, *shape)?,
+                    Order::ByKey if limit.is_some_and(|limit| *matches > limit) => {
                         *more = true;
-                        // Later slices take nothing, too.
-                        *take = Some(0);
-                        finished = true;
+                        // Later calls must not consider any further key either.
+                        *matches_max = Some(0);
+                        has_enough = true;
                     }
-                    Order::ByKey => bytes = sink.push(&live, *shape)?,
+                    Order::ByKey => cost_bytes = sink.push(&live, *shape)?,
                 }
             }
-            match finished && !counter.needs_all_keys() {
+            match has_enough && !counter.needs_all_keys() {
                 true => Ok(ControlFlow::Break(())),
-                false => Ok(ControlFlow::Continue(bytes)),
+                false => Ok(ControlFlow::Continue(cost_bytes)),
             }
         })
     }

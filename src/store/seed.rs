@@ -26,23 +26,23 @@ impl View {
     /// A fingerprint of all data, by which the initial members of a cluster check that they were restored from the same backup.
     /// It does not depend on how far compacted changes are removed.
     pub fn seed(&self) -> Checked<Seed> {
-        let keys =
+        let keys_hash =
             self.hash_kv(Revision(0))?.expect("invariant: the newest revision can be hashed");
-        let mut tables = 0;
+        let mut tables_hash = 0;
         let mut records = self.snapshot().cursor_at(&[])?;
         while let Some((key, value)) = records.try_next()? {
-            // The meta record has this member's own progress in that removal.
+            // Skip the meta record: it says how far this member has removed compacted changes, which differs between members.
             if key != keys::META_KEY {
-                tables = crc32c_append(crc32c_append(tables, key), value);
+                tables_hash = crc32c_append(crc32c_append(tables_hash, key), value);
             }
         }
         Ok(Seed {
             origin: self.members().history().map(|history| history.origin),
             index: self.applied().0,
             term: self.term().0,
-            revision: keys.revision.0,
-            compacted: keys.compact_revision.0,
-            hashes: [keys.hash, tables],
+            revision: keys_hash.revision.0,
+            compacted: keys_hash.compact_revision.0,
+            hashes: [keys_hash.hash, tables_hash],
         })
     }
 }

@@ -11,14 +11,14 @@ use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::change_id::ChangeId;
 use super::encoding::{KeyValueFields, KeyValueShape};
-use super::record::Live;
-use super::walk::{WalkProgress, find};
+use super::record::LiveKeyValue;
+use super::walk::{WalkProgress, find_at};
 use super::work::spend;
 
 /// Estimated memory overhead of each key in the map that sorts a range, in addition to the bytes of the key and its value.
-const SORTING_BYTES: usize = 168;
+const MAP_ENTRY_BYTES: usize = 168;
 /// Estimated memory overhead of each key in the finished result of a sorted range, in addition to the key's bytes.
-const SORTED_BYTES: usize = 64;
+const QUEUE_ENTRY_BYTES: usize = 64;
 /// The work to insert, remove or look up one key of a sorted range, in units of about one copied byte.
 const KEY_WORK: usize = 128;
 
@@ -31,6 +31,7 @@ enum SortKey {
 }
 
 impl SortKey {
+    /// Length of the copy of a value that this sort key holds; 0 if it is a number.
     fn value_bytes(&self) -> usize {
         match self {
             Self::Number(_) | Self::NumberDescending(_) => 0,
@@ -44,7 +45,7 @@ struct SortedKey {
     key: Box<[u8]>,
     id: ChangeId,
     /// Size of the key-value in the response.
-    bytes: u64,
+    encoded_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -52,14 +53,15 @@ pub(super) struct Sorted {
     target: SortTarget,
     order: SortOrder,
     /// The keys collected so far, ordered by the sort target, and by key among equals.
-    sorting: BTreeMap<(SortKey, u64), SortedKey>,
-    inserted: u64,
+    sort_map: BTreeMap<(SortKey, u64), SortedKey>,
+    insertion_count: u64,
     /// The keys in their final order, without the values by which they were sorted.
-    sorted: VecDeque<SortedKey>,
+    sorted_queue: VecDeque<SortedKey>,
     /// Encoded size in the response of the key-values that the sort holds.
-    bytes: u64,
+    encoded_bytes: u64,
+    /// Estimated memory of the keys and values that the sort holds.
     held_bytes: usize,
-    has_dropped: bool,
+    has_dropped_keys: bool,
 }
 
 impl Sorted {
@@ -70,32 +72,37 @@ impl Sorted {
     /// Inserts a key in sort order, and keeps only the first `limit` keys. Returns the work, in units of about one copied byte.
     pub(super) fn insert(
         &mut self,
-        live: &Live<'_>,
+        live: &LiveKeyValue<'_>,
         limit: Option<u64>,
         shape: KeyValueShape,
     ) -> Checked<usize> {
-        let place = (self.sort_key(live)?, self.inserted);
-        let value_bytes = place.0.value_bytes();
-        self.inserted += 1;
-        if limit.is_some_and(|limit| self.sorting.len() as u64 >= limit) {
-            self.has_dropped = true;
-            let Some(last) = self.sorting.last_entry().filter(|last| place < *last.key()) else {
+        // The insertion count keeps keys with equal sort keys in the order of the scan.
+        let map_key = (self.sort_key(live)?, self.insertion_count);
+        let value_bytes = map_key.0.value_bytes();
+        self.insertion_count += 1;
+        if limit.is_some_and(|limit| self.sort_map.len() as u64 >= limit) {
+            self.has_dropped_keys = true;
+            // The map is full: drop the key that sorts last, which may be the new one.
+            let Some(last_entry) =
+                self.sort_map.last_entry().filter(|last_entry| map_key < *last_entry.key())
+            else {
                 return Ok(value_bytes);
             };
-            let ((sort_key, _), SortedKey { key, bytes, .. }) = last.remove_entry();
-            self.bytes -= bytes;
-            self.held_bytes -= SORTING_BYTES + key.len() + sort_key.value_bytes();
+            let ((sort_key, _), SortedKey { key, encoded_bytes, .. }) = last_entry.remove_entry();
+            self.encoded_bytes -= encoded_bytes;
+            self.held_bytes -= MAP_ENTRY_BYTES + key.len() + sort_key.value_bytes();
         }
         let key = Box::<[u8]>::from(live.key);
-        let bytes = KeyValueFields::of(live, shape).field_len() as u64;
-        self.bytes += bytes;
-        self.held_bytes += SORTING_BYTES + key.len() + value_bytes;
+        let encoded_bytes = KeyValueFields::of(live, shape).field_len() as u64;
+        self.encoded_bytes += encoded_bytes;
+        self.held_bytes += MAP_ENTRY_BYTES + key.len() + value_bytes;
         let work = KEY_WORK + key.len() + value_bytes;
-        self.sorting.insert(place, SortedKey { key, id: live.id, bytes });
+        self.sort_map.insert(map_key, SortedKey { key, id: live.id, encoded_bytes });
         Ok(work)
     }
 
-    fn sort_key(&self, live: &Live<'_>) -> Checked<SortKey> {
+    /// The field of a key-value by which the range is sorted, wrapped so that it compares in the requested direction.
+    fn sort_key(&self, live: &LiveKeyValue<'_>) -> Checked<SortKey> {
         let number = match self.target {
             SortTarget::Version => live.record.version,
             SortTarget::Create => live.record.create_revision.0,
@@ -115,14 +122,14 @@ impl Sorted {
         })
     }
 
-    /// Prepares the sorted keys for `Sorted::visit`, and frees the values by which they were sorted. Call it after the last
-    /// insertion, and again while it returns `More`, which means that the work `budget` is spent.
-    pub(super) fn settle(&mut self, budget: &mut usize) -> WalkProgress {
-        while let Some(((sort_key, _), key)) = self.sorting.pop_first() {
-            self.held_bytes -= SORTING_BYTES - SORTED_BYTES + sort_key.value_bytes();
-            self.sorted.push_back(key);
+    /// Moves the keys from the sorting map to the queue that `drain_in_order` reads, and frees the values by which they were
+    /// sorted. Call it after the last insertion, and again while it returns `More`, which means that the work `budget` is spent.
+    pub(super) fn finish_sorting(&mut self, budget: &mut usize) -> WalkProgress {
+        while let Some(((sort_key, _), key)) = self.sort_map.pop_first() {
+            self.held_bytes -= MAP_ENTRY_BYTES - QUEUE_ENTRY_BYTES + sort_key.value_bytes();
+            self.sorted_queue.push_back(key);
             spend(budget, KEY_WORK);
-            if *budget == 0 && !self.sorting.is_empty() {
+            if *budget == 0 && !self.sort_map.is_empty() {
                 return WalkProgress::More;
             }
         }
@@ -130,33 +137,35 @@ impl Sorted {
     }
 
     /// Passes the next key-values in sort order to `visit`, which returns its cost, until the work `budget` is spent. Call
-    /// [`Sorted::settle`] first.
-    pub(super) fn visit(
+    /// [`Sorted::finish_sorting`] first.
+    pub(super) fn drain_in_order(
         &mut self,
         reader: &EngineReader,
         budget: &mut usize,
-        mut visit: impl FnMut(&Live<'_>) -> Checked<usize>,
+        mut visit: impl FnMut(&LiveKeyValue<'_>) -> Checked<usize>,
     ) -> Checked<WalkProgress> {
-        while let Some(SortedKey { key, id, bytes }) = self.sorted.pop_front() {
-            self.bytes -= bytes;
-            self.held_bytes -= SORTED_BYTES + key.len();
-            let live = find(reader, &key, id)?.expect("invariant: a snapshot keeps its versions");
+        while let Some(SortedKey { key, id, encoded_bytes }) = self.sorted_queue.pop_front() {
+            self.encoded_bytes -= encoded_bytes;
+            self.held_bytes -= QUEUE_ENTRY_BYTES + key.len();
+            // The sort has kept only the key and the id of its change, so look up the key-value again.
+            let live =
+                find_at(reader, &key, id)?.expect("invariant: a snapshot keeps its versions");
             spend(budget, visit(&live)?.saturating_add(KEY_WORK));
-            if *budget == 0 && !self.sorted.is_empty() {
+            if *budget == 0 && !self.sorted_queue.is_empty() {
                 return Ok(WalkProgress::More);
             }
         }
         Ok(WalkProgress::Done)
     }
 
-    /// Encoded size in the response of the key-values that [`Sorted::visit`] has still to visit.
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+    /// Encoded size in the response of the key-values that [`Sorted::drain_in_order`] has still to visit.
+    pub(super) fn encoded_bytes(&self) -> u64 {
+        self.encoded_bytes
     }
 
     /// Whether the request's `limit` has cut off a key, which sets `more` in the response.
-    pub(super) fn has_dropped(&self) -> bool {
-        self.has_dropped
+    pub(super) fn has_dropped_keys(&self) -> bool {
+        self.has_dropped_keys
     }
 
     /// Estimated memory of the keys and values that the sort holds.

@@ -7,8 +7,8 @@ use urd_engine::{Checked, Engine, EngineReader};
 use super::alarm::RaisedAlarms;
 use super::auth::Auth;
 use super::count::RecentCounts;
-use super::fault::{StoreFault, if_valid};
-use super::keys::COMPRESSED_KEY;
+use super::fault::{StoreFault, none_if_invalid};
+use super::keys::HAS_COMPRESSED_KEY;
 use super::members::{self, Members};
 use super::meta::Meta;
 use super::mirror::{self, Hold, Mirror, Phase};
@@ -30,7 +30,8 @@ pub(super) struct StoreState {
 }
 
 impl StoreState {
-    /// Decodes the tables. Fails if they are damaged, or were written by a newer version.
+    /// Decodes the tables that the store keeps in memory. `mirror` is the progress of a migration, and `hold` keeps its leases
+    /// from expiring afterwards. Fails if a table is damaged, or was written by a newer version.
     pub(super) fn open(reader: &EngineReader, meta: Meta) -> Result<Self, StoreFault> {
         Ok(Self {
             meta,
@@ -40,23 +41,25 @@ impl StoreState {
             v2: Numbers::open(reader)?,
             mirror: mirror::open(reader)?.map(Arc::new),
             hold: Hold::open(reader)?,
-            has_compressed: reader.get(COMPRESSED_KEY)?.is_some(),
+            has_compressed: reader.get(HAS_COMPRESSED_KEY)?.is_some(),
             recent_counts: Arc::default(),
         })
     }
 
     /// Decodes the members again, after their records have changed.
-    pub(super) fn read_members(&mut self, reader: &EngineReader) -> Checked<()> {
-        let members = if_valid(Members::read(reader))?.expect("invariant: they were written here");
+    pub(super) fn reload_members(&mut self, reader: &EngineReader) -> Checked<()> {
+        let members =
+            none_if_invalid(Members::read(reader))?.expect("invariant: they were written here");
         self.members = Arc::new(members);
         Ok(())
     }
 
     /// Records that the store may have compressed values.
-    pub(super) fn mark_compressed(&mut self, engine: &mut Engine) -> Checked<()> {
+    pub(super) fn record_has_compressed(&mut self, engine: &mut Engine) -> Checked<()> {
         if !self.has_compressed {
             self.has_compressed = true;
-            engine.insert(COMPRESSED_KEY, &[])?;
+            // The record is empty: only its existence counts.
+            engine.insert(HAS_COMPRESSED_KEY, &[])?;
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use super::auth::{self, Auth};
 use super::check::check;
 use super::command::Batch;
 use super::compactions::Compactions;
-use super::failure::separate;
+use super::failure::separate_damage;
 use super::fault::StoreFault;
 use super::keys::{META_KEY, V2_NUMBERS_KEY};
 use super::lease::LeaseChange;
@@ -29,7 +29,7 @@ use super::prefetch::LookUp;
 use super::state::StoreState;
 use super::v2::{Numbers, V2Importer};
 use super::view::{View, ViewParts};
-use super::work::at_once;
+use super::work::without_pausing;
 
 /// The state machine that applies raft entries. Only its owner writes; other threads read its published views.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ pub struct Store {
     compactions: Compactions,
     scratch: Scratch,
     /// A long entry that is applied in part.
-    paused: Option<Box<EntryProgress>>,
+    paused_entry: Option<Box<EntryProgress>>,
     /// The damage that has interrupted an entry. The store then has a part of that entry, and must be dropped.
     damage: Option<Box<Damage>>,
     /// The record of the store's numbers in the engine. With it a publication reads no file, and cannot fail.
@@ -59,34 +59,37 @@ pub struct Store {
 impl Store {
     /// An empty store, at revision 1, before the first entry.
     pub fn new() -> Self {
-        Self::of(Engine::new())
+        Self::with_empty_engine(Engine::new())
     }
 
     /// Opens the store that `engine` holds. Fails if its tables are damaged, or were written by a newer version.
     pub fn open(engine: Engine) -> Result<Self, StoreFault> {
         engine.verify_small_tables()?;
         let mut meta = match engine.get(META_KEY)? {
-            Some(numbers) => Meta::decode(numbers)
+            Some(record) => Meta::decode(record)
                 .ok_or_else(|| StoreFault::new("the store's numbers are not readable"))?,
-            None if engine.statistics().records == 0 => return Ok(Self::of(engine)),
+            None if engine.statistics().records == 0 => return Ok(Self::with_empty_engine(engine)),
             None => return Err(StoreFault::new("there are records, but not the store's numbers")),
         };
+        // Keep the two records as the engine has them, so that publishing can replace them without reading a file.
         let stored_meta = Some(meta);
         let stored_v2 = engine.get(V2_NUMBERS_KEY)?.and_then(Numbers::decode);
-        meta.finished_compaction = removed_until(&engine);
+        // The engine itself knows how far it has removed compacted changes.
+        meta.finished_compaction = finished_compaction_of(&engine);
         if meta.finished_compaction > meta.compacted {
             return Err(StoreFault::new("changes are removed that are not compacted"));
         }
         let state = StoreState::open(&engine, meta)?;
         // Assume that all compacted changes may be gone: the data may come from a member or an etcd that has removed them.
-        let compactions = Compactions { started: meta.compacted, last: None };
+        let compactions = Compactions { removal_started: meta.compacted, last: None };
         let mut store =
             Self { engine, state, compactions, stored_meta, stored_v2, ..Self::default() };
         store.publish_engine();
         Ok(store)
     }
 
-    fn of(engine: Engine) -> Self {
+    /// A new store on an engine without records. Publishes its initial state, so that views can be taken.
+    fn with_empty_engine(engine: Engine) -> Self {
         let mut store = Self { engine, ..Self::default() };
         store.publish_engine();
         store
@@ -100,7 +103,7 @@ impl Store {
         term: Term,
         batch: &Batch,
     ) -> Checked<Vec<CommandOutcome>> {
-        at_once(|work| self.apply_slice(index, term, batch, work))
+        without_pausing(|work| self.apply_slice(index, term, batch, work))
     }
 
     /// Applies a raft entry. Returns `Pending` when the budget `work` is spent: the next call must be for the same entry.
@@ -114,39 +117,41 @@ impl Store {
         batch: &Batch,
         work: &mut usize,
     ) -> Poll<Checked<Vec<CommandOutcome>>> {
-        self.check_intact()?;
-        self.advance(index, term, batch, work).map_err(|damage| self.interrupt(damage))
+        self.check_no_damage()?;
+        self.continue_entry(index, term, batch, work).map_err(|damage| self.remember_damage(damage))
     }
 
-    fn check_intact(&self) -> Checked<()> {
+    /// Fails if a damaged file has interrupted an earlier entry.
+    fn check_no_damage(&self) -> Checked<()> {
         self.damage.clone().map_or(Ok(()), Err)
     }
 
+    /// Keeps the damage that has interrupted an entry, so that all later attempts to apply fail with it. Returns a copy.
     #[cold]
-    fn interrupt(&mut self, damage: Box<Damage>) -> Box<Damage> {
+    fn remember_damage(&mut self, damage: Box<Damage>) -> Box<Damage> {
         self.damage.insert(damage).clone()
     }
 
     /// Begins to apply an entry, or continues the paused one. If the budget `work` runs out, keeps its progress for the next
     /// call.
-    fn advance(
+    fn continue_entry(
         &mut self,
         index: Index,
         term: Term,
         batch: &Batch,
         work: &mut usize,
     ) -> Poll<Checked<Vec<CommandOutcome>>> {
-        let mut application = if let Some(paused) = self.paused.take() {
-            paused.assert_paused_in(index, batch);
-            *paused
+        let mut progress = if let Some(paused_entry) = self.paused_entry.take() {
+            paused_entry.assert_paused_in(index, batch);
+            *paused_entry
         } else {
             self.begin_entry(index, term, batch)?;
             EntryProgress::new(index, batch)
         };
-        let outcomes = application.run(&mut self.applier(index, batch), batch, work)?;
+        let outcomes = progress.apply_remaining(&mut self.applier(index, batch), batch, work)?;
         match outcomes {
             Poll::Ready(_) => self.end_entry(index, term),
-            Poll::Pending => self.paused = Some(Box::new(application)),
+            Poll::Pending => self.paused_entry = Some(Box::new(progress)),
         }
         outcomes.map(Ok)
     }
@@ -160,8 +165,8 @@ impl Store {
         batch: &Batch,
         until: Revision,
     ) -> Checked<bool> {
-        self.check_intact()?;
-        self.replay_until(index, term, batch, until).map_err(|damage| self.interrupt(damage))
+        self.check_no_damage()?;
+        self.replay_until(index, term, batch, until).map_err(|damage| self.remember_damage(damage))
     }
 
     /// Does the work of `apply_until`. Requests that make several revisions are split, so that it can stop at exactly `until`.
@@ -175,13 +180,19 @@ impl Store {
         self.begin_entry(index, term, batch)?;
         let mut applier = self.applier(index, batch);
         for (command, caller) in batch.requests() {
-            for part in command.revisions() {
+            for single_revision_request in command.revisions() {
                 if applier.state.meta.revision >= until {
                     break;
                 }
                 // The outcome is dropped: this is a replay, and the client got its response when the entry was first applied.
-                drop(separate(at_once(|work| {
-                    applier.apply(&part, caller, &mut RequestProgress::default(), work)
+                // Only damage of a file ends the replay.
+                drop(separate_damage(without_pausing(|work| {
+                    applier.apply(
+                        &single_revision_request,
+                        caller,
+                        &mut RequestProgress::default(),
+                        work,
+                    )
                 }))?);
             }
         }
@@ -200,16 +211,17 @@ impl Store {
         );
         self.lease_changes.clear();
         self.auth_changes.clear();
-        // The entry is from etcd's log. etcd keeps its members and its version in its v2 store, where such an entry makes up to
-        // two changes. Events that clients cannot see keep the v2 index equal to etcd's.
-        if let Some(origin) = batch.origin() {
-            for _ in 0..origin.v2_changes.min(2) {
+        // `from_etcd` marks an entry from etcd's log. etcd keeps its members and its version in its v2 store, where such an entry
+        // makes up to two changes. Add as many events that clients cannot see, to keep the v2 index equal to etcd's.
+        if let Some(from_etcd) = batch.origin() {
+            for _ in 0..from_etcd.v2_changes.min(2) {
                 self.v2_importer().add_event(None, false)?;
             }
         }
         Ok(())
     }
 
+    /// Lends the store's parts to the code that applies the requests of the entry `index`.
     fn applier(&mut self, index: Index, batch: &Batch) -> Applier<'_> {
         Applier {
             engine: &mut self.engine,
@@ -224,11 +236,12 @@ impl Store {
         }
     }
 
+    /// Records an entry as applied, and drops the index look-ups that were made for its puts.
     fn end_entry(&mut self, index: Index, term: Term) {
         self.look_ups = LookUps::default();
         self.state.meta.applied = index;
         self.state.meta.term = term;
-        self.state.meta.check();
+        self.state.meta.assert_valid();
     }
 
     /// Accepts index look-ups that other threads have made for the next entry's puts. They save time, and change no outcome.
@@ -239,7 +252,7 @@ impl Store {
     /// Whether an entry is applied in part. Until its end the store must not be published, compacted or replaced.
     /// An entry that has met damage never ends.
     pub fn is_applying(&self) -> bool {
-        self.paused.is_some() || self.damage.is_some()
+        self.paused_entry.is_some() || self.damage.is_some()
     }
 
     /// Write access to v2's nodes and events, for an import from etcd's files.
@@ -261,24 +274,25 @@ impl Store {
     /// still copying changes up to that revision.
     pub fn pending_compaction(&self) -> Option<Revision> {
         let Meta { compacted, finished_compaction, .. } = self.state.meta;
-        let is_complete =
+        let has_all_changes =
             !self.state.is_copying() && self.mirror().is_none_or(|it| it.revision >= compacted.0);
-        if finished_compaction == compacted || !is_complete {
+        if finished_compaction == compacted || !has_all_changes {
             return None;
         }
         Some(compacted)
     }
 
-    /// The next background job of the engine. All applied entries must be published.
-    pub fn next_job(&mut self, wanted: AllowedJobs) -> Option<EngineJob> {
+    /// The engine's next background job among the `allowed` ones, such as a checkpoint or a compaction. All applied entries must
+    /// be published.
+    pub fn next_job(&mut self, allowed: AllowedJobs) -> Option<EngineJob> {
         self.assert_published();
         debug_assert!(
-            wanted
+            allowed
                 .compacted
                 .is_none_or(|target| target.cast_signed() <= self.state.meta.compacted.0),
             "invariant: only compacted changes are removed"
         );
-        self.engine.next_job(wanted)
+        self.engine.next_job(allowed)
     }
 
     /// Begins a checkpoint, even if other background jobs are due. All applied entries must be published.
@@ -293,12 +307,13 @@ impl Store {
     }
 
     /// Installs the result of a background job. [`Engine::finish`] lists the errors.
-    pub fn finish_job(&mut self, done: JobResult) -> Result<JobStatistics, EngineError> {
-        let finished = self.engine.finish(done);
-        self.state.meta.finished_compaction = removed_until(&self.engine);
-        self.compactions.record_removal(self.state.meta.finished_compaction);
-        self.state.meta.check();
-        finished
+    pub fn finish_job(&mut self, result: JobResult) -> Result<JobStatistics, EngineError> {
+        let statistics = self.engine.finish(result);
+        // The job may have removed compacted changes.
+        self.state.meta.finished_compaction = finished_compaction_of(&self.engine);
+        self.compactions.record_removal_started(self.state.meta.finished_compaction);
+        self.state.meta.assert_valid();
+        statistics
     }
 
     /// Does a part of a compaction on this thread, for a store that is only in memory. True when the compaction is complete.
@@ -313,16 +328,19 @@ impl Store {
 
     /// Publishes the store, writes a checkpoint, and does all other background work. For tools.
     pub async fn settle<D: Disk>(&mut self, disk: &D) -> Result<(), EngineError> {
-        let mut checkpoint = true;
+        let mut needs_checkpoint = true;
         loop {
             self.publish_engine();
             let compacted = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
-            let Some(job) = self.next_job(AllowedJobs { checkpoint, compacted, merges: true })
-            else {
+            let Some(job) = self.next_job(AllowedJobs {
+                checkpoint: needs_checkpoint,
+                compacted,
+                merges: true,
+            }) else {
                 return Ok(());
             };
             if job.kind() == JobKind::Checkpoint {
-                checkpoint = false;
+                needs_checkpoint = false;
             }
             self.finish_job(job.run(disk).await)?;
         }
@@ -351,7 +369,8 @@ impl Store {
         self.view()
     }
 
-    /// Writes the store's position and v2's counters to their records, and makes all applied changes visible to new views.
+    /// Writes the store's log position and revisions, and v2's index and counters, to their records. Then makes all applied
+    /// changes visible to new views.
     fn publish_engine(&mut self) {
         assert!(!self.is_applying(), "invariant: readers see whole entries");
         if self.state.is_copying() {
@@ -359,13 +378,13 @@ impl Store {
             self.state.recent_counts = Arc::default();
         }
         // `set_known` is given the old record, so it reads no file, and publishing cannot fail.
-        let before = self.stored_meta.replace(self.state.meta).map(|it| it.encode());
-        let before = before.as_ref().map(|it| &it[..]);
-        self.engine.set_known(META_KEY, before, Some(&self.state.meta.encode()));
+        let old_record = self.stored_meta.replace(self.state.meta).map(|it| it.encode());
+        let old_record = old_record.as_ref().map(|it| &it[..]);
+        self.engine.set_known(META_KEY, old_record, Some(&self.state.meta.encode()));
         if self.state.v2 != self.published.v2 {
-            let before = self.stored_v2.replace(self.state.v2).map(|it| it.encode());
-            let before = before.as_ref().map(|it| &it[..]);
-            self.engine.set_known(V2_NUMBERS_KEY, before, Some(&self.state.v2.encode()));
+            let old_record = self.stored_v2.replace(self.state.v2).map(|it| it.encode());
+            let old_record = old_record.as_ref().map(|it| &it[..]);
+            self.engine.set_known(V2_NUMBERS_KEY, old_record, Some(&self.state.v2.encode()));
         }
         self.engine.publish();
         self.published.clone_from(&self.state);
@@ -435,6 +454,6 @@ impl Store {
 }
 
 /// The revision up to which the engine has removed superseded changes. -1 before its first compaction.
-fn removed_until(reader: &EngineReader) -> Revision {
+fn finished_compaction_of(reader: &EngineReader) -> Revision {
     Revision(reader.compacted().map_or(-1, u64::cast_signed))
 }

@@ -9,7 +9,8 @@ pub(crate) struct TableScan<'a, K> {
 }
 
 impl<'a, K> TableScan<'a, K> {
-    /// Begins at the first record at or after the key `from`.
+    /// Begins a scan of one table at the first record at or after the key `from`. It ends at the first key that `decode_key`
+    /// refuses.
     pub(crate) fn new(
         reader: &'a EngineReader,
         from: &[u8],

@@ -23,15 +23,18 @@ pub enum ExportedTable {
 }
 
 impl ExportedTable {
-    /// The ranges of the engine's keys that have the table's records from the bucket's key `from` on, in the bucket's order.
-    fn ranges(self, from: &[u8]) -> Vec<Range<Vec<u8>>> {
-        let lease = |id| keys::lease(id).to_vec();
+    /// The ranges of the engine's keys that hold this table's records, in the order of etcd's bucket. They begin at `from`, which
+    /// is a key of that bucket.
+    fn engine_ranges(self, from: &[u8]) -> Vec<Range<Vec<u8>>> {
+        let lease_key = |id| keys::lease(id).to_vec();
         match self {
             // The engine sorts negative lease ids first, and etcd last.
-            Self::Leases if lease_of(from).0 < 0 => vec![lease(lease_of(from))..lease(LeaseId(0))],
+            Self::Leases if lease_id_in(from).0 < 0 => {
+                vec![lease_key(lease_id_in(from))..lease_key(LeaseId(0))]
+            }
             Self::Leases => vec![
-                lease(lease_of(from))..keys::LEASES_END.to_vec(),
-                lease(LeaseId(i64::MIN))..lease(LeaseId(0)),
+                lease_key(lease_id_in(from))..keys::LEASES_END.to_vec(),
+                lease_key(LeaseId(i64::MIN))..lease_key(LeaseId(0)),
             ],
             Self::Users => vec![keys::user(from)..keys::USERS_END.to_vec()],
             Self::Roles => vec![keys::role(from)..keys::ROLES_END.to_vec()],
@@ -40,35 +43,36 @@ impl ExportedTable {
     }
 
     /// Converts a key in one of the table's ranges to the key of etcd's bucket. `None` if it is malformed.
-    fn key(self, key: &[u8]) -> Option<Cow<'_, [u8]>> {
+    fn bucket_key(self, key: &[u8]) -> Option<Cow<'_, [u8]>> {
         Some(match self {
-            Self::Leases => keys::lease_key(key)?.0.to_be_bytes().to_vec().into(),
-            Self::Users => keys::user_key(key)?.into(),
-            Self::Roles => keys::role_key(key)?.into(),
+            Self::Leases => keys::parse_lease_key(key)?.0.to_be_bytes().to_vec().into(),
+            Self::Users => keys::parse_user_key(key)?.into(),
+            Self::Roles => keys::parse_role_key(key)?.into(),
             Self::V2 => key.into(),
         })
     }
 }
 
 /// The lease id in a key of etcd's bucket. An empty key gives 0, the lowest id, since etcd sorts ids as unsigned numbers.
-fn lease_of(key: &[u8]) -> LeaseId {
+fn lease_id_in(key: &[u8]) -> LeaseId {
     LeaseId(key.try_into().map_or(0, i64::from_be_bytes))
 }
 
 impl View {
-    /// Calls `show` for the keys and records of a table, from `from` on (all if that is empty), until it returns false.
+    /// Calls `visit` for the records of a table, with the keys and in the order of etcd's bucket, until it returns false. Begins
+    /// at the bucket's key `from`; empty means the first.
     pub fn for_each_entry(
         &self,
         table: ExportedTable,
         from: &[u8],
-        mut show: impl FnMut(&[u8], &[u8]) -> bool,
+        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Checked<()> {
-        for Range { start, end } in table.ranges(from) {
+        for Range { start, end } in table.engine_ranges(from) {
             let mut cursor = self.snapshot().cursor_in(&start, end)?;
-            while let Some((stored, value)) = cursor.try_next()?
-                && let Some(key) = table.key(stored)
+            while let Some((engine_key, value)) = cursor.try_next()?
+                && let Some(key) = table.bucket_key(engine_key)
             {
-                if !show(&key, value) {
+                if !visit(&key, value) {
                     return Ok(());
                 }
             }

@@ -30,7 +30,7 @@ use super::change_id::ChangeId;
 use super::compare::Compares;
 use super::draft::{Drafting, OPERATION_BYTES, ResponseDraft};
 use super::encoding::header;
-use super::failure::{RequestFailure, separate};
+use super::failure::{RequestFailure, separate_damage};
 use super::meta::Meta;
 use super::mvcc::{KeyWriter, check_put};
 use super::validate;
@@ -39,12 +39,12 @@ use super::work::{self, spend};
 
 /// Whether a transaction has only ranges, in both branches. A nested transaction is not a range.
 pub fn is_read_only(request: &TxnRequest) -> bool {
-    operations(request).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
+    both_branches(request).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
 }
 
 /// Whether a transaction has a put or a deletion, in any branch and at any depth. Only then does it go through raft.
 pub fn has_writes(request: &TxnRequest) -> bool {
-    operations(request).any(|op| match &op.request {
+    both_branches(request).any(|op| match &op.request {
         Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => true,
         Some(Request::RequestTxn(nested)) => has_writes(nested),
         Some(Request::RequestRange(_)) | None => false,
@@ -53,24 +53,24 @@ pub fn has_writes(request: &TxnRequest) -> bool {
 
 /// Whether a transaction has only serializable ranges, so that any member may serve it from its own state.
 pub fn is_serializable(request: &TxnRequest) -> bool {
-    operations(request)
+    both_branches(request)
         .all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))
 }
 
-fn operations(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
+fn both_branches(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     request.success.iter().chain(&request.failure)
 }
 
 /// Number of compares and operations, in all branches and at any depth.
-fn count_parts(request: &TxnRequest) -> usize {
-    let nested = operations(request).map(|op| match &op.request {
-        Some(Request::RequestTxn(nested)) => 1 + count_parts(nested),
+fn count_compares_and_operations(request: &TxnRequest) -> usize {
+    let nested = both_branches(request).map(|op| match &op.request {
+        Some(Request::RequestTxn(nested)) => 1 + count_compares_and_operations(nested),
         _ => 1,
     });
     request.compare.len() + nested.sum::<usize>()
 }
 
-fn chosen(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
+fn chosen_branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     if succeeded { &request.success } else { &request.failure }
 }
 
@@ -80,19 +80,19 @@ pub(super) struct TxnProgress {
     compares: Compares,
     /// Stack of the nested transactions whose chosen branch is being validated, the outermost first: whether the compares
     /// succeeded, and how many of the branch's operations are validated.
-    choosing: Vec<(bool, usize)>,
+    checking_stack: Vec<(bool, usize)>,
     /// Start key of an earlier `DeleteRange` of this transaction that has no upper bound. A put with `ignore_value` or
     /// `ignore_lease` at or above this key must fail. Other deletions are not tracked: `validate` rejects any that overlap a put.
-    deleted_from: Option<Bytes>,
+    open_deletion_start: Option<Bytes>,
     /// Whether the compares succeeded, for the outer transaction and each nested one that will run, in the order of execution.
-    path: VecDeque<bool>,
-    has_chosen: bool,
+    chosen_branches: VecDeque<bool>,
+    has_chosen_all: bool,
     /// While operations run: the responses of the transactions that have begun and not ended, the outermost first.
-    running: Vec<TxnResponse>,
+    running_stack: Vec<TxnResponse>,
 }
 
 /// The store's state before a transaction, against which its compares and checks run.
-struct Before<'a> {
+struct StateBefore<'a> {
     reader: &'a EngineReader,
     meta: &'a Meta,
     /// Whether compares fail once they have read `COMPARED_KEYS_MAX` more keys than the store has.
@@ -100,7 +100,9 @@ struct Before<'a> {
 }
 
 impl TxnProgress {
-    /// Runs a transaction until it ends or `work` is spent. The next call continues it.
+    /// Runs a transaction until it ends or `work` is spent. The next call continues it. All compares and checks come first,
+    /// against the state before the transaction. Then the operations run; `drafting` records which key-values to read later for
+    /// the response.
     pub(super) fn apply(
         &mut self,
         writer: &mut KeyWriter<'_>,
@@ -110,69 +112,81 @@ impl TxnProgress {
         request: &TxnRequest,
         work: &mut usize,
     ) -> Poll<Result<TxnResponse, RequestFailure>> {
-        let before = Before { reader: writer.engine(), meta, limits_compares };
-        ready!(self.choose(&before, request, 0, work))?;
-        let mut operation = |request: &Request, work: &mut usize| {
+        let state_before = StateBefore { reader: writer.engine(), meta, limits_compares };
+        ready!(self.choose_branches(&state_before, request, 0, work))?;
+        let mut run_operation = |request: &Request, work: &mut usize| {
             Poll::Ready(Ok(match request {
-                Request::RequestRange(range) => drafting.range(range, writer.last_change(), work),
-                Request::RequestPut(put) => Response::ResponsePut(drafting.put(writer, put, work)?),
-                Request::RequestDeleteRange(delete) => {
-                    Response::ResponseDeleteRange(ready!(drafting.delete(writer, delete, work))?)
+                Request::RequestRange(range) => {
+                    drafting.defer_range(range, writer.last_change(), work)
                 }
+                Request::RequestPut(put) => {
+                    Response::ResponsePut(drafting.apply_put(writer, put, work)?)
+                }
+                Request::RequestDeleteRange(delete) => Response::ResponseDeleteRange(ready!(
+                    drafting.apply_delete(writer, delete, work)
+                )?),
                 Request::RequestTxn(_) => unreachable!("invariant: `run` descends into it"),
             }))
         };
-        let response = ready!(self.run(request, 0, work, &mut operation))?;
+        let response = ready!(self.run_branch(request, 0, work, &mut run_operation))?;
         Poll::Ready(Ok(TxnResponse { header: header(writer.revision()), ..response }))
     }
 
     /// Evaluates the compares of the transaction nested `depth` deep, and checks that no operation of its chosen branch will
-    /// fail.
-    fn choose(
+    /// fail. Appends the result of the compares to `chosen_branches`. `Pending` if the budget `work` runs out: the next call
+    /// resumes from `checking_stack`.
+    fn choose_branches(
         &mut self,
-        before: &Before<'_>,
+        state_before: &StateBefore<'_>,
         request: &TxnRequest,
         depth: usize,
         work: &mut usize,
     ) -> Poll<Result<(), RequestFailure>> {
-        if self.has_chosen {
+        if self.has_chosen_all {
             return Poll::Ready(Ok(()));
         }
-        if depth == self.choosing.len() {
-            let Before { reader, limits_compares, .. } = *before;
+        // A transaction that is not on the stack yet has still to evaluate its compares.
+        if depth == self.checking_stack.len() {
+            let StateBefore { reader, limits_compares, .. } = *state_before;
             let compares = self.compares.all_hold(reader, &request.compare, limits_compares, work);
             let succeeded = ready!(compares)?;
-            self.path.push_back(succeeded);
-            self.choosing.push((succeeded, 0));
+            self.chosen_branches.push_back(succeeded);
+            self.checking_stack.push((succeeded, 0));
         }
-        while let (succeeded, checked) = self.choosing[depth]
-            && let Some(op) = chosen(request, succeeded).get(checked)
+        while let (succeeded, checked_operations) = self.checking_stack[depth]
+            && let Some(op) = chosen_branch(request, succeeded).get(checked_operations)
         {
             if *work == 0 {
                 return Poll::Pending;
             }
             match &op.request {
                 Some(Request::RequestTxn(nested)) => {
-                    ready!(self.choose(before, nested, depth + 1, work))?;
+                    ready!(self.choose_branches(state_before, nested, depth + 1, work))?;
                 }
-                Some(operation) => self.check(before, operation)?,
+                Some(operation) => self.check_operation(state_before, operation)?,
                 None => {}
             }
-            spend(work, work::CHECK);
-            self.choosing[depth].1 += 1;
+            spend(work, work::CHECK_COST);
+            // Count this operation in `checked_operations`.
+            self.checking_stack[depth].1 += 1;
         }
-        self.choosing.pop();
-        self.has_chosen = depth == 0;
+        self.checking_stack.pop();
+        self.has_chosen_all = depth == 0;
         Poll::Ready(Ok(()))
     }
 
     /// Checks that an operation of a chosen branch will not fail, before any has run, so that nothing has to be undone.
-    fn check(&mut self, before: &Before<'_>, operation: &Request) -> Result<(), RequestFailure> {
-        let is_deleted = |key: &Bytes| self.deleted_from.as_ref().is_some_and(|from| from <= key);
+    fn check_operation(
+        &mut self,
+        state_before: &StateBefore<'_>,
+        operation: &Request,
+    ) -> Result<(), RequestFailure> {
+        let is_deleted =
+            |key: &Bytes| self.open_deletion_start.as_ref().is_some_and(|from| from <= key);
         match operation {
-            Request::RequestRange(range) => check_range(before.meta, range)?,
+            Request::RequestRange(range) => check_range(state_before.meta, range)?,
             Request::RequestPut(put) => {
-                check_put(before.reader, put)?;
+                check_put(state_before.reader, put)?;
                 if (put.ignore_value || put.ignore_lease) && is_deleted(&put.key) {
                     return Err(Rejected::KeyNotFound.into());
                 }
@@ -182,29 +196,34 @@ impl TxnProgress {
             Request::RequestDeleteRange(delete)
                 if *delete.range_end == [0] && !is_deleted(&delete.key) =>
             {
-                self.deleted_from = Some(delete.key.clone());
+                self.open_deletion_start = Some(delete.key.clone());
             }
             Request::RequestDeleteRange(_) | Request::RequestTxn(_) => {}
         }
         Ok(())
     }
 
-    /// Runs the chosen branch of the transaction that is nested `depth` deep. `operation` runs a range, a put or a deletion.
-    fn run(
+    /// Runs the chosen branch of the transaction that is nested `depth` deep. `run_operation` runs a range, a put or a deletion.
+    /// `chosen_branches` has the results of the compares, in the order of execution.
+    fn run_branch(
         &mut self,
         request: &TxnRequest,
         depth: usize,
         work: &mut usize,
-        operation: &mut impl FnMut(&Request, &mut usize) -> Poll<Checked<Response>>,
+        run_operation: &mut impl FnMut(&Request, &mut usize) -> Poll<Checked<Response>>,
     ) -> Poll<Checked<TxnResponse>> {
-        if depth == self.running.len() {
-            let succeeded = self.path.pop_front().expect("invariant: each has chosen a branch");
-            let responses = Vec::with_capacity(chosen(request, succeeded).len());
+        // A transaction that is not on the stack yet begins its response. After a pause, the responses so far say where to
+        // continue.
+        if depth == self.running_stack.len() {
+            let succeeded =
+                self.chosen_branches.pop_front().expect("invariant: each has chosen a branch");
+            let responses = Vec::with_capacity(chosen_branch(request, succeeded).len());
+            // The response of a nested transaction has an empty header. The caller replaces the outermost one.
             let header = Some(ResponseHeader::default());
-            self.running.push(TxnResponse { header, succeeded, responses });
+            self.running_stack.push(TxnResponse { header, succeeded, responses });
         }
-        while let TxnResponse { succeeded, responses, .. } = &self.running[depth]
-            && let Some(op) = chosen(request, *succeeded).get(responses.len())
+        while let TxnResponse { succeeded, responses, .. } = &self.running_stack[depth]
+            && let Some(op) = chosen_branch(request, *succeeded).get(responses.len())
         {
             if *work == 0 {
                 RarePath::PausedTransaction.mark();
@@ -212,21 +231,21 @@ impl TxnProgress {
             }
             let response = match &op.request {
                 Some(Request::RequestTxn(nested)) => {
-                    let nested = ready!(self.run(nested, depth + 1, work, operation))?;
+                    let nested = ready!(self.run_branch(nested, depth + 1, work, run_operation))?;
                     Some(Response::ResponseTxn(nested))
                 }
-                Some(request) => Some(ready!(operation(request, work))?),
+                Some(request) => Some(ready!(run_operation(request, work))?),
                 None => None,
             };
-            self.running[depth].responses.push(ResponseOp { response });
+            self.running_stack[depth].responses.push(ResponseOp { response });
         }
-        spend(work, work::OPERATION);
-        Poll::Ready(Ok(self.running.pop().expect("invariant: the response was begun above")))
+        spend(work, work::OPERATION_COST);
+        Poll::Ready(Ok(self.running_stack.pop().expect("invariant: the response was begun above")))
     }
 }
 
-/// Checks a range within a transaction. Unlike in a plain range, only 0 means the newest revision: a negative one is rejected as
-/// compacted once there was a compaction.
+/// Checks a range within a transaction. Unlike in a plain range, only 0 means the newest revision: a negative one is rejected if
+/// it is below the compacted revision, which is -1 before the first compaction.
 fn check_range(meta: &Meta, request: &RangeRequest) -> Result<(), Rejected> {
     validate::range(request)?;
     match Revision(request.revision) {
@@ -252,31 +271,32 @@ impl TxnRead {
         Self { view, request, progress: TxnProgress::default(), drafting: Drafting::default() }
     }
 
-    /// Continues the read-only transaction for about `work` units of `store::work`. Do not call it again after `Ready`.
+    /// Continues the read-only transaction for about `work` units, each the time to copy one byte. The response lacks its
+    /// key-values, which are read later. Do not call it again after `Ready`.
     pub fn step(&mut self, work: usize) -> Checked<Poll<Result<ResponseDraft, Rejected>>> {
-        match self.advance(work) {
-            Poll::Ready(result) => separate(result).map(Poll::Ready),
+        match self.draft_response(work) {
+            Poll::Ready(result) => separate_damage(result).map(Poll::Ready),
             Poll::Pending => Ok(Poll::Pending),
         }
     }
 
     /// Evaluates the compares, and then drafts the response: the key-values of its ranges are read later. `Pending` if the budget
     /// `work` runs out first.
-    fn advance(&mut self, mut work: usize) -> Poll<Result<ResponseDraft, RequestFailure>> {
+    fn draft_response(&mut self, mut work: usize) -> Poll<Result<ResponseDraft, RequestFailure>> {
         let Self { view, request, progress, drafting } = self;
         let reader = view.snapshot();
         let newest = view.revision();
-        let before = Before { reader, meta: view.meta(), limits_compares: false };
-        ready!(progress.choose(&before, request, 0, &mut work))?;
-        let mut operation = |request: &Request, work: &mut usize| {
+        let state_before = StateBefore { reader, meta: view.meta(), limits_compares: false };
+        ready!(progress.choose_branches(&state_before, request, 0, &mut work))?;
+        let mut run_operation = |request: &Request, work: &mut usize| {
             let Request::RequestRange(range) = request else {
                 unreachable!("invariant: no writes")
             };
-            Poll::Ready(Ok(drafting.range(range, ChangeId::last_of(newest), work)))
+            Poll::Ready(Ok(drafting.defer_range(range, ChangeId::last_of(newest), work)))
         };
-        let response = ready!(progress.run(request, 0, &mut work, &mut operation))?;
+        let response = ready!(progress.run_branch(request, 0, &mut work, &mut run_operation))?;
         let response = TxnResponse { header: header(newest), ..response };
-        Poll::Ready(Ok(std::mem::take(drafting).finish(Response::ResponseTxn(response))))
+        Poll::Ready(Ok(std::mem::take(drafting).into_draft(Response::ResponseTxn(response))))
     }
 
     pub fn view(&self) -> &View {
@@ -289,6 +309,6 @@ impl TxnRead {
 
     /// Estimated memory that the transaction takes while its compares and operations run.
     pub fn held_bytes(&self) -> usize {
-        count_parts(&self.request) * OPERATION_BYTES
+        count_compares_and_operations(&self.request) * OPERATION_BYTES
     }
 }

@@ -17,6 +17,7 @@ use urd_proto::etcdserverpb::{
 
 use super::scan::{has_revision_filter, is_default_order};
 
+/// Checks a range request before it is served, regardless of the store's content.
 pub fn range(request: &RangeRequest) -> Result<(), Rejected> {
     if request.key.is_empty() {
         return Err(Rejected::EmptyKey);
@@ -41,6 +42,7 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), Rejected> {
     Ok(())
 }
 
+/// Checks a put before it is proposed, regardless of the store's content.
 pub fn put(request: &PutRequest) -> Result<(), Rejected> {
     if request.key.is_empty() {
         return Err(Rejected::EmptyKey);
@@ -66,29 +68,31 @@ pub fn lease_grant(request: &LeaseGrantRequest) -> Result<(), Rejected> {
 /// Checks a transaction with all its operations. `ops_max` limits the length of `compare`, `success` and `failure`. A nested
 /// transaction's limit is its parent's limit minus the length of the parent's longest list.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), Rejected> {
-    txn_ops(request, ops_max)?;
-    Changes::of(&request.success)?;
-    Changes::of(&request.failure)?;
+    check_compares_and_operations(request, ops_max)?;
+    // Collecting a branch's writes fails if it changes a key twice.
+    WriteSet::of(&request.success)?;
+    WriteSet::of(&request.failure)?;
     Ok(())
 }
 
 /// Checks the number of operations, and each compare and operation. Nested transactions get what is left of `ops_max`.
-fn txn_ops(request: &TxnRequest, ops_max: usize) -> Result<(), Rejected> {
+fn check_compares_and_operations(request: &TxnRequest, ops_max: usize) -> Result<(), Rejected> {
     let TxnRequest { compare, success, failure } = request;
-    let ops = compare.len().max(success.len()).max(failure.len());
-    let ops_left = ops_max.checked_sub(ops).ok_or(Rejected::TooManyOps)?;
+    let longest_list_len = compare.len().max(success.len()).max(failure.len());
+    let ops_left = ops_max.checked_sub(longest_list_len).ok_or(Rejected::TooManyOps)?;
     if compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(Rejected::EmptyKey);
     }
-    success.iter().chain(failure).try_for_each(|op| txn_op(op, ops_left))
+    success.iter().chain(failure).try_for_each(|op| check_operation(op, ops_left))
 }
 
-fn txn_op(op: &RequestOp, ops_max: usize) -> Result<(), Rejected> {
+/// Checks one operation of a transaction. `ops_max` limits the lists of a nested transaction.
+fn check_operation(op: &RequestOp, ops_max: usize) -> Result<(), Rejected> {
     match &op.request {
         Some(Request::RequestRange(request)) => range(request),
         Some(Request::RequestPut(request)) => put(request),
         Some(Request::RequestDeleteRange(request)) => delete_range(request),
-        Some(Request::RequestTxn(request)) => txn_ops(request, ops_max),
+        Some(Request::RequestTxn(request)) => check_compares_and_operations(request, ops_max),
         // As in etcd, an operation without a request fails with "key not found".
         None => Err(Rejected::KeyNotFound),
     }
@@ -105,32 +109,32 @@ fn txn_op(op: &RequestOp, ops_max: usize) -> Result<(), Rejected> {
 ///
 /// In the last two cases a key changes twice in one revision, with different sub-revisions.
 #[derive(Default)]
-struct Changes<'a> {
+struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
-    deletions: Intervals<'a>,
+    deletions: KeySet<'a>,
 }
 
-impl<'a> Changes<'a> {
+impl<'a> WriteSet<'a> {
     /// Collects the puts and deletions of one branch. Fails if they change a key twice. The three loops are in etcd's order,
     /// which decides whether a put conflicts with a deletion.
     fn of(ops: &'a [RequestOp]) -> Result<Self, Rejected> {
-        let mut changes = Self::default();
+        let mut writes = Self::default();
         for op in ops {
             if let Some(Request::RequestDeleteRange(request)) = &op.request {
-                changes.deletions.insert(request);
+                writes.deletions.insert(request);
             }
         }
         for op in ops {
             if let Some(Request::RequestTxn(request)) = &op.request {
-                changes.add_nested(request)?;
+                writes.add_nested(request)?;
             }
         }
         for op in ops {
             if let Some(Request::RequestPut(request)) = &op.request {
-                changes.add_put(&request.key)?;
+                writes.add_put(&request.key)?;
             }
         }
-        Ok(changes)
+        Ok(writes)
     }
 
     /// Adds the puts and deletions of a nested transaction. Both of its branches may put the same key, since only one runs.
@@ -146,6 +150,7 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
+    /// Adds the key of a put. Fails if the transaction already puts or deletes that key.
     fn add_put(&mut self, key: &'a [u8]) -> Result<(), Rejected> {
         if self.deletions.contains(key) || !self.puts.insert(key) {
             return Err(Rejected::DuplicateKey);
@@ -156,44 +161,46 @@ impl<'a> Changes<'a> {
 
 /// A set of keys given by points and ranges. Adjacent ranges are merged, so that a lookup has one candidate.
 #[derive(Default)]
-struct Intervals<'a> {
-    points: BTreeSet<&'a [u8]>,
+struct KeySet<'a> {
+    single_keys: BTreeSet<&'a [u8]>,
     /// Maps the first key of each range to its end. Invariant: no two overlap, none is empty.
     ranges: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
-impl<'a> Intervals<'a> {
+impl<'a> KeySet<'a> {
+    /// Adds the key or the range that a deletion removes.
     fn insert(&mut self, request: &'a DeleteRangeRequest) {
         if request.range_end.is_empty() {
-            self.points.insert(&request.key);
+            self.single_keys.insert(&request.key);
         } else {
             self.insert_range(&request.key, &request.range_end);
         }
     }
 
+    /// Adds the keys `from..to`. An empty range adds nothing. That includes a `to` of `\0`, as in etcd's check.
     fn insert_range(&mut self, mut from: &'a [u8], mut to: &'a [u8]) {
         if from >= to {
             return;
         }
         // Merge all ranges that overlap or adjoin [from, to), going backwards from the last one that begins at or before `to`.
-        while let Some((&first, &end)) = self.ranges.range(..=to).next_back()
-            && end >= from
+        while let Some((&other_from, &other_to)) = self.ranges.range(..=to).next_back()
+            && other_to >= from
         {
-            self.ranges.remove(first);
-            from = from.min(first);
-            to = to.max(end);
+            self.ranges.remove(other_from);
+            from = from.min(other_from);
+            to = to.max(other_to);
         }
         self.ranges.insert(from, to);
     }
 
     fn contains(&self, key: &[u8]) -> bool {
-        let range = (Bound::Unbounded, Bound::Included(key));
-        let nearest = self.ranges.range::<[u8], _>(range).next_back();
-        self.points.contains(key) || nearest.is_some_and(|(_, &end)| key < end)
+        let up_to_key = (Bound::Unbounded, Bound::Included(key));
+        let last_range_up_to_key = self.ranges.range::<[u8], _>(up_to_key).next_back();
+        self.single_keys.contains(key) || last_range_up_to_key.is_some_and(|(_, &end)| key < end)
     }
 
     fn extend(&mut self, other: Self) {
-        self.points.extend(other.points);
+        self.single_keys.extend(other.single_keys);
         for (from, to) in other.ranges {
             self.insert_range(from, to);
         }

@@ -15,7 +15,7 @@ use super::compression;
 const BUFFER_BYTES_MAX: usize = 256 * 1024;
 
 thread_local! {
-    static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    static REUSED_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
 /// How a value is stored. The numbers are part of the format of records and entries.
@@ -51,6 +51,7 @@ pub(super) struct UnreadValue<'a> {
 }
 
 impl<'a> UnreadValue<'a> {
+    /// Reads the value's stored bytes from the engine's history. The index has only its length and its compression.
     #[inline]
     pub(super) fn read(self) -> Checked<StoredValue<'a>> {
         if self.len == 0 {
@@ -80,7 +81,7 @@ impl ValueLength for UnreadValue<'_> {
     }
 }
 
-const SOUND: &str = "invariant: a compressed value was checked before it was stored";
+const CHECKED_WHEN_STORED: &str = "invariant: a compressed value was checked before it was stored";
 
 impl<'a> StoredValue<'a> {
     pub(super) const EMPTY: Self = Self::plain(&[]);
@@ -90,7 +91,7 @@ impl<'a> StoredValue<'a> {
         Self::stored(ValueForm::Plain, bytes)
     }
 
-    /// Wraps the bytes of a value that is stored in `form`. They must be [sound](StoredValue::is_sound).
+    /// Wraps the bytes of a value that is stored in `form`. They must be [well-formed](StoredValue::is_well_formed).
     pub(super) const fn stored(form: ValueForm, bytes: &'a [u8]) -> Self {
         Self { form, bytes }
     }
@@ -99,7 +100,7 @@ impl<'a> StoredValue<'a> {
     pub fn len(self) -> usize {
         match self.form {
             ValueForm::Plain => self.bytes.len(),
-            ValueForm::Zstd => compression::value_len(self.bytes).expect(SOUND),
+            ValueForm::Zstd => compression::value_len(self.bytes).expect(CHECKED_WHEN_STORED),
         }
     }
 
@@ -107,35 +108,36 @@ impl<'a> StoredValue<'a> {
         self.len() == 0
     }
 
-    /// Calls `show` with the uncompressed value.
-    pub fn with<T>(self, show: impl FnOnce(&[u8]) -> T) -> T {
+    /// Calls `visit` with the uncompressed value. A compressed one is decompressed into a buffer that this thread reuses, unless
+    /// it has grown too large.
+    pub fn with<T>(self, visit: impl FnOnce(&[u8]) -> T) -> T {
         if self.form == ValueForm::Plain {
-            return show(self.stored_bytes());
+            return visit(self.stored_bytes());
         }
-        let mut buffer = BUFFER.take();
+        let mut buffer = REUSED_BUFFER.take();
         buffer.resize(self.len(), 0);
-        compression::decompress(self.stored_bytes(), &mut buffer).expect(SOUND);
-        let result = show(&buffer);
+        compression::decompress(self.stored_bytes(), &mut buffer).expect(CHECKED_WHEN_STORED);
+        let result = visit(&buffer);
         if buffer.capacity() <= BUFFER_BYTES_MAX {
-            BUFFER.set(buffer);
+            REUSED_BUFFER.set(buffer);
         }
         result
     }
 
     /// Appends the uncompressed value to `out`.
-    pub(super) fn write(self, out: &mut BytesMut) {
+    pub(super) fn append_uncompressed(self, out: &mut BytesMut) {
         if self.form == ValueForm::Plain {
             return out.extend_from_slice(self.stored_bytes());
         }
-        let begin = out.len();
-        out.resize(begin + self.len(), 0);
-        let (_, space) = out.split_at_mut(begin);
-        compression::decompress(self.stored_bytes(), space).expect(SOUND);
+        let len_before = out.len();
+        out.resize(len_before + self.len(), 0);
+        let (_, appended) = out.split_at_mut(len_before);
+        compression::decompress(self.stored_bytes(), appended).expect(CHECKED_WHEN_STORED);
     }
 
     /// Whether the value is compressed, and short enough that a response sent in parts keeps a decompressed copy. Longer values
     /// are decompressed again for each part, so that slow clients hold little memory.
-    pub(super) fn is_kept_decompressed(self) -> bool {
+    pub(super) fn should_cache_decompressed(self) -> bool {
         self.form != ValueForm::Plain && self.len() <= BUFFER_BYTES_MAX
     }
 
@@ -145,7 +147,7 @@ impl<'a> StoredValue<'a> {
             return Bytes::copy_from_slice(self.stored_bytes());
         }
         let mut value = vec![0; self.len()];
-        compression::decompress(self.stored_bytes(), &mut value).expect(SOUND);
+        compression::decompress(self.stored_bytes(), &mut value).expect(CHECKED_WHEN_STORED);
         value.into()
     }
 
@@ -158,15 +160,15 @@ impl<'a> StoredValue<'a> {
     }
 
     /// Whether the structure of a compressed value is valid.
-    pub(super) fn is_sound(self) -> bool {
+    pub(super) fn is_well_formed(self) -> bool {
         self.form == ValueForm::Plain || compression::is_frame(self.stored_bytes())
     }
 
     /// Whether the value is uncompressed, or decompresses without an error. The check decompresses all of it.
     pub(super) fn is_readable(self) -> bool {
         self.form == ValueForm::Plain
-            || compression::value_len(self.stored_bytes()).is_some_and(|bytes| {
-                compression::decompress(self.stored_bytes(), &mut vec![0; bytes]).is_ok()
+            || compression::value_len(self.stored_bytes()).is_some_and(|len| {
+                compression::decompress(self.stored_bytes(), &mut vec![0; len]).is_ok()
             })
     }
 }

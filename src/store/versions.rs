@@ -6,7 +6,7 @@ use urd_base::ids::Revision;
 use urd_engine::Checked;
 
 use super::change_id::ChangeId;
-use super::record::{KeyRecord, Live, Loaded};
+use super::record::{KeyRecord, LiveKeyValue, LoadedKeyValue};
 use super::store::Store;
 use super::view::View;
 
@@ -20,22 +20,22 @@ pub struct StoredVersion<'a> {
     pub value: Option<KeyRecord<'a>>,
 }
 
-/// Calls `each` for all versions of keys that begin with `prefix`, until it breaks: sorted by key, the newest version first.
+/// Calls `visit` for all versions of keys that begin with `prefix`, until it breaks: sorted by key, the newest version first.
 /// Deletions at the compacted revision may be missing.
 pub fn for_each_version<B>(
     view: &View,
     prefix: &[u8],
-    mut each: impl FnMut(StoredVersion<'_>) -> ControlFlow<B>,
+    mut visit: impl FnMut(StoredVersion<'_>) -> ControlFlow<B>,
 ) -> Checked<ControlFlow<B>> {
     let reader = view.snapshot();
     let mut versions = reader.versions(prefix)?;
     while let Some(entry) = versions.try_next()?
         && entry.key.starts_with(prefix)
     {
-        let live = Live::of_entry(reader, entry).map(|live| live.load()).transpose()?;
+        let live = LiveKeyValue::of_entry(reader, entry).map(|live| live.load()).transpose()?;
         let value = live.map(|live| live.record);
         let ChangeId { main: mod_revision, sub } = entry.id.into();
-        let flow = each(StoredVersion { key: entry.key.to_vec(), mod_revision, sub, value });
+        let flow = visit(StoredVersion { key: entry.key.to_vec(), mod_revision, sub, value });
         if flow.is_break() {
             return Ok(flow);
         }
@@ -43,17 +43,17 @@ pub fn for_each_version<B>(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Calls `each` for the changes from revision `first` on, in order, until it breaks. Unpublished changes are included.
+/// Calls `visit` for the changes from revision `first` on, in order, until it breaks. Unpublished changes are included.
 pub fn for_each_change<B>(
     store: &Store,
     first: Revision,
-    mut each: impl FnMut(StoredVersion<'_>) -> ControlFlow<B>,
+    mut visit: impl FnMut(StoredVersion<'_>) -> ControlFlow<B>,
 ) -> Checked<ControlFlow<B>> {
     let mut changes = store.engine().changes(ChangeId::first_of(first).into())?;
     while let Some(change) = changes.try_next()? {
         let ChangeId { main: mod_revision, sub } = change.id.into();
-        let value = Loaded::of_change(&change).map(|live| live.record);
-        let flow = each(StoredVersion { key: change.key.to_vec(), mod_revision, sub, value });
+        let value = LoadedKeyValue::of_change(&change).map(|live| live.record);
+        let flow = visit(StoredVersion { key: change.key.to_vec(), mod_revision, sub, value });
         if flow.is_break() {
             return Ok(flow);
         }

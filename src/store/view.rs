@@ -112,7 +112,7 @@ impl View {
 
     /// Superseded changes before this revision may be missing, because their removal has begun.
     pub fn started_compaction(&self) -> Revision {
-        self.0.compactions.started
+        self.0.compactions.removal_started
     }
 
     /// Number of live keys at the newest revision.

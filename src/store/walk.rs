@@ -11,13 +11,13 @@ pub(super) use urd_engine::Direction;
 use urd_engine::{Checked, EngineReader, IndexEntry};
 
 use super::change_id::ChangeId;
-use super::record::Live;
+use super::record::LiveKeyValue;
 use super::work::spend;
 
 /// Cost of reading one key in the budget of a scan step, besides the bytes that it yields.
 const KEY_COST_BYTES: usize = 32;
 /// The most values that are prefetched together. Values are scattered over the history, so each is a cache miss.
-const BATCH_MAX: usize = 32;
+const BATCH_KEYS_MAX: usize = 32;
 
 /// A range of user keys, from `from` up to and without `to`.
 #[derive(Clone, Debug)]
@@ -34,6 +34,7 @@ impl KeyBounds {
     pub(super) fn new(key: &[u8], range_end: &[u8]) -> Self {
         let to = match range_end {
             [] | [0] => None,
+            // An end before the start gives an empty range.
             _ => Some(range_end.max(key).to_vec()),
         };
         Self { from: key.to_vec(), to, is_one_key: range_end.is_empty() }
@@ -62,7 +63,7 @@ pub(super) struct Walk {
     until: ChangeId,
     direction: Direction,
     /// The part of the range that the walk has yet to visit.
-    rest: KeyBounds,
+    unvisited: KeyBounds,
     /// Whether the walk's callback reads the keys' values. This flag only affects prefetching.
     pub(super) reads_values: bool,
 }
@@ -70,7 +71,7 @@ pub(super) struct Walk {
 impl Walk {
     /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
     pub(super) fn new(bounds: KeyBounds, until: ChangeId, direction: Direction) -> Self {
-        Self { until, direction, rest: bounds, reads_values: false }
+        Self { until, direction, unvisited: bounds, reads_values: false }
     }
 
     /// Visits keys until none is left, `visit` breaks, or `budget` is spent. Each key costs the byte count that `visit` returns,
@@ -79,12 +80,13 @@ impl Walk {
         &mut self,
         reader: &EngineReader,
         budget: &mut usize,
-        mut visit: impl FnMut(Live<'_>) -> Checked<ControlFlow<(), usize>>,
+        mut visit: impl FnMut(LiveKeyValue<'_>) -> Checked<ControlFlow<(), usize>>,
     ) -> Checked<WalkProgress> {
-        if !self.rest.is_one_key {
+        if !self.unvisited.is_one_key {
             return self.run_range(reader, budget, visit);
         }
-        let flow = find(reader, &self.rest.from, self.until)?.map(&mut visit).transpose()?;
+        let flow =
+            find_at(reader, &self.unvisited.from, self.until)?.map(&mut visit).transpose()?;
         spend(budget, flow.and_then(ControlFlow::continue_value).unwrap_or(0));
         Ok(WalkProgress::Done)
     }
@@ -94,9 +96,9 @@ impl Walk {
         &mut self,
         reader: &EngineReader,
         budget: &mut usize,
-        mut visit: impl FnMut(Live<'_>) -> Checked<ControlFlow<(), usize>>,
+        mut visit: impl FnMut(LiveKeyValue<'_>) -> Checked<ControlFlow<(), usize>>,
     ) -> Checked<WalkProgress> {
-        let (from, to) = self.rest.range();
+        let (from, to) = self.unvisited.range();
         let until = self.until.into();
         let is_ascending = self.direction == Direction::Ascending;
         let mut keys = if is_ascending {
@@ -109,17 +111,17 @@ impl Walk {
         let mut batch = Vec::<(&[u8], Option<IndexEntry<'_>>)>::new();
         // Keys are read in batches, so that their values can be prefetched together. Batches begin small, since `visit` may stop
         // after a few keys.
-        let mut size = 2;
-        let mut last = None;
-        let (next, last) = 'walk: loop {
+        let mut batch_len = 2;
+        let mut last_key = None;
+        let (next_key, last_visited_key) = 'walk: loop {
             batch.clear();
-            while batch.len() < size && keys.peek().is_some_and(is_within) {
+            while batch.len() < batch_len && keys.peek().is_some_and(is_within) {
                 batch.extend(keys.try_next()?);
             }
             if batch.is_empty() {
                 return Ok(WalkProgress::Done);
             }
-            size = BATCH_MAX.min(2 * size);
+            batch_len = BATCH_KEYS_MAX.min(2 * batch_len);
             if self.reads_values {
                 let live =
                     batch.iter().filter_map(|(_, entry)| entry.filter(|entry| entry.is_live));
@@ -127,57 +129,62 @@ impl Walk {
             }
             for &(key, entry) in &batch {
                 // Pause once the budget is spent, but not before the first key, so that each call makes progress.
-                if let (0, Some(last)) = (*budget, last.replace(key)) {
-                    break 'walk (key, last);
+                if let (0, Some(previous_key)) = (*budget, last_key.replace(key)) {
+                    break 'walk (key, previous_key);
                 }
-                let flow = match entry.and_then(|entry| Live::of_entry(reader, entry)) {
+                let flow = match entry.and_then(|entry| LiveKeyValue::of_entry(reader, entry)) {
                     Some(live) => visit(live)?,
+                    // The key is deleted, or does not exist yet, as of the change `until`.
                     None => ControlFlow::Continue(0),
                 };
-                let ControlFlow::Continue(bytes) = flow else {
+                let ControlFlow::Continue(cost_bytes) = flow else {
                     return Ok(WalkProgress::Done);
                 };
-                spend(budget, bytes.saturating_add(KEY_COST_BYTES));
+                spend(budget, cost_bytes.saturating_add(KEY_COST_BYTES));
             }
         };
+        // Shrink the range to the keys that are left for the next call. Its end is exclusive.
         match self.direction {
-            Direction::Ascending => next.clone_into(&mut self.rest.from),
-            Direction::Descending => last.clone_into(self.rest.to.get_or_insert_default()),
+            Direction::Ascending => next_key.clone_into(&mut self.unvisited.from),
+            Direction::Descending => {
+                last_visited_key.clone_into(self.unvisited.to.get_or_insert_default())
+            }
         }
         Ok(WalkProgress::More)
     }
 }
 
-/// Visits the newest version of each live key in the range `rest`, until `visit` breaks. Only the costs that `visit` returns are
-/// taken from the budget `work`. If it runs out, returns `Pending` and leaves the unvisited range in `rest`.
+/// Visits the newest version of each live key in the range `unvisited`, until `visit` breaks. Only the costs that `visit` returns
+/// are taken from the budget `work`. If it runs out, returns `Pending` and leaves the unvisited range in `unvisited`.
 pub(super) fn walk_newest<'a>(
     reader: &'a EngineReader,
-    rest: &mut KeyBounds,
+    unvisited: &mut KeyBounds,
     work: &mut usize,
-    mut visit: impl FnMut(Live<'a>) -> Checked<ControlFlow<usize, usize>>,
+    mut visit: impl FnMut(LiveKeyValue<'a>) -> Checked<ControlFlow<usize, usize>>,
 ) -> Poll<Checked<()>> {
-    let mut visit = |live, work: &mut usize| -> Checked<bool> {
+    let mut visit_and_spend = |live, work: &mut usize| -> Checked<bool> {
         let flow = visit(live)?;
-        let (ControlFlow::Continue(units) | ControlFlow::Break(units)) = flow;
-        spend(work, units);
+        let (ControlFlow::Continue(cost) | ControlFlow::Break(cost)) = flow;
+        spend(work, cost);
         Ok(flow.is_continue())
     };
-    if rest.is_one_key {
-        if let Some(live) = newest(reader, &rest.from)? {
-            visit(live, work)?;
+    if unvisited.is_one_key {
+        if let Some(live) = find_newest(reader, &unvisited.from)? {
+            visit_and_spend(live, work)?;
         }
         return Poll::Ready(Ok(()));
     }
-    let mut keys = reader.keys_from(&rest.from, urd_engine::ChangeId::MAX)?;
+    let mut keys = reader.keys_from(&unvisited.from, urd_engine::ChangeId::MAX)?;
     let mut is_first = true;
     while let Some(live) =
-        keys.next_live(rest.to.as_deref())?.and_then(|it| Live::of_entry(reader, it))
+        keys.next_live(unvisited.to.as_deref())?.and_then(|it| LiveKeyValue::of_entry(reader, it))
     {
+        // Never pause before the first key, so that each call makes progress.
         if !std::mem::take(&mut is_first) && *work == 0 {
-            live.key.clone_into(&mut rest.from);
+            live.key.clone_into(&mut unvisited.from);
             return Poll::Pending;
         }
-        if !visit(live, work)? {
+        if !visit_and_spend(live, work)? {
             break;
         }
     }
@@ -186,22 +193,27 @@ pub(super) fn walk_newest<'a>(
 
 /// The version of `key` that is visible right after the change `until`. `None` if the key did not exist then.
 #[inline]
-pub(super) fn find<'a>(
+pub(super) fn find_at<'a>(
     reader: &'a EngineReader,
     key: &[u8],
     until: ChangeId,
-) -> Checked<Option<Live<'a>>> {
-    Ok(reader.find(key, until.into())?.and_then(|entry| Live::of_entry(reader, entry)))
+) -> Checked<Option<LiveKeyValue<'a>>> {
+    Ok(reader.find(key, until.into())?.and_then(|entry| LiveKeyValue::of_entry(reader, entry)))
 }
 
 /// The newest version of a key, unless it is deleted.
 #[inline]
-pub(super) fn newest<'a>(reader: &'a EngineReader, key: &[u8]) -> Checked<Option<Live<'a>>> {
-    Ok(reader.find(key, urd_engine::ChangeId::MAX)?.and_then(|entry| Live::of_entry(reader, entry)))
+pub(super) fn find_newest<'a>(
+    reader: &'a EngineReader,
+    key: &[u8],
+) -> Checked<Option<LiveKeyValue<'a>>> {
+    Ok(reader
+        .find(key, urd_engine::ChangeId::MAX)?
+        .and_then(|entry| LiveKeyValue::of_entry(reader, entry)))
 }
 
 /// Whether `change` is the newest of its key at `revision`, which must not be before the last finished compaction.
-pub(super) fn is_newest(
+pub(super) fn is_newest_at(
     reader: &EngineReader,
     change: &urd_engine::HistoryChange<'_>,
     revision: Revision,

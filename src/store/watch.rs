@@ -14,12 +14,12 @@ use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::change_id::ChangeId;
 use super::encoding::{
-    KeyValueFields, KeyValueShape, MOD_REVISION_TAG, encode_key, encode_tagged, field_bytes,
-    key_value,
+    KeyValueFields, KeyValueShape, MOD_REVISION_TAG, delimited_field_bytes, encode_key,
+    encode_tagged, to_key_value,
 };
-use super::record::Loaded;
+use super::record::LoadedKeyValue;
 use super::view::View;
-use super::walk::find;
+use super::walk::find_at;
 
 /// Reading the history for watchers has a budget in bytes. Each change costs this much of it, plus the size of its event.
 pub const CHANGE_COST_BYTES: usize = 256;
@@ -66,40 +66,42 @@ impl WatchedChange<'_> {
     }
 }
 
-/// Calls `show` for each change in `revisions`, until `budget_bytes` are spent, but does not stop within a revision. A change
-/// costs the bytes that `show` returns, plus a fixed amount. Returns the revision at which the next call must continue.
+/// Calls `visit` for each change in `revisions`, until `budget_bytes` are spent, but does not stop within a revision. A change
+/// costs the bytes that `visit` returns, plus a fixed amount. Returns the revision at which the next call must continue.
 pub fn for_each_change(
     view: &View,
     revisions: Range<Revision>,
     mut budget_bytes: usize,
-    mut show: impl FnMut(WatchedChange<'_>) -> Checked<usize>,
+    mut visit: impl FnMut(WatchedChange<'_>) -> Checked<usize>,
 ) -> Checked<Revision> {
-    let mut last = revisions.start;
-    let stop =
+    let mut current_revision = revisions.start;
+    let stopped_at =
         walk_changes(view, WatchPosition::first_of(revisions.start), revisions.end, |change| {
-            if budget_bytes == 0 && change.revision() != last {
+            if budget_bytes == 0 && change.revision() != current_revision {
                 return Ok(ControlFlow::Break(()));
             }
-            last = change.revision();
+            current_revision = change.revision();
             budget_bytes =
-                budget_bytes.saturating_sub(show(change)?.saturating_add(CHANGE_COST_BYTES));
+                budget_bytes.saturating_sub(visit(change)?.saturating_add(CHANGE_COST_BYTES));
             Ok(ControlFlow::Continue(()))
         })?;
-    Ok(stop.map_or(view.revision().next().min(revisions.end), WatchPosition::revision))
+    // Without a stop, all of `revisions` that the view has are done.
+    Ok(stopped_at.map_or(view.revision().next().min(revisions.end), WatchPosition::revision))
 }
 
-/// Calls `show` for each change from `from` on and before revision `end`. Returns where `show` breaks, `None` if it never does.
+/// Calls `visit` for each change from `start` on and before revision `end`. Returns where `visit` breaks, `None` if it never
+/// does.
 pub fn walk_changes(
     view: &View,
-    from: WatchPosition,
+    start: WatchPosition,
     end: Revision,
-    mut show: impl FnMut(WatchedChange<'_>) -> Checked<ControlFlow<()>>,
+    mut visit: impl FnMut(WatchedChange<'_>) -> Checked<ControlFlow<()>>,
 ) -> Checked<Option<WatchPosition>> {
-    let mut changes = view.snapshot().changes(from.0.into())?;
+    let mut changes = view.snapshot().changes(start.0.into())?;
     while changes.peek()?.is_some_and(|next| ChangeId::from(next).main < end) {
         let stored = changes.try_next()?.expect("invariant: it was peeked");
         let id = stored.id.into();
-        if show(WatchedChange { key: stored.key, id, stored })?.is_break() {
+        if visit(WatchedChange { key: stored.key, id, stored })?.is_break() {
             return Ok(Some(WatchPosition(id)));
         }
     }
@@ -115,17 +117,17 @@ pub struct EventField<'a> {
 }
 
 impl EventField<'_> {
-    /// Calls `show` with the watch event for `change`. The event borrows its values from the store instead of copying them.
+    /// Calls `visit` with the watch event for `change`. The event borrows its values from the store instead of copying them.
     pub fn with<T>(
         view: &View,
         change: WatchedChange<'_>,
-        prev_kv: bool,
-        show: impl FnOnce(&EventField<'_>) -> T,
+        wants_prev_kv: bool,
+        visit: impl FnOnce(&EventField<'_>) -> T,
     ) -> Checked<T> {
-        let put = Loaded::of_change(&change.stored);
-        let previous = previous(view, change, prev_kv)?;
+        let put = LoadedKeyValue::of_change(&change.stored);
+        let previous = find_prev_kv(view, change, wants_prev_kv)?;
         let fields = |live| KeyValueFields::of(live, KeyValueShape::Whole);
-        Ok(show(&EventField {
+        Ok(visit(&EventField {
             change,
             kv: put.as_ref().map(fields),
             prev_kv: previous.as_ref().map(fields),
@@ -134,9 +136,11 @@ impl EventField<'_> {
 
     /// Encoded size of the event in `WatchResponse.events`, with its protobuf tag and length.
     pub fn bytes(&self) -> usize {
-        field_bytes(self.event_bytes())
+        delimited_field_bytes(self.event_bytes())
     }
 
+    /// Appends the event to `out` as an element of `WatchResponse.events`. A put omits `type`, whose default is `PUT`. The `kv`
+    /// of a deletion has only the key and the mod revision.
     pub fn encode(&self, out: &mut BytesMut) {
         out.reserve(self.bytes());
         encode_tagged(EVENTS_TAG, self.event_bytes() as u64, out);
@@ -155,51 +159,62 @@ impl EventField<'_> {
         }
     }
 
+    /// Length of the `Event` as protobuf, without the tag and length before it.
     fn event_bytes(&self) -> usize {
-        let kv = match &self.kv {
-            Some(kv) => field_bytes(kv.encoded_len()),
+        let kv_bytes = match &self.kv {
+            Some(kv) => delimited_field_bytes(kv.encoded_len()),
             // A deletion also has the field `type`: one byte for the tag, and one for the value.
-            None => 2 + field_bytes(self.tombstone_bytes()),
+            None => 2 + delimited_field_bytes(self.tombstone_bytes()),
         };
-        kv + self.prev_kv.as_ref().map_or(0, |prev_kv| field_bytes(prev_kv.encoded_len()))
+        kv_bytes
+            + self
+                .prev_kv
+                .as_ref()
+                .map_or(0, |prev_kv| delimited_field_bytes(prev_kv.encoded_len()))
     }
 
+    /// Length of a deletion's `KeyValue` as protobuf: its key, and its mod revision with a tag of one byte.
     fn tombstone_bytes(&self) -> usize {
-        let key = if self.change.key.is_empty() { 0 } else { field_bytes(self.change.key.len()) };
+        let key = if self.change.key.is_empty() {
+            0
+        } else {
+            delimited_field_bytes(self.change.key.len())
+        };
         key + 1 + encoded_len_varint(self.change.revision().0.cast_unsigned())
     }
 }
 
 /// The `prev_kv` of a change's event. `None` if it is not requested, the key did not exist, or the revision before is compacted.
-fn previous<'a>(
+fn find_prev_kv<'a>(
     view: &'a View,
     change: WatchedChange<'_>,
-    prev_kv: bool,
-) -> Checked<Option<Loaded<'a>>> {
-    let revision = Revision(change.id.main.0 - 1);
-    let is_readable = prev_kv && revision >= view.compacted() && change.stored.previous.is_some();
+    wants_prev_kv: bool,
+) -> Checked<Option<LoadedKeyValue<'a>>> {
+    let revision_before = Revision(change.id.main.0 - 1);
+    let is_readable =
+        wants_prev_kv && revision_before >= view.compacted() && change.stored.previous.is_some();
     if !is_readable {
         return Ok(None);
     }
-    let live = find(view.snapshot(), change.key, ChangeId::last_of(revision))?;
+    let live = find_at(view.snapshot(), change.key, ChangeId::last_of(revision_before))?;
     live.map(|live| live.load()).transpose()
 }
 
-/// The event that watchers get for a change.
-pub fn event(view: &View, change: WatchedChange<'_>, prev_kv: bool) -> Checked<Event> {
-    let copy = |live: Loaded<'_>| key_value(&live, KeyValueShape::Whole);
+/// The event that watchers get for a change. The `kv` of a deletion has only the key and the mod revision.
+pub fn event(view: &View, change: WatchedChange<'_>, wants_prev_kv: bool) -> Checked<Event> {
+    let copy_key_value = |live: LoadedKeyValue<'_>| to_key_value(&live, KeyValueShape::Whole);
     let kind = if change.is_delete() { EventType::Delete } else { EventType::Put };
-    let kv = Loaded::of_change(&change.stored).map_or_else(
+    let kv = LoadedKeyValue::of_change(&change.stored).map_or_else(
         || KeyValue {
             key: Bytes::copy_from_slice(change.key),
             mod_revision: change.id.main.0,
             ..KeyValue::default()
         },
-        copy,
+        copy_key_value,
     );
     Ok(Event {
         r#type: kind.into(),
         kv: Some(kv),
-        prev_kv: previous(view, change, prev_kv)?.map(copy),
+        prev_kv: find_prev_kv(view, change, wants_prev_kv)?.map(copy_key_value),
     })
 }

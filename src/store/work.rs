@@ -7,20 +7,20 @@
 use std::task::Poll;
 
 /// Fixed cost of a request, a compare or a transaction's operation, in units of about one copied byte. Keys cost extra.
-pub(super) const OPERATION: usize = 512;
+pub(super) const OPERATION_COST: usize = 512;
 /// Cost of checking a transaction's operation before it runs, in units of about one copied byte.
-pub(super) const CHECK: usize = 256;
+pub(super) const CHECK_COST: usize = 256;
 /// Cost of comparing one key of a range, without its value, in units of about one copied byte.
-pub(super) const COMPARED_KEY: usize = 64;
+pub(super) const COMPARED_KEY_COST: usize = 64;
 /// Cost of deleting a key or a v2 node, without the bytes of its name, in units of about one copied byte.
-pub(super) const DELETED_KEY: usize = 2048;
+pub(super) const DELETED_KEY_COST: usize = 2048;
 
 pub(super) fn spend(work: &mut usize, units: usize) {
     *work = work.saturating_sub(units);
 }
 
 /// Calls `run` with an unlimited work budget, so that it finishes without pausing.
-pub(super) fn at_once<T>(run: impl FnOnce(&mut usize) -> Poll<T>) -> T {
+pub(super) fn without_pausing<T>(run: impl FnOnce(&mut usize) -> Poll<T>) -> T {
     let mut work = usize::MAX;
     let Poll::Ready(result) = run(&mut work) else { unreachable!("invariant: work is left") };
     result

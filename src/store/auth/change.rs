@@ -17,7 +17,7 @@ use urd_proto::etcdserverpb::{
     AuthUserChangePasswordRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
 };
 
-use super::ranges::is_valid;
+use super::ranges::is_valid_range;
 use super::request::{AuthRequest, Authenticate, TokenChange};
 use super::state::{Auth, ROOT, Role, User};
 use crate::failure::RequestFailure;
@@ -25,68 +25,69 @@ use crate::keys;
 use crate::mirror::Users;
 
 /// Applies a request of the Auth API, such as adding a user. The caller's permission must already be checked. Adds logins and
-/// token invalidations to `changes`.
+/// token invalidations to `token_changes`.
 pub(crate) fn apply(
     engine: &mut Engine,
     auth: &mut Arc<Auth>,
-    changes: &mut Vec<TokenChange>,
+    token_changes: &mut Vec<TokenChange>,
     request: &AuthRequest,
 ) -> Result<(), RequestFailure> {
-    Editor { engine, auth, changes }.apply(request)
+    Editor { engine, auth, token_changes }.apply(request)
 }
 
-/// Replaces all users and roles by those of another cluster. Adds token invalidations to `changes`.
+/// Replaces all users and roles by those of another cluster. Adds token invalidations to `token_changes`.
 pub(crate) fn replace(
     engine: &mut Engine,
     auth: &mut Arc<Auth>,
-    changes: &mut Vec<TokenChange>,
+    token_changes: &mut Vec<TokenChange>,
     request: &Users,
 ) -> Result<(), RequestFailure> {
-    let new = decode_copied(request)?;
-    if new == **auth {
+    let new_auth = decode_copied(request)?;
+    if new_auth == **auth {
         return Ok(());
     }
-    let before = std::mem::replace(auth, Arc::new(new));
-    for old in before.users() {
-        let new = auth.user(old.name());
-        if new.is_none_or(|new| new.password_hash() != old.password_hash()) {
-            changes.push(TokenChange::Logout { user: Arc::clone(old.name()) });
+    let old_auth = std::mem::replace(auth, Arc::new(new_auth));
+    for old_user in old_auth.users() {
+        let new_user = auth.user(old_user.name());
+        if new_user.is_none_or(|new_user| new_user.password_hash() != old_user.password_hash()) {
+            token_changes.push(TokenChange::Logout { user: Arc::clone(old_user.name()) });
         }
     }
-    match (before.is_enabled, request.is_enabled) {
-        (false, true) => changes.push(TokenChange::Enabled),
-        (true, false) => changes.push(TokenChange::Disabled),
+    match (old_auth.is_enabled, request.is_enabled) {
+        (false, true) => token_changes.push(TokenChange::Enabled),
+        (true, false) => token_changes.push(TokenChange::Disabled),
         _ => {}
     }
-    write_all(engine, auth, &before)?;
+    write_all_records(engine, auth, &old_auth)?;
     Ok(())
 }
 
-/// Decodes the users and roles of another cluster. Fails if they are invalid.
+/// Decodes the users and roles that a migration copies from another cluster. Fails with `MirrorMismatch` if they are invalid, or
+/// if the auth revision is 0: it begins at 1.
 fn decode_copied(request: &Users) -> Result<Auth, Rejected> {
-    let mut new = Auth::default();
-    new.is_enabled = request.is_enabled;
-    new.revision = request.revision;
+    let mut auth = Auth::default();
+    auth.is_enabled = request.is_enabled;
+    auth.revision = request.revision;
     for record in &request.roles {
         let role = Role::decode(&record.name, record.encode_to_vec().into());
-        new.set_role(role.ok_or(Rejected::MirrorMismatch)?);
+        auth.set_role(role.ok_or(Rejected::MirrorMismatch)?);
     }
     for record in &request.users {
         let user = User::decode(&record.name, record.encode_to_vec().into());
-        new.set_user(user.ok_or(Rejected::MirrorMismatch)?);
+        auth.set_user(user.ok_or(Rejected::MirrorMismatch)?);
     }
-    if request.revision == 0 || !new.faults().is_empty() {
+    if request.revision == 0 || !auth.inconsistencies().is_empty() {
         return Err(Rejected::MirrorMismatch);
     }
-    Ok(new)
+    Ok(auth)
 }
 
-/// Writes the records of all users and roles, and removes those that only `before` has.
-fn write_all(engine: &mut Engine, auth: &Auth, before: &Auth) -> Checked<()> {
-    for user in before.users().filter(|old| auth.user(old.name()).is_none()) {
+/// Writes the records of all users and roles in `auth`, and its status. Removes the records that only `old_auth` has.
+fn write_all_records(engine: &mut Engine, auth: &Auth, old_auth: &Auth) -> Checked<()> {
+    for user in old_auth.users().filter(|old| auth.user(old.name()).is_none()) {
         engine.remove(&keys::user(user.name().as_bytes()))?;
     }
-    for role in before.roles().filter(|old| auth.role(old.name()).is_none()) {
+    for role in old_auth.roles().filter(|old| auth.role(old.name()).is_none()) {
         engine.remove(&keys::role(role.name().as_bytes()))?;
     }
     for user in auth.users() {
@@ -97,14 +98,14 @@ fn write_all(engine: &mut Engine, auth: &Auth, before: &Auth) -> Checked<()> {
         let key = keys::role(role.name().as_bytes());
         engine.insert(&key, &role.to_record().encode_to_vec())?;
     }
-    engine.insert(keys::AUTH_KEY, &auth.numbers())
+    engine.insert(keys::AUTH_KEY, &auth.encode_status())
 }
 
 /// Applies auth requests both to the engine's records and to the users and roles in memory.
 struct Editor<'a> {
     engine: &'a mut Engine,
     auth: &'a mut Arc<Auth>,
-    changes: &'a mut Vec<TokenChange>,
+    token_changes: &'a mut Vec<TokenChange>,
 }
 
 impl Editor<'_> {
@@ -130,6 +131,7 @@ impl Editor<'_> {
         }
     }
 
+    /// Enables authentication, which needs a user `root` with the role `root`. As in etcd, this does not raise the auth revision.
     fn enable(&mut self) -> Result<(), RequestFailure> {
         if self.auth.is_enabled {
             return Ok(());
@@ -139,16 +141,17 @@ impl Editor<'_> {
             return Err(Rejected::RootRoleNotFound.into());
         }
         self.auth_mut().is_enabled = true;
-        self.write_numbers()?;
-        self.changes.push(TokenChange::Enabled);
+        self.write_status()?;
+        self.token_changes.push(TokenChange::Enabled);
         Ok(())
     }
 
+    /// Disables authentication, which raises the auth revision and invalidates all tokens.
     fn disable(&mut self) -> Checked<()> {
         if self.auth.is_enabled {
             self.auth_mut().is_enabled = false;
-            self.count_change()?;
-            self.changes.push(TokenChange::Disabled);
+            self.raise_auth_revision()?;
+            self.token_changes.push(TokenChange::Disabled);
         }
         Ok(())
     }
@@ -163,13 +166,14 @@ impl Editor<'_> {
         if request.revision != self.auth.revision {
             return Err(Rejected::AuthOldRevision);
         }
-        // A signed token is not in the request, because members do not store it.
+        // Only simple tokens are in the request, for each member to store. For a signed token (JWT) it is empty.
         if !request.token.is_empty() {
-            self.changes.push(TokenChange::Login { user, token: request.token.clone() });
+            self.token_changes.push(TokenChange::Login { user, token: request.token.clone() });
         }
         Ok(())
     }
 
+    /// Adds a user without roles. The proposer has already hashed the password.
     fn add_user(&mut self, request: &AuthUserAddRequest) -> Result<(), RequestFailure> {
         if request.name.is_empty() {
             return Err(Rejected::UserNameEmpty.into());
@@ -178,9 +182,12 @@ impl Editor<'_> {
             return Err(Rejected::UserExists.into());
         }
         let no_password = request.options.is_some_and(|options| options.no_password);
-        let password =
-            if no_password { Bytes::new() } else { decode_hash(&request.hashed_password)? };
-        self.change_user(&authpb::User {
+        let password = if no_password {
+            Bytes::new()
+        } else {
+            decode_password_hash(&request.hashed_password)?
+        };
+        self.commit_user(&authpb::User {
             name: request.name.clone().into(),
             password,
             roles: Vec::new(),
@@ -188,15 +195,16 @@ impl Editor<'_> {
         })
     }
 
+    /// Deletes a user, and invalidates the user's tokens. `root` cannot be deleted while authentication is enabled.
     fn delete_user(&mut self, name: &str) -> Result<(), RequestFailure> {
         if self.auth.is_enabled && name == ROOT {
             return Err(Rejected::InvalidAuthManagement.into());
         }
-        let user = Arc::clone(self.user(name)?.name());
+        let user = Arc::clone(self.existing_user(name)?.name());
         self.auth_mut().remove_user(name);
         self.engine.remove(&keys::user(name.as_bytes()))?;
-        self.count_change()?;
-        self.changes.push(TokenChange::Logout { user });
+        self.raise_auth_revision()?;
+        self.token_changes.push(TokenChange::Logout { user });
         Ok(())
     }
 
@@ -205,19 +213,19 @@ impl Editor<'_> {
         &mut self,
         request: &AuthUserChangePasswordRequest,
     ) -> Result<(), RequestFailure> {
-        let user = self.user(&request.name)?;
+        let user = self.existing_user(&request.name)?;
         let name = Arc::clone(user.name());
         let mut record = user.to_record();
         if !user.has_no_password() {
-            record.password = decode_hash(&request.hashed_password)?;
+            record.password = decode_password_hash(&request.hashed_password)?;
         }
-        self.change_user(&record)?;
-        self.changes.push(TokenChange::Logout { user: name });
+        self.commit_user(&record)?;
+        self.token_changes.push(TokenChange::Logout { user: name });
         Ok(())
     }
 
     fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> Result<(), RequestFailure> {
-        let user = self.user(&request.user)?;
+        let user = self.existing_user(&request.user)?;
         // The role `root` can be granted even if it was never created.
         if request.role != ROOT && self.auth.role(&request.role).is_none() {
             return Err(Rejected::RoleNotFound.into());
@@ -228,19 +236,20 @@ impl Editor<'_> {
         let mut record = user.to_record();
         record.roles.push(request.role.clone());
         record.roles.sort();
-        self.change_user(&record)
+        self.commit_user(&record)
     }
 
+    /// Takes a role from a user. The user `root` must keep the role `root` while authentication is enabled.
     fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> Result<(), RequestFailure> {
         if self.auth.is_enabled && request.name == ROOT && request.role == ROOT {
             return Err(Rejected::InvalidAuthManagement.into());
         }
-        let user = self.user(&request.name)?;
+        let user = self.existing_user(&request.name)?;
         if !user.has_role(&request.role) {
             return Err(Rejected::RoleNotGranted.into());
         }
-        let record = without_role(user, &request.role);
-        self.change_user(&record)
+        let record = user_record_without_role(user, &request.role);
+        self.commit_user(&record)
     }
 
     fn add_role(&mut self, name: &str) -> Result<(), RequestFailure> {
@@ -250,75 +259,80 @@ impl Editor<'_> {
         if self.auth.role(name).is_some() {
             return Err(Rejected::RoleExists.into());
         }
-        self.change_role(&authpb::Role { name: name.to_owned().into(), key_permission: Vec::new() })
+        self.commit_role(&authpb::Role { name: name.to_owned().into(), key_permission: Vec::new() })
     }
 
+    /// Deletes a role, and takes it from all users. The role `root` cannot be deleted while authentication is enabled.
     fn delete_role(&mut self, name: &str) -> Result<(), RequestFailure> {
         if self.auth.is_enabled && name == ROOT {
             return Err(Rejected::InvalidAuthManagement.into());
         }
-        self.role(name)?;
+        self.existing_role(name)?;
         let users = self.auth.users().filter(|user| user.has_role(name));
-        let records: Vec<authpb::User> = users.map(|user| without_role(user, name)).collect();
+        let records: Vec<authpb::User> =
+            users.map(|user| user_record_without_role(user, name)).collect();
         for record in &records {
             self.write_user(record)?;
         }
         self.auth_mut().remove_role(name);
         self.engine.remove(&keys::role(name.as_bytes()))?;
-        self.count_change()?;
+        self.raise_auth_revision()?;
         Ok(())
     }
 
+    /// Gives a role a permission on a key range. The role's permissions stay sorted by key.
     fn grant_permission(
         &mut self,
         request: &AuthRoleGrantPermissionRequest,
     ) -> Result<(), RequestFailure> {
         let granted = request.perm.as_ref().ok_or(Rejected::PermissionNotGiven)?;
-        if !is_valid(&granted.key, &granted.range_end) {
+        if !is_valid_range(&granted.key, &granted.range_end) {
             return Err(Rejected::InvalidAuthManagement.into());
         }
-        let mut record = self.role(&request.name)?.to_record();
+        let mut record = self.existing_role(&request.name)?.to_record();
         let permissions = &mut record.key_permission;
         // As in etcd, a grant replaces only the role's first permission with the same key, and only if its range end matches too.
         // Otherwise the grant adds a permission.
-        let first = permissions.iter_mut().find(|it| it.key >= granted.key);
-        match first.filter(|it| is_for(it, &granted.key, &granted.range_end)) {
+        let first_at_or_after_key = permissions.iter_mut().find(|it| it.key >= granted.key);
+        match first_at_or_after_key.filter(|it| has_key_range(it, &granted.key, &granted.range_end))
+        {
             Some(permission) => permission.perm_type = granted.perm_type,
             None => {
-                let after = permissions.partition_point(|it| it.key <= granted.key);
-                permissions.insert(after, granted.clone());
+                let insert_index = permissions.partition_point(|it| it.key <= granted.key);
+                permissions.insert(insert_index, granted.clone());
             }
         }
-        self.change_role(&record)
+        self.commit_role(&record)
     }
 
     fn revoke_permission(
         &mut self,
         request: &AuthRoleRevokePermissionRequest,
     ) -> Result<(), RequestFailure> {
-        let mut record = self.role(&request.role)?.to_record();
-        let before = record.key_permission.len();
-        record.key_permission.retain(|it| !is_for(it, &request.key, &request.range_end));
-        if record.key_permission.len() == before {
+        let mut record = self.existing_role(&request.role)?.to_record();
+        let count_before = record.key_permission.len();
+        record.key_permission.retain(|it| !has_key_range(it, &request.key, &request.range_end));
+        if record.key_permission.len() == count_before {
             return Err(Rejected::PermissionNotGranted.into());
         }
-        self.change_role(&record)
+        self.commit_role(&record)
     }
 
-    fn user(&self, name: &str) -> Result<&User, Rejected> {
+    fn existing_user(&self, name: &str) -> Result<&User, Rejected> {
         self.auth.user(name).ok_or(Rejected::UserNotFound)
     }
 
-    fn role(&self, name: &str) -> Result<&Role, Rejected> {
+    fn existing_role(&self, name: &str) -> Result<&Role, Rejected> {
         self.auth.role(name).ok_or(Rejected::RoleNotFound)
     }
 
     /// Stores a new or changed user, and raises the auth revision.
-    fn change_user(&mut self, record: &authpb::User) -> Result<(), RequestFailure> {
+    fn commit_user(&mut self, record: &authpb::User) -> Result<(), RequestFailure> {
         self.write_user(record)?;
-        Ok(self.count_change()?)
+        Ok(self.raise_auth_revision()?)
     }
 
+    /// Stores a user's record, and updates the user in memory. Does not raise the auth revision.
     fn write_user(&mut self, record: &authpb::User) -> Checked<()> {
         let bytes = Bytes::from(record.encode_to_vec());
         self.engine.insert(&keys::user(&record.name), &bytes)?;
@@ -329,35 +343,36 @@ impl Editor<'_> {
     }
 
     /// Stores a new or changed role, and raises the auth revision.
-    fn change_role(&mut self, record: &authpb::Role) -> Result<(), RequestFailure> {
+    fn commit_role(&mut self, record: &authpb::Role) -> Result<(), RequestFailure> {
         let bytes = Bytes::from(record.encode_to_vec());
         self.engine.insert(&keys::role(&record.name), &bytes)?;
         let role = Role::decode(&record.name, bytes);
         self.auth_mut().set_role(role.expect("invariant: a request's names are UTF-8"));
-        Ok(self.count_change()?)
+        Ok(self.raise_auth_revision()?)
     }
 
-    fn count_change(&mut self) -> Checked<()> {
+    fn raise_auth_revision(&mut self) -> Checked<()> {
         self.auth_mut().revision += 1;
-        self.write_numbers()
+        self.write_status()
     }
 
-    fn write_numbers(&mut self) -> Checked<()> {
-        self.engine.insert(keys::AUTH_KEY, &self.auth.numbers())
+    /// Stores whether authentication is enabled, and the auth revision.
+    fn write_status(&mut self) -> Checked<()> {
+        self.engine.insert(keys::AUTH_KEY, &self.auth.encode_status())
     }
 }
 
 /// Decodes the password hash of a request from base64.
-fn decode_hash(hashed_password: &str) -> Result<Bytes, Rejected> {
+fn decode_password_hash(hashed_password: &str) -> Result<Bytes, Rejected> {
     BASE64.decode(hashed_password).map(Bytes::from).map_err(|_| Rejected::NoPasswordUser)
 }
 
-fn is_for(permission: &Permission, key: &[u8], range_end: &[u8]) -> bool {
+fn has_key_range(permission: &Permission, key: &[u8], range_end: &[u8]) -> bool {
     permission.key == key && permission.range_end == range_end
 }
 
-fn without_role(user: &User, role: &str) -> authpb::User {
+fn user_record_without_role(user: &User, role: &str) -> authpb::User {
     let mut record = user.to_record();
-    record.roles.retain(|own| own != role);
+    record.roles.retain(|granted| granted != role);
     record
 }

@@ -30,4 +30,4 @@ pub(super) use change::{apply, replace};
 pub(super) use permit::permit;
 pub use request::{AuthRequest, Authenticate, Response, TokenChange};
 pub use state::{Auth, Caller, ROOT, Role, User};
-pub(super) use state::{is_sound, numbers};
+pub(super) use state::{is_valid_record, status_record};

@@ -25,8 +25,8 @@ use super::ranges::KeyAccess;
 use super::request::AuthRequest;
 use super::state::{Access, Auth, Caller};
 use crate::command::Command;
-use crate::failure::{RequestFailure, separate};
-use crate::lease::{Lease, attached};
+use crate::failure::{RequestFailure, separate_damage};
+use crate::lease::{Lease, attached_keys};
 use crate::view::View;
 
 /// Checks that `caller` has the permissions for `command`. Call it only while authentication is enabled.
@@ -38,10 +38,12 @@ pub(crate) fn permit(
 ) -> Result<(), RequestFailure> {
     let permit = Permit::new(auth, reader, caller);
     match command {
-        Command::Put(request) | Command::CompressedPut(request) => permit.put(request),
-        Command::DeleteRange(request) => permit.delete_range(request),
-        Command::Txn(request) | Command::CompressedTxn(request) => permit.txn(request),
-        Command::LeaseRevoke(request) => permit.lease(LeaseId(request.id), KeyAccess::Write),
+        Command::Put(request) | Command::CompressedPut(request) => permit.check_put(request),
+        Command::DeleteRange(request) => permit.check_delete_range(request),
+        Command::Txn(request) | Command::CompressedTxn(request) => permit.check_txn(request),
+        Command::LeaseRevoke(request) => {
+            permit.check_lease_keys(LeaseId(request.id), KeyAccess::Write)
+        }
         Command::Auth(AuthRequest::Authenticate(_)) => Ok(()),
         Command::Auth(_) => Ok(auth.check_root(caller)?),
         // Membership changes and downgrades need `root`, unless they have no caller: those come from a member, or from the v2
@@ -51,9 +53,11 @@ pub(crate) fn permit(
         | Command::MemberPromote(_)
         | Command::MemberUpdate(_)
         | Command::Downgrade(_) => caller.map_or(Ok(()), |_| Ok(auth.check_root(caller)?)),
+        // A client needs `root` to raise or disarm an alarm. Members raise alarms without a caller.
         Command::Alarm(request) if caller.is_some() && request.action() != AlarmAction::Get => {
             Ok(auth.check_root(caller)?)
         }
+        // These need no permission here. Members propose most of them, and v2 has its own users.
         Command::Alarm(_)
         | Command::Compaction(_)
         | Command::LeaseGrant(_)
@@ -68,10 +72,12 @@ pub(crate) fn permit(
     }
 }
 
+/// Checks requests against the permissions of one caller.
 struct Permit<'a> {
     auth: &'a Auth,
     reader: &'a EngineReader,
     caller: Option<&'a Caller>,
+    /// The keys that the caller may use. An error is reported only once a request names a key.
     access: Result<Access<'a>, Rejected>,
 }
 
@@ -80,58 +86,61 @@ impl<'a> Permit<'a> {
         Self { auth, reader, caller, access: auth.access(caller) }
     }
 
-    fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), RequestFailure> {
-        Ok(self.access?.check(KeyAccess::Read, key, range_end)?)
+    fn check_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), RequestFailure> {
+        Ok(self.access?.check_range(KeyAccess::Read, key, range_end)?)
     }
 
-    fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), RequestFailure> {
-        Ok(self.access?.check(KeyAccess::Write, key, range_end)?)
+    fn check_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), RequestFailure> {
+        Ok(self.access?.check_range(KeyAccess::Write, key, range_end)?)
     }
 
-    fn put(&self, request: &PutRequest) -> Result<(), RequestFailure> {
-        self.write(&request.key, &[])?;
+    /// Checks that the caller may write the key, use its lease, and for `prev_kv` read the key.
+    fn check_put(&self, request: &PutRequest) -> Result<(), RequestFailure> {
+        self.check_write(&request.key, &[])?;
         // A put needs write access to all keys of its lease, so that a caller cannot use a lease that it may not revoke.
-        self.lease(LeaseId(request.lease), KeyAccess::Write)?;
-        if request.prev_kv { self.read(&request.key, &[]) } else { Ok(()) }
+        self.check_lease_keys(LeaseId(request.lease), KeyAccess::Write)?;
+        if request.prev_kv { self.check_read(&request.key, &[]) } else { Ok(()) }
     }
 
-    fn delete_range(&self, request: &DeleteRangeRequest) -> Result<(), RequestFailure> {
-        self.write(&request.key, &request.range_end)?;
-        if request.prev_kv { self.read(&request.key, &request.range_end) } else { Ok(()) }
+    /// Checks that the caller may write the range, and for `prev_kv` read it.
+    fn check_delete_range(&self, request: &DeleteRangeRequest) -> Result<(), RequestFailure> {
+        self.check_write(&request.key, &request.range_end)?;
+        if request.prev_kv { self.check_read(&request.key, &request.range_end) } else { Ok(()) }
     }
 
-    fn txn(&self, request: &TxnRequest) -> Result<(), RequestFailure> {
+    /// Checks that the caller may read all compared keys, and may run the operations of both branches, whichever is taken.
+    fn check_txn(&self, request: &TxnRequest) -> Result<(), RequestFailure> {
         let TxnRequest { compare, success, failure } = request;
-        compare.iter().try_for_each(|compare| self.read(&compare.key, &compare.range_end))?;
-        success.iter().chain(failure).try_for_each(|op| self.operation(op))
+        compare.iter().try_for_each(|compare| self.check_read(&compare.key, &compare.range_end))?;
+        success.iter().chain(failure).try_for_each(|op| self.check_operation(op))
     }
 
-    fn operation(&self, op: &RequestOp) -> Result<(), RequestFailure> {
+    fn check_operation(&self, op: &RequestOp) -> Result<(), RequestFailure> {
         match &op.request {
-            Some(Op::RequestRange(request)) => self.read(&request.key, &request.range_end),
-            Some(Op::RequestPut(request)) => self.put(request),
-            Some(Op::RequestDeleteRange(request)) => self.delete_range(request),
-            Some(Op::RequestTxn(request)) => self.txn(request),
+            Some(Op::RequestRange(request)) => self.check_read(&request.key, &request.range_end),
+            Some(Op::RequestPut(request)) => self.check_put(request),
+            Some(Op::RequestDeleteRange(request)) => self.check_delete_range(request),
+            Some(Op::RequestTxn(request)) => self.check_txn(request),
             None => Ok(()),
         }
     }
 
-    /// Checks that the caller may do `operation` on every key that is attached to the lease.
-    fn lease(&self, id: LeaseId, operation: KeyAccess) -> Result<(), RequestFailure> {
+    /// Checks that the caller has the `needed` access to every key that is attached to the lease.
+    fn check_lease_keys(&self, id: LeaseId, needed: KeyAccess) -> Result<(), RequestFailure> {
         // A caller with the role `root` may use any lease, even with an outdated auth revision.
         if id == Lease::NONE || self.auth.check_root(self.caller).is_ok() {
             return Ok(());
         }
         // One look-up for each permitted range is enough: the search for attached keys continues after that range's end.
-        let mut from = Some(Vec::new());
-        while let Some(place) = from.take() {
-            let Some(user_key) = attached(self.reader, id, &place)?.try_next()? else {
+        let mut next_start_key = Some(Vec::new());
+        while let Some(start_key) = next_start_key.take() {
+            let Some(user_key) = attached_keys(self.reader, id, &start_key)?.try_next()? else {
                 return Ok(());
             };
             // `None` means that the caller may use all keys.
-            let Some(ranges) = self.access?.ranges(operation) else { return Ok(()) };
-            let end = ranges.end_at(user_key).ok_or(Rejected::PermissionDenied)?;
-            from = end.first_after().map(<[u8]>::to_vec);
+            let Some(ranges) = self.access?.permitted_ranges(needed) else { return Ok(()) };
+            let end = ranges.end_of_range_with(user_key).ok_or(Rejected::PermissionDenied)?;
+            next_start_key = end.first_key_after().map(<[u8]>::to_vec);
         }
         Ok(())
     }
@@ -147,7 +156,7 @@ impl View {
         if !self.auth().is_enabled() {
             return Ok(Ok(()));
         }
-        separate(permit(self.auth(), self.snapshot(), caller, command))
+        separate_damage(permit(self.auth(), self.snapshot(), caller, command))
     }
 
     /// Checks that `caller` may run a read-only transaction, by this view's roles. `Ok` while authentication is disabled.
@@ -159,7 +168,8 @@ impl View {
         if !self.auth().is_enabled() {
             return Ok(Ok(()));
         }
-        let permitted = separate(Permit::new(self.auth(), self.snapshot(), caller).txn(request))?;
+        let permitted =
+            separate_damage(Permit::new(self.auth(), self.snapshot(), caller).check_txn(request))?;
         Ok(permitted.and_then(|()| self.auth().check_revision(caller)))
     }
 
@@ -183,15 +193,18 @@ impl View {
         self.permit_lease(caller, id, KeyAccess::Write)
     }
 
+    /// Checks that `caller` has the `needed` access to all keys attached to a lease. `Ok` while authentication is disabled.
     fn permit_lease(
         &self,
         caller: Option<&Caller>,
         id: LeaseId,
-        operation: KeyAccess,
+        needed: KeyAccess,
     ) -> Checked<Result<(), Rejected>> {
         if !self.auth().is_enabled() {
             return Ok(Ok(()));
         }
-        separate(Permit::new(self.auth(), self.snapshot(), caller).lease(id, operation))
+        separate_damage(
+            Permit::new(self.auth(), self.snapshot(), caller).check_lease_keys(id, needed),
+        )
     }
 }

@@ -15,16 +15,16 @@ pub(super) const OPEN_END: &[u8] = &[0];
 
 /// The exclusive end of a key range. Empty: the range has no upper bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct End(Bytes);
+pub(super) struct RangeEnd(Bytes);
 
-impl End {
-    const LAST: Self = Self(Bytes::new());
+impl RangeEnd {
+    const UNBOUNDED: Self = Self(Bytes::new());
 
     /// Converts etcd's `range_end` to an exclusive end: empty means only `key`, and `\0` means no upper bound.
     fn of(key: &[u8], range_end: &Bytes) -> Self {
         match &range_end[..] {
             [] => Self([key, &[0]].concat().into()),
-            OPEN_END => Self::LAST,
+            OPEN_END => Self::UNBOUNDED,
             _ => Self(range_end.clone()),
         }
     }
@@ -35,18 +35,19 @@ impl End {
     }
 
     /// The first key after the range; `None` if the range is open-ended.
-    pub(super) fn first_after(&self) -> Option<&[u8]> {
+    pub(super) fn first_key_after(&self) -> Option<&[u8]> {
         if self.0.is_empty() { None } else { Some(&self.0[..]) }
     }
 }
 
-impl Ord for End {
+impl Ord for RangeEnd {
+    /// Orders ends by their keys, with the unbounded (empty) end last.
     fn cmp(&self, other: &Self) -> Ordering {
         (self.0.is_empty(), &self.0).cmp(&(other.0.is_empty(), &other.0))
     }
 }
 
-impl PartialOrd for End {
+impl PartialOrd for RangeEnd {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -54,17 +55,19 @@ impl PartialOrd for End {
 
 /// The keys that permissions cover, as sorted, non-empty ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct PermittedRanges(Vec<(Bytes, End)>);
+pub(super) struct PermittedRanges(Vec<(Bytes, RangeEnd)>);
 
 impl PermittedRanges {
-    fn merge(mut ranges: Vec<(Bytes, End)>) -> Self {
+    /// Sorts ranges of (start key, end), and joins those that overlap or touch.
+    fn merge(mut ranges: Vec<(Bytes, RangeEnd)>) -> Self {
         ranges.sort_unstable();
-        let mut merged: Vec<(Bytes, End)> = Vec::with_capacity(ranges.len());
+        let mut merged: Vec<(Bytes, RangeEnd)> = Vec::with_capacity(ranges.len());
         for (start, end) in ranges {
             match merged.last_mut() {
-                Some((_, last)) if last.0.is_empty() || start <= last.0 => {
-                    if end > *last {
-                        *last = end;
+                // An empty end means no upper bound, and compares greater than all other ends.
+                Some((_, last_end)) if last_end.0.is_empty() || start <= last_end.0 => {
+                    if end > *last_end {
+                        *last_end = end;
                     }
                 }
                 _ => merged.push((start, end)),
@@ -74,17 +77,18 @@ impl PermittedRanges {
     }
 
     /// The end of the permitted range that contains `key`. `None` if no range does.
-    pub(super) fn end_at(&self, key: &[u8]) -> Option<&End> {
-        let after = self.0.partition_point(|(start, _)| &start[..] <= key);
-        let (_, end) = self.0.get(after.checked_sub(1)?)?;
+    pub(super) fn end_of_range_with(&self, key: &[u8]) -> Option<&RangeEnd> {
+        let ranges_starting_up_to_key = self.0.partition_point(|(start, _)| &start[..] <= key);
+        let (_, end) = self.0.get(ranges_starting_up_to_key.checked_sub(1)?)?;
         if end.is_after(key) { Some(end) } else { None }
     }
 
     /// Whether these permitted ranges cover a request's whole range. If `range_end` or the range is empty, only `key` is checked.
     pub(super) fn contains(&self, key: &[u8], range_end: &[u8]) -> bool {
-        self.end_at(key).is_some_and(|end| match range_end {
+        self.end_of_range_with(key).is_some_and(|end| match range_end {
             [] => true,
-            OPEN_END => *end == End::LAST,
+            OPEN_END => *end == RangeEnd::UNBOUNDED,
+            // An empty end means that the permitted range has no upper bound.
             _ => end.0.is_empty() || range_end <= &end.0[..],
         })
     }
@@ -111,7 +115,7 @@ impl Grants {
         let mut write = Vec::new();
         for permission in permissions {
             let Permission { key, range_end, .. } = permission;
-            let range = (key.clone(), End::of(key, range_end));
+            let range = (key.clone(), RangeEnd::of(key, range_end));
             // Unknown types give no permission, as in etcd.
             match Type::try_from(permission.perm_type) {
                 Ok(Type::Read) => read.push(range),
@@ -126,8 +130,8 @@ impl Grants {
         Self { read: PermittedRanges::merge(read), write: PermittedRanges::merge(write) }
     }
 
-    pub(super) fn ranges(&self, operation: KeyAccess) -> &PermittedRanges {
-        match operation {
+    pub(super) fn permitted_ranges(&self, access: KeyAccess) -> &PermittedRanges {
+        match access {
             KeyAccess::Read => &self.read,
             KeyAccess::Write => &self.write,
         }
@@ -135,7 +139,7 @@ impl Grants {
 }
 
 /// Whether a permission's range is valid: `key` is not empty, and the range contains at least one key.
-pub(super) fn is_valid(key: &[u8], range_end: &[u8]) -> bool {
+pub(super) fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == OPEN_END || key < range_end)
 }
 
@@ -175,7 +179,7 @@ mod tests {
         for round in 0..2000_usize {
             let permissions: Vec<Permission> = std::iter::repeat_with(|| (pick(), pick()))
                 .map(|(key, end)| (key, if round % 3 == 0 { Bytes::new() } else { end }))
-                .filter(|(key, end)| is_valid(key, end))
+                .filter(|(key, end)| is_valid_range(key, end))
                 .take(round % 7)
                 .map(|(key, range_end)| Permission { perm_type: 0, key, range_end })
                 .collect();
@@ -190,11 +194,11 @@ mod tests {
                 }
                 let mut asked = all.iter().filter(|it| is_between(it, &key, &range_end));
                 let expected = has(&key) && asked.all(|key| has(key));
-                let found = grants.ranges(KeyAccess::Read).contains(&key, &range_end);
+                let found = grants.permitted_ranges(KeyAccess::Read).contains(&key, &range_end);
                 assert_eq!(found, expected, "{key:?} to {range_end:?} of {permissions:?}");
                 contained += usize::from(found);
             }
-            assert_eq!(*grants.ranges(KeyAccess::Write), PermittedRanges::default());
+            assert_eq!(*grants.permitted_ranges(KeyAccess::Write), PermittedRanges::default());
         }
         assert!((2000..38000).contains(&contained), "{contained}");
     }

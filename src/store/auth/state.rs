@@ -21,7 +21,8 @@ use crate::keys;
 pub const ROOT: &str = "root";
 /// The auth revision of a new cluster.
 const FIRST_REVISION: u64 = 1;
-const NUMBERS_BYTES: usize = 1 + 8;
+/// Length of the status record: whether authentication is enabled, and the auth revision.
+const STATUS_BYTES: usize = 1 + 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
@@ -37,16 +38,16 @@ pub struct Auth {
     pub(super) revision: u64,
     users: BTreeMap<Arc<str>, Arc<User>>,
     roles: BTreeMap<Arc<str>, Arc<Role>>,
-    /// The sets of roles that users have. [`User::combination`] refers to them by index.
-    combinations: Vec<Combination>,
+    /// The sets of roles that users have. [`User::role_set`] refers to them by index.
+    role_sets: Vec<RoleSet>,
 }
 
 /// A distinct set of roles. All users with exactly these roles share its merged key ranges.
 #[derive(Clone)]
-struct Combination {
+struct RoleSet {
     roles: Arc<[String]>,
     /// Number of users that have exactly this set of roles. At 0, the slot can be reused for another set.
-    users: usize,
+    user_count: usize,
     /// The merged key ranges of a set of roles, computed at the first permission check. Shared by views until a role changes.
     grants: Arc<OnceLock<Arc<Grants>>>,
 }
@@ -58,12 +59,12 @@ impl Default for Auth {
             revision: FIRST_REVISION,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
-            combinations: Vec::new(),
+            role_sets: Vec::new(),
         }
     }
 }
 
-/// Ignores `combinations`, which is derived from the users and roles.
+/// Ignores `role_sets`, which is derived from the users and roles.
 impl PartialEq for Auth {
     fn eq(&self, other: &Self) -> bool {
         (self.is_enabled, self.revision, &self.users, &self.roles)
@@ -79,8 +80,8 @@ pub struct User {
     /// The names of the user's roles, sorted.
     roles: Arc<[String]>,
     is_root: bool,
-    /// Index of the user's set of roles in [`Auth::combinations`].
-    combination: usize,
+    /// Index of the user's set of roles in [`Auth::role_sets`].
+    role_set: usize,
 }
 
 #[derive(Clone, PartialEq)]
@@ -93,10 +94,10 @@ pub struct Role {
 impl User {
     /// Decodes an `authpb.User`. `None` if it is invalid, or if its name is not `name`.
     pub(super) fn decode(name: &[u8], record: Bytes) -> Option<Self> {
-        let authpb::User { name: found, password, roles, options } =
+        let authpb::User { name: stored_name, password, roles, options } =
             authpb::User::decode(record).ok()?;
-        let is_sound = !name.is_empty() && found == name && roles.is_sorted();
-        if !is_sound {
+        let is_valid = !name.is_empty() && stored_name == name && roles.is_sorted();
+        if !is_valid {
             return None;
         }
         Some(Self {
@@ -105,7 +106,8 @@ impl User {
             no_password: options.is_some_and(|options| options.no_password),
             is_root: roles.iter().any(|role| role == ROOT),
             roles: roles.into(),
-            combination: usize::MAX,
+            // A placeholder: `Auth::set_user` assigns the index of the user's set of roles.
+            role_set: usize::MAX,
         })
     }
 
@@ -138,7 +140,7 @@ impl User {
     }
 
     pub fn has_role(&self, role: &str) -> bool {
-        self.roles.binary_search_by(|own| own.as_str().cmp(role)).is_ok()
+        self.roles.binary_search_by(|granted| granted.as_str().cmp(role)).is_ok()
     }
 }
 
@@ -158,11 +160,12 @@ impl fmt::Debug for User {
 impl Role {
     /// Decodes an `authpb.Role`. `None` if it is invalid, or if its name is not `name`.
     pub(super) fn decode(name: &[u8], record: Bytes) -> Option<Self> {
-        let authpb::Role { name: found, key_permission: permissions } =
+        let authpb::Role { name: stored_name, key_permission: permissions } =
             authpb::Role::decode(record).ok()?;
-        let is_sound =
-            !name.is_empty() && found == name && permissions.is_sorted_by(|a, b| a.key <= b.key);
-        if !is_sound {
+        let is_valid = !name.is_empty()
+            && stored_name == name
+            && permissions.is_sorted_by(|a, b| a.key <= b.key);
+        if !is_valid {
             return None;
         }
         Some(Self {
@@ -200,6 +203,7 @@ impl fmt::Debug for Role {
     }
 }
 
+/// The keys that a caller may use: all of them, or those that its roles permit.
 #[derive(Clone, Copy)]
 pub(super) enum Access<'a> {
     Root,
@@ -207,22 +211,23 @@ pub(super) enum Access<'a> {
 }
 
 impl<'a> Access<'a> {
-    /// The key ranges on which the caller may do `operation`. `None`: all keys.
-    pub(super) fn ranges(self, operation: KeyAccess) -> Option<&'a PermittedRanges> {
+    /// The key ranges to which the caller has `access`. `None`: all keys.
+    pub(super) fn permitted_ranges(self, access: KeyAccess) -> Option<&'a PermittedRanges> {
         match self {
             Self::Root => None,
-            Self::Granted(grants) => Some(grants.ranges(operation)),
+            Self::Granted(grants) => Some(grants.permitted_ranges(access)),
         }
     }
 
-    pub(super) fn check(
+    /// Fails with `PermissionDenied` unless the caller has `access` to all keys of a request's range.
+    pub(super) fn check_range(
         self,
-        operation: KeyAccess,
+        access: KeyAccess,
         key: &[u8],
         range_end: &[u8],
     ) -> Result<(), Rejected> {
         let is_covered =
-            self.ranges(operation).is_none_or(|ranges| ranges.contains(key, range_end));
+            self.permitted_ranges(access).is_none_or(|ranges| ranges.contains(key, range_end));
         if is_covered { Ok(()) } else { Err(Rejected::PermissionDenied) }
     }
 }
@@ -255,70 +260,74 @@ impl Auth {
         self.roles.values().map(|role| &**role)
     }
 
+    /// Adds or replaces a user. Users with the same roles share one `RoleSet`, which caches their permitted key ranges.
     pub(super) fn set_user(&mut self, mut user: User) {
-        user.combination = self.add_combination(&user.roles);
-        if let Some(before) = self.users.insert(Arc::clone(&user.name), Arc::new(user)) {
-            self.leave_combination(before.combination);
+        user.role_set = self.join_role_set(&user.roles);
+        if let Some(replaced_user) = self.users.insert(Arc::clone(&user.name), Arc::new(user)) {
+            self.leave_role_set(replaced_user.role_set);
         }
     }
 
+    /// Removes a user, and the user's share in the `RoleSet` that caches the permitted key ranges.
     pub(super) fn remove_user(&mut self, name: &str) {
         if let Some(user) = self.users.remove(name) {
-            self.leave_combination(user.combination);
+            self.leave_role_set(user.role_set);
         }
     }
 
-    /// Decrements the user count of the role set at index `place`, and frees its merged ranges after the last user.
-    fn leave_combination(&mut self, place: usize) {
-        let combination = &mut self.combinations[place];
-        combination.users -= 1;
-        if combination.users == 0 {
-            combination.grants = Arc::default();
+    /// Decrements the user count of the role set at `index`, and frees its merged ranges after the last user.
+    fn leave_role_set(&mut self, index: usize) {
+        let role_set = &mut self.role_sets[index];
+        role_set.user_count -= 1;
+        if role_set.user_count == 0 {
+            role_set.grants = Arc::default();
         }
     }
 
-    /// Counts one more user with exactly these `roles`, and returns the index of that set in `combinations`.
-    fn add_combination(&mut self, roles: &Arc<[String]>) -> usize {
-        let mut places = self.combinations.iter_mut().enumerate();
-        if let Some((at, found)) = places.find(|(_, it)| it.users > 0 && it.roles == *roles) {
-            found.users += 1;
-            return at;
+    /// Counts one more user with exactly these `roles`, and returns the index of that set in `role_sets`.
+    fn join_role_set(&mut self, roles: &Arc<[String]>) -> usize {
+        let mut slots = self.role_sets.iter_mut().enumerate();
+        if let Some((index, existing)) =
+            slots.find(|(_, it)| it.user_count > 0 && it.roles == *roles)
+        {
+            existing.user_count += 1;
+            return index;
         }
-        let new = Combination { roles: Arc::clone(roles), users: 1, grants: Arc::default() };
-        match self.combinations.iter().position(|it| it.users == 0) {
-            Some(free) => {
-                self.combinations[free] = new;
-                free
+        let new_set = RoleSet { roles: Arc::clone(roles), user_count: 1, grants: Arc::default() };
+        match self.role_sets.iter().position(|it| it.user_count == 0) {
+            Some(unused_index) => {
+                self.role_sets[unused_index] = new_set;
+                unused_index
             }
             None => {
-                self.combinations.push(new);
-                self.combinations.len() - 1
+                self.role_sets.push(new_set);
+                self.role_sets.len() - 1
             }
         }
     }
 
     pub(super) fn set_role(&mut self, role: Role) {
-        self.forget_grants(&role.name);
+        self.drop_cached_grants(&role.name);
         self.roles.insert(Arc::clone(&role.name), Arc::new(role));
     }
 
     pub(super) fn remove_role(&mut self, name: &str) {
-        self.forget_grants(name);
+        self.drop_cached_grants(name);
         self.roles.remove(name);
     }
 
     /// Drops the cached permitted key ranges of each set of roles that contains `role`. Older views keep their caches.
-    fn forget_grants(&mut self, role: &str) {
-        for combination in &mut self.combinations {
-            if combination.roles.iter().any(|name| name == role) {
-                combination.grants = Arc::default();
+    fn drop_cached_grants(&mut self, role: &str) {
+        for role_set in &mut self.role_sets {
+            if role_set.roles.iter().any(|name| name == role) {
+                role_set.grants = Arc::default();
             }
         }
     }
 
     /// The key ranges that all roles of `user` permit together. They are merged once for all users with the same set of roles.
     fn grants(&self, user: &User) -> &Grants {
-        self.combinations[user.combination].grants.get_or_init(|| {
+        self.role_sets[user.role_set].grants.get_or_init(|| {
             let roles: Vec<&Role> = user.roles.iter().filter_map(|name| self.role(name)).collect();
             match roles[..] {
                 [only] => Arc::clone(&only.grants),
@@ -353,7 +362,7 @@ impl Auth {
         if !self.is_enabled {
             return Ok(());
         }
-        self.access(caller)?.check(KeyAccess::Read, key, range_end)?;
+        self.access(caller)?.check_range(KeyAccess::Read, key, range_end)?;
         self.check_revision(caller)
     }
 
@@ -371,7 +380,8 @@ impl Auth {
         if user.is_root { Ok(()) } else { Err(Rejected::PermissionDenied) }
     }
 
-    /// Rejects a read if the caller's auth revision is not the current one. If the caller's is newer, this member lags.
+    /// Rejects a read if the auth revision at which the caller was authenticated is not this state's. If the caller's is newer,
+    /// this member lags.
     pub(super) fn check_revision(&self, caller: Option<&Caller>) -> Result<(), Rejected> {
         match caller {
             Some(caller) if caller.revision != self.revision => Err(Rejected::AuthOldRevision),
@@ -385,7 +395,7 @@ impl Auth {
     }
 
     /// Inconsistencies of users and roles, for [`check`](fn@crate::check).
-    pub(crate) fn faults(&self) -> Vec<String> {
+    pub(crate) fn inconsistencies(&self) -> Vec<String> {
         let mut faults = Vec::new();
         for user in self.users() {
             let roles = user.roles.iter();
@@ -402,7 +412,8 @@ impl Auth {
         faults
     }
 
-    pub(super) fn numbers(&self) -> Vec<u8> {
+    /// Encodes the auth status: whether authentication is enabled (1 byte), and the auth revision (8).
+    pub(super) fn encode_status(&self) -> Vec<u8> {
         [&[u8::from(self.is_enabled)][..], &self.revision.to_be_bytes()].concat()
     }
 
@@ -410,18 +421,19 @@ impl Auth {
     pub(crate) fn read(reader: &EngineReader) -> Result<Self, StoreFault> {
         let invalid = || StoreFault::new("the record of a user or a role is not readable");
         let mut auth = Self::default();
-        if let Some(numbers) = reader.get(keys::AUTH_KEY)? {
+        if let Some(status) = reader.get(keys::AUTH_KEY)? {
             let [is_enabled, revision @ ..] =
-                <[u8; NUMBERS_BYTES]>::try_from(numbers).map_err(|_| invalid())?;
+                <[u8; STATUS_BYTES]>::try_from(status).map_err(|_| invalid())?;
             auth.is_enabled = is_enabled != 0;
             auth.revision = u64::from_be_bytes(revision);
         }
+        // The table of roles directly follows that of users, so one cursor reads both.
         let mut records = reader.cursor_at(keys::USERS_BEGIN)?;
         while let Some((key, value)) = records.try_next()? {
             let record = || Bytes::copy_from_slice(value);
-            if let Some(name) = keys::user_key(key) {
+            if let Some(name) = keys::parse_user_key(key) {
                 auth.set_user(User::decode(name, record()).ok_or_else(invalid)?);
-            } else if let Some(name) = keys::role_key(key) {
+            } else if let Some(name) = keys::parse_role_key(key) {
                 auth.set_role(Role::decode(name, record()).ok_or_else(invalid)?);
             } else {
                 break;
@@ -444,21 +456,21 @@ impl fmt::Debug for Auth {
 }
 
 /// Encodes the record of whether auth is enabled, and its revision. `None` for a new cluster's defaults, which need no record.
-pub(crate) fn numbers(is_enabled: bool, revision: u64) -> Option<Vec<u8>> {
+pub(crate) fn status_record(is_enabled: bool, revision: u64) -> Option<Vec<u8>> {
     let auth = Auth { is_enabled, revision: revision.max(FIRST_REVISION), ..Auth::default() };
     if auth == Auth::default() {
         return None;
     }
-    Some(auth.numbers())
+    Some(auth.encode_status())
 }
 
 /// Whether a record of the tables `auth`, `user` and `role` is valid.
-pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
+pub(crate) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
     if key == keys::AUTH_KEY {
-        return value.len() == NUMBERS_BYTES;
+        return value.len() == STATUS_BYTES;
     }
     let record = Bytes::copy_from_slice(value);
-    match (keys::user_key(key), keys::role_key(key)) {
+    match (keys::parse_user_key(key), keys::parse_role_key(key)) {
         (Some(name), _) => User::decode(name, record).is_some(),
         (_, Some(name)) => Role::decode(name, record).is_some(),
         _ => false,

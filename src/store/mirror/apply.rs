@@ -13,10 +13,10 @@ use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_engine::{Checked, Engine};
 
-use super::staging::{drop_staged, take_changes};
+use super::staging::{accept_changes, drop_staged_parts};
 use super::{
     Begin, Clear, Compaction, End, Failover, Finish, Hold, Leases, Mirror, MirrorRequest, Phase,
-    Release, SetPhase, Snapshot, Source, Step, TakeOver, Unwritten, revision,
+    Release, SetPhase, Snapshot, Source, Step, TakeOver, UnwrittenChanges, checked_revision,
 };
 use crate::auth;
 use crate::change_id::ChangeId;
@@ -34,7 +34,7 @@ use crate::value::ValueForm;
 use crate::work::{self, spend};
 
 /// Placeholder TTL of a lease that a copied key refers to. The lease must not expire before etcd has reported its real TTL.
-const TTL_UNKNOWN: i64 = LEASE_TTL_MAX;
+const PLACEHOLDER_TTL: i64 = LEASE_TTL_MAX;
 
 /// Applies the steps of a migration. A step may change keys, leases, users, the compacted revision and the history.
 pub(crate) struct Migrator<'a> {
@@ -53,29 +53,32 @@ impl Migrator<'_> {
     pub(crate) fn apply(
         &mut self,
         request: &MirrorRequest,
-        unwritten: &mut Unwritten,
+        unwritten: &mut UnwrittenChanges,
         work: &mut usize,
     ) -> Poll<Result<(), RequestFailure>> {
+        // If changes are left, this call continues a paused step, and only writes them.
         if unwritten.len() == 0 {
-            spend(work, work::OPERATION);
-            self.take_step(request, unwritten)?;
+            spend(work, work::OPERATION_COST);
+            self.apply_step(request, unwritten)?;
         }
         ready!(self.write_changes(unwritten, work))?;
         Poll::Ready(Ok(()))
     }
 
-    /// Applies a migration step, except for its key changes: it leaves those in `unwritten`, for the caller to write.
-    fn take_step(
+    /// Applies a migration step, except for its key changes: it leaves those in `unwritten`, for the caller to write. `mirror` is
+    /// a copy of the migration's progress record, which is stored at the end. The last three steps end the migration instead.
+    fn apply_step(
         &mut self,
         request: &MirrorRequest,
-        unwritten: &mut Unwritten,
+        unwritten: &mut UnwrittenChanges,
     ) -> Result<(), RequestFailure> {
         let step = request.step.as_ref().ok_or(Rejected::MirrorMismatch)?;
+        // Leases are released after the migration has ended, when there is no progress record any more.
         if let Step::Release(request) = step {
-            return self.release(request);
+            return self.release_leases(request);
         }
         let mut mirror = if let Step::Begin(request) = step {
-            self.begin_mirror(*request)?
+            self.begin_or_resume(*request)?
         } else {
             let mirror = self.mirror().filter(|mirror| mirror.phase() != Phase::Aborted);
             *mirror.ok_or(Rejected::NotMigrating)?
@@ -85,18 +88,20 @@ impl Migrator<'_> {
             Step::Snapshot(request) => self.begin_snapshot(&mut mirror, *request)?,
             Step::Changes(request) => {
                 let changes =
-                    take_changes(self.engine, &mut self.state.meta, &mut mirror, request)?;
+                    accept_changes(self.engine, &mut self.state.meta, &mut mirror, request)?;
                 *unwritten = changes.into_iter();
             }
             Step::Copied(_) => self.end_copying(&mut mirror)?,
             Step::Leases(request) => copy_leases(self.engine, self.index, request)?,
             Step::Users(request) => {
                 auth::replace(self.engine, &mut self.state.auth, self.auth_changes, request)?;
+                // `is_marked` asks to record that the source's users are copied.
                 mirror.has_users |= request.is_marked;
             }
             Step::Compaction(request) => self.copy_compaction(&mirror, *request)?,
             Step::Clear(request) => self.clear_copy(&mut mirror, *request)?,
             Step::SetPhase(request) => set_phase(&mut mirror, *request)?,
+            // Settled: the copied compactions, leases and users match those of the source, which takes no more writes.
             Step::Settled(_) if mirror.phase() == Phase::Switching => mirror.is_settled = true,
             Step::Settled(_) => return Err(Rejected::MirrorMismatch.into()),
             Step::Source(request) => record_source(self.engine, request)?,
@@ -104,7 +109,7 @@ impl Migrator<'_> {
             Step::Finish(request) => return self.finish_migration(&mirror, *request),
             Step::Failover(request) => return self.fail_over(&mut mirror, *request),
         }
-        self.write_mirror(mirror)?;
+        self.store_progress(mirror)?;
         Ok(())
     }
 
@@ -112,6 +117,7 @@ impl Migrator<'_> {
         self.state.mirror.as_deref()
     }
 
+    /// Keeps all leases that exist now from expiring, since the etcd cluster `cluster_id` may still renew them.
     fn begin_hold(&mut self, cluster_id: u64) -> Checked<()> {
         let hold = Hold { cluster_id, index: self.index.0 };
         self.engine.insert(HOLD_KEY, &hold.encode_to_vec())?;
@@ -119,14 +125,16 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Lets leases expire that are held: copied from etcd, and kept alive after the migration because etcd may still renew them.
-    fn release(&mut self, request: &Release) -> Result<(), RequestFailure> {
+    /// Allows the listed leases to expire, or with `ends_hold` all of them. After a migration, the leases that were copied from
+    /// etcd are held (kept from expiring), because etcd may still renew them.
+    fn release_leases(&mut self, request: &Release) -> Result<(), RequestFailure> {
         let hold = self.state.hold.ok_or(Rejected::NotMigrating)?;
         for id in request.leases.iter().copied().map(LeaseId) {
             if let Some(lease) =
                 lease::find(self.engine, id)?.filter(|lease| hold.covers(lease.granted))
             {
-                // Only leases granted up to the end of the migration are held, so a release counts as a new grant.
+                // Only leases granted up to the end of the migration are held, so moving the grant to this entry releases the
+                // lease.
                 lease::insert(self.engine, id, &Lease { granted: self.index, ..lease })?;
                 self.lease_changes.push(LeaseChange::Released { id });
             }
@@ -143,31 +151,35 @@ impl Migrator<'_> {
     /// changes are its own, not the source's.
     fn take_over(&mut self, mirror: &mut Mirror, request: TakeOver) -> Result<(), RequestFailure> {
         let timeline = Timeline::unless_zero(request.timeline).ok_or(Rejected::MirrorMismatch)?;
-        let next = self.history_after(timeline, Revision(mirror.revision))?;
+        let next_history = self.branched_history(timeline, Revision(mirror.revision))?;
         match request.end.ok_or(Rejected::MirrorMismatch)? {
             End::Finish(request) => self.finish_migration(mirror, request)?,
             End::Failover(request) => self.fail_over(mirror, request)?,
         }
-        if let Some(next) = next {
-            let request = Identify::history(self.state.members.history(), &next);
+        if let Some(next_history) = next_history {
+            // Store the new history in the same way as an `Identify` request in the log would.
+            let request = Identify::history(self.state.members.history(), &next_history);
             request.apply(self.engine, self.state.members.recorded())?;
-            self.state.read_members(self.engine)?;
+            self.state.reload_members(self.engine)?;
         }
         Ok(())
     }
 
-    /// The history that this cluster gets when it stops following: `timeline` branches off after the `copied` revision, from the
-    /// source's history if that is recorded, or else from this cluster's. `None` if neither has a history yet.
-    fn history_after(
+    /// The cluster history (the record of which log the data came from) that this cluster gets when it stops following its
+    /// source. The new `timeline` branches off after `copied_revision`: from the source's history if that is recorded, or else
+    /// from this cluster's. `None` if neither has a history yet.
+    fn branched_history(
         &self,
         timeline: Timeline,
-        copied: Revision,
+        copied_revision: Revision,
     ) -> Checked<Option<ClusterHistory>> {
         Ok(match Source::read(self.engine)? {
-            Some(source) => source.history().map(|it| it.branch(timeline, source.index(), copied)),
+            Some(source) => {
+                source.history().map(|it| it.branch(timeline, source.index(), copied_revision))
+            }
             None => {
                 let history = self.state.members.history();
-                history.map(|it| it.branch(timeline, self.state.meta.applied, copied))
+                history.map(|it| it.branch(timeline, self.state.meta.applied, copied_revision))
             }
         })
     }
@@ -178,11 +190,13 @@ impl Migrator<'_> {
         if request.holds_leases {
             self.begin_hold(mirror.cluster_id)?;
         }
-        self.remove_mirror()?;
+        self.remove_progress()?;
         Ok(())
     }
 
-    fn remove_mirror(&mut self) -> Checked<()> {
+    /// Removes the migration's progress and its source's history, which ends the migration. Reports to the leader's expiry timers
+    /// that any lease may have changed.
+    fn remove_progress(&mut self) -> Checked<()> {
         self.engine.remove(SOURCE_KEY)?;
         self.engine.remove(MIRROR_KEY)?;
         self.state.mirror = None;
@@ -197,15 +211,17 @@ impl Migrator<'_> {
         if !is_complete {
             return Err(Rejected::MirrorMismatch.into());
         }
-        let raised = revision(request.raised).filter(|raised| *raised > self.state.meta.revision);
-        let raised = raised.ok_or(Rejected::MirrorMismatch)?;
-        self.state.meta.revision = raised;
-        drop_staged(self.engine, mirror)?;
-        self.remove_mirror()?;
-        Ok(self.compact_source(raised)?)
+        let raised_revision =
+            checked_revision(request.raised).filter(|it| *it > self.state.meta.revision);
+        let raised_revision = raised_revision.ok_or(Rejected::MirrorMismatch)?;
+        self.state.meta.revision = raised_revision;
+        drop_staged_parts(self.engine, mirror)?;
+        self.remove_progress()?;
+        Ok(self.compact_as_incomplete(raised_revision)?)
     }
 
-    fn write_mirror(&mut self, mirror: Mirror) -> Checked<()> {
+    /// Stores the migration's progress record, if it has changed.
+    fn store_progress(&mut self, mirror: Mirror) -> Checked<()> {
         if self.mirror() != Some(&mirror) {
             self.engine.insert(MIRROR_KEY, &mirror.encode_to_vec())?;
             self.state.mirror = Some(Arc::new(mirror));
@@ -215,13 +231,13 @@ impl Migrator<'_> {
 
     /// Returns the progress record of a new migration, or that of the running one if it copies the same cluster. A new one needs
     /// a store without keys, leases and users.
-    fn begin_mirror(&mut self, request: Begin) -> Result<Mirror, RequestFailure> {
+    fn begin_or_resume(&mut self, request: Begin) -> Result<Mirror, RequestFailure> {
         if let Some(mirror) = self.mirror() {
-            let is_same =
+            let is_same_migration =
                 mirror.cluster_id == request.cluster_id && mirror.phase() != Phase::Aborted;
-            return if is_same { Ok(*mirror) } else { Err(Rejected::NotEmpty.into()) };
+            return if is_same_migration { Ok(*mirror) } else { Err(Rejected::NotEmpty.into()) };
         }
-        let mut leases = TableScan::new(self.engine, keys::LEASES_BEGIN, keys::lease_key)?;
+        let mut leases = TableScan::new(self.engine, keys::LEASES_BEGIN, keys::parse_lease_key)?;
         let has_leases = leases.try_next()?.is_some();
         if self.state.meta.revision != Meta::default().revision
             || has_leases
@@ -230,9 +246,11 @@ impl Migrator<'_> {
             return Err(Rejected::NotEmpty.into());
         }
         // Clear the history first: even an empty store may have been compacted, and copied changes may precede that revision.
-        self.remove_changes()?;
+        self.remove_all_keys()?;
+        // From now on the source expires the leases, so the leader must reset its timers.
         self.lease_changes.push(LeaseChange::Replaced);
         let Begin { cluster_id } = request;
+        // -1: no compaction of the source is known yet.
         Ok(Mirror { cluster_id, snapshot_compacted: -1, ..Mirror::default() })
     }
 
@@ -240,11 +258,12 @@ impl Migrator<'_> {
     /// far.
     fn begin_snapshot(&mut self, mirror: &mut Mirror, request: Snapshot) -> Result<(), Rejected> {
         let Snapshot { revision, compacted } = request;
-        let is_valid = super::revision(revision).is_some() && compacted <= revision;
+        let is_valid = super::checked_revision(revision).is_some() && compacted <= revision;
         let is_copying = mirror.phase() == Phase::Copying;
         if !is_copying || !is_valid || !mirror.can_continue_from(request) {
             return Err(Rejected::MirrorMismatch);
         }
+        // `mirror.revision` is the last revision copied so far, or 0. An empty store has revision 1.
         mirror.snapshot_revision = revision.max(mirror.revision);
         mirror.snapshot_compacted = compacted;
         mirror.source_revision = mirror.source_revision.max(revision);
@@ -252,45 +271,52 @@ impl Migrator<'_> {
             // The store was cleared to copy the source again. Advance to the revision and the compacted revision of the source's
             // snapshot, so that watchers that missed changes get a compaction error.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
-            self.compact_source(Revision(compacted))?;
+            self.compact_as_incomplete(Revision(compacted))?;
         }
         Ok(())
     }
 
     /// Writes copied key changes with the source's revisions and versions, until the budget `work` is spent.
-    fn write_changes(&mut self, changes: &mut Unwritten, work: &mut usize) -> Poll<Checked<()>> {
+    fn write_changes(
+        &mut self,
+        changes: &mut UnwrittenChanges,
+        work: &mut usize,
+    ) -> Poll<Checked<()>> {
         let mut has_compressed = false;
         let mut writer = KeyWriter::new(self.engine, self.scratch, self.state.meta.revision);
         while *work > 0
             && let Some(change) = changes.next()
         {
-            spend(work, work::DELETED_KEY + change.key.len() + change.value.len());
-            let at = ChangeId { main: Revision(change.revision), sub: change.sub };
+            // Each copied change, put or deletion, is charged like the deletion of a key.
+            spend(work, work::DELETED_KEY_COST + change.key.len() + change.value.len());
+            let change_id = ChangeId { main: Revision(change.revision), sub: change.sub };
             // Version 0 means a deletion.
             if change.version == 0 {
-                writer.copy(at, &change.key, None)?;
+                writer.write_copied(change_id, &change.key, None)?;
                 continue;
             }
-            let id = LeaseId(change.lease);
+            let lease_id = LeaseId(change.lease);
             // A key may arrive before its lease. A placeholder with the longest TTL stands in until the lease is copied.
-            if id != Lease::NONE && lease::find(writer.engine(), id)?.is_none() {
-                let lease = Lease { ttl: TTL_UNKNOWN, remaining: 0, granted: self.index };
-                lease::insert(writer.engine_mut(), id, &lease)?;
+            if lease_id != Lease::NONE && lease::find(writer.engine(), lease_id)?.is_none() {
+                let lease = Lease { ttl: PLACEHOLDER_TTL, remaining: 0, granted: self.index };
+                lease::insert(writer.engine_mut(), lease_id, &lease)?;
             }
             let create_revision = Revision(change.create_revision);
             let value = change.stored_value().expect("invariant: an entry's values were checked");
             has_compressed |= value.form() != ValueForm::Plain;
-            let record = KeyRecord { create_revision, version: change.version, lease: id, value };
-            writer.copy(at, &change.key, Some(&record))?;
+            let record =
+                KeyRecord { create_revision, version: change.version, lease: lease_id, value };
+            writer.write_copied(change_id, &change.key, Some(&record))?;
         }
         if has_compressed {
-            self.state.mark_compressed(self.engine)?;
+            self.state.record_has_compressed(self.engine)?;
         }
         if changes.len() == 0 { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     /// Moves the migration from copying the source's snapshot to following its changes.
     fn end_copying(&mut self, mirror: &mut Mirror) -> Result<(), Rejected> {
+        // `mirror.revision` is the last copied revision. It is negative while the copy is being cleared.
         let is_copying = mirror.phase() == Phase::Copying && mirror.revision >= 0;
         if !is_copying || mirror.revision > mirror.snapshot_revision {
             return Err(Rejected::MirrorMismatch);
@@ -299,15 +325,17 @@ impl Migrator<'_> {
         mirror.revision = mirror.snapshot_revision;
         self.state.meta.revision = self.state.meta.revision.max(Revision(mirror.revision));
         mirror.set_phase(Phase::Following);
-        self.compact_source(Revision(mirror.snapshot_compacted))
+        self.compact_as_incomplete(Revision(mirror.snapshot_compacted))
     }
 
-    /// Compacts to `revision`, at which the migration's source was compacted: the history copied from before it is incomplete.
-    fn compact_source(&mut self, revision: Revision) -> Result<(), Rejected> {
-        self.compactions.record_removal(revision);
+    /// Compacts to `revision`, and records that changes before it may already be missing: the history that was copied from before
+    /// that revision is incomplete.
+    fn compact_as_incomplete(&mut self, revision: Revision) -> Result<(), Rejected> {
+        self.compactions.record_removal_started(revision);
         self.compact_to(revision)
     }
 
+    /// Repeats a compaction of the source. Fails while its snapshot is being copied, or if that revision is not copied yet.
     fn copy_compaction(&mut self, mirror: &Mirror, request: Compaction) -> Result<(), Rejected> {
         if mirror.phase() == Phase::Copying || request.revision > mirror.revision {
             return Err(Rejected::MirrorMismatch);
@@ -315,6 +343,7 @@ impl Migrator<'_> {
         self.compact_to(Revision(request.revision))
     }
 
+    /// Compacts to `revision`, unless the store is already compacted that far.
     fn compact_to(&mut self, revision: Revision) -> Result<(), Rejected> {
         if revision > self.state.meta.compacted {
             self.compactions.compact(&mut self.state.meta, revision)?;
@@ -328,11 +357,12 @@ impl Migrator<'_> {
         if !matches!(mirror.phase(), Phase::Copying | Phase::Following) {
             return Err(Rejected::MirrorMismatch.into());
         }
-        if !request.is_last && revision(request.up_to).is_none() {
+        // `up_to` is only validated: earlier releases clear up to that revision in each step.
+        if !request.is_last && checked_revision(request.up_to).is_none() {
             return Err(Rejected::MirrorMismatch.into());
         }
-        drop_staged(self.engine, mirror)?;
-        self.remove_changes()?;
+        drop_staged_parts(self.engine, mirror)?;
+        self.remove_all_keys()?;
         if request.is_last {
             self.engine.remove_range(keys::LEASES_BEGIN, keys::ATTACHED_BEGIN)?;
         }
@@ -342,7 +372,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    fn remove_changes(&mut self) -> Checked<()> {
+    /// Removes all keys with their history and their attachments to leases. The engine then has no compaction either (-1).
+    fn remove_all_keys(&mut self) -> Checked<()> {
         self.engine.clear_keys();
         self.state.meta.finished_compaction = Revision(-1);
         self.engine.remove_range(keys::ATTACHED_BEGIN, keys::ATTACHED_END)
@@ -368,18 +399,20 @@ fn set_phase(mirror: &mut Mirror, request: SetPhase) -> Result<(), Rejected> {
     Ok(())
 }
 
+/// Fails unless the copy is complete: it has the source's final revision, and the source's leases, users and compactions.
 fn check_finish(mirror: &Mirror, request: Finish) -> Result<(), Rejected> {
     let is_complete = mirror.is_settled && mirror.revision == request.revision;
     if is_complete { Ok(()) } else { Err(Rejected::MirrorMismatch) }
 }
 
 /// Stores the history of a migration's source, from which this cluster's own will branch off when the migration ends.
-fn record_source(engine: &mut Engine, request: &Source) -> Result<(), RequestFailure> {
-    let history = request.history().ok_or(Rejected::MirrorMismatch)?;
-    if history.timeline == Timeline::PENDING || request.index().0 > NUMBER_MAX {
+fn record_source(engine: &mut Engine, source: &Source) -> Result<(), RequestFailure> {
+    let history = source.history().ok_or(Rejected::MirrorMismatch)?;
+    // `PENDING` is the placeholder timeline of restored data whose cluster is not formed yet.
+    if history.timeline == Timeline::PENDING || source.index().0 > NUMBER_MAX {
         return Err(Rejected::MirrorMismatch.into());
     }
-    engine.insert(SOURCE_KEY, &request.encode_to_vec())?;
+    engine.insert(SOURCE_KEY, &source.encode_to_vec())?;
     Ok(())
 }
 
@@ -400,7 +433,7 @@ fn copy_leases(engine: &mut Engine, index: Index, request: &Leases) -> Result<()
         lease::insert(engine, id, &Lease { ttl, remaining, granted })?;
     }
     for id in request.gone.iter().copied().map(LeaseId) {
-        if lease::attached(engine, id, &[])?.try_next()?.is_none() {
+        if lease::attached_keys(engine, id, &[])?.try_next()?.is_none() {
             lease::remove(engine, id)?;
         }
     }

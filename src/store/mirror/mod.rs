@@ -35,7 +35,7 @@ pub use self::hold::{Hold, Release};
 pub use self::source::Source;
 use urd_base::ids::Revision;
 
-use super::compressed::for_record;
+use super::compressed::compress_if_worthwhile;
 use super::fault::StoreFault;
 use super::keys::MIRROR_KEY;
 use super::value::{StoredValue, ValueForm};
@@ -142,24 +142,27 @@ pub enum Step {
 
 impl MirrorRequest {
     /// Whether the values of all key changes in this migration step have a known form and satisfy `is_valid`.
-    pub(super) fn all_values(&self, is_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
+    pub(super) fn all_values_satisfy(&self, is_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
         let Some(Step::Changes(request)) = &self.step else { return true };
         request.changes.iter().all(|change| change.stored_value().is_some_and(&is_valid))
     }
 
     /// Splits this migration step into steps that each make one revision at most.
-    pub(super) fn revisions(&self) -> Vec<Self> {
+    pub(super) fn split_by_revision(&self) -> Vec<Self> {
         let Some(Step::Changes(request)) = &self.step else { return vec![self.clone()] };
+        // A part of a revision that continues in a later entry makes no revision yet.
         if request.has_more || request.changes.is_empty() {
             return vec![self.clone()];
         }
-        let mut after = request.after;
+        // Each step names the revision that it follows. Only the first step can complete a revision whose earlier parts are
+        // staged, so it keeps the part number, and the others get 0.
+        let mut previous_revision = request.after;
         let mut part = request.part;
-        let revisions = request.changes.chunk_by(|one, other| one.revision == other.revision);
-        let changes = revisions.map(|changes| {
-            let next = changes.last().map_or(after, |change| change.revision);
+        let by_revision = request.changes.chunk_by(|one, other| one.revision == other.revision);
+        let changes = by_revision.map(|changes| {
+            let last_revision = changes.last().map_or(previous_revision, |change| change.revision);
             Changes {
-                after: std::mem::replace(&mut after, next),
+                after: std::mem::replace(&mut previous_revision, last_revision),
                 changes: changes.to_vec(),
                 part: std::mem::take(&mut part),
                 source_revision: request.source_revision,
@@ -189,11 +192,13 @@ impl Mirror {
     /// Whether copying can resume from the source's new `snapshot`: true unless the source has compacted changes that are not
     /// copied yet. If false, the copied data must be [cleared](Step::Clear) first.
     pub fn can_continue_from(&self, snapshot: Snapshot) -> bool {
-        let is_cleared = self.revision == 0;
+        let is_nothing_copied = self.revision == 0;
         // The source has not compacted since the snapshot from which the last copying began.
-        let is_same = snapshot.compacted <= self.snapshot_compacted;
-        let has_all = self.revision >= 0 && (is_same || snapshot.compacted <= self.revision);
-        is_cleared || has_all
+        let has_no_new_compaction = snapshot.compacted <= self.snapshot_compacted;
+        // `self.revision` is the last copied revision. It is negative while the copy is being cleared.
+        let misses_nothing =
+            self.revision >= 0 && (has_no_new_compaction || snapshot.compacted <= self.revision);
+        is_nothing_copied || misses_nothing
     }
 }
 
@@ -245,13 +250,13 @@ pub struct Change {
 }
 
 /// Key changes from the source cluster that a migration step has accepted, but not yet written to the store.
-pub(crate) type Unwritten = std::vec::IntoIter<Change>;
+pub(crate) type UnwrittenChanges = std::vec::IntoIter<Change>;
 
 impl Change {
-    /// Compresses the value if that saves enough.
+    /// Compresses the value of this copied change if it is uncompressed, and if that saves enough.
     pub fn compress(&mut self) {
         let mut buffer = Vec::new();
-        let value = for_record(StoredValue::plain(&self.value), &mut buffer);
+        let value = compress_if_worthwhile(StoredValue::plain(&self.value), &mut buffer);
         if self.form == ValueForm::Plain as u32 && value.form() != ValueForm::Plain {
             self.form = value.form() as u32;
             self.value = buffer.into();
@@ -261,7 +266,7 @@ impl Change {
     /// The change's value in its stored form. `None` if this release cannot read it.
     pub(super) fn stored_value(&self) -> Option<StoredValue<'_>> {
         let form = ValueForm::from_number(u8::try_from(self.form).ok()?)?;
-        Some(StoredValue::stored(form, &self.value)).filter(|value| value.is_sound())
+        Some(StoredValue::stored(form, &self.value)).filter(|value| value.is_well_formed())
     }
 }
 
@@ -409,7 +414,7 @@ pub(super) fn read(reader: &EngineReader) -> Checked<Result<Option<Mirror>, pros
 }
 
 /// Converts a number from a migration step to a revision. `None` if it is negative or above `NUMBER_MAX`.
-fn revision(number: i64) -> Option<Revision> {
+fn checked_revision(number: i64) -> Option<Revision> {
     let is_valid = u64::try_from(number).is_ok_and(|number| number <= urd_base::limits::NUMBER_MAX);
     if is_valid { Some(Revision(number)) } else { None }
 }

@@ -13,7 +13,8 @@ pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, EngineEr
     open_in_steps(disk, free_bytes, STEP_BYTES).await
 }
 
-/// Opens the store's directory as [`open`] does. A conversion buffers about `step_bytes` at a time.
+/// Opens the store's directory for writing. If it has the B+tree of release 0.1.0, converts that first if `free_bytes` of disk
+/// space are enough, and buffers about `step_bytes` at a time.
 pub async fn open_in_steps<D: Disk>(
     disk: &D,
     free_bytes: u64,
@@ -25,7 +26,7 @@ pub async fn open_in_steps<D: Disk>(
     urd_engine::open(disk).await
 }
 
-/// Opens the store's directory read-only. An earlier release's data are converted in memory, and may add to `warnings`.
+/// Opens the store's directory read-only. The B+tree of release 0.1.0 is converted in memory, and may add to `warnings`.
 pub async fn read<D: ReadDisk>(
     disk: &D,
     warnings: &mut Vec<String>,

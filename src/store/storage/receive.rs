@@ -10,7 +10,7 @@ use crate::tree;
 /// are removed, and the directory is as before.
 pub struct SnapshotImport<D: Disk> {
     disk: D,
-    step_bytes: u64,
+    conversion_step_bytes: u64,
     /// The importer for the snapshot's format. `None` before the first chunk.
     importer: Option<Importer<D>>,
 }
@@ -25,12 +25,13 @@ impl<D: Disk> SnapshotImport<D> {
         Self::in_steps(disk, STEP_BYTES)
     }
 
-    /// An import that buffers about `step_bytes` at a time if it has to convert the snapshot of an earlier release.
-    pub fn in_steps(disk: D, step_bytes: u64) -> Self {
-        Self { disk, step_bytes, importer: None }
+    /// An import that buffers about `conversion_step_bytes` at a time if it has to convert the snapshot of an earlier release.
+    pub fn in_steps(disk: D, conversion_step_bytes: u64) -> Self {
+        Self { disk, conversion_step_bytes, importer: None }
     }
 
-    /// Writes the next chunk of the received snapshot to disk, and flushes it.
+    /// Writes the next chunk of the received snapshot to disk, and flushes it. The first chunk decides the format: the engine's
+    /// files, or the B+tree of an earlier release.
     pub async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
         let disk = self.disk.clone();
         let importer = match self.importer.take() {
@@ -51,7 +52,8 @@ impl<D: Disk> SnapshotImport<D> {
     pub async fn finish(self) -> Result<StagedStore<D>, EngineError> {
         match self.importer {
             Some(Importer::Files(import)) => import.finish().await,
-            Some(Importer::Tree(receiver)) => receiver.finish(self.step_bytes).await,
+            Some(Importer::Tree(receiver)) => receiver.finish(self.conversion_step_bytes).await,
+            // No chunk has arrived.
             None => Err(EngineError::Refused("there are none".to_owned())),
         }
     }

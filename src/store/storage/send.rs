@@ -29,17 +29,17 @@ impl SnapshotExport {
     }
 
     /// A snapshot for a member that understands `version`. A conversion writes a temporary file to `disk`, and unlinks it.
-    /// `number` is part of the file's name, so concurrent calls need different numbers.
+    /// `file_number` is part of the file's name, so concurrent calls need different numbers.
     pub async fn for_version<D: Disk>(
         disk: &D,
         view: &View,
         version: Version,
-        number: u64,
+        file_number: u64,
     ) -> Result<Self, EngineError> {
         if !Self::needs_conversion(version) {
             return Ok(Self::of(view));
         }
-        Ok(Self(Exporter::Tree(Box::new(tree::export(disk, view, number).await?))))
+        Ok(Self(Exporter::Tree(Box::new(tree::export(disk, view, file_number).await?))))
     }
 
     /// Lowers the size of the chunks in which the snapshot is sent to about `bytes`.

@@ -52,7 +52,7 @@ impl Bench {
         View::new(ViewParts {
             snapshot: self.engine.publish(),
             state: StoreState { meta: self.meta, ..StoreState::default() },
-            compactions: Compactions { started: self.meta.finished_compaction, last: None },
+            compactions: Compactions { removal_started: self.meta.finished_compaction, last: None },
         })
     }
 
@@ -92,7 +92,7 @@ fn lease(id: i64) -> Vec<u8> {
 
 fn attached(id: i64, user_key: &[u8]) -> Vec<u8> {
     let mut key = Vec::new();
-    keys::attached(&mut key, LeaseId(id), user_key);
+    keys::encode_attached(&mut key, LeaseId(id), user_key);
     key
 }
 

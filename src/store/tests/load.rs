@@ -88,7 +88,7 @@ fn contents(view: &View) -> ImportedTables {
 /// The keys of all records in the tables, but not the mark of compression: a store that is built compresses long values.
 fn table_keys(view: &View) -> Vec<Vec<u8>> {
     let all = crate::tests::records(view.snapshot().cursor_at(&[])).map(|(key, _)| key.to_vec());
-    all.filter(|key| key != keys::COMPRESSED_KEY).collect()
+    all.filter(|key| key != keys::HAS_COMPRESSED_KEY).collect()
 }
 
 #[test]

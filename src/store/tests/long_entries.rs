@@ -14,12 +14,12 @@ use urd_proto::etcdserverpb::{
 use super::model::complete;
 use super::{Feed, bytes, delete, ok, put, range, txn_of};
 use crate::command::{Batch, BatchBuilder, Command, LeaseExpiry};
-use crate::work::{COMPARED_KEY, DELETED_KEY, OPERATION};
+use crate::work::{COMPARED_KEY_COST, DELETED_KEY_COST, OPERATION_COST};
 use crate::{CommandResponse, LargeRead, StoreHash, mirror, v2};
 
 const KEYS: usize = 1000;
 const VALUE: &str = "a value that no outcome may contain";
-const WORK: usize = 16 * DELETED_KEY;
+const WORK: usize = 16 * DELETED_KEY_COST;
 
 fn key(number: usize) -> String {
     format!("k{number:04}")
@@ -83,7 +83,10 @@ fn apply_bounded(feed: &mut Feed, command: &Command) -> (CommandResponse, usize)
     let mut outcomes = feed.apply_in_slices(&[command], WORK, |store| {
         let now = store.statistics().records;
         let changed = now.abs_diff(std::mem::replace(&mut records, now));
-        assert!(changed as usize <= 2 * (WORK / OPERATION + 1), "{changed} records in a slice");
+        assert!(
+            changed as usize <= 2 * (WORK / OPERATION_COST + 1),
+            "{changed} records in a slice"
+        );
         slices += 1;
     });
     (ok(outcomes.remove(0)), slices)
@@ -102,7 +105,10 @@ fn nested_transactions_take_bounded_slices_and_hold_no_values() {
         let mut sliced = feed();
         let mut whole = feed();
         let (response, slices) = apply_bounded(&mut sliced, &command);
-        assert!(slices >= compared * COMPARED_KEY / (WORK + COMPARED_KEY), "seed {seed}: {slices}");
+        assert!(
+            slices >= compared * COMPARED_KEY_COST / (WORK + COMPARED_KEY_COST),
+            "seed {seed}: {slices}"
+        );
         assert!(!format!("{response:?}").contains(VALUE), "seed {seed}");
         let response = match response {
             CommandResponse::Draft(draft) => complete(&sliced.view(), *draft, 1000, rng),
@@ -124,7 +130,7 @@ fn deletions_and_leases_with_many_keys_take_bounded_slices_and_one_revision() {
         let mut feed = feed();
         let before = feed.view().revision();
         let (response, slices) = apply_bounded(&mut feed, &command);
-        assert!(slices >= KEYS * DELETED_KEY / WORK, "{command:?}: {slices}");
+        assert!(slices >= KEYS * DELETED_KEY_COST / WORK, "{command:?}: {slices}");
         assert!(!format!("{response:?}").contains(VALUE));
         let view = feed.view();
         assert_eq!((view.live_keys(), view.revision()), (0, before.next()), "{command:?}");
@@ -154,7 +160,7 @@ fn a_directory_of_v2_is_removed_in_bounded_slices() {
             ok(feed.apply(&Command::V2(request(v2::Action::Set, &format!("/d/{number}")))));
         }
         let (_, slices) = apply_bounded(&mut feed, &command);
-        assert!(slices >= KEYS * DELETED_KEY / WORK, "{command:?}: {slices}");
+        assert!(slices >= KEYS * DELETED_KEY_COST / WORK, "{command:?}: {slices}");
         assert!(feed.store.statistics().records < 20, "only the history is left");
         feed.finish();
     }
@@ -176,7 +182,7 @@ fn a_large_revision_of_a_migration_is_written_in_bounded_slices() {
     let changes = (0..KEYS).map(change).collect();
     let changes = mirror::Changes { changes, ..mirror::Changes::default() };
     let (_, slices) = apply_bounded(&mut feed, &step(mirror::Step::Changes(changes)));
-    assert!(slices >= KEYS * DELETED_KEY / WORK, "{slices}");
+    assert!(slices >= KEYS * DELETED_KEY_COST / WORK, "{slices}");
     assert_eq!((feed.view().live_keys(), feed.view().revision().0), (KEYS as u64, 2));
     feed.finish();
 }
@@ -202,7 +208,7 @@ fn compares_are_limited_from_their_cluster_version_on() {
         key: bytes("a"),
         ..Compare::default()
     };
-    let most = COMPARED_KEYS_MAX as usize / (VALUE_BYTES / COMPARED_KEY + 1);
+    let most = COMPARED_KEYS_MAX as usize / (VALUE_BYTES / COMPARED_KEY_COST + 1);
     let txn = |compares| {
         let compare = vec![compare.clone(); compares];
         Command::Txn(TxnRequest { compare, ..txn_of(vec![Request::RequestPut(put("b", ""))]) })
@@ -231,7 +237,7 @@ fn only_entries_whose_work_depends_on_the_data_have_no_bound() {
         Command::DeleteRange(delete("k0001", "")),
         Command::Txn(TxnRequest { compare: vec![one_key], ..update.clone() }),
     ] {
-        assert!(work_max(&command) < 2 * DELETED_KEY, "{command:?}");
+        assert!(work_max(&command) < 2 * DELETED_KEY_COST, "{command:?}");
     }
     for command in [
         Command::DeleteRange(delete("k", "l")),

@@ -17,7 +17,7 @@ use crate::mirror::{
     Begin, Change, Changes, Clear, Compaction, Copied, End, Failover, Finish, Lease, Leases,
     MirrorRequest, Phase, Release, SetPhase, Settled, Snapshot, Source, Step, TakeOver, Users,
 };
-use crate::record::Live;
+use crate::record::LiveKeyValue;
 use crate::tree::Format;
 use crate::{CommandOutcome, CommandResponse, View, auth, validate};
 
@@ -39,7 +39,7 @@ fn set_phase(phase: Phase) -> Command {
 fn changes_after(view: &View, revision: i64) -> Vec<Change> {
     let from = urd_engine::ChangeId::first_of((revision + 1).cast_unsigned());
     let changes = crate::tests::history(view.snapshot().changes(from)).map(|change| {
-        let value = Live::of_change(&change).map(|live| live.record);
+        let value = LiveKeyValue::of_change(&change).map(|live| live.record);
         Change {
             revision: change.id.revision.cast_signed(),
             sub: change.id.sub,

@@ -19,26 +19,28 @@ use urd_base::numbers::{u32_at, u64_at};
 use urd_engine::EngineError;
 
 use super::build::{Build, Piece};
-use super::cell::{CellKey, CellValue, RunRef};
-use super::damage::{Damage, Mismatch, ensure, show};
-use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, verify};
-use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_RUN, Kind, LEAF_KEY_BYTES_MAX, Node};
+use super::cell::{CellKey, CellValue, OverflowRef};
+use super::damage::{Damage, Mismatch, ensure, quote_key};
+use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, verify_trailer};
+use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_OVERFLOW, Kind, LEAF_KEY_BYTES_MAX, Node};
 use super::page_id::PageId;
-use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages};
+use super::run::{
+    OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, OVERFLOW_VERSION_AT, overflow_page_count,
+};
 use super::stream::{
-    self, CHUNK_BYTES, CHUNK_HEAD_BYTES, END_BYTES, END_CRC_AT, HEADER_BYTES, Header,
+    self, CHUNK_BYTES, CHUNK_NUMBER_BYTES, END_BYTES, END_CRC_AT, HEADER_BYTES, Header,
 };
 use super::untrusted;
 use crate::meta::Stamp;
 
 /// Length limit of a key or value in a received B+tree, well above the size of the largest request.
-pub(super) const RUN_BYTES_MAX: usize = 64 << 20;
+pub(super) const OVERFLOW_BYTES_MAX: usize = 64 << 20;
 /// Page ids that a received tree must leave unused, for the bitmap of free pages at the end of the file.
 const PAGES_RESERVED: u64 = 1 << 14;
 
 /// Damage in a received snapshot: in one of its pages, or in its header, chunk numbers or trailer.
 #[derive(Debug, thiserror::Error)]
-enum Wrong {
+enum StreamError {
     #[error(transparent)]
     Page(#[from] Damage),
     #[error(transparent)]
@@ -47,25 +49,25 @@ enum Wrong {
 
 #[derive(Default)]
 pub(super) struct Assembly {
-    intake: Intake,
+    input: InputBuffer,
     /// The sequence number that the next received chunk of the snapshot must have.
-    chunk: u64,
+    next_chunk_number: u64,
     /// `None` until the header has arrived.
     tree: Option<IncomingTree>,
-    is_ended: bool,
+    has_trailer: bool,
 }
 
 /// Buffers the received bytes of a snapshot until a whole page has arrived, and computes their checksum.
 #[derive(Default)]
-struct Intake {
+struct InputBuffer {
     bytes: BytesMut,
     /// Offset of the first buffered byte in the received snapshot stream.
     offset: u64,
     checksum: crc32fast::Hasher,
 }
 
-impl Intake {
-    /// Consumes the next `len` bytes. `None` if they have not all arrived.
+impl InputBuffer {
+    /// Consumes the next `len` received bytes, and adds them to the stream's checksum. `None` if they have not all arrived.
     fn take(&mut self, len: usize) -> Option<BytesMut> {
         self.checksum.update(self.bytes.get(..len)?);
         self.offset += len as u64;
@@ -74,47 +76,53 @@ impl Intake {
 }
 
 impl Assembly {
-    /// Verifies the next chunk of a snapshot. Returns the pages of the new tree that it completes.
-    pub(super) fn take(&mut self, chunk: &[u8]) -> Result<Piece, EngineError> {
-        self.number(chunk).map_err(|wrong| self.error(self.intake.offset, &wrong.into()))?;
-        self.intake.bytes.extend_from_slice(&chunk[CHUNK_HEAD_BYTES..]);
+    /// Verifies the next chunk of a snapshot. Returns the pages of the new tree that it completes, with their offset in the file.
+    pub(super) fn add_chunk(&mut self, chunk: &[u8]) -> Result<Piece, EngineError> {
+        self.check_chunk(chunk).map_err(|error| self.refusal(self.input.offset, &error.into()))?;
+        self.input.bytes.extend_from_slice(&chunk[CHUNK_NUMBER_BYTES..]);
         loop {
-            let begin = self.intake.offset;
-            match self.step() {
+            let offset = self.input.offset;
+            match self.consume_next() {
                 Ok(true) => {}
                 Ok(false) => break,
-                Err(wrong) => return Err(self.error(begin, &wrong)),
+                Err(error) => return Err(self.refusal(offset, &error)),
             }
         }
-        self.chunk += 1;
+        self.next_chunk_number += 1;
         Ok(self.tree.as_mut().map(|tree| tree.build.take_pages()).unwrap_or_default())
     }
 
     /// Returns the remaining pages of the new tree, and its meta page. Fails if the snapshot is incomplete.
     pub(super) fn finish(self) -> Result<[Piece; 2], EngineError> {
         match self.tree {
-            Some(IncomingTree { build, header, .. }) if self.is_ended => {
+            Some(IncomingTree { build, header, .. }) if self.has_trailer => {
                 Ok(build.finish(header.stamp, header.format))
             }
             _ => {
-                let wrong = Mismatch::new("the rest of the stream", "no more chunks");
-                Err(self.error(self.intake.offset, &wrong.into()))
+                let error = Mismatch::new("the rest of the stream", "no more chunks");
+                Err(self.refusal(self.input.offset, &error.into()))
             }
         }
     }
 
-    fn error(&self, offset: u64, wrong: &Wrong) -> EngineError {
-        EngineError::Refused(format!("chunk {}, byte {offset} of the stream: {wrong}", self.chunk))
+    fn refusal(&self, offset: u64, error: &StreamError) -> EngineError {
+        EngineError::Refused(format!(
+            "chunk {}, byte {offset} of the stream: {error}",
+            self.next_chunk_number
+        ))
     }
 
     /// Checks that a received snapshot chunk has the expected sequence number, and is not too long.
-    fn number(&self, chunk: &[u8]) -> Result<(), Mismatch> {
-        let Some(number) = chunk.first_chunk::<CHUNK_HEAD_BYTES>() else {
+    fn check_chunk(&self, chunk: &[u8]) -> Result<(), Mismatch> {
+        let Some(number) = chunk.first_chunk::<CHUNK_NUMBER_BYTES>() else {
             return Err(Mismatch::new("a chunk", format!("{} bytes", chunk.len())));
         };
         let number = u64::from_le_bytes(*number);
-        if number != self.chunk {
-            return Err(Mismatch::new(format!("chunk {}", self.chunk), format!("chunk {number}")));
+        if number != self.next_chunk_number {
+            return Err(Mismatch::new(
+                format!("chunk {}", self.next_chunk_number),
+                format!("chunk {number}"),
+            ));
         }
         if chunk.len() > CHUNK_BYTES {
             let expected = format!("a chunk up to {CHUNK_BYTES} bytes");
@@ -124,47 +132,55 @@ impl Assembly {
     }
 
     /// Consumes the next part of a received snapshot: its header, a page or its trailer. False if that has not arrived yet.
-    fn step(&mut self) -> Result<bool, Wrong> {
+    fn consume_next(&mut self) -> Result<bool, StreamError> {
         let Some(tree) = &mut self.tree else {
-            let Some(header) = self.intake.take(HEADER_BYTES) else { return Ok(false) };
+            let Some(header) = self.input.take(HEADER_BYTES) else { return Ok(false) };
             let header = header.first_chunk().expect("invariant: of the requested length");
             self.tree = Some(IncomingTree::new(Header::decode(header)?)?);
             return Ok(true);
         };
-        if let Some(wanted) = tree.wanted {
-            let Some(bytes) = self.intake.take(wanted.bytes()) else { return Ok(false) };
-            tree.put(wanted, &bytes)?;
+        if let Some(expected_page) = tree.expected_page {
+            let Some(bytes) = self.input.take(expected_page.len_bytes()) else { return Ok(false) };
+            tree.receive_page(expected_page, &bytes)?;
             return Ok(true);
         }
-        if self.is_ended {
-            return match self.intake.bytes.is_empty() {
+        if self.has_trailer {
+            return match self.input.bytes.is_empty() {
                 true => Ok(false),
                 false => Err(Mismatch::new("nothing after the end", "more").into()),
             };
         }
-        let expected = self.intake.checksum.clone();
-        let Some(end) = self.intake.take(END_BYTES) else { return Ok(false) };
-        check_end(&end, tree.pages, expected)?;
-        let promised = tree.header.records;
-        if tree.records != promised {
-            return Err(Mismatch::new(format!("{promised} records"), tree.records).into());
+        // Copy the checksum first: taking the trailer adds the trailer's own bytes to it.
+        let checksum = self.input.checksum.clone();
+        let Some(trailer) = self.input.take(END_BYTES) else { return Ok(false) };
+        check_trailer(&trailer, tree.pages, checksum)?;
+        let records_in_header = tree.header.records;
+        if tree.records != records_in_header {
+            return Err(Mismatch::new(format!("{records_in_header} records"), tree.records).into());
         }
-        self.is_ended = true;
+        self.has_trailer = true;
         Ok(true)
     }
 }
 
-/// Checks the page count and the CRC in `found`, a snapshot stream's trailer. `checksum` covers all bytes before the trailer.
-fn check_end(found: &[u8], pages: u64, mut checksum: crc32fast::Hasher) -> Result<(), Mismatch> {
-    let end = stream::end(pages);
-    if !found.starts_with(&end) {
+/// Checks the page count and the CRC in a snapshot stream's `trailer`. `checksum` covers all bytes before the trailer.
+fn check_trailer(
+    trailer: &[u8],
+    pages: u64,
+    mut checksum: crc32fast::Hasher,
+) -> Result<(), Mismatch> {
+    let expected_start = stream::encode_trailer(pages);
+    if !trailer.starts_with(&expected_start) {
         let show = |bytes: &[u8]| bytes.escape_ascii().to_string();
-        let found = show(&found[..END_CRC_AT]);
-        return Err(Mismatch::new(format!("the end after {pages} pages, {}", show(&end)), found));
+        let found = show(&trailer[..END_CRC_AT]);
+        return Err(Mismatch::new(
+            format!("the end after {pages} pages, {}", show(&expected_start)),
+            found,
+        ));
     }
-    checksum.update(&end);
+    checksum.update(&expected_start);
     let expected = checksum.finalize();
-    let found = u32_at(found, END_CRC_AT);
+    let found = u32_at(trailer, END_CRC_AT);
     if expected != found {
         let show = |crc| format!("a stream of checksum {crc:08x}");
         return Err(Mismatch::new(show(expected), show(found)));
@@ -174,40 +190,43 @@ fn check_end(found: &[u8], pages: u64, mut checksum: crc32fast::Hasher) -> Resul
 
 /// The page that must come next in a received snapshot: a tree node, or the overflow pages of a long key or value.
 #[derive(Clone, Copy)]
-enum Wanted {
+enum ExpectedPage {
     Node(PageId),
-    Key(RunRef),
-    Value(RunRef),
+    Key(OverflowRef),
+    Value(OverflowRef),
 }
 
-impl Wanted {
-    fn bytes(self) -> usize {
+impl ExpectedPage {
+    /// Length in the snapshot stream of the expected page, or of all overflow pages of the expected key or value.
+    fn len_bytes(self) -> usize {
         match self {
-            Wanted::Node(_) => PAGE_BYTES,
-            Wanted::Key(run) | Wanted::Value(run) => run_pages(run.len as usize) * PAGE_BYTES,
+            ExpectedPage::Node(_) => PAGE_BYTES,
+            ExpectedPage::Key(overflow) | ExpectedPage::Value(overflow) => {
+                overflow_page_count(overflow.len as usize) * PAGE_BYTES
+            }
         }
     }
 }
 
 /// A received page that still waits for some of its children or overflow pages.
-struct Frame {
+struct OpenNode {
     /// The page's id in the tree of the member that sends the snapshot.
     page: PageId,
     node: Box<Node>,
     /// Index of the page's cell that is being verified.
-    cell: usize,
-    /// Whether the key at position `cell` of this B+tree page has been received and checked.
-    has_key: bool,
+    cell_index: usize,
+    /// Whether the key at `cell_index` of this B+tree page has been received and checked.
+    is_key_checked: bool,
 }
 
-impl Frame {
+impl OpenNode {
     fn next_cell(&mut self) {
-        self.cell += 1;
-        self.has_key = false;
+        self.cell_index += 1;
+        self.is_key_checked = false;
     }
 
     /// The longest key that a cell of this page stores inline.
-    fn inline_max(&self) -> usize {
+    fn inline_key_bytes_max(&self) -> usize {
         match self.node.kind() {
             Kind::Leaf => LEAF_KEY_BYTES_MAX,
             Kind::Branch => BRANCH_KEY_BYTES_MAX,
@@ -219,10 +238,10 @@ impl Frame {
 struct IncomingTree {
     header: Header,
     /// The tree node or overflow pages that must come next in the snapshot stream. `None` once the whole tree has arrived.
-    wanted: Option<Wanted>,
+    expected_page: Option<ExpectedPage>,
     /// The nodes that are not complete yet, from the root down.
-    stack: Vec<Frame>,
-    order: Order,
+    stack: Vec<OpenNode>,
+    key_order: KeyOrder,
     records: u64,
     /// Number of the snapshot's pages received so far.
     pages: u64,
@@ -244,186 +263,241 @@ impl IncomingTree {
             return Err(Mismatch::new(format!("a depth up to {DEPTH_MAX}"), header.depth));
         }
         Ok(IncomingTree {
-            wanted: Some(Wanted::Node(header.root)),
+            expected_page: Some(ExpectedPage::Node(header.root)),
             header,
             stack: Vec::new(),
-            order: Order::default(),
+            key_order: KeyOrder::default(),
             records: 0,
             pages: 0,
             build: Build::default(),
         })
     }
 
-    /// Verifies `bytes` as the page that `wanted` describes, and determines which page must follow.
-    fn put(&mut self, wanted: Wanted, bytes: &[u8]) -> Result<(), Damage> {
-        match wanted {
-            Wanted::Node(page) => self.node(page, bytes)?,
-            Wanted::Key(run) => self.key_run(run, bytes)?,
-            Wanted::Value(run) => self.value_run(run, bytes)?,
+    /// Verifies `bytes` as the page that `expected_page` describes, and determines which page must follow.
+    fn receive_page(&mut self, expected_page: ExpectedPage, bytes: &[u8]) -> Result<(), Damage> {
+        match expected_page {
+            ExpectedPage::Node(page) => self.receive_node(page, bytes)?,
+            ExpectedPage::Key(overflow) => self.receive_long_key(overflow, bytes)?,
+            ExpectedPage::Value(overflow) => self.receive_long_value(overflow, bytes)?,
         }
-        self.wanted = self.advance()?;
+        self.expected_page = self.find_next_page()?;
         Ok(())
     }
 
     /// Verifies a received leaf or branch, and pushes it on `stack`, where it waits for the pages that it refers to.
-    fn node(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
-        self.accept(page, bytes)?;
+    fn receive_node(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
+        self.verify_and_count(page, bytes)?;
         let body = bytes.first_chunk().expect("invariant: a page is longer than its body");
-        let node = untrusted::node(page, body)?;
+        let node = untrusted::validate_node(page, body)?;
         self.check_version(page, node.version())?;
         let depth = self.stack.len() as u64 + 1;
-        let (expected, fits) = match node.kind() {
+        // All leaves, and only leaves, are at the depth that the header names. `expected` is for the error message.
+        let (expected, is_at_right_depth) = match node.kind() {
             Kind::Leaf => ("a branch", depth == self.header.depth),
             Kind::Branch => ("a leaf", depth < self.header.depth),
         };
-        ensure!(fits, page, format!("{expected} at depth {depth}"), "the other");
+        ensure!(is_at_right_depth, page, format!("{expected} at depth {depth}"), "the other");
         // Only the root of an empty tree has no cells, and a root that is a branch has at least two children.
-        let needed = match node.kind() {
+        let cells_min = match node.kind() {
             Kind::Leaf if depth > 1 => 1,
             Kind::Leaf => 0,
             Kind::Branch if depth > 1 => 1,
             Kind::Branch => 2,
         };
-        ensure!(node.count() >= needed, page, format!("{needed} cells or more"), node.count());
-        self.stack.push(Frame { page, node, cell: 0, has_key: false });
+        ensure!(
+            node.cell_count() >= cells_min,
+            page,
+            format!("{cells_min} cells or more"),
+            node.cell_count()
+        );
+        self.stack.push(OpenNode { page, node, cell_index: 0, is_key_checked: false });
         Ok(())
     }
 
-    /// Verifies the overflow pages (a run) of the current cell's long key: it must match the cell's prefix, and be next in order.
-    fn key_run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
-        let key = self.run(run, bytes)?;
-        let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
-        let page = frame.page;
-        let inline_max = frame.inline_max();
-        let prefix = frame.node.key(frame.cell).part();
-        ensure!(key.len() > inline_max, page, "a short key in its cell", "in a run");
-        ensure!(key.starts_with(prefix), page, "the run's first bytes", show(prefix));
-        self.order.check_next(frame, key)?;
-        frame.has_key = true;
+    /// Verifies the overflow pages of the current cell's long key: it must match the cell's prefix, and be next in order.
+    fn receive_long_key(&mut self, overflow: OverflowRef, bytes: &[u8]) -> Result<(), Damage> {
+        let key = self.verify_overflow(overflow, bytes)?;
+        let open_node = self.stack.last_mut().expect("invariant: a page refers to the run");
+        let page = open_node.page;
+        let inline_key_bytes_max = open_node.inline_key_bytes_max();
+        let prefix = open_node.node.key(open_node.cell_index).inline_bytes();
+        ensure!(key.len() > inline_key_bytes_max, page, "a short key in its cell", "in a run");
+        ensure!(key.starts_with(prefix), page, "the run's first bytes", quote_key(prefix));
+        self.key_order.check_next(open_node, key)?;
+        open_node.is_key_checked = true;
         Ok(())
     }
 
-    /// Verifies the overflow pages (a run) of the current cell's long value, and adds the record to the new tree.
-    fn value_run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
-        let value = self.run(run, bytes)?;
-        let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
-        self.build.add(&self.order.last, value, frame.node.record(frame.cell).counted);
-        frame.next_cell();
+    /// Verifies the overflow pages of the current cell's long value, and adds the record to the new tree. The record's key is the
+    /// one whose order was checked last.
+    fn receive_long_value(&mut self, overflow: OverflowRef, bytes: &[u8]) -> Result<(), Damage> {
+        let value = self.verify_overflow(overflow, bytes)?;
+        let open_node = self.stack.last_mut().expect("invariant: a page refers to the run");
+        self.build.add(
+            &self.key_order.last_key,
+            value,
+            open_node.node.record(open_node.cell_index).is_live_key,
+        );
+        open_node.next_cell();
         Ok(())
     }
 
     /// Verifies the overflow pages of a long key or value, and returns that key or value.
-    fn run<'a>(&mut self, run: RunRef, bytes: &'a [u8]) -> Result<&'a [u8], Damage> {
-        let page = run.page;
-        self.accept(page, bytes)?;
-        ensure!(bytes[KIND_AT] == KIND_RUN, page, "a run", format!("kind {}", bytes[KIND_AT]));
-        let len = u32_at(bytes, RUN_LEN_AT);
-        ensure!(len == run.len, page, format!("a run of {} bytes", run.len), len);
-        self.check_version(page, u64_at(bytes, RUN_VERSION_AT))?;
-        Ok(&bytes[RUN_HEADER_BYTES..][..len as usize])
+    fn verify_overflow<'a>(
+        &mut self,
+        overflow: OverflowRef,
+        bytes: &'a [u8],
+    ) -> Result<&'a [u8], Damage> {
+        let page = overflow.page;
+        self.verify_and_count(page, bytes)?;
+        ensure!(bytes[KIND_AT] == KIND_OVERFLOW, page, "a run", format!("kind {}", bytes[KIND_AT]));
+        let len = u32_at(bytes, OVERFLOW_LEN_AT);
+        ensure!(len == overflow.len, page, format!("a run of {} bytes", overflow.len), len);
+        self.check_version(page, u64_at(bytes, OVERFLOW_VERSION_AT))?;
+        Ok(&bytes[OVERFLOW_HEADER_BYTES..][..len as usize])
     }
 
-    fn check_version(&self, page: PageId, found: u64) -> Result<(), Damage> {
-        let newest = self.header.version;
-        ensure!(found <= newest, page, format!("a version up to {newest}"), found);
+    /// Fails if a page was written by a later version of the sender's copy-on-write tree than the one that the snapshot has.
+    fn check_version(&self, page: PageId, page_version: u64) -> Result<(), Damage> {
+        let tree_version = self.header.version;
+        ensure!(
+            page_version <= tree_version,
+            page,
+            format!("a version up to {tree_version}"),
+            page_version
+        );
         Ok(())
     }
 
     /// Verifies the trailer of a node or of overflow pages, and counts the pages.
-    fn accept(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
-        verify(page, bytes).map_err(|mismatch| mismatch.at(page))?;
+    fn verify_and_count(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
+        verify_trailer(page, bytes).map_err(|mismatch| mismatch.at(page))?;
         self.pages += (bytes.len() / PAGE_BYTES) as u64;
         // Both the received tree and the rebuilt one must leave page ids for the bitmap of free pages.
-        let end = self.build.next_page().0.max(FIRST_PAGE.0 + self.pages);
-        let bound = PAGES_MAX - PAGES_RESERVED;
-        ensure!(end <= bound, page, format!("a tree of up to {bound} pages"), end);
+        let page_count = self.build.next_page().0.max(FIRST_PAGE.0 + self.pages);
+        let pages_max = PAGES_MAX - PAGES_RESERVED;
+        ensure!(
+            page_count <= pages_max,
+            page,
+            format!("a tree of up to {pages_max} pages"),
+            page_count
+        );
         Ok(())
     }
 
-    /// Returns the page that must come next in the snapshot, or `None` after the last. Copies the records before that page.
-    fn advance(&mut self) -> Result<Option<Wanted>, Damage> {
-        while let Some(frame) = self.stack.last_mut() {
-            if frame.cell == frame.node.count() {
-                self.complete()?;
+    /// Walks the received nodes depth first, up to the next page that has not arrived, and returns that page; `None` after the
+    /// last. On the way, checks the order of keys, and adds complete records to the new tree.
+    fn find_next_page(&mut self) -> Result<Option<ExpectedPage>, Damage> {
+        while let Some(open_node) = self.stack.last_mut() {
+            if open_node.cell_index == open_node.node.cell_count() {
+                self.complete_node()?;
                 continue;
             }
-            let key = frame.node.key(frame.cell);
-            if !frame.has_key {
-                let is_first = frame.node.kind() == Kind::Branch && frame.cell == 0;
+            let key = open_node.node.key(open_node.cell_index);
+            if !open_node.is_key_checked {
+                let is_first_of_branch =
+                    open_node.node.kind() == Kind::Branch && open_node.cell_index == 0;
                 match key {
-                    _ if is_first => {
+                    _ if is_first_of_branch => {
                         let is_empty = key == CellKey::EMPTY;
-                        ensure!(is_empty, frame.page, "an empty first separator", key.len());
+                        ensure!(is_empty, open_node.page, "an empty first separator", key.len());
                     }
                     CellKey::Inline(key) => {
-                        let max = frame.inline_max();
+                        let key_bytes_max = open_node.inline_key_bytes_max();
                         let len = key.len();
-                        ensure!(len <= max, frame.page, format!("a key up to {max}"), len);
-                        self.order.check_next(frame, key)?;
+                        ensure!(
+                            len <= key_bytes_max,
+                            open_node.page,
+                            format!("a key up to {key_bytes_max}"),
+                            len
+                        );
+                        self.key_order.check_next(open_node, key)?;
                     }
-                    CellKey::Run { run, .. } => return bounded(frame.page, Wanted::Key(run)),
+                    CellKey::Overflow { overflow, .. } => {
+                        return check_overflow_len(open_node.page, ExpectedPage::Key(overflow));
+                    }
                 }
-                frame.has_key = true;
+                open_node.is_key_checked = true;
             }
-            if frame.node.kind() == Kind::Branch {
-                return Ok(Some(Wanted::Node(frame.node.child(frame.cell))));
+            if open_node.node.kind() == Kind::Branch {
+                return Ok(Some(ExpectedPage::Node(open_node.node.child(open_node.cell_index))));
             }
-            let record = frame.node.record(frame.cell);
+            let record = open_node.node.record(open_node.cell_index);
+            // The record's whole key is the one whose order was checked last.
             match record.value {
-                CellValue::Inline(value) => self.build.add(&self.order.last, value, record.counted),
-                CellValue::Run(run) => return bounded(frame.page, Wanted::Value(run)),
+                CellValue::Inline(value) => {
+                    self.build.add(&self.key_order.last_key, value, record.is_live_key)
+                }
+                CellValue::Overflow(overflow) => {
+                    return check_overflow_len(open_node.page, ExpectedPage::Value(overflow));
+                }
             }
-            frame.next_cell();
+            open_node.next_cell();
         }
         Ok(None)
     }
 
     /// Removes the tree node on top of `stack`, once all its children have arrived, and checks its sum of live keys.
-    fn complete(&mut self) -> Result<(), Damage> {
-        let Some(Frame { page, node, .. }) = self.stack.pop() else { return Ok(()) };
+    fn complete_node(&mut self) -> Result<(), Damage> {
+        let Some(OpenNode { page, node, .. }) = self.stack.pop() else { return Ok(()) };
         if node.kind() == Kind::Leaf {
-            self.records += node.count() as u64;
+            self.records += node.cell_count() as u64;
         }
         // The page's total of live keys must be the sum over its entries. A branch's entries were checked against its children.
-        let sum = (0..node.count()).try_fold(0_u64, |sum, at| sum.checked_add(node.weight(at)));
-        ensure!(sum == Some(node.sum()), page, format!("a sum of {sum:?}"), node.sum());
-        let Some(above) = self.stack.last_mut() else { return Ok(()) };
-        let counted = above.node.weight(above.cell);
-        let beneath = node.sum();
-        ensure!(counted == beneath, above.page, format!("{beneath} beneath page {page}"), counted);
-        above.next_cell();
+        let sum = (0..node.cell_count())
+            .try_fold(0_u64, |sum, index| sum.checked_add(node.live_keys_of_cell(index)));
+        ensure!(sum == Some(node.live_keys()), page, format!("a sum of {sum:?}"), node.live_keys());
+        let Some(parent) = self.stack.last_mut() else { return Ok(()) };
+        let live_keys_in_parent = parent.node.live_keys_of_cell(parent.cell_index);
+        let live_keys_in_node = node.live_keys();
+        ensure!(
+            live_keys_in_parent == live_keys_in_node,
+            parent.page,
+            format!("{live_keys_in_node} beneath page {page}"),
+            live_keys_in_parent
+        );
+        parent.next_cell();
         Ok(())
     }
 }
 
-/// Rejects a reference to an overlong key or value, before memory is allocated for it.
-fn bounded(page: PageId, wanted: Wanted) -> Result<Option<Wanted>, Damage> {
-    if let Wanted::Key(run) | Wanted::Value(run) = wanted {
-        let is_bounded = run.len as usize <= RUN_BYTES_MAX;
-        ensure!(is_bounded, page, format!("a run up to {RUN_BYTES_MAX} bytes"), run.len);
+/// Returns `expected_page`, unless it is an overlong key or value: that is rejected before memory is allocated for it.
+fn check_overflow_len(
+    page: PageId,
+    expected_page: ExpectedPage,
+) -> Result<Option<ExpectedPage>, Damage> {
+    if let ExpectedPage::Key(overflow) | ExpectedPage::Value(overflow) = expected_page {
+        let is_bounded = overflow.len as usize <= OVERFLOW_BYTES_MAX;
+        ensure!(is_bounded, page, format!("a run up to {OVERFLOW_BYTES_MAX} bytes"), overflow.len);
     }
-    Ok(Some(wanted))
+    Ok(Some(expected_page))
 }
 
 /// Remembers the previous leaf key or branch separator of a received snapshot, to check that keys ascend.
 #[derive(Default)]
-struct Order {
-    last: Vec<u8>,
-    kind: Option<Kind>,
+struct KeyOrder {
+    last_key: Vec<u8>,
+    /// Whether `last_key` was in a leaf or in a branch. `None` before the first key.
+    last_kind: Option<Kind>,
 }
 
-impl Order {
+impl KeyOrder {
     /// Checks that `key` sorts after the snapshot's previous key. Only a leaf key may equal the branch separator before it.
-    fn check_next(&mut self, frame: &Frame, key: &[u8]) -> Result<(), Damage> {
-        let kind = frame.node.kind();
-        let follows = match (self.kind, kind) {
+    fn check_next(&mut self, open_node: &OpenNode, key: &[u8]) -> Result<(), Damage> {
+        let kind = open_node.node.kind();
+        let follows = match (self.last_kind, kind) {
             (None, _) => true,
-            (Some(Kind::Branch), Kind::Leaf) => key >= &self.last[..],
-            (Some(_), _) => key > &self.last[..],
+            (Some(Kind::Branch), Kind::Leaf) => key >= &self.last_key[..],
+            (Some(_), _) => key > &self.last_key[..],
         };
-        ensure!(follows, frame.page, format!("a key after {}", show(&self.last)), show(key));
-        self.kind = Some(kind);
-        key.clone_into(&mut self.last);
+        ensure!(
+            follows,
+            open_node.page,
+            format!("a key after {}", quote_key(&self.last_key)),
+            quote_key(key)
+        );
+        self.last_kind = Some(kind);
+        key.clone_into(&mut self.last_key);
         Ok(())
     }
 }

@@ -4,18 +4,18 @@
 //! incomplete page for each level of the tree.
 
 use super::cell::{
-    BRANCH_HEAD_BYTES, BranchCell, CellKey, CellValue, KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell,
-    RUN_REF_BYTES, RunRef,
+    BRANCH_CELL_HEADER_BYTES, BranchCell, CellKey, CellValue, KEY_PREFIX_BYTES,
+    LEAF_CELL_HEADER_BYTES, LeafCell, OVERFLOW_REF_BYTES, OverflowRef,
 };
 use super::file::{Format, META_PAGES, Meta};
 use super::layout::{FIRST_PAGE, PAGE_BYTES};
 use super::page::{BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, Kind, LEAF_KEY_BYTES_MAX, Node};
 use super::page_id::PageId;
-use super::run::{run_pages, write_run};
+use super::run::{overflow_page_count, write_overflow_pages};
 use crate::meta::Stamp;
 
 /// Each page records the version of the copy-on-write tree in which it was written. A newly built file has only this version.
-const VERSION: u64 = 1;
+const TREE_VERSION: u64 = 1;
 
 const _: () = assert!(FIRST_PAGE.0 == META_PAGES);
 
@@ -24,14 +24,14 @@ pub(super) type Piece = (u64, Vec<u8>);
 
 pub(super) struct Build {
     /// Complete pages that the caller has not taken for writing yet.
-    out: Vec<u8>,
-    /// The offset in the file at which `out` belongs.
-    offset: u64,
+    ready_pages: Vec<u8>,
+    /// The offset in the file at which `ready_pages` belongs.
+    ready_offset: u64,
     records: u64,
     /// The key of the last record that was added.
-    last: Vec<u8>,
+    last_key: Vec<u8>,
     /// The incomplete page of each level of the tree, from the leaf up.
-    levels: Vec<OpenPage>,
+    open_pages: Vec<OpenPage>,
 }
 
 /// A leaf or a branch that still accepts cells.
@@ -43,74 +43,78 @@ struct OpenPage {
 
 impl OpenPage {
     fn new(kind: Kind) -> OpenPage {
-        OpenPage { node: Node::new(kind, VERSION), separator: Vec::new() }
+        OpenPage { node: Node::new(kind, TREE_VERSION), separator: Vec::new() }
     }
 }
 
 impl Default for Build {
+    /// An empty tree with one open leaf. Its pages will follow the file's two meta pages.
     fn default() -> Build {
         Build {
-            out: Vec::new(),
-            offset: FIRST_PAGE.0 * PAGE_BYTES as u64,
+            ready_pages: Vec::new(),
+            ready_offset: FIRST_PAGE.0 * PAGE_BYTES as u64,
             records: 0,
-            last: Vec::new(),
-            levels: vec![OpenPage::new(Kind::Leaf)],
+            last_key: Vec::new(),
+            open_pages: vec![OpenPage::new(Kind::Leaf)],
         }
     }
 }
 
 impl Build {
-    /// Adds a record. Keys must ascend. `counted` says whether the record counts as a live user key.
-    pub(super) fn add(&mut self, key: &[u8], value: &[u8], counted: bool) {
-        let is_next = self.records == 0 || self.last.as_slice() < key;
-        assert!(is_next, "invariant: the records are added in their order");
+    /// Adds a record to the open leaf. Keys must ascend. `is_live_key` says whether the record is the newest version of a live
+    /// user key.
+    pub(super) fn add(&mut self, key: &[u8], value: &[u8], is_live_key: bool) {
+        let is_in_order = self.records == 0 || self.last_key.as_slice() < key;
+        assert!(is_in_order, "invariant: the records are added in their order");
         let cell_key = self.add_key(key, LEAF_KEY_BYTES_MAX);
-        let is_long = LEAF_HEAD_BYTES + key.len() + value.len() > CELL_BYTES_MAX;
-        let value = match is_long {
-            true => CellValue::Run(self.add_run(value)),
+        let value_overflows = LEAF_CELL_HEADER_BYTES + key.len() + value.len() > CELL_BYTES_MAX;
+        let value = match value_overflows {
+            true => CellValue::Overflow(self.add_overflow(value)),
             false => CellValue::Inline(value),
         };
-        let cell = LeafCell { counted, key: cell_key, value };
-        if !self.levels[0].node.fits(cell.len()) {
+        let cell = LeafCell { is_live_key, key: cell_key, value };
+        // Level 0 is the leaf. If it is full, complete it, and begin the next one.
+        if !self.open_pages[0].node.fits(cell.len()) {
             self.end_page(0);
-            self.levels[0].separator = separator(&self.last, key);
+            self.open_pages[0].separator = shortest_separator(&self.last_key, key);
         }
-        self.levels[0].node.push_record(&cell);
-        key.clone_into(&mut self.last);
+        self.open_pages[0].node.push_record(&cell);
+        key.clone_into(&mut self.last_key);
         self.records += 1;
     }
 
-    /// Takes the pages that were completed since the previous call.
+    /// Takes the pages that were completed since the previous call, with their offset in the file.
     pub(super) fn take_pages(&mut self) -> Piece {
-        let offset = self.offset;
-        self.offset += self.out.len() as u64;
-        (offset, std::mem::take(&mut self.out))
+        let offset = self.ready_offset;
+        self.ready_offset += self.ready_pages.len() as u64;
+        (offset, std::mem::take(&mut self.ready_pages))
     }
 
     /// Length of the pages that [`Build::take_pages`] would return.
     pub(super) fn ready_bytes(&self) -> usize {
-        self.out.len()
+        self.ready_pages.len()
     }
 
     /// Completes the tree. Returns the remaining pages and the meta page, which must be written in this order.
     pub(super) fn finish(mut self, stamp: Stamp, format: Format) -> [Piece; 2] {
-        let mut top = 0;
-        while top + 1 < self.levels.len() {
-            self.end_page(top);
-            top += 1;
+        // Complete the open page of each level below the root, from the leaf up. That may add a level.
+        let mut level = 0;
+        while level + 1 < self.open_pages.len() {
+            self.end_page(level);
+            level += 1;
         }
         let root = self.next_page();
-        self.levels[top].node.write(root, &mut self.out);
-        let free = self.add_run(&no_free_pages(self.next_page())).page;
+        self.open_pages[level].node.write(root, &mut self.ready_pages);
+        let free_bitmap = self.add_overflow(&empty_free_bitmap(self.next_page())).page;
         let meta = Meta {
             format,
-            number: 1,
-            version: VERSION,
+            checkpoint_number: 1,
+            version: TREE_VERSION,
             root,
-            depth: self.levels.len() as u64,
+            depth: self.open_pages.len() as u64,
             records: self.records,
             end: self.next_page(),
-            free,
+            free_bitmap,
             stamp,
         };
         [self.take_pages(), (meta.offset(), meta.encode())]
@@ -118,63 +122,73 @@ impl Build {
 
     /// Completes the page of `level`, and appends it to the branch above. If that branch is full, completes it first.
     fn end_page(&mut self, level: usize) {
-        let next = OpenPage::new(self.levels[level].node.kind());
-        let OpenPage { node, separator } = std::mem::replace(&mut self.levels[level], next);
+        let empty_page = OpenPage::new(self.open_pages[level].node.kind());
+        let OpenPage { node, separator } =
+            std::mem::replace(&mut self.open_pages[level], empty_page);
         let child = self.next_page();
-        node.write(child, &mut self.out);
-        let above = level + 1;
-        if above == self.levels.len() {
-            self.levels.push(OpenPage::new(Kind::Branch));
+        node.write(child, &mut self.ready_pages);
+        let parent_level = level + 1;
+        if parent_level == self.open_pages.len() {
+            self.open_pages.push(OpenPage::new(Kind::Branch));
         }
-        if !self.levels[above].node.fits(branch_cell_bytes(&separator)) {
-            self.end_page(above);
+        if !self.open_pages[parent_level].node.fits(branch_cell_bytes(&separator)) {
+            self.end_page(parent_level);
         }
-        let key = if self.levels[above].node.count() == 0 {
+        let key = if self.open_pages[parent_level].node.cell_count() == 0 {
             // The first child's separator takes no space: it is stored in the branch's parent.
-            self.levels[above].separator = separator;
+            self.open_pages[parent_level].separator = separator;
             CellKey::EMPTY
         } else {
             self.add_key(&separator, BRANCH_KEY_BYTES_MAX)
         };
-        self.levels[above].node.push_child(&BranchCell { key, child, counted: node.sum() });
+        self.open_pages[parent_level].node.push_child(&BranchCell {
+            key,
+            child,
+            live_keys: node.live_keys(),
+        });
     }
 
     /// The form in which a cell stores `key`. Adds overflow pages for it, if it is longer than `inline_max`.
     fn add_key<'a>(&mut self, key: &'a [u8], inline_max: usize) -> CellKey<'a> {
         match key.len() > inline_max {
-            true => CellKey::Run { prefix: &key[..KEY_PREFIX_BYTES], run: self.add_run(key) },
+            true => CellKey::Overflow {
+                prefix: &key[..KEY_PREFIX_BYTES],
+                overflow: self.add_overflow(key),
+            },
             false => CellKey::Inline(key),
         }
     }
 
-    fn add_run(&mut self, data: &[u8]) -> RunRef {
-        write_run(data, VERSION, self.next_page(), &mut self.out)
+    fn add_overflow(&mut self, data: &[u8]) -> OverflowRef {
+        write_overflow_pages(data, TREE_VERSION, self.next_page(), &mut self.ready_pages)
     }
 
-    /// The id of the next page that is appended to `out`.
+    /// The id of the next page that is appended to `ready_pages`.
     pub(super) fn next_page(&self) -> PageId {
-        PageId((self.offset + self.out.len() as u64) / PAGE_BYTES as u64)
+        PageId((self.ready_offset + self.ready_pages.len() as u64) / PAGE_BYTES as u64)
     }
 }
 
-/// Length of the cell that refers to a child with this separator.
+/// Length of the branch cell that refers to a child with this separator key. Of a long separator, the cell has only a prefix and
+/// a reference to overflow pages.
 fn branch_cell_bytes(separator: &[u8]) -> usize {
     match separator.len() {
-        len @ ..=BRANCH_KEY_BYTES_MAX => BRANCH_HEAD_BYTES + len,
-        _ => BRANCH_HEAD_BYTES + KEY_PREFIX_BYTES + RUN_REF_BYTES,
+        len @ ..=BRANCH_KEY_BYTES_MAX => BRANCH_CELL_HEADER_BYTES + len,
+        _ => BRANCH_CELL_HEADER_BYTES + KEY_PREFIX_BYTES + OVERFLOW_REF_BYTES,
     }
 }
 
-/// The bitmap of free pages, with no page marked as free. It will be stored at page `free`, after the tree's last page.
-fn no_free_pages(free: PageId) -> Vec<u8> {
-    let bytes = |pages: usize| 8 * pages.div_ceil(u64::BITS as usize);
-    let tree_pages = usize::try_from(free.0).expect("invariant: below PAGES_MAX");
+/// The bitmap of free pages, with no page marked as free. It will be stored at page `bitmap_page`, after the tree's last page.
+fn empty_free_bitmap(bitmap_page: PageId) -> Vec<u8> {
+    // One bit for each page, in whole words of 64 bits.
+    let bitmap_bytes = |pages: usize| 8 * pages.div_ceil(u64::BITS as usize);
+    let tree_pages = usize::try_from(bitmap_page.0).expect("invariant: below PAGES_MAX");
     // The bitmap needs bits for its own pages too: compute its length first without them, then with them.
-    vec![0; bytes(tree_pages + run_pages(bytes(tree_pages)) + 1)]
+    vec![0; bitmap_bytes(tree_pages + overflow_page_count(bitmap_bytes(tree_pages)) + 1)]
 }
 
 /// The shortest key that is after `before` and not after `first`.
-fn separator(before: &[u8], first: &[u8]) -> Vec<u8> {
+fn shortest_separator(before: &[u8], first: &[u8]) -> Vec<u8> {
     let common = before.iter().zip(first).take_while(|(a, b)| a == b).count();
     first[..(common + 1).min(first.len())].to_vec()
 }

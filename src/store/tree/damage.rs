@@ -49,7 +49,7 @@ macro_rules! ensure {
 pub(super) use ensure;
 
 /// The beginning of a key, for messages.
-pub(super) fn show(key: &[u8]) -> String {
+pub(super) fn quote_key(key: &[u8]) -> String {
     const SHOWN_BYTES: usize = 48;
     let shown = &key[..key.len().min(SHOWN_BYTES)];
     format!("\"{}\" ({} bytes)", shown.escape_ascii(), key.len())

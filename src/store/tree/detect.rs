@@ -12,29 +12,32 @@ const END_BYTES: u64 = 64;
 
 /// Whether the store's directory has the format of release 0.1.0: its checkpoint file is a tree, which the engine does not read.
 pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
-    let io = EngineError::of(disk, "read", CHECKPOINT_FILE);
-    let listed = disk.list().await.map_err(&io)?;
+    let io_error = EngineError::of(disk, "read", CHECKPOINT_FILE);
+    let listed = disk.list().await.map_err(&io_error)?;
     let Some(file) = listed.iter().find(|file| file.name == CHECKPOINT_FILE && file.bytes > 0)
     else {
         return Ok(false);
     };
-    let beginning = disk
+    let file_start = disk
         .map(CHECKPOINT_FILE, 0..file.bytes.min(META_PAGES * PAGE_BYTES as u64))
-        .map_err(&io)?;
+        .map_err(&io_error)?;
     // A tree begins with two meta pages. Check both, since one may be empty or torn.
-    let pages: Vec<&[u8]> = beginning.as_ref().chunks(PAGE_BYTES).collect();
-    let is_old = |page: &&[u8]| format_number(page).is_some_and(|it| it <= Format::NEWEST as u32);
-    let has_files = listed.iter().any(|file| urd_engine::is_data_file(&file.name));
+    let pages: Vec<&[u8]> = file_start.as_ref().chunks(PAGE_BYTES).collect();
+    let has_tree_format =
+        |page: &&[u8]| format_number(page).is_some_and(|it| it <= Format::NEWEST as u32);
+    let has_data_files = listed.iter().any(|file| urd_engine::is_data_file(&file.name));
     // A file that ends with the engine's trailer is a manifest, even if damage makes its format number look like a tree's.
     // Mistaking it for a tree would delete the data files that it lists.
-    let last =
-        disk.map(CHECKPOINT_FILE, file.bytes.saturating_sub(END_BYTES)..file.bytes).map_err(&io)?;
-    if has_files && urd_engine::has_trailer(last.as_ref()) {
+    let file_end = disk
+        .map(CHECKPOINT_FILE, file.bytes.saturating_sub(END_BYTES)..file.bytes)
+        .map_err(&io_error)?;
+    if has_data_files && urd_engine::has_trailer(file_end.as_ref()) {
         return Ok(false);
     }
-    let is_later = pages.first().and_then(|page| format_number(page)) > Some(Format::NEWEST as u32);
+    let has_newer_format =
+        pages.first().and_then(|page| format_number(page)) > Some(Format::NEWEST as u32);
     // Without a tree's format number, a file that has no later one and no data files beside it still counts as a tree.
-    Ok(pages.iter().any(is_old) || !is_later && !has_files)
+    Ok(pages.iter().any(has_tree_format) || !has_newer_format && !has_data_files)
 }
 
 /// The format number at the beginning of `page`. `None` without the magic bytes.

@@ -7,7 +7,7 @@ use urd_wal::disk::{Disk, File};
 
 use super::export::Export;
 use super::records::build_tree;
-use super::upgrade::open_written;
+use super::upgrade::open_just_written;
 use crate::view::View;
 
 /// Why a tree was not written.
@@ -21,9 +21,9 @@ enum WriteFailure {
 
 /// Replaces the engine's files by the data of `view` in the format of release 0.1.0. A crash leaves one of the two intact.
 pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), EngineError> {
-    const DRAFT: &str = "checkpoint.tree";
-    write_tree(disk, view, DRAFT).await?;
-    urd_engine::replace(disk, DRAFT).await
+    const TEMPORARY_FILE: &str = "checkpoint.tree";
+    write_tree(disk, view, TEMPORARY_FILE).await?;
+    urd_engine::replace(disk, TEMPORARY_FILE).await
 }
 
 /// Writes `view` to the file `name` as an earlier release's B+tree, and syncs it. After an error the file is removed.
@@ -39,11 +39,12 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
             // The disk is not a real file system, so the file can be written only through `Disk`.
             None => {
                 let mut pieces = Vec::new();
-                let keep = |piece| {
+                let collect = |piece| {
                     pieces.push(piece);
                     Ok::<_, WriteFailure>(())
                 };
-                build_tree(view, keep)?;
+                build_tree(view, collect)?;
+                // `usize::MAX`: no sync between the pieces. The file is synced below.
                 file.write_pieces(pieces.into_iter(), usize::MAX)
                     .await
                     .map_err(|(_, error)| error)?;
@@ -63,6 +64,7 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
     written
 }
 
+/// Writes `view` as an earlier release's B+tree into the existing file at `path`, with blocking I/O.
 fn write_file(view: &View, path: &std::path::Path) -> Result<(), WriteFailure> {
     let file = std::fs::File::options().write(true).open(path)?;
     build_tree(view, |(offset, piece)| {
@@ -72,15 +74,16 @@ fn write_file(view: &View, path: &std::path::Path) -> Result<(), WriteFailure> {
     })
 }
 
-/// The stream of a tree with the data of `view`. Builds the tree in a temporary file, whose name has `number`, and unlinks it.
+/// Prepares a snapshot of `view` for a member of an earlier release. Builds a B+tree in a temporary file, whose name has
+/// `file_number`. The file is unlinked at once: the export can still read it.
 pub(crate) async fn export<D: Disk>(
     disk: &D,
     view: &View,
-    number: u64,
+    file_number: u64,
 ) -> Result<Export, EngineError> {
-    let name = format!("checkpoint.outgoing-{number:x}");
+    let name = format!("checkpoint.outgoing-{file_number:x}");
     write_tree(disk, view, &name).await?;
-    let tree = open_written(disk, &name).await;
+    let tree = open_just_written(disk, &name).await;
     urd_engine::remove(disk, &name).await?;
     Ok(Export::new(tree?))
 }

@@ -8,7 +8,7 @@ use urd_base::ids::{Index, Term};
 use urd_base::numbers::{u32_at, u64_at};
 
 use super::damage::Mismatch;
-use super::layout::{PAGE_BYTES, seal, verify};
+use super::layout::{PAGE_BYTES, verify_trailer, write_trailer};
 use super::page_id::PageId;
 use crate::meta::Stamp;
 
@@ -67,7 +67,7 @@ pub(super) struct Meta {
     /// The format that a release must understand to read the records.
     pub(super) format: Format,
     /// Counts the file's checkpoints from 1.
-    pub(super) number: u64,
+    pub(super) checkpoint_number: u64,
     /// A counter that earlier releases raised each time they published the B+tree to readers. No page's version may exceed it.
     pub(super) version: u64,
     pub(super) root: PageId,
@@ -77,35 +77,38 @@ pub(super) struct Meta {
     /// The id after the last page in use, which is the file's minimum length in pages.
     pub(super) end: PageId,
     /// The first page of the bitmap of free pages.
-    pub(super) free: PageId,
+    pub(super) free_bitmap: PageId,
     pub(super) stamp: Stamp,
 }
 
 /// The format number of the meta page `page`, if it is newer than this release reads. `None` also if the number is only damaged:
 /// the checksum then matches once a known number is substituted. A newer format may change all other fields.
-pub(super) fn later_format(place: PageId, page: &[u8]) -> Option<u32> {
+pub(super) fn newer_format(page_id: PageId, page: &[u8]) -> Option<u32> {
     let format = u32_at(page, META_FORMAT_AT);
     if !page.starts_with(&MAGIC) || format <= Format::NEWEST as u32 {
         return None;
     }
-    let is_own = Format::ALL.into_iter().any(|own| {
+    let is_only_damaged = Format::ALL.into_iter().any(|known_format| {
         let mut page = page.to_vec();
-        page[META_FORMAT_AT..META_PAGE_BYTES_AT].copy_from_slice(&(own as u32).to_le_bytes());
-        verify(place, &page).is_ok()
+        page[META_FORMAT_AT..META_PAGE_BYTES_AT]
+            .copy_from_slice(&(known_format as u32).to_le_bytes());
+        verify_trailer(page_id, &page).is_ok()
     });
-    if is_own { None } else { Some(format) }
+    if is_only_damaged { None } else { Some(format) }
 }
 
 impl Meta {
-    pub(super) fn place(&self) -> PageId {
-        PageId(self.number % META_PAGES)
+    /// Which of the file's two meta pages describes this checkpoint. Checkpoints alternate between them.
+    pub(super) fn page_id(&self) -> PageId {
+        PageId(self.checkpoint_number % META_PAGES)
     }
 
     /// The meta page's offset in the file.
     pub(super) fn offset(&self) -> u64 {
-        self.place().0 * PAGE_BYTES as u64
+        self.page_id().0 * PAGE_BYTES as u64
     }
 
+    /// The meta page as it is stored in the file, with its trailer (page id and checksum).
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut page = vec![0; PAGE_BYTES];
         page[META_MAGIC_AT..META_FORMAT_AT].copy_from_slice(&MAGIC);
@@ -114,34 +117,34 @@ impl Meta {
         let page_bytes = u32::try_from(PAGE_BYTES).expect("invariant: a page is small");
         page[META_PAGE_BYTES_AT..META_NUMBER_AT].copy_from_slice(&page_bytes.to_le_bytes());
         for (at, number) in [
-            (META_NUMBER_AT, self.number),
+            (META_NUMBER_AT, self.checkpoint_number),
             (META_VERSION_AT, self.version),
             (META_ROOT_AT, self.root.0),
             (META_DEPTH_AT, self.depth),
             (META_RECORDS_AT, self.records),
             (META_END_AT, self.end.0),
-            (META_FREE_AT, self.free.0),
+            (META_FREE_AT, self.free_bitmap.0),
             (META_INDEX_AT, self.stamp.index.0),
             (META_TERM_AT, self.stamp.term.0),
         ] {
             page[at..at + 8].copy_from_slice(&number.to_le_bytes());
         }
-        seal(self.place(), &mut page);
+        write_trailer(self.page_id(), &mut page);
         page
     }
 
-    /// Decodes and verifies the meta page that was read from page `place`. Checkpoints alternate between the two meta pages, so
-    /// its checkpoint number must belong to that place.
-    pub(super) fn decode(place: PageId, page: &[u8]) -> Result<Meta, Mismatch> {
-        verify(place, page)?;
+    /// Decodes and verifies the meta page that was read from page `page_id`. Checkpoints alternate between the two meta pages, so
+    /// its checkpoint number must belong to that page.
+    pub(super) fn decode(page_id: PageId, page: &[u8]) -> Result<Meta, Mismatch> {
+        verify_trailer(page_id, page)?;
         let magic = &page[META_MAGIC_AT..META_FORMAT_AT];
         if magic != MAGIC {
             return Err(Mismatch::new("a meta page", magic.escape_ascii()));
         }
-        let found = u32_at(page, META_FORMAT_AT);
-        let Some(format) = Format::from_number(found) else {
+        let format_number = u32_at(page, META_FORMAT_AT);
+        let Some(format) = Format::from_number(format_number) else {
             let expected = format!("format {} to {}", Format::V1, Format::NEWEST);
-            return Err(Mismatch::new(expected, format!("format {found}")));
+            return Err(Mismatch::new(expected, format!("format {format_number}")));
         };
         let page_bytes = u32_at(page, META_PAGE_BYTES_AT);
         if page_bytes as usize != PAGE_BYTES {
@@ -151,18 +154,18 @@ impl Meta {
         let number = |at| u64_at(page, at);
         let meta = Meta {
             format,
-            number: number(META_NUMBER_AT),
+            checkpoint_number: number(META_NUMBER_AT),
             version: number(META_VERSION_AT),
             root: PageId(number(META_ROOT_AT)),
             depth: number(META_DEPTH_AT),
             records: number(META_RECORDS_AT),
             end: PageId(number(META_END_AT)),
-            free: PageId(number(META_FREE_AT)),
+            free_bitmap: PageId(number(META_FREE_AT)),
             stamp: Stamp { index: Index(number(META_INDEX_AT)), term: Term(number(META_TERM_AT)) },
         };
-        if meta.place() != place {
-            let found = format!("checkpoint {}", meta.number);
-            return Err(Mismatch::new(format!("a checkpoint of page {place}"), found));
+        if meta.page_id() != page_id {
+            let found = format!("checkpoint {}", meta.checkpoint_number);
+            return Err(Mismatch::new(format!("a checkpoint of page {page_id}"), found));
         }
         Ok(meta)
     }

@@ -26,22 +26,22 @@ pub(super) const TRAILER_ZERO_AT: usize = 8;
 pub(super) const TRAILER_CRC_AT: usize = 12;
 
 /// Writes the trailer, with `id` and a checksum, into the last bytes of `pages`: one page, or consecutive overflow pages.
-pub(super) fn seal(id: PageId, pages: &mut [u8]) {
-    let trailer = pages.len() - TRAILER_BYTES;
-    pages[trailer..][TRAILER_PAGE_AT..TRAILER_ZERO_AT].copy_from_slice(&id.0.to_le_bytes());
-    pages[trailer..][TRAILER_ZERO_AT..TRAILER_CRC_AT].fill(0);
-    let (covered, crc) = pages.split_at_mut(trailer + TRAILER_CRC_AT);
+pub(super) fn write_trailer(id: PageId, pages: &mut [u8]) {
+    let trailer_offset = pages.len() - TRAILER_BYTES;
+    pages[trailer_offset..][TRAILER_PAGE_AT..TRAILER_ZERO_AT].copy_from_slice(&id.0.to_le_bytes());
+    pages[trailer_offset..][TRAILER_ZERO_AT..TRAILER_CRC_AT].fill(0);
+    let (covered, crc) = pages.split_at_mut(trailer_offset + TRAILER_CRC_AT);
     crc.copy_from_slice(&crc32fast::hash(covered).to_le_bytes());
 }
 
 /// Checks the trailer at the end of `pages`: the checksum must match, and the page id must be `id`.
-pub(super) fn verify(id: PageId, pages: &[u8]) -> Result<(), Mismatch> {
-    let trailer = pages.len() - TRAILER_BYTES;
-    let (covered, crc) = pages.split_at(trailer + TRAILER_CRC_AT);
+pub(super) fn verify_trailer(id: PageId, pages: &[u8]) -> Result<(), Mismatch> {
+    let trailer_offset = pages.len() - TRAILER_BYTES;
+    let (covered, crc) = pages.split_at(trailer_offset + TRAILER_CRC_AT);
     compare_checksums(crc32fast::hash(covered), u32_at(crc, 0))?;
-    let found = u64_at(pages, trailer + TRAILER_PAGE_AT);
-    if found != id.0 {
-        return Err(Mismatch::new(format!("page {id}"), format!("page {found}")));
+    let stored_id = u64_at(pages, trailer_offset + TRAILER_PAGE_AT);
+    if stored_id != id.0 {
+        return Err(Mismatch::new(format!("page {id}"), format!("page {stored_id}")));
     }
     Ok(())
 }

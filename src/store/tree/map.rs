@@ -8,17 +8,20 @@ use memmap2::Mmap;
 use urd_base::numbers::{u32_at, u64_at};
 
 use super::damage::{Damage, Mismatch};
-use super::layout::{PAGE_BYTES, PAGES_MAX, verify};
-use super::page::{BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_RUN, Node, VERSION_AT};
+use super::layout::{PAGE_BYTES, PAGES_MAX, verify_trailer};
+use super::page::{BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, Node, VERSION_AT};
 use super::page_id::PageId;
-use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages};
+use super::run::{
+    OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, OVERFLOW_VERSION_AT, overflow_page_count,
+};
 
 /// The type of page that a reference expects: a tree node, or overflow pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     /// A page with a leaf or a branch of the B+tree.
     Node,
-    Run,
+    /// The consecutive pages of a long key or value.
+    Overflow,
 }
 
 enum Bytes {
@@ -35,6 +38,7 @@ pub(super) struct Map {
 }
 
 impl Map {
+    /// Maps an earlier release's B+tree file into memory. `name` is for error messages.
     #[allow(unsafe_code)]
     pub(super) fn of_file(name: String, path: &Path) -> io::Result<Map> {
         // SAFETY: the bytes must not change, and the file must not shrink. This process never writes to a tree's file once it is
@@ -56,7 +60,7 @@ impl Map {
         &self.name
     }
 
-    fn all(&self) -> &[u8] {
+    fn file_bytes(&self) -> &[u8] {
         match &self.bytes {
             Bytes::Mapped(mapped) => mapped,
             Bytes::Loaded(bytes) => bytes,
@@ -65,7 +69,7 @@ impl Map {
 
     /// The id after the file's last complete page, which is also its number of pages.
     pub(super) fn end(&self) -> PageId {
-        PageId(PAGES_MAX.min((self.all().len() / PAGE_BYTES) as u64))
+        PageId(PAGES_MAX.min((self.file_bytes().len() / PAGE_BYTES) as u64))
     }
 
     /// The B+tree's leaf or branch in page `id`. The caller must have verified that page.
@@ -76,14 +80,15 @@ impl Map {
     }
 
     /// The key or value in the overflow pages that start at `id`. The caller must have verified those pages.
-    pub(super) fn run(&self, id: PageId) -> &[u8] {
-        let len = self.header(id).run_bytes();
-        &self.pages(id, run_pages(len))[RUN_HEADER_BYTES..RUN_HEADER_BYTES + len]
+    pub(super) fn overflow_data(&self, id: PageId) -> &[u8] {
+        let len = self.header(id).overflow_len();
+        &self.pages(id, overflow_page_count(len))
+            [OVERFLOW_HEADER_BYTES..OVERFLOW_HEADER_BYTES + len]
     }
 
     /// The node or the overflow pages at `id`, with the trailer. Verifies the checksum, the version, and that they match `shape`.
     /// A checksum alone would accept the stale page that a lost write leaves.
-    pub(super) fn verified(&self, shape: Shape, id: PageId) -> Result<&[u8], Damage> {
+    pub(super) fn verified_pages(&self, shape: Shape, id: PageId) -> Result<&[u8], Damage> {
         self.try_verify(shape, id).map_err(|mismatch| mismatch.at(id))
     }
 
@@ -94,39 +99,39 @@ impl Map {
             return Err(Mismatch::new(format!("page {id} in the file"), found));
         }
         let header = self.header(id);
-        let pages = header.pages();
-        if id.0 + pages as u64 > self.end().0 {
+        let page_count = header.page_count();
+        if id.0 + page_count as u64 > self.end().0 {
             let found = format!("a file of {} pages", self.end());
-            return Err(Mismatch::new(format!("a run of {pages} pages in the file"), found));
+            return Err(Mismatch::new(format!("a run of {page_count} pages in the file"), found));
         }
-        verify(id, self.pages(id, pages))?;
+        verify_trailer(id, self.pages(id, page_count))?;
         let kind = header.kind();
-        if ![KIND_LEAF, KIND_BRANCH, KIND_RUN].contains(&kind) {
+        if ![KIND_LEAF, KIND_BRANCH, KIND_OVERFLOW].contains(&kind) {
             return Err(Mismatch::new("a leaf, a branch or a run", format!("kind {kind}")));
         }
         let version = header.version();
-        let newest = self.version_max;
-        // A page's version counts the publications of the tree to readers. A higher one is from a later checkpoint, which was
-        // lost.
-        if version > newest {
-            let expected = format!("a page of publication {newest} or before");
+        let version_max = self.version_max;
+        // Each page has the version of the copy-on-write tree that wrote it. A higher one than the opened checkpoint's is from a
+        // later checkpoint, which was lost.
+        if version > version_max {
+            let expected = format!("a page of publication {version_max} or before");
             return Err(Mismatch::new(expected, format!("one of publication {version}")));
         }
         match (shape, kind) {
-            (Shape::Run, KIND_RUN) | (Shape::Node, KIND_LEAF | KIND_BRANCH) => {
-                Ok(self.pages(id, pages))
+            (Shape::Overflow, KIND_OVERFLOW) | (Shape::Node, KIND_LEAF | KIND_BRANCH) => {
+                Ok(self.pages(id, page_count))
             }
-            (Shape::Run, _) => Err(Mismatch::new("a run", format!("kind {kind}"))),
+            (Shape::Overflow, _) => Err(Mismatch::new("a run", format!("kind {kind}"))),
             (Shape::Node, _) => Err(Mismatch::new("a leaf or a branch", format!("kind {kind}"))),
         }
     }
 
-    /// The bytes of the tree's meta page with the page id `place`. `None` if the file ends before it.
-    pub(super) fn meta_page(&self, place: PageId) -> Option<&[u8]> {
-        if place >= self.end() {
+    /// The bytes of the tree's meta page `id`. `None` if the file ends before it.
+    pub(super) fn meta_page(&self, id: PageId) -> Option<&[u8]> {
+        if id >= self.end() {
             return None;
         }
-        Some(self.pages(place, 1))
+        Some(self.pages(id, 1))
     }
 
     fn header(&self, id: PageId) -> Header<'_> {
@@ -134,7 +139,7 @@ impl Map {
     }
 
     fn pages(&self, id: PageId, pages: usize) -> &[u8] {
-        &self.all()[id.0 as usize * PAGE_BYTES..][..pages * PAGE_BYTES]
+        &self.file_bytes()[id.0 as usize * PAGE_BYTES..][..pages * PAGE_BYTES]
     }
 }
 
@@ -147,15 +152,15 @@ impl Header<'_> {
     }
 
     /// Length of the key or value that overflow pages hold.
-    fn run_bytes(&self) -> usize {
-        u32_at(self.0, RUN_LEN_AT) as usize
+    fn overflow_len(&self) -> usize {
+        u32_at(self.0, OVERFLOW_LEN_AT) as usize
     }
 
-    fn pages(&self) -> usize {
-        if self.kind() == KIND_RUN { run_pages(self.run_bytes()) } else { 1 }
+    fn page_count(&self) -> usize {
+        if self.kind() == KIND_OVERFLOW { overflow_page_count(self.overflow_len()) } else { 1 }
     }
 
     fn version(&self) -> u64 {
-        u64_at(self.0, if self.kind() == KIND_RUN { RUN_VERSION_AT } else { VERSION_AT })
+        u64_at(self.0, if self.kind() == KIND_OVERFLOW { OVERFLOW_VERSION_AT } else { VERSION_AT })
     }
 }

@@ -5,7 +5,7 @@ use urd_engine::EngineError;
 use urd_wal::disk::ReadDisk;
 
 use super::damage::Damage;
-use super::file::{META_PAGES, Meta, later_format};
+use super::file::{META_PAGES, Meta, newer_format};
 use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES};
 use super::map::Map;
 use super::page_id::PageId;
@@ -19,12 +19,12 @@ pub(super) struct Tree {
 impl Tree {
     /// Builds the error for a damaged page of this tree, with the file's name and the page's offset.
     pub(super) fn failure(&self, damage: &Damage) -> EngineError {
-        damaged(&self.map, damage.page.0, damage.to_string())
+        damage_error(&self.map, damage.page.0, damage.to_string())
     }
 
     /// Reports an invalid record, described by `what`, as damage of the tree's file.
     pub(super) fn invalid(&self, what: String) -> EngineError {
-        damaged(&self.map, 0, what)
+        damage_error(&self.map, 0, what)
     }
 
     /// The tree file's size in bytes, up to the end of its last page in use.
@@ -33,7 +33,8 @@ impl Tree {
     }
 }
 
-fn damaged(map: &Map, page: u64, what: String) -> EngineError {
+/// The error for damage at page number `page` of the mapped tree file. `what` describes it.
+fn damage_error(map: &Map, page: u64, what: String) -> EngineError {
     let file = map.name().to_owned();
     let offset = page.saturating_mul(PAGE_BYTES as u64);
     EngineError::Damaged(Box::new(urd_engine::Damage { file, offset, what }))
@@ -45,65 +46,75 @@ pub(super) async fn open<D: ReadDisk>(
     name: &str,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Tree>, EngineError> {
-    let io = EngineError::of(disk, "map", name);
+    let io_error = EngineError::of(disk, "map", name);
     let map = if let Some(path) = disk.file_path(name) {
-        Map::of_file(disk.path(name), &path).map_err(io)?
+        Map::of_file(disk.path(name), &path).map_err(io_error)?
     } else {
-        let listed = disk.list().await.map_err(&io)?;
-        let bytes = listed.iter().find(|file| file.name == name).map_or(0, |file| file.bytes);
-        Map::loaded(disk.path(name), disk.map(name, 0..bytes).map_err(io)?.as_ref().to_vec())
+        // The disk is not a real file system, so read the whole file into memory.
+        let listed = disk.list().await.map_err(&io_error)?;
+        let file_bytes = listed.iter().find(|file| file.name == name).map_or(0, |file| file.bytes);
+        Map::loaded(
+            disk.path(name),
+            disk.map(name, 0..file_bytes).map_err(io_error)?.as_ref().to_vec(),
+        )
     };
-    let Some(meta) = newest(&map, warnings)? else { return Ok(None) };
-    check_meta(&meta, map.end()).map_err(|what| damaged(&map, meta.place().0, what))?;
+    let Some(meta) = newest_meta(&map, warnings)? else { return Ok(None) };
+    check_meta(&meta, map.end()).map_err(|what| damage_error(&map, meta.page_id().0, what))?;
     Ok(Some(Tree { map: map.with_versions_up_to(meta.version), meta }))
 }
 
 /// The newest valid meta page in the file. `None` if no checkpoint was completed.
-fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, EngineError> {
-    let mut whole: Option<Meta> = None;
-    let mut broken = Vec::new();
-    for place in (0..META_PAGES).map(PageId) {
-        let Some(page) = map.meta_page(place).filter(|page| page.iter().any(|&byte| byte != 0))
+fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, EngineError> {
+    let mut newest_valid: Option<Meta> = None;
+    let mut invalid_pages = Vec::new();
+    for page_id in (0..META_PAGES).map(PageId) {
+        // A meta page of zeros was never written.
+        let Some(page) = map.meta_page(page_id).filter(|page| page.iter().any(|&byte| byte != 0))
         else {
             continue;
         };
-        if let Some(found) = later_format(place, page) {
+        if let Some(found) = newer_format(page_id, page) {
             return Err(EngineError::Newer { file: map.name().to_owned(), found });
         }
-        match Meta::decode(place, page) {
-            Ok(meta) if whole.is_none_or(|other| other.number < meta.number) => whole = Some(meta),
+        match Meta::decode(page_id, page) {
+            Ok(meta)
+                if newest_valid
+                    .is_none_or(|other| other.checkpoint_number < meta.checkpoint_number) =>
+            {
+                newest_valid = Some(meta)
+            }
             Ok(_) => {}
-            Err(mismatch) => broken.push(mismatch.at(place).to_string()),
+            Err(mismatch) => invalid_pages.push(mismatch.at(page_id).to_string()),
         }
     }
-    match (&whole, &broken[..]) {
+    match (&newest_valid, &invalid_pages[..]) {
         // The file is damaged if both its meta pages are invalid. One invalid page counts as an interrupted checkpoint, which
         // loses nothing: the log still has the entries since the checkpoint before.
-        (None, [_, _]) => return Err(damaged(map, 0, broken.join("; "))),
+        (None, [_, _]) => return Err(damage_error(map, 0, invalid_pages.join("; "))),
         (None, _) | (Some(_), []) => {}
         (Some(meta), _) => warnings.push(format!(
             "{}: {}; taken for an interrupted checkpoint, going on from checkpoint {}",
             map.name(),
-            broken.join("; "),
-            meta.number
+            invalid_pages.join("; "),
+            meta.checkpoint_number
         )),
     }
-    Ok(whole)
+    Ok(newest_valid)
 }
 
-/// Checks that a meta page's numbers are in range for a file of `end` pages: even a forged page can have a valid checksum.
-fn check_meta(meta: &Meta, end: PageId) -> Result<(), String> {
-    let checkpoint = format!("checkpoint {} of {} pages", meta.number, meta.end);
-    if meta.end > end {
-        return Err(format!("{checkpoint} in a file of {end} pages"));
+/// Checks that a meta page's numbers are in range for a file of `file_pages` pages: even a forged page can have a valid checksum.
+fn check_meta(meta: &Meta, file_pages: PageId) -> Result<(), String> {
+    let checkpoint = format!("checkpoint {} of {} pages", meta.checkpoint_number, meta.end);
+    if meta.end > file_pages {
+        return Err(format!("{checkpoint} in a file of {file_pages} pages"));
     }
-    for (what, page) in [("root", meta.root), ("free pages", meta.free)] {
+    for (what, page) in [("root", meta.root), ("free pages", meta.free_bitmap)] {
         if !(FIRST_PAGE..meta.end).contains(&page) {
             return Err(format!("{checkpoint} with its {what} at page {page}"));
         }
     }
     for (what, number) in [
-        ("number", meta.number),
+        ("number", meta.checkpoint_number),
         ("version", meta.version),
         ("count of records", meta.records),
         ("index", meta.stamp.index.0),

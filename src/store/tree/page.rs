@@ -15,10 +15,10 @@ use std::ops::Range;
 use urd_base::numbers::u64_at;
 
 use super::cell::{
-    BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, FLAG_COUNTED, KEY_LEN_AT,
-    KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell, VALUE_LEN_AT, key_part,
+    BRANCH_CELL_HEADER_BYTES, BranchCell, CHILD_AT, CHILD_LIVE_KEYS_AT, CellKey, FLAG_LIVE_KEY,
+    KEY_LEN_AT, KEY_PREFIX_BYTES, LEAF_CELL_HEADER_BYTES, LeafCell, VALUE_LEN_AT, read_cell_key,
 };
-use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, set_u16_at, u16_at};
+use super::layout::{PAGE_BYTES, TRAILER_BYTES, set_u16_at, u16_at, write_trailer};
 use super::page_id::PageId;
 
 /// Size of a page in memory, where it lacks the trailer that it has in a file.
@@ -44,29 +44,29 @@ pub(super) const COMMON_BYTES_MAX: usize = KEY_PREFIX_BYTES - HEAD_BYTES;
 const HEAD_BYTES: usize = 4;
 
 /// A page's header stores the number of the last inserted cell in twelve bits, so a page must have fewer than 4,096 cells.
-const _: () = assert!(USABLE_BYTES / (SLOT_BYTES + LEAF_HEAD_BYTES) < 1 << 12);
+const _: () = assert!(USABLE_BYTES / (SLOT_BYTES + LEAF_CELL_HEADER_BYTES) < 1 << 12);
 const _: () = assert!(BODY_BYTES <= u16::MAX as usize);
-const _: () = assert!(LEAF_HEAD_BYTES + LEAF_KEY_BYTES_MAX + 64 <= CELL_BYTES_MAX);
+const _: () = assert!(LEAF_CELL_HEADER_BYTES + LEAF_KEY_BYTES_MAX + 64 <= CELL_BYTES_MAX);
 const _: () = assert!(COMMON_BYTES_MAX <= u8::MAX as usize);
 const _: () = assert!(KEY_PREFIX_BYTES < BRANCH_KEY_BYTES_MAX);
 const _: () = assert!(
-    14 * (BRANCH_HEAD_BYTES + BRANCH_KEY_BYTES_MAX + SLOT_BYTES) <= USABLE_BYTES,
+    14 * (BRANCH_CELL_HEADER_BYTES + BRANCH_KEY_BYTES_MAX + SLOT_BYTES) <= USABLE_BYTES,
     "the depth bound counts on this fan-out"
 );
 
 /// Byte offsets of the fields in a page's header.
 pub(super) const KIND_AT: usize = 0;
-pub(super) const COMMON_AT: usize = 1;
-pub(super) const CELLS_AT: usize = 2;
+pub(super) const PREFIX_LEN_AT: usize = 1;
+pub(super) const CELL_COUNT_AT: usize = 2;
 pub(super) const HEAP_START_AT: usize = 4;
 pub(super) const HOLES_AT: usize = 6;
-pub(super) const SUM_AT: usize = 8;
+pub(super) const LIVE_KEYS_AT: usize = 8;
 pub(super) const VERSION_AT: usize = 16;
-pub(super) const TREND_AT: usize = 24;
+pub(super) const SPLIT_HINT_AT: usize = 24;
 
 pub(super) const KIND_LEAF: u8 = 1;
 pub(super) const KIND_BRANCH: u8 = 2;
-pub(super) const KIND_RUN: u8 = 3;
+pub(super) const KIND_OVERFLOW: u8 = 3;
 
 /// One page of the B+tree: a leaf or a branch.
 #[derive(Clone, Copy)]
@@ -82,6 +82,8 @@ pub(super) enum Kind {
 }
 
 impl Node {
+    /// An empty leaf or branch. Its cells will grow down from the end of the page. `version` is the tree's version that writes
+    /// it.
     pub(super) fn new(kind: Kind, version: u64) -> Node {
         let mut node = Node { bytes: [0; BODY_BYTES] };
         node.bytes[KIND_AT] = match kind {
@@ -105,14 +107,14 @@ impl Node {
 
     /// Number of cells in this page: a leaf's records, or a branch's children.
     #[inline]
-    pub(super) fn count(&self) -> usize {
-        u16_at(&self.bytes, CELLS_AT)
+    pub(super) fn cell_count(&self) -> usize {
+        u16_at(&self.bytes, CELL_COUNT_AT)
     }
 
     /// Number of live user keys in this leaf, or beneath this branch.
     #[inline]
-    pub(super) fn sum(&self) -> u64 {
-        u64_at(&self.bytes, SUM_AT)
+    pub(super) fn live_keys(&self) -> u64 {
+        u64_at(&self.bytes, LIVE_KEYS_AT)
     }
 
     /// The value of the tree's publication counter (`Meta::version`) when this page was written.
@@ -131,7 +133,7 @@ impl Node {
         let begin = out.len();
         out.extend_from_slice(&self.bytes);
         out.resize(begin + PAGE_BYTES, 0);
-        seal(id, &mut out[begin..]);
+        write_trailer(id, &mut out[begin..]);
     }
 
     /// Offset in the page at which the cell heap begins: at its lowest cell or hole.
@@ -155,15 +157,16 @@ impl Node {
 
     #[inline]
     pub(super) fn key(&self, index: usize) -> CellKey<'_> {
-        key_part(self.cell(index), self.head_bytes())
+        read_cell_key(self.cell(index), self.cell_header_bytes())
     }
 
     /// Length of a prefix, not always the longest, that all keys of the page share. A branch's first key is empty and exempt.
     #[inline]
-    pub(super) fn common_len(&self) -> usize {
-        usize::from(self.bytes[COMMON_AT])
+    pub(super) fn common_prefix_len(&self) -> usize {
+        usize::from(self.bytes[PREFIX_LEN_AT])
     }
 
+    /// The four key bytes that the slot of cell `index` has, which follow the page's common key prefix.
     #[inline]
     pub(super) fn head(&self, index: usize) -> Head {
         Head::read(&self.bytes, slot_at(index) + SLOT_HEAD_AT)
@@ -171,7 +174,7 @@ impl Node {
 
     /// The index of the first cell with a real key: 0 in a leaf, 1 in a branch. A branch's first key is empty: no lower bound.
     #[inline]
-    fn first_compared(&self) -> usize {
+    fn first_keyed_cell(&self) -> usize {
         match self.kind() {
             Kind::Leaf => 0,
             Kind::Branch => 1,
@@ -192,49 +195,54 @@ impl Node {
 
     /// Number of live user keys in cell `index`: 0 or 1 in a leaf, and in a branch the total of that child's subtree.
     #[inline]
-    pub(super) fn weight(&self, index: usize) -> u64 {
+    pub(super) fn live_keys_of_cell(&self, index: usize) -> u64 {
         match self.kind() {
-            Kind::Leaf => u64::from(self.cell(index)[0] & FLAG_COUNTED != 0),
-            Kind::Branch => u64_at(self.cell(index), COUNTED_AT),
+            Kind::Leaf => u64::from(self.cell(index)[0] & FLAG_LIVE_KEY != 0),
+            Kind::Branch => u64_at(self.cell(index), CHILD_LIVE_KEYS_AT),
         }
     }
 
+    /// Encoded length of cell `index`: its header, its key, and in a leaf its value.
     pub(super) fn cell_len(&self, index: usize) -> usize {
         let cell = self.cell(index);
         let value_len = if self.kind() == Kind::Leaf { u16_at(cell, VALUE_LEN_AT) } else { 0 };
-        self.head_bytes() + u16_at(cell, KEY_LEN_AT) + value_len
+        self.cell_header_bytes() + u16_at(cell, KEY_LEN_AT) + value_len
     }
 
-    /// Appends a record to a leaf. There must be space.
+    /// Appends a record to a leaf, and updates its slot and the page's count of live user keys. There must be space.
     pub(super) fn push_record(&mut self, cell: &LeafCell<'_>) {
         debug_assert_eq!(self.kind(), Kind::Leaf);
         cell.write(self.push_cell(cell.len()));
-        self.index_key(cell.key.part());
-        self.put_u64(SUM_AT, self.sum() + u64::from(cell.counted));
+        self.fill_slot_head(cell.key.inline_bytes());
+        self.put_u64(LIVE_KEYS_AT, self.live_keys() + u64::from(cell.is_live_key));
     }
 
-    /// Appends a child to a branch. There must be space.
+    /// Appends a child to a branch, and updates its slot and the page's count of live user keys. There must be space.
     pub(super) fn push_child(&mut self, cell: &BranchCell<'_>) {
         debug_assert_eq!(self.kind(), Kind::Branch);
         cell.write(self.push_cell(cell.len()));
-        if self.count() > self.first_compared() {
-            self.index_key(cell.key.part());
+        // The first child of a branch has no key.
+        if self.cell_count() > self.first_keyed_cell() {
+            self.fill_slot_head(cell.key.inline_bytes());
         }
-        self.put_u64(SUM_AT, self.sum() + cell.counted);
+        self.put_u64(LIVE_KEYS_AT, self.live_keys() + cell.live_keys);
     }
 
     /// Fills the slot of the cell just appended with the four bytes of its `key` that follow the page's common key prefix.
     /// If `key` does not share that prefix, shortens it and fills all slots again.
-    fn index_key(&mut self, key: &[u8]) {
-        let first = self.first_compared();
-        let last = self.count() - 1;
-        let common_max = if last == first { COMMON_BYTES_MAX } else { self.common_len() };
-        let pairs = key.iter().zip(self.key(first).part()).take(common_max);
-        let common = pairs.take_while(|(a, b)| a == b).count();
-        let outdated = if common == self.common_len() { last } else { first };
-        self.bytes[COMMON_AT] = u8::try_from(common).expect("invariant: at most COMMON_BYTES_MAX");
-        for index in outdated..=last {
-            let head = Head::new(self.key(index).part(), common);
+    fn fill_slot_head(&mut self, key: &[u8]) {
+        let first_index = self.first_keyed_cell();
+        let last_index = self.cell_count() - 1;
+        let prefix_len_max =
+            if last_index == first_index { COMMON_BYTES_MAX } else { self.common_prefix_len() };
+        let pairs = key.iter().zip(self.key(first_index).inline_bytes()).take(prefix_len_max);
+        let prefix_len = pairs.take_while(|(a, b)| a == b).count();
+        let first_outdated_slot =
+            if prefix_len == self.common_prefix_len() { last_index } else { first_index };
+        self.bytes[PREFIX_LEN_AT] =
+            u8::try_from(prefix_len).expect("invariant: at most COMMON_BYTES_MAX");
+        for index in first_outdated_slot..=last_index {
+            let head = Head::new(self.key(index).inline_bytes(), prefix_len);
             head.write(&mut self.bytes, slot_at(index) + SLOT_HEAD_AT);
         }
     }
@@ -245,43 +253,43 @@ impl Node {
             self.gap().len() >= len + SLOT_BYTES,
             "invariant: the caller begins another page when this one is full"
         );
-        let index = self.count();
-        let at = self.heap_start() - len;
-        set_u16_at(&mut self.bytes, slot_at(index) + SLOT_OFFSET_AT, at);
-        set_u16_at(&mut self.bytes, CELLS_AT, index + 1);
-        set_u16_at(&mut self.bytes, HEAP_START_AT, at);
+        let index = self.cell_count();
+        let offset = self.heap_start() - len;
+        set_u16_at(&mut self.bytes, slot_at(index) + SLOT_OFFSET_AT, offset);
+        set_u16_at(&mut self.bytes, CELL_COUNT_AT, index + 1);
+        set_u16_at(&mut self.bytes, HEAP_START_AT, offset);
         // Record in the header that cells were inserted in ascending order. Earlier releases use this hint to split the page.
         // The hint has the cell's index in 12 bits, and then two bits each for recent insertions in rising and in falling order.
         let rising = index.min(3);
         let falling = usize::from(index == 0);
-        set_u16_at(&mut self.bytes, TREND_AT, index | rising << 12 | falling << 14);
-        &mut self.bytes[at..at + len]
+        set_u16_at(&mut self.bytes, SPLIT_HINT_AT, index | rising << 12 | falling << 14);
+        &mut self.bytes[offset..offset + len]
     }
 
     /// The unused bytes between a page's slots and its cells.
     fn gap(&self) -> Range<usize> {
-        slot_at(self.count())..self.heap_start()
+        slot_at(self.cell_count())..self.heap_start()
     }
 
     #[inline]
-    fn head_bytes(&self) -> usize {
+    fn cell_header_bytes(&self) -> usize {
         match self.kind() {
-            Kind::Leaf => LEAF_HEAD_BYTES,
-            Kind::Branch => BRANCH_HEAD_BYTES,
+            Kind::Leaf => LEAF_CELL_HEADER_BYTES,
+            Kind::Branch => BRANCH_CELL_HEADER_BYTES,
         }
     }
 
     /// Byte offset of cell `index` in the page.
     #[inline]
-    pub(super) fn slot(&self, index: usize) -> usize {
-        debug_assert!(index < self.count());
+    pub(super) fn cell_offset(&self, index: usize) -> usize {
+        debug_assert!(index < self.cell_count());
         u16_at(&self.bytes, slot_at(index) + SLOT_OFFSET_AT)
     }
 
     /// The bytes from the start of cell `index` to the end of the page.
     #[inline]
     fn cell(&self, index: usize) -> &[u8] {
-        &self.bytes[self.slot(index)..]
+        &self.bytes[self.cell_offset(index)..]
     }
 
     fn put_u64(&mut self, at: usize, value: u64) {

@@ -12,26 +12,27 @@ pub(super) struct Cursor<'a> {
 }
 
 impl Tree {
-    /// The records from `key` on.
-    pub(super) fn records(&self, key: &[u8]) -> Cursor<'_> {
+    /// A cursor over the B+tree's records from `key` on, in key order.
+    pub(super) fn records_from(&self, key: &[u8]) -> Cursor<'_> {
         let mut node = self.map.node(self.meta.root);
         let mut path = Vec::with_capacity(4);
         while node.kind() == Kind::Branch {
-            let index = self.count_while(node, |separator| separator <= key).max(1);
-            path.push((node, index));
-            node = self.map.node(node.child(index - 1));
+            // Descend into the last child whose separator is not after `key`. The path has each node's next cell to visit.
+            let next_cell = self.partition_point(node, |separator| separator <= key).max(1);
+            path.push((node, next_cell));
+            node = self.map.node(node.child(next_cell - 1));
         }
-        path.push((node, self.count_while(node, |other| other < key)));
+        path.push((node, self.partition_point(node, |other| other < key)));
         Cursor { tree: self, path }
     }
 
     /// Number of keys at the beginning of `node` for which `is_before` holds, by binary search.
-    fn count_while(&self, node: &Node, is_before: impl Fn(&[u8]) -> bool) -> usize {
+    fn partition_point(&self, node: &Node, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let mut low = 0;
-        let mut high = node.count();
+        let mut high = node.cell_count();
         while low < high {
             let middle = low.midpoint(high);
-            match is_before(self.key(node, middle)) {
+            match is_before(self.whole_key(node, middle)) {
                 true => low = middle + 1,
                 false => high = middle,
             }
@@ -39,10 +40,11 @@ impl Tree {
         low
     }
 
-    fn key<'a>(&'a self, node: &'a Node, index: usize) -> &'a [u8] {
+    /// The key of cell `index` in `node`. A long key is read from its overflow pages.
+    fn whole_key<'a>(&'a self, node: &'a Node, index: usize) -> &'a [u8] {
         match node.key(index) {
             CellKey::Inline(key) => key,
-            CellKey::Run { run, .. } => self.map.run(run.page),
+            CellKey::Overflow { overflow, .. } => self.map.overflow_data(overflow.page),
         }
     }
 }
@@ -50,10 +52,11 @@ impl Tree {
 impl<'a> Iterator for Cursor<'a> {
     type Item = (&'a [u8], &'a [u8]);
 
+    /// The next record in key order. `path` has the nodes from the root down, each with the index of its next cell.
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let (node, index) = self.path.pop()?;
-            if index >= node.count() {
+            if index >= node.cell_count() {
                 continue;
             }
             self.path.push((node, index + 1));
@@ -63,9 +66,9 @@ impl<'a> Iterator for Cursor<'a> {
             }
             let value = match node.record(index).value {
                 CellValue::Inline(value) => value,
-                CellValue::Run(run) => self.tree.map.run(run.page),
+                CellValue::Overflow(overflow) => self.tree.map.overflow_data(overflow.page),
             };
-            return Some((self.tree.key(node, index), value));
+            return Some((self.tree.whole_key(node, index), value));
         }
     }
 }

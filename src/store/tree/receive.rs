@@ -6,10 +6,10 @@ use urd_wal::disk::{Disk, File};
 
 use super::assemble::Assembly;
 use super::build::Piece;
-use super::upgrade::{convert, open_written};
+use super::upgrade::{convert, open_just_written};
 
 /// The file that holds the tree until it is converted. Opening the directory removes it.
-const TREE_FILE: &str = "checkpoint.incoming";
+const INCOMING_FILE: &str = "checkpoint.incoming";
 
 /// Receives a snapshot of an earlier release. After an error its files are removed.
 pub(crate) struct Receiver<D: Disk> {
@@ -19,15 +19,18 @@ pub(crate) struct Receiver<D: Disk> {
 }
 
 impl<D: Disk> Receiver<D> {
+    /// Begins to receive an earlier release's B+tree into a temporary file. Removes the file that an earlier attempt has left.
     pub(crate) async fn begin(disk: D) -> Result<Self, EngineError> {
-        urd_engine::remove(&disk, TREE_FILE).await?;
-        let file = disk
-            .open_cached(TREE_FILE)
-            .await
-            .map_err(EngineError::of(&disk, "create", TREE_FILE))?;
+        urd_engine::remove(&disk, INCOMING_FILE).await?;
+        let file = disk.open_cached(INCOMING_FILE).await.map_err(EngineError::of(
+            &disk,
+            "create",
+            INCOMING_FILE,
+        ))?;
         Ok(Self { disk, file, assembly: Box::default() })
     }
 
+    /// Verifies the snapshot's next chunk, and writes its pages. After an error the temporary file is removed.
     pub(crate) async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
         if let Err(failure) = self.write_pages(chunk).await {
             self.discard().await;
@@ -38,7 +41,7 @@ impl<D: Disk> Receiver<D> {
 
     /// Verifies the next chunk, and writes all pages that are now complete.
     async fn write_pages(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
-        let piece = self.assembly.take(chunk)?;
+        let piece = self.assembly.add_chunk(chunk)?;
         write_piece(&self.disk, &self.file, piece).await
     }
 
@@ -47,19 +50,21 @@ impl<D: Disk> Receiver<D> {
         for piece in self.assembly.finish()? {
             write_piece(&self.disk, &self.file, piece).await?;
         }
-        self.file.close().await.map_err(EngineError::of(&self.disk, "close", TREE_FILE))
+        self.file.close().await.map_err(EngineError::of(&self.disk, "close", INCOMING_FILE))
     }
 
-    /// Converts the tree into files of the engine. Fails if it is incomplete or damaged.
+    /// Converts the received tree into files of the engine, about `step_bytes` at a time. Fails if it is incomplete or damaged.
     pub(crate) async fn finish(self, step_bytes: u64) -> Result<StagedStore<D>, EngineError> {
         let disk = self.disk.clone();
         let conversion = async {
             self.close().await?;
-            convert(&disk, open_written(&disk, TREE_FILE).await?, u64::MAX, step_bytes).await
+            // `u64::MAX` as the free space skips the check of it.
+            convert(&disk, open_just_written(&disk, INCOMING_FILE).await?, u64::MAX, step_bytes)
+                .await
         };
         let converted = conversion.await;
         // A failure to remove the temporary file is ignored: the next start removes it.
-        urd_engine::remove(&disk, TREE_FILE).await.ok();
+        urd_engine::remove(&disk, INCOMING_FILE).await.ok();
         // Invalid data came from the sender, so they must not be reported as damage of this member's files.
         converted.map_err(|failure| match failure {
             EngineError::Damaged(damage) => EngineError::Refused(damage.what),
@@ -69,12 +74,14 @@ impl<D: Disk> Receiver<D> {
 
     pub(crate) async fn discard(self) {
         // Ignore a failure to remove the partly received snapshot: the next start removes it.
-        urd_engine::remove(&self.disk, TREE_FILE).await.ok();
+        urd_engine::remove(&self.disk, INCOMING_FILE).await.ok();
     }
 }
 
+/// Writes pages at their offset in the temporary file. Does nothing if `piece` has none.
 async fn write_piece<D: Disk>(disk: &D, file: &D::File, piece: Piece) -> Result<(), EngineError> {
     let pieces = std::iter::once(piece).filter(|(_, bytes)| !bytes.is_empty());
+    // 0 allows a sync after each piece, so that no large flush delays writes to other files.
     let written = file.write_pieces(pieces, 0).await;
-    written.map_err(|(_, source)| EngineError::of(disk, "write", TREE_FILE)(source))
+    written.map_err(|(_, source)| EngineError::of(disk, "write", INCOMING_FILE)(source))
 }

@@ -19,17 +19,17 @@ use super::build::{Build, Piece};
 use super::file::Format;
 use super::open::Tree;
 use crate::change_id::ChangeId;
-use crate::check::{is_readable, unreadable};
+use crate::check::{is_valid_record, unreadable_record_message};
 use crate::keys::{META_KEY, MIRROR_KEY};
 use crate::meta::Meta;
 use crate::mvcc::append;
-use crate::record::{KeyRecord, Live, Loaded};
+use crate::record::{KeyRecord, LiveKeyValue, LoadedKeyValue};
 use crate::value::{StoredValue, ValueForm};
 use crate::view::View;
 
-const REV: u8 = 0x02;
-const KV: u8 = 0xF0;
-const DELETION: &[u8] = &[1];
+const REV_TABLE: u8 = 0x02;
+const KV_TABLE: u8 = 0xF0;
+const TOMBSTONE: &[u8] = &[1];
 /// Length of the main revision (8 bytes) and the sub revision (4 bytes) in a key of the B+tree.
 const ID_BYTES: usize = 12;
 
@@ -41,7 +41,7 @@ fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
 /// order. The change's id is inverted, so that the newest version comes first.
 fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
     let mut encoded = Vec::with_capacity(2 * key.len() + 3 + ID_BYTES);
-    encoded.push(KV);
+    encoded.push(KV_TABLE);
     for &byte in key {
         encoded.push(byte);
         if byte == 0 {
@@ -53,10 +53,11 @@ fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
 }
 
 /// Decodes a record of the B+tree's table of changes by revision (`rev`) into the change's id and user key. `None` if malformed.
-fn read_rev<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])> {
+fn decode_rev_record<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])> {
     let (main, sub) = key.get(1..)?.split_first_chunk()?;
     let main = i64::from_be_bytes(*main);
     let sub = u32::from_be_bytes(sub.try_into().ok()?);
+    // The first byte is `p` for a put, `t` for a tombstone, or `v` for a compressed put, which the value's length follows.
     match value.split_off_first()? {
         b'p' | b't' => {}
         b'v' => _ = decode_varint(&mut value).ok()?,
@@ -80,21 +81,21 @@ enum KeyVersion<'a> {
 struct Unreadable;
 
 /// Copies the verified B+tree of an earlier release into the storage engine, in steps.
-pub(super) struct FromTree {
+pub(super) struct TreeConverter {
     tree: Tree,
     /// The key of the last B+tree record that was copied to the engine. Copying resumes after it.
-    last: Option<Vec<u8>>,
+    last_copied_key: Option<Vec<u8>>,
     /// Revision of a compaction that was interrupted in the B+tree, or -1. Key versions that it would have removed are skipped.
-    compacted: Revision,
+    interrupted_compaction: Revision,
     /// Number of B+tree records read, for progress reports. Each change has two: one ordered by revision, and one by key.
-    read: u64,
+    records_read: u64,
 }
 
-impl FromTree {
+impl TreeConverter {
     /// Prepares to copy a verified tree. Fails unless the store's meta record in it has the same index and term as its meta page.
     pub(super) fn new(tree: Tree) -> Result<Self, EngineError> {
-        let meta = tree.records(META_KEY).next().filter(|(key, _)| *key == META_KEY);
-        let meta = meta.and_then(|(_, numbers)| Meta::decode(numbers));
+        let meta = tree.records_from(META_KEY).next().filter(|(key, _)| *key == META_KEY);
+        let meta = meta.and_then(|(_, record)| Meta::decode(record));
         let meta = meta
             .filter(|it| (it.applied, it.term) == (tree.meta.stamp.index, tree.meta.stamp.term));
         let meta = meta.ok_or_else(|| {
@@ -103,18 +104,21 @@ impl FromTree {
         // Converting the B+tree to engine files drops the key versions that an interrupted compaction has left, except during a
         // migration from etcd, which expects to find all versions that it has copied.
         let is_migrating =
-            tree.records(MIRROR_KEY).next().is_some_and(|(key, _)| key == MIRROR_KEY);
-        let has_gaps = meta.finished_compaction != meta.compacted && !is_migrating;
-        let compacted = if has_gaps { meta.compacted } else { Revision(-1) };
-        Ok(Self { tree, last: None, compacted, read: 0 })
+            tree.records_from(MIRROR_KEY).next().is_some_and(|(key, _)| key == MIRROR_KEY);
+        let finishes_compaction = meta.finished_compaction != meta.compacted && !is_migrating;
+        let interrupted_compaction =
+            if finishes_compaction { meta.compacted } else { Revision(-1) };
+        Ok(Self { tree, last_copied_key: None, interrupted_compaction, records_read: 0 })
     }
 
     /// Estimates the peak disk space for converting the B+tree to engine files, including the temporary space for merging them.
     pub(super) fn bytes_needed(&self) -> u64 {
-        // A `REV` record has the user key of a change, and a `KV` record its value. All others are records of the tables.
-        let sizes = self.tree.records(&[]).map(|(key, value)| match key.first() {
-            Some(&REV) => 3 * value.len() + 80,
-            Some(&KV) => value.len(),
+        // A `REV_TABLE` record has the user key of a change, and a `KV_TABLE` record its value. All others are records of the
+        // tables. The estimate allows three copies of a user key, one of a value and two of any other record, plus fixed
+        // overheads in bytes.
+        let sizes = self.tree.records_from(&[]).map(|(key, value)| match key.first() {
+            Some(&REV_TABLE) => 3 * value.len() + 80,
+            Some(&KV_TABLE) => value.len(),
             _ => 2 * (key.len() + value.len() + 12),
         });
         sizes.map(|bytes| bytes as u64).sum()
@@ -122,7 +126,7 @@ impl FromTree {
 
     /// The fraction of the B+tree's records that has been copied to the engine, from 0 to 1.
     pub(super) fn progress(&self) -> f64 {
-        self.read as f64 / self.tree.meta.records.max(self.read).max(1) as f64
+        self.records_read as f64 / self.tree.meta.records.max(self.records_read).max(1) as f64
     }
 
     /// Copies about `step_bytes` of the tree's records into `engine`. True once all are copied.
@@ -131,61 +135,86 @@ impl FromTree {
         engine: &mut Engine,
         step_bytes: u64,
     ) -> Result<bool, EngineError> {
-        let from = self.last.take().map_or(Vec::new(), |last| [&last[..], &[0]].concat());
-        let mut last = None;
-        let mut head = Vec::new();
-        let until = engine.statistics().unwritten_bytes.saturating_add(step_bytes);
-        for (key, value) in self.tree.records(&from).take_while(|(key, _)| key.first() != Some(&KV))
+        // Resume at the smallest key after the last copied one: that key with a zero byte appended.
+        let start_key = self
+            .last_copied_key
+            .take()
+            .map_or(Vec::new(), |previous_key| [&previous_key[..], &[0]].concat());
+        let mut previous_key = None;
+        let mut metadata_buffer = Vec::new();
+        let unwritten_bytes_max = engine.statistics().unwritten_bytes.saturating_add(step_bytes);
+        for (key, value) in
+            self.tree.records_from(&start_key).take_while(|(key, _)| key.first() != Some(&KV_TABLE))
         {
-            let invalid = || self.tree.invalid(unreadable(key));
-            if last >= Some(key) || key < &from[..] {
+            let invalid = || self.tree.invalid(unreadable_record_message(key));
+            // The keys of a valid tree ascend.
+            if previous_key >= Some(key) || key < &start_key[..] {
                 return Err(invalid());
             }
-            last = Some(key);
-            // Changes are copied in the order of revisions (`REV`). Each looks up its value among the versions by key (`KV`).
-            if key.first() == Some(&REV) {
-                let (at, user_key) = read_rev(key, value).ok_or_else(invalid)?;
-                let mut copy = |record: Option<&KeyRecord<'_>>| {
-                    let (place, _) = engine.look_up_for_write(user_key)?;
-                    append(engine, place, at, user_key, record, &mut head);
+            previous_key = Some(key);
+            // Changes are copied in the order of revisions (`REV_TABLE`). Each looks up its value among the versions by key
+            // (`KV_TABLE`).
+            if key.first() == Some(&REV_TABLE) {
+                let (change_id, user_key) = decode_rev_record(key, value).ok_or_else(invalid)?;
+                let mut append_change = |record: Option<&KeyRecord<'_>>| {
+                    let (insertion_point, _) = engine.look_up_for_write(user_key)?;
+                    append(
+                        engine,
+                        insertion_point,
+                        change_id,
+                        user_key,
+                        record,
+                        &mut metadata_buffer,
+                    );
                     Checked::Ok(())
                 };
-                match self.version(at, user_key).map_err(|Unreadable| invalid())? {
-                    KeyVersion::Put(record) => copy(Some(&record))?,
-                    KeyVersion::Deletion => copy(None)?,
+                match self.read_version(change_id, user_key).map_err(|Unreadable| invalid())? {
+                    KeyVersion::Put(record) => append_change(Some(&record))?,
+                    KeyVersion::Deletion => append_change(None)?,
                     KeyVersion::Compacted => {}
                 }
-                self.read += 1;
-            } else if is_readable(key, value) {
+                // For the progress, also count the change's record in `KV_TABLE`.
+                self.records_read += 1;
+            } else if is_valid_record(key, value) {
                 engine.insert(key, value)?;
             } else {
                 return Err(invalid());
             }
-            self.read += 1;
-            if engine.statistics().unwritten_bytes >= until {
-                self.last = Some(key.to_vec());
+            self.records_read += 1;
+            if engine.statistics().unwritten_bytes >= unwritten_bytes_max {
+                self.last_copied_key = Some(key.to_vec());
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Reads from the B+tree the version of `user_key` that change `at` wrote.
-    fn version(&self, at: ChangeId, user_key: &[u8]) -> Result<KeyVersion<'_>, Unreadable> {
-        let wanted = kv_key(user_key, at);
-        let is_old = at.main <= self.compacted;
-        // Of the versions up to the compacted revision, only the newest is kept.
-        let from =
-            if is_old { &kv_key(user_key, ChangeId::last_of(self.compacted)) } else { &wanted };
-        let (key, value) = self.tree.records(from).next().ok_or(Unreadable)?;
-        if key != wanted {
-            return if is_old { Ok(KeyVersion::Compacted) } else { Err(Unreadable) };
+    /// Reads from the B+tree the version of `user_key` that change `change_id` wrote. `Compacted` if the tree's interrupted
+    /// compaction would have removed it.
+    fn read_version(
+        &self,
+        change_id: ChangeId,
+        user_key: &[u8],
+    ) -> Result<KeyVersion<'_>, Unreadable> {
+        let wanted_key = kv_key(user_key, change_id);
+        let is_in_compaction = change_id.main <= self.interrupted_compaction;
+        // Of the versions up to the compacted revision, only the newest is kept. A key's versions are stored newest first, so
+        // search for that one, and see whether it is the wanted one.
+        let start_key = if is_in_compaction {
+            &kv_key(user_key, ChangeId::last_of(self.interrupted_compaction))
+        } else {
+            &wanted_key
+        };
+        let (key, value) = self.tree.records_from(start_key).next().ok_or(Unreadable)?;
+        if key != wanted_key {
+            return if is_in_compaction { Ok(KeyVersion::Compacted) } else { Err(Unreadable) };
         }
-        if value == DELETION {
-            let is_kept = at.main >= self.compacted;
+        if value == TOMBSTONE {
+            // A compaction removes the tombstones before its revision.
+            let is_kept = change_id.main >= self.interrupted_compaction;
             return Ok(if is_kept { KeyVersion::Deletion } else { KeyVersion::Compacted });
         }
-        match KeyRecord::read(at, value, StoredValue::stored) {
+        match KeyRecord::read(change_id, value, StoredValue::stored) {
             Some(record) if record.value.is_readable() => Ok(KeyVersion::Put(record)),
             _ => Err(Unreadable),
         }
@@ -206,30 +235,32 @@ impl Format {
     }
 }
 
-/// Converts `view` to the B+tree of earlier releases. `write` gets pages with their file offset, the meta page last.
+/// Converts `view` to the B+tree of earlier releases. `write` gets pages with their file offset, the meta page last. The tree
+/// needs its records in key order: the tables before `REV_TABLE`, all changes by revision, the other tables, and then all
+/// versions by key (`KV_TABLE`).
 pub(super) fn build_tree<E: From<Box<Damage>>>(
     view: &View,
     mut write: impl FnMut(Piece) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut build = Build::default();
     let reader = view.snapshot();
-    let mut add = |key: &[u8], value: &[u8], is_counted| {
-        build.add(key, value, is_counted);
+    let mut add = |key: &[u8], value: &[u8], is_live_key| {
+        build.add(key, value, is_live_key);
         if build.ready_bytes() >= 1 << 20 { write(build.take_pages()) } else { Ok(()) }
     };
-    let mut tables = reader.cursor_in(&[], vec![REV])?;
+    let mut records_before_rev = reader.cursor_in(&[], vec![REV_TABLE])?;
     let mut record = Vec::new();
-    while let Some((key, value)) = tables.try_next()? {
+    while let Some((key, value)) = records_before_rev.try_next()? {
         add(key, value, false)?;
     }
     // The B+tree needs the tombstones at the compacted revision. Take them from the history: the index may have dropped them.
-    let mut deleted = Vec::new();
+    let mut tombstones = Vec::new();
     let mut cursor = reader.changes(Default::default())?;
     while let Some(change) = cursor.try_next()? {
         let id = ChangeId::from(change.id);
         record.clear();
         // A change's record begins with `t` for a tombstone, `p` for a put, or `v` and the length for a compressed put.
-        match Loaded::of_change(&change).map(|live| live.record.value) {
+        match LoadedKeyValue::of_change(&change).map(|live| live.record.value) {
             None => record.push(b't'),
             Some(value) if value.form() == ValueForm::Plain => record.push(b'p'),
             Some(value) => {
@@ -238,36 +269,37 @@ pub(super) fn build_tree<E: From<Box<Damage>>>(
             }
         }
         record.extend_from_slice(change.key);
-        add(&[REV].into_iter().chain(id_bytes(id)).collect::<Vec<_>>(), &record, false)?;
+        add(&[REV_TABLE].into_iter().chain(id_bytes(id)).collect::<Vec<_>>(), &record, false)?;
         if !change.is_live && id.main == view.finished_compaction() {
-            deleted.push(kv_key(change.key, id));
+            tombstones.push(kv_key(change.key, id));
         }
     }
-    let mut cursor = reader.cursor_at(&[REV])?;
+    let mut cursor = reader.cursor_at(&[REV_TABLE])?;
     while let Some((key, value)) = cursor.try_next()? {
         add(key, value, false)?;
     }
-    deleted.sort_unstable_by(|one, other| other.cmp(one));
+    // Sort in descending order, so that popping merges the tombstones into the versions in key order.
+    tombstones.sort_unstable_by(|one, other| other.cmp(one));
     let mut last_key = None;
     let mut cursor = reader.versions(&[])?;
     while let Some(entry) = cursor.try_next()? {
         let key = kv_key(entry.key, entry.id.into());
-        while let Some(before) = deleted.pop_if(|deleted| *deleted < key) {
-            add(&before, DELETION, false)?;
+        while let Some(tombstone) = tombstones.pop_if(|tombstone_key| *tombstone_key < key) {
+            add(&tombstone, TOMBSTONE, false)?;
         }
         let is_newest = last_key.replace(entry.key) != Some(entry.key);
-        let Some(live) = Live::of_entry(reader, entry) else {
-            add(&key, DELETION, false)?;
+        let Some(live) = LiveKeyValue::of_entry(reader, entry) else {
+            add(&key, TOMBSTONE, false)?;
             continue;
         };
         // Read this key version from the history, not the index: this function has already verified the history's copy.
-        let version = Loaded::known(reader, live.id)?.record;
-        version.write_numbers(live.id, &mut record);
+        let version = LoadedKeyValue::read_existing(reader, live.id)?.record;
+        version.encode_metadata(live.id, &mut record);
         record.extend_from_slice(version.value.stored_bytes());
         add(&key, &record, is_newest)?;
     }
-    for key in deleted.iter().rev() {
-        add(key, DELETION, false)?;
+    for key in tombstones.iter().rev() {
+        add(key, TOMBSTONE, false)?;
     }
     build.finish(view.stamp(), Format::of(view)).into_iter().try_for_each(write)
 }

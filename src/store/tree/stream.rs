@@ -6,7 +6,7 @@ use urd_base::ids::{Index, Term};
 use urd_base::numbers::{u32_at, u64_at};
 use urd_base::version::NEWER;
 
-use super::cell::RunRef;
+use super::cell::OverflowRef;
 use super::damage::Mismatch;
 use super::file::Format;
 use super::layout::{PAGE_BYTES, compare_checksums};
@@ -18,7 +18,7 @@ use crate::meta::Stamp;
 /// Size limit of one chunk of a snapshot stream. The receiver verifies and writes one chunk at a time.
 pub(super) const CHUNK_BYTES: usize = 512 << 10;
 /// Size of the sequence number with which each chunk of a snapshot stream begins.
-pub(super) const CHUNK_HEAD_BYTES: usize = 8;
+pub(super) const CHUNK_NUMBER_BYTES: usize = 8;
 
 /// The magic bytes with which the snapshot stream of a B+tree begins.
 pub(super) const MAGIC: [u8; 8] = *b"urd-copy";
@@ -77,24 +77,25 @@ impl Reference {
         Reference { shape: Shape::Node, page }
     }
 
-    fn run(run: RunRef) -> Reference {
-        Reference { shape: Shape::Run, page: run.page }
+    fn overflow(overflow: OverflowRef) -> Reference {
+        Reference { shape: Shape::Overflow, page: overflow.page }
     }
 }
 
 /// The children and overflow pages of a B+tree node, in the order in which they follow it in a snapshot stream.
 pub(super) fn references(node: &Node) -> impl DoubleEndedIterator<Item = Reference> + '_ {
-    (0..node.count()).flat_map(|index| {
-        let key = node.key(index).run().map(Reference::run);
-        let other = match node.kind() {
+    (0..node.cell_count()).flat_map(|index| {
+        let key_overflow = node.key(index).overflow().map(Reference::overflow);
+        let child_or_value_overflow = match node.kind() {
             Kind::Branch => Some(Reference::node(node.child(index))),
-            Kind::Leaf => node.record(index).value.run().map(Reference::run),
+            Kind::Leaf => node.record(index).value.overflow().map(Reference::overflow),
         };
-        key.into_iter().chain(other)
+        key_overflow.into_iter().chain(child_or_value_overflow)
     })
 }
 
 impl Header {
+    /// The header of a snapshot stream: magic bytes, the formats of the stream and of its pages, the tree's numbers, and a CRC.
     pub(super) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[MAGIC_AT..FORMAT_AT].copy_from_slice(&MAGIC);
@@ -126,10 +127,10 @@ impl Header {
         if magic != MAGIC {
             return Err(Mismatch::new("the beginning of a tree", magic.escape_ascii()));
         }
-        let framing = u32_at(bytes, FORMAT_AT);
-        refuse_newer("a stream of format", FORMAT, framing)?;
-        if framing != FORMAT {
-            return Err(Mismatch::new(format!("a stream of format {FORMAT}"), framing));
+        let stream_format = u32_at(bytes, FORMAT_AT);
+        refuse_newer("a stream of format", FORMAT, stream_format)?;
+        if stream_format != FORMAT {
+            return Err(Mismatch::new(format!("a stream of format {FORMAT}"), stream_format));
         }
         let format = u32_at(bytes, PAGE_FORMAT_AT);
         refuse_newer("pages of format", Format::NEWEST as u32, format)?;
@@ -162,7 +163,7 @@ fn refuse_newer(what: &str, newest: u32, found: u32) -> Result<(), Mismatch> {
 }
 
 /// Encodes the trailer of a snapshot stream with `pages` pages, except for the final checksum, which also covers these bytes.
-pub(super) fn end(pages: u64) -> [u8; END_CRC_AT] {
+pub(super) fn encode_trailer(pages: u64) -> [u8; END_CRC_AT] {
     let mut bytes = [0; END_CRC_AT];
     bytes[END_MAGIC_AT..END_PAGES_AT].copy_from_slice(&END_MAGIC);
     bytes[END_PAGES_AT..].copy_from_slice(&pages.to_le_bytes());

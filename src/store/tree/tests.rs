@@ -1,12 +1,12 @@
 //! Compares the tables, examples and rules of `FORMAT.md` with the code.
 
 use crate::meta::Stamp;
-use crate::tree::assemble::{Assembly, RUN_BYTES_MAX};
+use crate::tree::assemble::{Assembly, OVERFLOW_BYTES_MAX};
 use crate::tree::build::{Build, Piece};
 use crate::tree::cell::{
-    BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, CellValue, FLAG_COUNTED,
-    FLAG_KEY_IN_RUN, FLAG_VALUE_IN_RUN, KEY_LEN_AT, KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell,
-    RUN_REF_BYTES, RunRef, VALUE_LEN_AT,
+    BRANCH_CELL_HEADER_BYTES, BranchCell, CHILD_AT, CHILD_LIVE_KEYS_AT, CellKey, CellValue,
+    FLAG_KEY_OVERFLOWS, FLAG_LIVE_KEY, FLAG_VALUE_OVERFLOWS, KEY_LEN_AT, KEY_PREFIX_BYTES,
+    LEAF_CELL_HEADER_BYTES, LeafCell, OVERFLOW_REF_BYTES, OverflowRef, VALUE_LEN_AT,
 };
 use crate::tree::export::Export;
 use crate::tree::file::{
@@ -16,18 +16,21 @@ use crate::tree::file::{
 };
 use crate::tree::layout::FIRST_PAGE;
 use crate::tree::layout::{
-    PAGE_BYTES, TRAILER_BYTES, TRAILER_CRC_AT, TRAILER_PAGE_AT, TRAILER_ZERO_AT, seal, verify,
+    PAGE_BYTES, TRAILER_BYTES, TRAILER_CRC_AT, TRAILER_PAGE_AT, TRAILER_ZERO_AT, verify_trailer,
+    write_trailer,
 };
 use crate::tree::map::Map;
 use crate::tree::open::Tree;
 use crate::tree::page::{
-    BODY_BYTES, BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, CELLS_AT, COMMON_AT, COMMON_BYTES_MAX,
-    HEADER_BYTES, HEAP_START_AT, HOLES_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_RUN, Kind,
-    LEAF_KEY_BYTES_MAX, Node, SLOT_BYTES, SLOT_HEAD_AT, SLOT_OFFSET_AT, SUM_AT, TREND_AT,
-    USABLE_BYTES, VERSION_AT,
+    BODY_BYTES, BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, CELL_COUNT_AT, COMMON_BYTES_MAX,
+    HEADER_BYTES, HEAP_START_AT, HOLES_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, Kind,
+    LEAF_KEY_BYTES_MAX, LIVE_KEYS_AT, Node, PREFIX_LEN_AT, SLOT_BYTES, SLOT_HEAD_AT,
+    SLOT_OFFSET_AT, SPLIT_HINT_AT, USABLE_BYTES, VERSION_AT,
 };
 use crate::tree::page_id::PageId;
-use crate::tree::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, write_run};
+use crate::tree::run::{
+    OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, OVERFLOW_VERSION_AT, write_overflow_pages,
+};
 use crate::tree::{stream, untrusted};
 
 const FORMAT: &str = include_str!("FORMAT.md");
@@ -70,41 +73,41 @@ fn fields_of_leaves_and_branches() {
     assert_fields(
         &[
             (KIND_AT, "kind: 1 leaf, 2 branch"),
-            (COMMON_AT, "length of the common prefix"),
-            (CELLS_AT, "number of cells"),
+            (PREFIX_LEN_AT, "length of the common prefix"),
+            (CELL_COUNT_AT, "number of cells"),
             (HEAP_START_AT, "offset of the lowest cell or hole"),
             (HOLES_AT, "bytes in holes between cells"),
-            (SUM_AT, "counted records in the page, or beneath it"),
+            (LIVE_KEYS_AT, "counted records in the page, or beneath it"),
             (VERSION_AT, "version that wrote the page"),
-            (TREND_AT, "where cells were inserted recently"),
+            (SPLIT_HINT_AT, "where cells were inserted recently"),
         ],
         HEADER_BYTES,
     );
-    assert_eq!((KIND_LEAF, KIND_BRANCH, KIND_RUN), (1, 2, 3));
+    assert_eq!((KIND_LEAF, KIND_BRANCH, KIND_OVERFLOW), (1, 2, 3));
     assert_fields(&[(SLOT_HEAD_AT, "head"), (SLOT_OFFSET_AT, "offset of the cell")], SLOT_BYTES);
 }
 
 #[test]
 fn fields_of_cells() {
-    assert_eq!((FLAG_COUNTED, FLAG_KEY_IN_RUN, FLAG_VALUE_IN_RUN), (1, 2, 4));
+    assert_eq!((FLAG_LIVE_KEY, FLAG_KEY_OVERFLOWS, FLAG_VALUE_OVERFLOWS), (1, 2, 4));
     assert_fields(
         &[
             (0, "flags"),
             (KEY_LEN_AT, "length of the key part"),
             (VALUE_LEN_AT, "length of the value part"),
         ],
-        LEAF_HEAD_BYTES,
+        LEAF_CELL_HEADER_BYTES,
     );
     assert_fields(
         &[
             (0, "flags"),
             (KEY_LEN_AT, "length of the key part"),
             (CHILD_AT, "child page"),
-            (COUNTED_AT, "counted records beneath the child"),
+            (CHILD_LIVE_KEYS_AT, "counted records beneath the child"),
         ],
-        BRANCH_HEAD_BYTES,
+        BRANCH_CELL_HEADER_BYTES,
     );
-    assert_fields(&[(0, "first page of the run"), (8, "bytes of data in it")], RUN_REF_BYTES);
+    assert_fields(&[(0, "first page of the run"), (8, "bytes of data in it")], OVERFLOW_REF_BYTES);
 }
 
 #[test]
@@ -113,10 +116,10 @@ fn fields_of_runs() {
         &[
             (KIND_AT, "kind: 3"),
             (1, "zero"),
-            (RUN_LEN_AT, "bytes of data"),
-            (RUN_VERSION_AT, "version that wrote the run"),
+            (OVERFLOW_LEN_AT, "bytes of data"),
+            (OVERFLOW_VERSION_AT, "version that wrote the run"),
         ],
-        RUN_HEADER_BYTES,
+        OVERFLOW_HEADER_BYTES,
     );
 }
 
@@ -181,19 +184,19 @@ fn fields_of_a_stream() {
         stream::END_BYTES,
     );
     assert_documented(&format!("chunks of up to {} bytes", stream::CHUNK_BYTES));
-    assert_documented(&format!("number, from 0 on, in {} bytes", stream::CHUNK_HEAD_BYTES));
-    assert_documented(&format!("up to {RUN_BYTES_MAX} bytes of data"));
+    assert_documented(&format!("number, from 0 on, in {} bytes", stream::CHUNK_NUMBER_BYTES));
+    assert_documented(&format!("up to {OVERFLOW_BYTES_MAX} bytes of data"));
 }
 
 #[test]
 fn a_page_is_valid_only_in_its_place() {
     let mut page = vec![7; 2 * PAGE_BYTES];
-    seal(PageId(300), &mut page);
-    assert_eq!(verify(PageId(300), &page), Ok(()));
-    assert_eq!(verify(PageId(301), &page).unwrap_err().found, "page 300");
+    write_trailer(PageId(300), &mut page);
+    assert_eq!(verify_trailer(PageId(300), &page), Ok(()));
+    assert_eq!(verify_trailer(PageId(301), &page).unwrap_err().found, "page 300");
     for at in 0..page.len() {
         page[at] ^= 0x10;
-        assert!(verify(PageId(300), &page).is_err(), "a flipped bit at {at}");
+        assert!(verify_trailer(PageId(300), &page).is_err(), "a flipped bit at {at}");
         page[at] ^= 0x10;
     }
 }
@@ -201,8 +204,12 @@ fn a_page_is_valid_only_in_its_place() {
 /// A branch whose children are the pages 5 and 6.
 fn branch_of_two() -> Node {
     let mut branch = Node::new(Kind::Branch, 9);
-    branch.push_child(&BranchCell { key: CellKey::EMPTY, child: PageId(5), counted: 10 });
-    branch.push_child(&BranchCell { key: CellKey::Inline(b"kv/m"), child: PageId(6), counted: 7 });
+    branch.push_child(&BranchCell { key: CellKey::EMPTY, child: PageId(5), live_keys: 10 });
+    branch.push_child(&BranchCell {
+        key: CellKey::Inline(b"kv/m"),
+        child: PageId(6),
+        live_keys: 7,
+    });
     branch
 }
 
@@ -210,10 +217,10 @@ fn branch_of_two() -> Node {
 fn a_separator_ends_within_its_page() {
     let branch = branch_of_two();
     let mut body = *branch.body();
-    assert!(untrusted::node(FIRST_PAGE, &body).is_ok());
+    assert!(untrusted::validate_node(FIRST_PAGE, &body).is_ok());
     // The first cell is at the end of the page.
-    body[branch.slot(0) + KEY_LEN_AT] = 1;
-    let damage = untrusted::node(FIRST_PAGE, &body).err().expect("one byte too long");
+    body[branch.cell_offset(0) + KEY_LEN_AT] = 1;
+    let damage = untrusted::validate_node(FIRST_PAGE, &body).err().expect("one byte too long");
     assert_eq!(damage.expected, "a child within the page");
 }
 
@@ -229,12 +236,12 @@ fn only_the_root_may_be_an_empty_leaf() {
             pages: 0,
             stamp: Stamp::default(),
         };
-        let mut chunk = vec![0; stream::CHUNK_HEAD_BYTES];
+        let mut chunk = vec![0; stream::CHUNK_NUMBER_BYTES];
         chunk.extend(header.encode());
         for (id, node) in pages {
             node.write(*id, &mut chunk);
         }
-        Assembly::default().take(&chunk)
+        Assembly::default().add_chunk(&chunk)
     };
     let empty = Node::new(Kind::Leaf, 9);
     receive(&[(PageId(5), &empty)]).unwrap();
@@ -268,13 +275,15 @@ fn a_deep_tree_is_built_sent_and_received() {
         let meta = Meta::decode(PageId(1), map.meta_page(PageId(1)).unwrap()).unwrap();
         let tree = Tree { map, meta };
         assert_eq!((tree.verify(), meta.depth), (Ok(()), depth), "keys of {key_bytes} bytes");
-        assert!(tree.records(&[]).eq(records.iter().map(|(key, value)| (&key[..], &value[..]))));
+        assert!(
+            tree.records_from(&[]).eq(records.iter().map(|(key, value)| (&key[..], &value[..])))
+        );
 
         let mut export = Export::new(tree).in_chunks_of(3000);
         let mut assembly = Assembly::default();
         let mut pieces = Vec::new();
         while let Some(chunk) = export.next_chunk().unwrap() {
-            pieces.push(assembly.take(&chunk).unwrap());
+            pieces.push(assembly.add_chunk(&chunk).unwrap());
         }
         pieces.extend(assembly.finish().unwrap());
         assert!(file_of(pieces) == file, "keys of {key_bytes} bytes");
@@ -290,15 +299,15 @@ fn dump(bytes: &[u8], parts: &[(usize, usize)]) -> String {
 #[test]
 fn example_leaf() {
     let mut leaf = Node::new(Kind::Leaf, 9);
-    let run = RunRef { page: PageId(77), len: 5000 };
+    let run = OverflowRef { page: PageId(77), len: 5000 };
     let records = [
         ("kv/a", true, CellValue::Inline(b"1")),
         ("kv/bcdef", false, CellValue::Inline(b"22")),
-        ("kv/c", true, CellValue::Run(run)),
+        ("kv/c", true, CellValue::Overflow(run)),
     ];
-    for (key, counted, value) in records {
+    for (key, is_live_key, value) in records {
         let key = CellKey::Inline(key.as_bytes());
-        leaf.push_record(&LeafCell { counted, key, value });
+        leaf.push_record(&LeafCell { is_live_key, key, value });
     }
     let start = leaf.heap_start();
     let parts = [(0, 8), (8, 26), (26, 32), (32, 38), (38, 44), (start, start + 21)];
@@ -318,6 +327,6 @@ fn example_branch() {
 #[test]
 fn example_run() {
     let mut bytes = Vec::new();
-    write_run(b"long", 9, FIRST_PAGE, &mut bytes);
+    write_overflow_pages(b"long", 9, FIRST_PAGE, &mut bytes);
     assert_documented(&dump(&bytes, &[(0, 8), (8, 16), (16, 20)]));
 }

@@ -1,58 +1,63 @@
 //! Checks that the bytes of a page can be read safely, if another process may have written them.
 //!
 //! All other code trusts a page's offsets and lengths; wrong ones would end the process. A checksum does not help against a
-//! sender that computes one. So pages of a stream pass [`node`] first, and so do pages of a file that is searched for
+//! sender that computes one. So pages of a stream pass [`validate_node`] first, and so do pages of a file that is searched for
 //! damage (`verify`).
 //!
 //! This module checks each page alone. `assemble` checks how keys and pages fit together.
 
 use super::cell::{
-    BRANCH_HEAD_BYTES, FLAG_COUNTED, FLAG_KEY_IN_RUN, FLAG_VALUE_IN_RUN, KEY_LEN_AT,
-    KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, RUN_REF_BYTES, VALUE_LEN_AT,
+    BRANCH_CELL_HEADER_BYTES, FLAG_KEY_OVERFLOWS, FLAG_LIVE_KEY, FLAG_VALUE_OVERFLOWS, KEY_LEN_AT,
+    KEY_PREFIX_BYTES, LEAF_CELL_HEADER_BYTES, OVERFLOW_REF_BYTES, VALUE_LEN_AT,
 };
-use super::damage::{Damage, ensure, show};
+use super::damage::{Damage, ensure, quote_key};
 use super::layout::u16_at;
 use super::page::{
-    BODY_BYTES, CELL_BYTES_MAX, CELLS_AT, COMMON_AT, COMMON_BYTES_MAX, HEADER_BYTES, HEAP_START_AT,
-    HOLES_AT, Head, KIND_AT, KIND_BRANCH, KIND_LEAF, Kind, Node, SLOT_BYTES, SLOT_OFFSET_AT,
-    USABLE_BYTES,
+    BODY_BYTES, CELL_BYTES_MAX, CELL_COUNT_AT, COMMON_BYTES_MAX, HEADER_BYTES, HEAP_START_AT,
+    HOLES_AT, Head, KIND_AT, KIND_BRANCH, KIND_LEAF, Kind, Node, PREFIX_LEN_AT, SLOT_BYTES,
+    SLOT_OFFSET_AT, USABLE_BYTES,
 };
 use super::page_id::PageId;
 
 /// Validates the leaf or branch in `body`, without looking at other pages. `page` is its id, for error messages.
-pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, Damage> {
+pub(super) fn validate_node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, Damage> {
     let kind = body[KIND_AT];
     ensure!([KIND_LEAF, KIND_BRANCH].contains(&kind), page, "a leaf or a branch", kind);
-    let common = usize::from(body[COMMON_AT]);
+    let prefix_len = usize::from(body[PREFIX_LEN_AT]);
     ensure!(
-        common <= COMMON_BYTES_MAX,
+        prefix_len <= COMMON_BYTES_MAX,
         page,
         format!("a common prefix up to {COMMON_BYTES_MAX}"),
-        common
+        prefix_len
     );
-    let cells = u16_at(body, CELLS_AT);
-    let start = u16_at(body, HEAP_START_AT);
-    let slots_end = HEADER_BYTES + cells * SLOT_BYTES;
-    ensure!(slots_end <= BODY_BYTES, page, "slots within the page", format!("{cells} cells"));
+    let cell_count = u16_at(body, CELL_COUNT_AT);
+    // A page has its header, one slot for each cell, a free gap, and then the heap of cells, which may have holes.
+    let heap_start = u16_at(body, HEAP_START_AT);
+    let slots_end = HEADER_BYTES + cell_count * SLOT_BYTES;
+    ensure!(slots_end <= BODY_BYTES, page, "slots within the page", format!("{cell_count} cells"));
     ensure!(
-        (slots_end..=BODY_BYTES).contains(&start),
+        (slots_end..=BODY_BYTES).contains(&heap_start),
         page,
         format!("cells from {slots_end} on, up to {BODY_BYTES}"),
-        start
+        heap_start
     );
-    let gap = start - slots_end;
-    let holes = u16_at(body, HOLES_AT);
-    ensure!(gap + holes <= USABLE_BYTES, page, "holes within the page", holes);
-    for cell in 0..cells {
-        let at = u16_at(body, HEADER_BYTES + cell * SLOT_BYTES + SLOT_OFFSET_AT);
-        let bytes = match body.get(at..) {
-            Some(bytes) if at >= start => bytes,
+    let gap_bytes = heap_start - slots_end;
+    let hole_bytes = u16_at(body, HOLES_AT);
+    ensure!(gap_bytes + hole_bytes <= USABLE_BYTES, page, "holes within the page", hole_bytes);
+    for cell in 0..cell_count {
+        let offset = u16_at(body, HEADER_BYTES + cell * SLOT_BYTES + SLOT_OFFSET_AT);
+        let bytes = match body.get(offset..) {
+            Some(bytes) if offset >= heap_start => bytes,
             _ => {
-                let expected = format!("a cell from {start} on, up to {BODY_BYTES}");
-                return Err(Damage::new(page, expected, at));
+                let expected = format!("a cell from {heap_start} on, up to {BODY_BYTES}");
+                return Err(Damage::new(page, expected, offset));
             }
         };
-        if kind == KIND_LEAF { leaf_cell(page, bytes)? } else { branch_cell(page, bytes)? }
+        if kind == KIND_LEAF {
+            check_leaf_cell(page, bytes)?
+        } else {
+            check_branch_cell(page, bytes)?
+        }
     }
     let node = Box::new(Node::from_body(*body));
     check_layout(page, &node)?;
@@ -61,50 +66,66 @@ pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, D
 }
 
 /// Validates the flags and lengths of a leaf page's record. `bytes` runs from the record to the end of the page.
-fn leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
-    ensure!(bytes.len() >= LEAF_HEAD_BYTES, page, "a record", "the end of the page");
+fn check_leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
+    ensure!(bytes.len() >= LEAF_CELL_HEADER_BYTES, page, "a record", "the end of the page");
     let flags = bytes[0];
     let value_len = u16_at(bytes, VALUE_LEN_AT);
-    let known = FLAG_COUNTED | FLAG_KEY_IN_RUN | FLAG_VALUE_IN_RUN;
-    ensure!(flags & !known == 0, page, "a record's flags", flags);
-    let is_run = flags & FLAG_VALUE_IN_RUN != 0;
-    ensure!(!is_run || value_len == RUN_REF_BYTES, page, "a run reference", value_len);
-    let key_len = key_len(page, bytes)?;
-    let end = LEAF_HEAD_BYTES + key_len + value_len;
+    let known_flags = FLAG_LIVE_KEY | FLAG_KEY_OVERFLOWS | FLAG_VALUE_OVERFLOWS;
+    ensure!(flags & !known_flags == 0, page, "a record's flags", flags);
+    let value_overflows = flags & FLAG_VALUE_OVERFLOWS != 0;
+    ensure!(
+        !value_overflows || value_len == OVERFLOW_REF_BYTES,
+        page,
+        "a run reference",
+        value_len
+    );
+    let key_len = checked_key_len(page, bytes)?;
+    let end = LEAF_CELL_HEADER_BYTES + key_len + value_len;
     ensure!(end <= bytes.len(), page, "a record within the page", end);
     Ok(())
 }
 
 /// Validates the flags and length of a branch page's pointer to a child. `bytes` runs from that cell to the end of the page.
-fn branch_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
-    ensure!(bytes.len() >= BRANCH_HEAD_BYTES, page, "a child", "the end of the page");
-    ensure!(bytes[0] & !FLAG_KEY_IN_RUN == 0, page, "a child's flags", bytes[0]);
-    let end = BRANCH_HEAD_BYTES + key_len(page, bytes)?;
+fn check_branch_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
+    ensure!(bytes.len() >= BRANCH_CELL_HEADER_BYTES, page, "a child", "the end of the page");
+    ensure!(bytes[0] & !FLAG_KEY_OVERFLOWS == 0, page, "a child's flags", bytes[0]);
+    let end = BRANCH_CELL_HEADER_BYTES + checked_key_len(page, bytes)?;
     ensure!(end <= bytes.len(), page, "a child within the page", end);
     Ok(())
 }
 
 /// Length of the key in a page's record (`cell`). Fails if a key that is stored in overflow pages has any other length there than
 /// its inline prefix plus the reference to those pages.
-fn key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
-    const IN_RUN: usize = KEY_PREFIX_BYTES + RUN_REF_BYTES;
-    let is_run = cell[0] & FLAG_KEY_IN_RUN != 0;
+fn checked_key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
+    const LONG_KEY_CELL_BYTES: usize = KEY_PREFIX_BYTES + OVERFLOW_REF_BYTES;
+    let key_overflows = cell[0] & FLAG_KEY_OVERFLOWS != 0;
     let len = u16_at(cell, KEY_LEN_AT);
-    ensure!(!is_run || len == IN_RUN, page, format!("a key part of {IN_RUN} bytes"), len);
+    ensure!(
+        !key_overflows || len == LONG_KEY_CELL_BYTES,
+        page,
+        format!("a key part of {LONG_KEY_CELL_BYTES} bytes"),
+        len
+    );
     Ok(len)
 }
 
 /// Checks that each key begins with the page's common prefix, and that the page's slot array has a correct copy of the four key
 /// bytes after that prefix.
 fn check_heads(id: PageId, node: &Node) -> Result<(), Damage> {
-    let common = node.common_len();
-    let first = usize::from(node.kind() == Kind::Branch);
-    for index in first..node.count() {
-        let key = node.key(index).part();
-        let other = node.key(first).part();
-        let shares = key.len() >= common && key[..common] == other[..common];
-        ensure!(shares, id, format!("{common} first bytes as {}", show(other)), show(key));
-        let expected = Head::new(key, common);
+    let prefix_len = node.common_prefix_len();
+    // The first cell of a branch has no key.
+    let first_index = usize::from(node.kind() == Kind::Branch);
+    for index in first_index..node.cell_count() {
+        let key = node.key(index).inline_bytes();
+        let first_key = node.key(first_index).inline_bytes();
+        let has_prefix = key.len() >= prefix_len && key[..prefix_len] == first_key[..prefix_len];
+        ensure!(
+            has_prefix,
+            id,
+            format!("{prefix_len} first bytes as {}", quote_key(first_key)),
+            quote_key(key)
+        );
+        let expected = Head::new(key, prefix_len);
         let found = node.head(index);
         ensure!(found == expected, id, format!("{expected:?}"), format!("{found:?}"));
     }
@@ -113,18 +134,34 @@ fn check_heads(id: PageId, node: &Node) -> Result<(), Damage> {
 
 /// Checks that the records (cells) of a page do not overlap, and that the page header's count of used bytes matches them.
 fn check_layout(id: PageId, node: &Node) -> Result<(), Damage> {
-    let mut cells: Vec<(usize, usize)> =
-        (0..node.count()).map(|at| (node.slot(at), node.cell_len(at))).collect();
-    let used: usize = cells.iter().map(|(_, len)| len + SLOT_BYTES).sum();
-    ensure!(used == node.used_bytes(), id, format!("{used} bytes in use"), node.used_bytes());
-    ensure!(used <= USABLE_BYTES, id, format!("up to {USABLE_BYTES} bytes in use"), used);
+    let mut cells: Vec<(usize, usize)> = (0..node.cell_count())
+        .map(|index| (node.cell_offset(index), node.cell_len(index)))
+        .collect();
+    let used_bytes: usize = cells.iter().map(|(_, len)| len + SLOT_BYTES).sum();
+    ensure!(
+        used_bytes == node.used_bytes(),
+        id,
+        format!("{used_bytes} bytes in use"),
+        node.used_bytes()
+    );
+    ensure!(
+        used_bytes <= USABLE_BYTES,
+        id,
+        format!("up to {USABLE_BYTES} bytes in use"),
+        used_bytes
+    );
     cells.sort_unstable();
-    let mut end = node.heap_start();
-    for (at, len) in cells {
-        ensure!(at >= end, id, format!("a cell at {end} or later"), at);
+    let mut previous_end = node.heap_start();
+    for (offset, len) in cells {
+        ensure!(offset >= previous_end, id, format!("a cell at {previous_end} or later"), offset);
         ensure!(len <= CELL_BYTES_MAX, id, format!("a cell up to {CELL_BYTES_MAX} bytes"), len);
-        end = at + len;
+        previous_end = offset + len;
     }
-    ensure!(end <= node.body().len(), id, "cells within the page", format!("one up to {end}"));
+    ensure!(
+        previous_end <= node.body().len(),
+        id,
+        "cells within the page",
+        format!("one up to {previous_end}")
+    );
     Ok(())
 }

@@ -6,7 +6,7 @@ use urd_engine::{CHECKPOINT_FILE, Damage, Engine, EngineError, StagedStore};
 use urd_wal::disk::{Disk, ReadDisk};
 
 use super::open::{Tree, open};
-use super::records::FromTree;
+use super::records::TreeConverter;
 
 const MEGABYTE: u64 = 1_000_000;
 
@@ -31,13 +31,14 @@ pub(crate) async fn convert_directory<D: Disk>(
     convert(disk, tree, free_bytes, step_bytes).await?.install().await
 }
 
-/// Converts the tree in `disk` in memory. May add to `warnings`.
+/// Reads the directory of an earlier release without changing it: converts its B+tree to an engine in memory. Adds to `warnings`
+/// if the tree's last checkpoint was interrupted.
 pub(crate) async fn read_directory<D: ReadDisk>(
     disk: &D,
     warnings: &mut Vec<String>,
 ) -> Result<Engine, EngineError> {
     match open(disk, CHECKPOINT_FILE, warnings).await? {
-        Some(tree) => in_memory(tree),
+        Some(tree) => convert_in_memory(tree),
         None => Ok(Engine::new()),
     }
 }
@@ -52,13 +53,14 @@ pub enum CheckpointFile {
     Unknown,
 }
 
-/// Reads `name`, a copy of a checkpoint file, without any other file. Fails if it has data, and they are damaged.
+/// Reads `name`, a copy of a checkpoint file, without the other files of its directory. An earlier release's B+tree has all data,
+/// and fails if they are damaged. This release's manifest only lists other files.
 pub async fn read_checkpoint_file<D: ReadDisk>(
     disk: &D,
     name: &str,
 ) -> Result<CheckpointFile, EngineError> {
     Ok(match open(disk, name, &mut Vec::new()).await {
-        Ok(Some(tree)) => CheckpointFile::Whole(Box::new(in_memory(tree)?)),
+        Ok(Some(tree)) => CheckpointFile::Whole(Box::new(convert_in_memory(tree)?)),
         // The engine's manifest begins like a tree, with a higher format number.
         Err(EngineError::Newer { .. }) => CheckpointFile::List,
         Ok(None) | Err(_) => CheckpointFile::Unknown,
@@ -66,24 +68,24 @@ pub async fn read_checkpoint_file<D: ReadDisk>(
 }
 
 /// Converts a tree into an engine, without writing a file.
-fn in_memory(tree: Tree) -> Result<Engine, EngineError> {
+fn convert_in_memory(tree: Tree) -> Result<Engine, EngineError> {
     let mut engine = Engine::new();
-    let is_copied = verified(tree)?.step(&mut engine, u64::MAX)?;
+    let is_copied = verify_for_conversion(tree)?.step(&mut engine, u64::MAX)?;
     assert!(is_copied, "invariant: a step without a limit copies all");
     engine.publish();
     Ok(engine)
 }
 
 /// Opens a tree that this process has just written.
-pub(super) async fn open_written<D: Disk>(disk: &D, name: &str) -> Result<Tree, EngineError> {
+pub(super) async fn open_just_written<D: Disk>(disk: &D, name: &str) -> Result<Tree, EngineError> {
     open(disk, name, &mut Vec::new()).await?.ok_or_else(|| {
         Damage::at(&disk.path(name), 0, "the meta page that was just written is not valid").into()
     })
 }
 
-fn verified(tree: Tree) -> Result<FromTree, EngineError> {
+fn verify_for_conversion(tree: Tree) -> Result<TreeConverter, EngineError> {
     tree.verify().map_err(|damage| tree.failure(&damage))?;
-    FromTree::new(tree)
+    TreeConverter::new(tree)
 }
 
 /// Converts an earlier release's B+tree into engine files, beside the existing files. After an error the new ones are removed.
@@ -97,29 +99,31 @@ pub(super) async fn convert<D: Disk>(
         bytes = tree.bytes(),
         "verifying the data of an earlier release, to convert them"
     );
-    let measure = move || verified(tree).map(|source| (source.bytes_needed(), source));
-    let (needed, source) = disk.compute(measure).await?;
-    if needed > free_bytes {
-        let needed = needed.div_ceil(MEGABYTE);
+    let measure = move || verify_for_conversion(tree).map(|source| (source.bytes_needed(), source));
+    let (needed_bytes, source) = disk.compute(measure).await?;
+    if needed_bytes > free_bytes {
+        let needed = needed_bytes.div_ceil(MEGABYTE);
         let free = free_bytes / MEGABYTE;
         let text = format!(
             "that needs up to {needed} MB, and {free} MB are free. Free some space, or enlarge the volume. Nothing was changed"
         );
-        let source = io::Error::new(io::ErrorKind::StorageFull, text);
-        return Err(EngineError::of(disk, "convert", CHECKPOINT_FILE)(source));
+        let error = io::Error::new(io::ErrorKind::StorageFull, text);
+        return Err(EngineError::of(disk, "convert", CHECKPOINT_FILE)(error));
     }
-    tracing::info!(needed_bytes = needed, "converting the data of an earlier release");
-    StagedStore::build(disk, async |engine| copy(disk, source, engine, step_bytes).await).await
+    tracing::info!(needed_bytes, "converting the data of an earlier release");
+    StagedStore::build(disk, async |engine| copy_records(disk, source, engine, step_bytes).await)
+        .await
 }
 
 /// Copies a tree's records into `engine`, about `step_bytes` at a time. Checkpoints between the steps bound the memory.
-async fn copy<D: Disk>(
+async fn copy_records<D: Disk>(
     disk: &D,
-    mut source: FromTree,
+    mut source: TreeConverter,
     mut engine: Engine,
     step_bytes: u64,
 ) -> Result<Engine, EngineError> {
     loop {
+        // The step may run on another thread, so it takes the source and the engine, and gives them back.
         let step =
             move || source.step(&mut engine, step_bytes).map(|is_done| (is_done, source, engine));
         let is_done;

@@ -14,18 +14,25 @@ impl Tree {
     pub(super) fn verify(&self) -> Result<(), Damage> {
         let mut seen = vec![false; self.map.end().0 as usize];
         let mut records = 0;
-        let mut waiting = vec![(Shape::Node, self.meta.root, self.meta.depth)];
-        while let Some((shape, id, depth)) = waiting.pop() {
-            self.map.verified(shape, id)?;
+        // Each page comes with the number of levels from it down to the leaves, itself included.
+        let mut pending_pages = vec![(Shape::Node, self.meta.root, self.meta.depth)];
+        while let Some((shape, id, levels_left)) = pending_pages.pop() {
+            self.map.verified_pages(shape, id)?;
             let was_seen = std::mem::replace(&mut seen[id.0 as usize], true);
             ensure!(!was_seen, id, "one reference to the page", "two");
             if shape == Shape::Node {
                 let node = self.map.node(id);
-                untrusted::node(id, node.body())?;
+                untrusted::validate_node(id, node.body())?;
                 let is_leaf = node.kind() == super::page::Kind::Leaf;
-                ensure!(is_leaf == (depth == 1), id, format!("{depth} levels from here"), "others");
-                records += if is_leaf { node.count() as u64 } else { 0 };
-                waiting.extend(references(node).rev().map(|it| (it.shape, it.page, depth - 1)));
+                ensure!(
+                    is_leaf == (levels_left == 1),
+                    id,
+                    format!("{levels_left} levels from here"),
+                    "others"
+                );
+                records += if is_leaf { node.cell_count() as u64 } else { 0 };
+                pending_pages
+                    .extend(references(node).rev().map(|it| (it.shape, it.page, levels_left - 1)));
             }
         }
         ensure!(

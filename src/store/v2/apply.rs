@@ -15,13 +15,13 @@ use super::meta::{Counts, Ends, Numbers};
 use super::path::V2Path;
 use super::record::{Record, is_dir};
 use super::request::{Action, Expiry, V2Request};
-use crate::failure::{RequestFailure, separate};
+use crate::failure::{RequestFailure, separate_damage};
 use crate::work::{self, spend};
 
 /// As in etcd, a set or create ignores an expiration before this time (the year 2000, in Unix nanoseconds).
 const EXPIRATION_MIN: i64 = 946_684_800 * 1_000_000_000;
 /// A v2 directory's contents are removed in groups of this many nodes, which bounds the memory for their names.
-const REMOVED_PER_ROUND: usize = 256;
+const REMOVED_PER_BATCH: usize = 256;
 
 /// Path of a node that is stored beside v2's users and roles. Its value is [`AUTH_IS_ENABLED`] while v2's authentication is on.
 pub const AUTH_ENABLED: &str = "/enabled";
@@ -31,11 +31,11 @@ pub const AUTH_IS_ENABLED: &str = "true";
 #[derive(Debug, Default)]
 pub(crate) struct V2Progress {
     /// The key prefix of a removed directory whose contents are still to be removed.
-    content: Option<Vec<u8>>,
+    pending_contents: Option<Vec<u8>>,
     outcome: Option<Box<Outcome>>,
     /// Number of `expire` events that the current expiry request has added.
-    events: u64,
-    removed: u64,
+    expire_events: u64,
+    removed_nodes: u64,
 }
 
 impl V2Progress {
@@ -48,12 +48,19 @@ impl V2Progress {
         request: &V2Request,
         work: &mut usize,
     ) -> Poll<Checked<Box<Outcome>>> {
+        // With an outcome, this call continues a paused request, which has only a directory's contents left to remove.
         if self.outcome.is_none() {
             let now = request.now;
-            let bound = request.history;
-            let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
-            let outcome = separate(change.request(request))?;
-            numbers.counts.of(request.action()).count(outcome.is_ok());
+            let history_events_max = request.history;
+            let mut writer = NodeWriter {
+                engine,
+                numbers,
+                now,
+                history_events_max,
+                pending_contents: &mut self.pending_contents,
+            };
+            let outcome = separate_damage(writer.apply_request(request))?;
+            numbers.counts.for_action(request.action()).count(outcome.is_ok());
             // This node says whether v2's authentication is enabled. The flag is cached, since every request needs it.
             if request.auth
                 && outcome.is_ok()
@@ -61,15 +68,16 @@ impl V2Progress {
             {
                 numbers.auth_enabled = request.value == AUTH_IS_ENABLED;
             }
-            spend(work, work::OPERATION + request.value.len());
+            spend(work, work::OPERATION_COST + request.value.len());
             self.outcome = Some(Box::new(outcome));
         }
-        ready!(self.remove_content(engine, work))?;
+        ready!(self.remove_pending_contents(engine, work))?;
         Poll::Ready(Ok(self.outcome.take().expect("invariant: it was set above")))
     }
 
-    /// Removes expired v2 nodes, and pauses when `work` is spent. Returns the number of `expire` events that it has added.
-    pub(crate) fn expire(
+    /// Removes expired v2 nodes, the earliest first, until `request.nodes_max` are removed. A directory's contents count too.
+    /// Pauses when `work` is spent. Returns the number of `expire` events that it has added.
+    pub(crate) fn expire_nodes(
         &mut self,
         engine: &mut Engine,
         numbers: &mut Numbers,
@@ -77,48 +85,62 @@ impl V2Progress {
         work: &mut usize,
     ) -> Poll<Checked<u64>> {
         loop {
-            ready!(self.remove_content(engine, work))?;
+            ready!(self.remove_pending_contents(engine, work))?;
             if *work == 0 {
                 return Poll::Pending;
             }
-            if self.removed >= request.nodes_max {
-                return Poll::Ready(Ok(self.events));
+            if self.removed_nodes >= request.nodes_max {
+                return Poll::Ready(Ok(self.expire_events));
             }
             let now = request.cutoff;
-            let bound = request.history;
-            let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
-            let Some(path) = change.expire_first()? else { return Poll::Ready(Ok(self.events)) };
-            spend(work, work::DELETED_KEY + path.as_str().len());
-            self.removed += 1;
-            self.events += 1;
+            let history_events_max = request.history;
+            let mut writer = NodeWriter {
+                engine,
+                numbers,
+                now,
+                history_events_max,
+                pending_contents: &mut self.pending_contents,
+            };
+            let Some(path) = writer.expire_first()? else {
+                return Poll::Ready(Ok(self.expire_events));
+            };
+            spend(work, work::DELETED_KEY_COST + path.as_str().len());
+            self.removed_nodes += 1;
+            self.expire_events += 1;
         }
     }
 
     /// Removes the nodes below the directory that was just removed, if any. `Pending` if the budget `work` runs out first.
-    fn remove_content(&mut self, engine: &mut Engine, work: &mut usize) -> Poll<Checked<()>> {
-        while let Some(begin) = &self.content {
+    fn remove_pending_contents(
+        &mut self,
+        engine: &mut Engine,
+        work: &mut usize,
+    ) -> Poll<Checked<()>> {
+        while let Some(prefix) = &self.pending_contents {
             if *work == 0 {
                 return Poll::Pending;
             }
-            let mut round = Vec::new();
-            let mut records = engine.cursor_in(begin, keys::after_all(begin))?;
-            while round.len() < REMOVED_PER_ROUND
+            // Collect a batch of nodes first, since the cursor borrows the engine. Each may also have a record in the table of
+            // expirations.
+            let mut batch = Vec::new();
+            let mut records = engine.cursor_in(prefix, keys::prefix_end(prefix))?;
+            while batch.len() < REMOVED_PER_BATCH
                 && let Some((key, value)) = records.try_next()?
             {
-                let record = Record::known(value);
-                spend(work, work::DELETED_KEY + key.len() + value.len());
-                round.push((key.to_vec(), record.expiring_key(key)));
+                let record = Record::decode_or_panic(value);
+                spend(work, work::DELETED_KEY_COST + key.len() + value.len());
+                batch.push((key.to_vec(), record.expiring_key(key)));
                 if *work == 0 {
                     break;
                 }
             }
-            if round.is_empty() {
-                self.content = None;
+            if batch.is_empty() {
+                self.pending_contents = None;
             }
-            self.removed += round.len() as u64;
-            for (key, expiring) in round {
-                if let Some(expiring) = expiring {
-                    engine.remove(&expiring)?;
+            self.removed_nodes += batch.len() as u64;
+            for (key, expiring_key) in batch {
+                if let Some(expiring_key) = expiring_key {
+                    engine.remove(&expiring_key)?;
                 }
                 engine.remove(&key)?;
             }
@@ -128,7 +150,8 @@ impl V2Progress {
 }
 
 impl Counts {
-    fn of(&mut self, action: Action) -> &mut Ends {
+    /// The counters of successful and failed requests that `/v2/stats/store` reports for `action`.
+    fn for_action(&mut self, action: Action) -> &mut Ends {
         match action {
             Action::Set => &mut self.sets,
             Action::Create | Action::CreateInOrder => &mut self.creates,
@@ -141,18 +164,19 @@ impl Counts {
 }
 
 /// Applies one v2 request to the engine's tables.
-struct Change<'a> {
+struct NodeWriter<'a> {
     engine: &'a mut Engine,
     numbers: &'a mut Numbers,
     now: i64,
-    bound: u64,
+    history_events_max: u64,
     /// The key prefix of a removed directory whose contents are still to be removed.
-    content: &'a mut Option<Vec<u8>>,
+    pending_contents: &'a mut Option<Vec<u8>>,
 }
 
-impl Change<'_> {
-    fn request(&mut self, request: &V2Request) -> Result<V2Event, RequestFailure<Error>> {
-        let path = request.target(self.next_index());
+impl NodeWriter<'_> {
+    /// Applies a v2 write to the node that it names, and returns its event.
+    fn apply_request(&mut self, request: &V2Request) -> Result<V2Event, RequestFailure<Error>> {
+        let path = request.target_path(self.next_index());
         if path.is_too_long() {
             return Err(self.error(ErrorCode::InvalidField, "the key is too long").into());
         }
@@ -186,27 +210,28 @@ impl Change<'_> {
         path: &V2Path,
         request: &V2Request,
     ) -> Result<V2Event, RequestFailure<Error>> {
-        let found = match separate(self.find(path))? {
-            Ok(found) => Some(found),
+        let existing = match separate_damage(self.find(path))? {
+            Ok(existing) => Some(existing),
             Err(error) if error.code == ErrorCode::KeyNotFound && !request.refresh => None,
             Err(error) => return Err(error.into()),
         };
-        if found.as_ref().is_some_and(|found| found.dir) {
+        if existing.as_ref().is_some_and(|existing| existing.dir) {
             return Err(self.error(ErrorCode::NotFile, path.as_str()).into());
         }
         let mut record = self.new_record(request);
-        if let Some(found) = &found {
+        if let Some(existing) = &existing {
             if request.refresh && !request.dir {
-                record.value = found.value.clone();
+                record.value = existing.value.clone();
             }
-            self.forget_expiration(path, found)?;
+            self.remove_expiration(path, existing)?;
         } else {
             self.make_directories(path)?;
         }
-        let prev_node = found.map(|found| found.node(path.as_str(), self.now));
-        Ok(self.write(EventAction::Set, path, &record, prev_node, request.refresh)?)
+        let prev_node = existing.map(|existing| existing.to_node(path.as_str(), self.now));
+        Ok(self.write_node(EventAction::Set, path, &record, prev_node, request.refresh)?)
     }
 
+    /// Creates a node with its missing directories. Fails if it exists.
     fn create(
         &mut self,
         path: &V2Path,
@@ -217,7 +242,7 @@ impl Change<'_> {
         }
         self.make_directories(path)?;
         let record = self.new_record(request);
-        Ok(self.write(EventAction::Create, path, &record, None, false)?)
+        Ok(self.write_node(EventAction::Create, path, &record, None, false)?)
     }
 
     /// The record of a node that `request` creates. As in etcd, an expiration before the year 2000 is ignored.
@@ -232,121 +257,127 @@ impl Change<'_> {
         }
     }
 
+    /// Changes the value and the expiration of an existing node. A directory can only get a new expiration.
     fn update(
         &mut self,
         path: &V2Path,
         request: &V2Request,
     ) -> Result<V2Event, RequestFailure<Error>> {
-        let found = self.find(path)?;
-        if found.dir && !request.value.is_empty() {
+        let existing = self.find(path)?;
+        if existing.dir && !request.value.is_empty() {
             return Err(self.error(ErrorCode::NotFile, path.as_str()).into());
         }
-        Ok(self.change(EventAction::Update, path, &found, request)?)
+        Ok(self.update_node(EventAction::Update, path, &existing, request)?)
     }
 
+    /// Changes a file's value and expiration, if it matches the request's `prevValue` and `prevIndex`.
     fn compare_and_swap(
         &mut self,
         path: &V2Path,
         request: &V2Request,
     ) -> Result<V2Event, RequestFailure<Error>> {
-        let found = self.find_as_compared(path, request)?;
-        Ok(self.change(EventAction::CompareAndSwap, path, &found, request)?)
+        let existing = self.find_if_compare_holds(path, request)?;
+        Ok(self.update_node(EventAction::CompareAndSwap, path, &existing, request)?)
     }
 
-    /// Changes value and expiration of a node.
-    fn change(
+    /// Changes the value and the expiration of an existing node, and adds the event. A `refresh` keeps the value.
+    fn update_node(
         &mut self,
         action: EventAction,
         path: &V2Path,
-        found: &Record,
+        existing: &Record,
         request: &V2Request,
     ) -> Checked<V2Event> {
         let index = self.next_index();
-        let value = if request.refresh { &found.value } else { &request.value };
-        self.forget_expiration(path, found)?;
+        let value = if request.refresh { &existing.value } else { &request.value };
+        self.remove_expiration(path, existing)?;
         let record = Record {
             // Updating a directory leaves its stored `modifiedIndex` unchanged, although the event reports a new one.
-            modified: if found.dir { found.modified } else { index },
+            modified: if existing.dir { existing.modified } else { index },
             expiration: request.expiration,
             value: value.clone(),
-            ..*found
+            ..*existing
         };
-        let prev_node = Some(found.node(path.as_str(), self.now));
-        self.write(action, path, &record, prev_node, request.refresh)
+        let prev_node = Some(existing.to_node(path.as_str(), self.now));
+        self.write_node(action, path, &record, prev_node, request.refresh)
     }
 
+    /// Deletes a node. An empty directory needs `dir` or `recursive` in the request, and one with contents needs `recursive`.
     fn delete(
         &mut self,
         path: &V2Path,
         request: &V2Request,
     ) -> Result<V2Event, RequestFailure<Error>> {
-        let found = self.find(path)?;
-        if found.dir && !request.dir && !request.recursive {
+        let existing = self.find(path)?;
+        if existing.dir && !request.dir && !request.recursive {
             return Err(self.error(ErrorCode::NotFile, path.as_str()).into());
         }
-        if found.dir && !request.recursive && !self.is_empty(path)? {
+        if existing.dir && !request.recursive && !self.is_empty_directory(path)? {
             return Err(self.error(ErrorCode::DirNotEmpty, path.as_str()).into());
         }
-        Ok(self.remove(EventAction::Delete, path, &found)?)
+        Ok(self.remove_node(EventAction::Delete, path, &existing)?)
     }
 
+    /// Deletes a file, if it matches the request's `prevValue` and `prevIndex`.
     fn compare_and_delete(
         &mut self,
         path: &V2Path,
         request: &V2Request,
     ) -> Result<V2Event, RequestFailure<Error>> {
-        let found = self.find_as_compared(path, request)?;
-        Ok(self.remove(EventAction::CompareAndDelete, path, &found)?)
+        let existing = self.find_if_compare_holds(path, request)?;
+        Ok(self.remove_node(EventAction::CompareAndDelete, path, &existing)?)
     }
 
     /// Finds the v2 key at `path`. Fails if it is a directory, or does not match the request's `prevValue` and `prevIndex`.
-    fn find_as_compared(
+    fn find_if_compare_holds(
         &self,
         path: &V2Path,
         request: &V2Request,
     ) -> Result<Record, RequestFailure<Error>> {
-        let found = self.find(path)?;
-        if found.dir {
+        let existing = self.find(path)?;
+        if existing.dir {
             // For the root, the error's `cause` is empty, as in etcd.
             let cause = if path.is_root() { "" } else { path.as_str() };
             return Err(self.error(ErrorCode::NotFile, cause).into());
         }
         let V2Request { prev_value, prev_index, .. } = request;
-        let has_value = prev_value.is_empty() || *prev_value == found.value;
-        let has_index = *prev_index == 0 || *prev_index == found.modified;
+        // An empty `prevValue` and a `prevIndex` of 0 match anything.
+        let value_matches = prev_value.is_empty() || *prev_value == existing.value;
+        let index_matches = *prev_index == 0 || *prev_index == existing.modified;
         let text = |value| String::from_utf8_lossy(value);
-        let values = || format!("[{} != {}]", text(prev_value), text(&found.value));
-        let indexes = || format!("[{prev_index} != {}]", found.modified);
-        let cause = match (has_value, has_index) {
-            (true, true) => return Ok(found),
-            (false, true) => values(),
-            (true, false) => indexes(),
-            (false, false) => format!("{} {}", values(), indexes()),
+        let value_mismatch = || format!("[{} != {}]", text(prev_value), text(&existing.value));
+        let index_mismatch = || format!("[{prev_index} != {}]", existing.modified);
+        let cause = match (value_matches, index_matches) {
+            (true, true) => return Ok(existing),
+            (false, true) => value_mismatch(),
+            (true, false) => index_mismatch(),
+            (false, false) => format!("{} {}", value_mismatch(), index_mismatch()),
         };
         Err(self.error(ErrorCode::TestFailed, cause).into())
     }
 
     /// Creates the missing directories above `path`.
     fn make_directories(&mut self, path: &V2Path) -> Result<(), RequestFailure<Error>> {
-        let above: Vec<&str> = path.ancestors().collect();
+        let ancestors: Vec<&str> = path.ancestors().collect();
         // Search upwards for the nearest existing directory: all of its ancestors exist too.
-        let mut missing = above.len();
-        while let Some(nearest) = missing.checked_sub(1).and_then(|at| above.get(at)) {
+        let mut first_missing = ancestors.len();
+        while let Some(nearest) = first_missing.checked_sub(1).and_then(|at| ancestors.get(at)) {
             match self.engine.get(&keys::node(nearest))? {
-                None => missing -= 1,
+                None => first_missing -= 1,
                 Some(record) if is_dir(record) => break,
                 Some(_) => return Err(self.error(ErrorCode::NotDir, *nearest).into()),
             }
         }
         let index = self.next_index();
-        for directory in above.into_iter().skip(missing) {
-            Record::on_the_way(index).insert(self.engine, directory)?;
+        for directory in ancestors.into_iter().skip(first_missing) {
+            Record::implicit_directory(index).insert(self.engine, directory)?;
         }
         Ok(())
     }
 
-    /// Stores a v2 node at `path`, and adds the event for this change to v2's event history.
-    fn write(
+    /// Stores a v2 node at `path`, and adds the event for this change to v2's event history. With `refresh`, watchers are not
+    /// notified.
+    fn write_node(
         &mut self,
         action: EventAction,
         path: &V2Path,
@@ -355,11 +386,13 @@ impl Change<'_> {
         refresh: bool,
     ) -> Checked<V2Event> {
         record.insert(self.engine, path.as_str())?;
+        // The event always reports the new index, also for an updated directory, whose record keeps the old one.
         let modified_index = self.next_index();
-        let node = Node { modified_index, ..record.node(path.as_str(), self.now) };
+        let node = Node { modified_index, ..record.to_node(path.as_str(), self.now) };
         self.add_event(action, node, prev_node, refresh)
     }
 
+    /// Advances the v2 index, and appends an event to v2's history for watchers. With `refresh`, they are not notified.
     fn add_event(
         &mut self,
         action: EventAction,
@@ -369,38 +402,45 @@ impl Change<'_> {
     ) -> Checked<V2Event> {
         self.numbers.index += 1;
         let event = V2Event { action, node, prev_node, index: self.numbers.index };
-        history::add(self.engine, self.numbers, &event, refresh, self.bound)?;
+        history::append_event(self.engine, self.numbers, &event, refresh, self.history_events_max)?;
         Ok(event)
     }
 
-    /// Removes a node, and adds its event. Leaves a directory's contents to [`V2Progress::remove_content`].
-    fn remove(&mut self, action: EventAction, path: &V2Path, found: &Record) -> Checked<V2Event> {
+    /// Removes a node, and adds its event. Leaves a directory's contents to [`V2Progress::remove_pending_contents`].
+    fn remove_node(
+        &mut self,
+        action: EventAction,
+        path: &V2Path,
+        existing: &Record,
+    ) -> Checked<V2Event> {
         let key = keys::node(path.as_str());
-        *self.content = if found.dir { Some(keys::content(&key)) } else { None };
-        self.forget_expiration(path, found)?;
+        *self.pending_contents =
+            if existing.dir { Some(keys::contents_prefix(&key)) } else { None };
+        self.remove_expiration(path, existing)?;
         let was_there = self.engine.remove(&key)?;
         assert!(was_there, "invariant: {path} was found");
         let node = Node {
             key: path.as_str().to_owned(),
-            dir: found.dir,
+            dir: existing.dir,
             modified_index: self.next_index(),
-            created_index: found.created,
+            created_index: existing.created,
             ..Node::default()
         };
-        let prev_node = Some(found.node(path.as_str(), self.now));
+        let prev_node = Some(existing.to_node(path.as_str(), self.now));
         self.add_event(action, node, prev_node, false)
     }
 
-    fn is_empty(&self, path: &V2Path) -> Checked<bool> {
-        let begin = keys::content(&keys::node(path.as_str()));
-        Ok(self.engine.cursor_in(&begin, keys::after_all(&begin))?.try_next()?.is_none())
+    fn is_empty_directory(&self, path: &V2Path) -> Checked<bool> {
+        let begin = keys::contents_prefix(&keys::node(path.as_str()));
+        Ok(self.engine.cursor_in(&begin, keys::prefix_end(&begin))?.try_next()?.is_none())
     }
 
-    fn forget_expiration(&mut self, path: &V2Path, found: &Record) -> Checked<()> {
-        if let Some(expiration) = found.expiration {
-            let node = keys::node(path.as_str());
+    /// Removes a node's record from the table that orders nodes by expiration, if the node has a TTL.
+    fn remove_expiration(&mut self, path: &V2Path, existing: &Record) -> Checked<()> {
+        if let Some(expiration) = existing.expiration {
+            let node_key = keys::node(path.as_str());
             let was_there =
-                self.engine.remove(&keys::expiring(expiration, found.created, &node))?;
+                self.engine.remove(&keys::expiring(expiration, existing.created, &node_key))?;
             assert!(was_there, "invariant: what expires is in both tables");
         }
         Ok(())
@@ -412,10 +452,10 @@ impl Change<'_> {
         if expiration > self.now {
             return Ok(None);
         }
-        let path = V2Path::of_clean(path);
-        let found = separate(self.find(&path))?;
-        let found = found.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
-        self.remove(EventAction::Expire, &path, &found)?;
+        let path = V2Path::from_normalized(path);
+        let existing = separate_damage(self.find(&path))?;
+        let existing = existing.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
+        self.remove_node(EventAction::Expire, &path, &existing)?;
         self.numbers.counts.expired += 1;
         Ok(Some(path))
     }

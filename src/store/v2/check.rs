@@ -15,26 +15,28 @@ use crate::view::View;
 use urd_engine::Checked;
 
 /// Whether a record of v2's tables can be read.
-pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
-    if keys::path(key).is_some() {
+pub(crate) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
+    if keys::parse_node_path(key).is_some() {
         return Record::read(value).is_some();
     }
-    if let Some(index) = keys::history_key(key) {
-        return history::event(index, value).is_some();
+    if let Some(index) = keys::parse_history_key(key) {
+        return history::decode_event(index, value).is_some();
     }
     match key == V2_NUMBERS_KEY {
         true => Numbers::decode(value).is_some(),
-        false => keys::expiring_key(key).is_some(),
+        false => keys::parse_expiring_key(key).is_some(),
     }
 }
 
 impl View {
     /// A hash of all v2 data, equal on all members at the same log index. Computing it takes time proportional to their size.
     pub fn v2_hash(&self) -> Checked<u32> {
-        let mut records = self.snapshot().cursor_at(keys::EXPIRING)?;
+        // v2's tables are adjacent: expirations, nodes and events. The loop ends at the record of v2's index and counters, which
+        // is hashed first.
+        let mut records = self.snapshot().cursor_at(keys::EXPIRING_PREFIX)?;
         let mut hash = crc32c::crc32c(&self.v2().encode());
         while let Some((key, value)) = records.try_next()?
-            && keys::is_sound(key)
+            && keys::is_decodable(key)
         {
             hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value);
         }
@@ -42,73 +44,92 @@ impl View {
     }
 }
 
-/// Calls `fault` for each inconsistency in the v2 data of `view`. All records must be known to be decodable.
-pub(crate) fn check(view: &View, mut fault: impl FnMut(String)) -> Checked<()> {
+/// Calls `report_fault` for each inconsistency in the v2 data of `view`. All records must be known to be decodable.
+pub(crate) fn check(view: &View, mut report_fault: impl FnMut(String)) -> Checked<()> {
     let stored = view.snapshot().get(V2_NUMBERS_KEY)?.and_then(Numbers::decode);
     if stored.unwrap_or_default() != *view.v2() {
-        fault(format!("the view has {:?} for v2, its tables {stored:?}", view.v2()));
+        report_fault(format!("the view has {:?} for v2, its tables {stored:?}", view.v2()));
     }
-    let expiring = nodes(view, &mut fault)?;
-    expirations(view, expiring, &mut fault)?;
-    events(view, &mut fault)
+    let expiring_nodes = check_nodes(view, &mut report_fault)?;
+    check_expirations(view, expiring_nodes, &mut report_fault)?;
+    check_events(view, &mut report_fault)
 }
 
 /// Checks the stored v2 keys and directories for consistency. Returns how many of them have an expiration time.
-fn nodes(view: &View, fault: &mut impl FnMut(String)) -> Checked<u64> {
+fn check_nodes(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<u64> {
     let snapshot = view.snapshot();
-    let mut expiring = 0;
+    let mut expiring_nodes = 0;
     let mut records = snapshot.cursor_at(&keys::node("/"))?;
     while let Some((key, value)) = records.try_next()? {
-        let Some(path) = keys::path(key) else { break };
+        let Some(path) = keys::parse_node_path(key) else { break };
+        // The fallback is never used: an earlier check has found all records decodable.
         let record = Record::read(value).unwrap_or(Record::ROOT);
-        if let Some((above, _)) = path.rsplit_once('/')
-            && !above.is_empty()
-            && above != path::AUTH
-            && snapshot.get(&keys::node(above))?.is_none_or(|above| !is_dir(above))
+        // The roots of clients' keys (empty parent) and of users and roles (`path::AUTH`) have no record.
+        if let Some((parent, _)) = path.rsplit_once('/')
+            && !parent.is_empty()
+            && parent != path::AUTH
+            && snapshot.get(&keys::node(parent))?.is_none_or(|record| !is_dir(record))
         {
-            fault(format!("v2 node {path:?} is not in a directory"));
+            report_fault(format!("v2 node {path:?} is not in a directory"));
         }
         if record.created > record.modified || record.modified > view.v2_index() {
-            fault(format!("v2 node {path:?} is of {record:?}, the index is {}", view.v2_index()));
+            report_fault(format!(
+                "v2 node {path:?} is of {record:?}, the index is {}",
+                view.v2_index()
+            ));
         }
-        if let Some(key) = record.expiring_key(key) {
-            expiring += 1;
-            if snapshot.get(&key)?.is_none() {
-                fault(format!("v2 node {path:?} expires, but is not in the table of expirations"));
+        if let Some(expiring_key) = record.expiring_key(key) {
+            expiring_nodes += 1;
+            if snapshot.get(&expiring_key)?.is_none() {
+                report_fault(format!(
+                    "v2 node {path:?} expires, but is not in the table of expirations"
+                ));
             }
         }
     }
-    Ok(expiring)
+    Ok(expiring_nodes)
 }
 
-/// Checks that the table of v2 expirations has exactly `expiring` records, the number of nodes with a TTL. That rules out stray
-/// records, since [`nodes`] has found the record of each such node.
-fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) -> Checked<()> {
-    let found = TableScan::new(view.snapshot(), keys::EXPIRING, keys::expiring_key)?.count()?;
-    if found != expiring {
-        fault(format!("the table of v2 expirations has {found} nodes, {expiring} nodes expire"));
+/// Checks that the table of v2 expirations has exactly `expiring_nodes` records, the number of nodes with a TTL. That rules out
+/// stray records, since [`check_nodes`] has found the record of each such node.
+fn check_expirations(
+    view: &View,
+    expiring_nodes: u64,
+    report_fault: &mut impl FnMut(String),
+) -> Checked<()> {
+    let record_count =
+        TableScan::new(view.snapshot(), keys::EXPIRING_PREFIX, keys::parse_expiring_key)?
+            .count()?;
+    if record_count != expiring_nodes {
+        report_fault(format!(
+            "the table of v2 expirations has {record_count} nodes, {expiring_nodes} nodes expire"
+        ));
     }
     Ok(())
 }
 
 /// Checks that v2's kept events have consecutive indexes up to the newest one, and that their size is as counted.
-fn events(view: &View, fault: &mut impl FnMut(String)) -> Checked<()> {
-    let Numbers { index, first, bytes, .. } = *view.v2();
-    let mut found = 0;
-    let mut last = None;
-    let mut records = TableScan::new(view.snapshot(), &keys::history(0), keys::history_key)?;
-    while let Some((at, value)) = records.try_next()? {
-        found += (keys::history(at).len() + value.len()) as u64;
-        if !(first..=index).contains(&at) || last.is_some_and(|last| at != last + 1) {
-            fault(format!("v2 event {at} follows {last:?}, kept are {first} to {index}"));
+fn check_events(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<()> {
+    let Numbers { index: newest_index, first: first_index, bytes: counted_bytes, .. } = *view.v2();
+    let mut found_bytes = 0;
+    let mut last_index = None;
+    let mut records = TableScan::new(view.snapshot(), &keys::history(0), keys::parse_history_key)?;
+    while let Some((event_index, value)) = records.try_next()? {
+        found_bytes += (keys::history(event_index).len() + value.len()) as u64;
+        if !(first_index..=newest_index).contains(&event_index)
+            || last_index.is_some_and(|last_index| event_index != last_index + 1)
+        {
+            report_fault(format!(
+                "v2 event {event_index} follows {last_index:?}, kept are {first_index} to {newest_index}"
+            ));
         }
-        last = Some(at);
+        last_index = Some(event_index);
     }
-    if last.is_some_and(|last| last != index) {
-        fault(format!("the newest v2 event is {last:?}, the index {index}"));
+    if last_index.is_some_and(|last_index| last_index != newest_index) {
+        report_fault(format!("the newest v2 event is {last_index:?}, the index {newest_index}"));
     }
-    if found != bytes {
-        fault(format!("v2's events have {found} bytes, counted are {bytes}"));
+    if found_bytes != counted_bytes {
+        report_fault(format!("v2's events have {found_bytes} bytes, counted are {counted_bytes}"));
     }
     Ok(())
 }

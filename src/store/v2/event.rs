@@ -85,9 +85,9 @@ impl V2Event {
     }
 }
 
-/// Seconds from `now` until `expiration`, rounded up as in etcd.
-pub(super) fn ttl(expiration: i64, now: i64) -> i64 {
-    const SECOND: i64 = 1_000_000_000;
-    let left = expiration.saturating_sub(now);
-    left / SECOND + i64::from(left % SECOND > 0)
+/// Seconds from `now` until `expiration`, rounded up as in etcd. Both are in nanoseconds of Unix time.
+pub(super) fn remaining_ttl(expiration: i64, now: i64) -> i64 {
+    const NANOS_PER_SECOND: i64 = 1_000_000_000;
+    let left_nanos = expiration.saturating_sub(now);
+    left_nanos / NANOS_PER_SECOND + i64::from(left_nanos % NANOS_PER_SECOND > 0)
 }

@@ -9,37 +9,39 @@ use super::keys;
 use super::meta::Counts;
 use super::path::V2Path;
 use super::record::{Record, is_dir};
-use crate::failure::{RequestFailure, separate};
+use crate::failure::{RequestFailure, separate_damage};
 use crate::view::View;
 
 /// Looks up the v2 node at `path`. The error names the first missing part of the path, or an ancestor that is not a directory.
+/// `v2_index` is only for the error.
 pub(super) fn find(
     reader: &EngineReader,
     path: &V2Path,
-    index: u64,
+    v2_index: u64,
 ) -> Result<Record, RequestFailure<Error>> {
     if path.is_root() {
         return Ok(Record::ROOT);
     }
     if let Some(record) = reader.get(&keys::node(path.as_str()))? {
-        return Ok(Record::known(record));
+        return Ok(Record::decode_or_panic(record));
     }
-    for above in path.ancestors() {
-        match reader.get(&keys::node(above))? {
-            None => return Err(Error::new(ErrorCode::KeyNotFound, above, index).into()),
+    for ancestor in path.ancestors() {
+        match reader.get(&keys::node(ancestor))? {
+            None => return Err(Error::new(ErrorCode::KeyNotFound, ancestor, v2_index).into()),
             Some(record) if !is_dir(record) => {
-                return Err(Error::new(ErrorCode::NotDir, above, index).into());
+                return Err(Error::new(ErrorCode::NotDir, ancestor, v2_index).into());
             }
             Some(_) => {}
         }
     }
-    Err(Error::new(ErrorCode::KeyNotFound, path.as_str(), index).into())
+    Err(Error::new(ErrorCode::KeyNotFound, path.as_str(), v2_index).into())
 }
 
 /// The expiration (Unix nanoseconds), created index and path of the v2 node that expires first. `None` if no node has a TTL.
 pub(super) fn first_expiring(reader: &EngineReader) -> Checked<Option<(i64, u64, String)>> {
-    let mut records = reader.cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING))?;
-    Ok(records.try_next()?.and_then(|(key, _)| keys::expiring_key(key)))
+    let mut records =
+        reader.cursor_in(keys::EXPIRING_PREFIX, keys::prefix_end(keys::EXPIRING_PREFIX))?;
+    Ok(records.try_next()?.and_then(|(key, _)| keys::parse_expiring_key(key)))
 }
 
 /// Estimated memory of a node in a listing and in its JSON, without its key and value.
@@ -52,13 +54,13 @@ pub struct V2Listing {
     recursive: bool,
     now: i64,
     /// The table key at which the listing continues.
-    next: Vec<u8>,
-    end: Vec<u8>,
+    next_key: Vec<u8>,
+    end_key: Vec<u8>,
     /// Stack of the nodes whose contents are still being read, the requested node first, each with its table key.
-    open: Vec<(Vec<u8>, Node)>,
+    open_nodes: Vec<(Vec<u8>, Node)>,
     /// Size of the keys and values that the listing has read so far.
-    bytes: usize,
-    nodes: usize,
+    read_bytes: usize,
+    read_nodes: usize,
 }
 
 impl V2Listing {
@@ -70,74 +72,93 @@ impl V2Listing {
         recursive: bool,
         now: i64,
     ) -> Checked<Result<Self, Error>> {
-        let record = match separate(find(view.snapshot(), path, view.v2_index()))? {
+        let record = match separate_damage(find(view.snapshot(), path, view.v2_index()))? {
             Ok(record) => record,
             Err(error) => return Ok(Err(error)),
         };
         let key = keys::node(path.as_str());
-        let end = keys::after(&key);
-        let next = if record.dir { keys::content(&key) } else { end.clone() };
-        let open = vec![(key, record.node(path.as_str(), now))];
-        Ok(Ok(Self { view, recursive, now, next, end, open, bytes: 0, nodes: 0 }))
+        let end_key = keys::subtree_end(&key);
+        // The contents of a directory follow it as one range of table keys. A file has none, so its range is empty.
+        let next_key = if record.dir { keys::contents_prefix(&key) } else { end_key.clone() };
+        let open_nodes = vec![(key, record.to_node(path.as_str(), now))];
+        Ok(Ok(Self {
+            view,
+            recursive,
+            now,
+            next_key,
+            end_key,
+            open_nodes,
+            read_bytes: 0,
+            read_nodes: 0,
+        }))
     }
 
     /// Size of the keys and values read so far.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.read_bytes
     }
 
     /// Estimated memory of the nodes read so far, including their JSON.
     pub fn held_bytes(&self) -> usize {
-        2 * self.bytes + NODE_BYTES * self.nodes
+        2 * self.read_bytes + NODE_BYTES * self.read_nodes
     }
 
     /// Reads up to `nodes_max` further v2 nodes, or fewer if their values are long. `None` until the listing is complete.
     pub fn step(&mut self, nodes_max: usize) -> Checked<Option<V2Event>> {
-        let Self { view, recursive, now, next, end, open, bytes, nodes } = self;
-        let mut cursor = view.snapshot().cursor_in(next, end.clone())?;
-        let mut seen = 0;
-        let bytes_max = *bytes + RANGE_SLICE_BYTES;
+        let Self { view, recursive, now, next_key, end_key, open_nodes, read_bytes, read_nodes } =
+            self;
+        let mut cursor = view.snapshot().cursor_in(next_key, end_key.clone())?;
+        let mut visited_nodes = 0;
+        let bytes_max = *read_bytes + RANGE_SLICE_BYTES;
         while let Some((key, value)) = cursor.try_next()? {
-            if seen == nodes_max || *bytes >= bytes_max {
-                next.clear();
-                next.extend_from_slice(key);
+            if visited_nodes == nodes_max || *read_bytes >= bytes_max {
+                next_key.clear();
+                next_key.extend_from_slice(key);
                 return Ok(None);
             }
-            seen += 1;
-            let path = keys::path(key).expect("invariant: a node's key was written here");
-            let path = V2Path::of_clean(path);
+            visited_nodes += 1;
+            let path =
+                keys::parse_node_path(key).expect("invariant: a node's key was written here");
+            let path = V2Path::from_normalized(path);
             let is_hidden = path.name().starts_with('_');
             if !is_hidden {
-                *bytes += path.as_str().len() + value.len();
-                *nodes += 1;
-                close(open, key);
-                open.push((key.to_vec(), Record::known(value).node(path.as_str(), *now)));
+                *read_bytes += path.as_str().len() + value.len();
+                *read_nodes += 1;
+                // Nodes come depth first. `open_nodes` is the path to the current one; a node that leaves it is added to its
+                // parent.
+                close_directories(open_nodes, key);
+                open_nodes.push((
+                    key.to_vec(),
+                    Record::decode_or_panic(value).to_node(path.as_str(), *now),
+                ));
             }
+            // Skip the contents of a hidden directory, and without `recursive` of any subdirectory.
             if (is_hidden || !*recursive) && is_dir(value) {
-                cursor.seek(&keys::after(key))?;
+                cursor.seek(&keys::subtree_end(key))?;
             }
         }
-        next.clone_from(end);
-        // This closes all directories, since `end` lies in none of them.
-        close(open, end);
-        let Some((_, node)) = open.pop() else { return Ok(None) };
+        next_key.clone_from(end_key);
+        // This closes all directories, since `end_key` lies in none of them.
+        close_directories(open_nodes, end_key);
+        let Some((_, node)) = open_nodes.pop() else { return Ok(None) };
         Ok(Some(V2Event { action: Action::Get, node, prev_node: None, index: view.v2_index() }))
     }
 }
 
-/// Pops the nodes that are not ancestors of `key` from the stack `open`, and adds each to its parent's contents. The
+/// Pops the nodes that are not ancestors of `key` from the stack `open_nodes`, and adds each to its parent's contents. The
 /// requested node stays.
-fn close(open: &mut Vec<(Vec<u8>, Node)>, key: &[u8]) {
-    while open.len() > 1
-        && let Some((_, node)) = open.pop_if(|(above, _)| !keys::is_within(key, above))
-        && let Some((_, directory)) = open.last_mut()
+fn close_directories(open_nodes: &mut Vec<(Vec<u8>, Node)>, key: &[u8]) {
+    while open_nodes.len() > 1
+        && let Some((_, node)) = open_nodes.pop_if(|(node_key, _)| !keys::is_within(key, node_key))
+        && let Some((_, directory)) = open_nodes.last_mut()
     {
         directory.nodes.push(node);
     }
 }
 
 impl View {
-    /// Reads a node with its contents at once; see [`V2Listing`].
+    /// Reads the v2 node at `path` at once, with a directory's contents, and if `recursive` theirs. Remaining TTLs are computed
+    /// from `now`, in nanoseconds of Unix time. [`V2Listing`] does the same in steps.
     pub fn v2_get(
         &self,
         path: &V2Path,

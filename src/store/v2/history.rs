@@ -18,7 +18,7 @@ use crate::view::View;
 
 /// Most old events that one new event evicts while the v2 history has too many, so that no request takes long. This does not
 /// limit evictions while the history has too many bytes.
-const DROPPED_PER_EVENT: u64 = 16;
+const EVICTIONS_PER_EVENT_MAX: u64 = 16;
 
 /// The fields of an event that decide which watchers it matches.
 #[derive(Clone, PartialEq, Message)]
@@ -43,14 +43,14 @@ struct Body {
     prev_node: Option<Node>,
 }
 
-/// Appends an event to the v2 history, and evicts old ones if there are more than `bound`. `refresh` marks a mere refresh of a
-/// TTL, of which watchers are not notified.
-pub(super) fn add(
+/// Appends an event to the v2 history, and evicts old ones if there are more than `events_max`. `refresh` marks a mere refresh of
+/// a TTL, of which watchers are not notified.
+pub(super) fn append_event(
     engine: &mut Engine,
     numbers: &mut Numbers,
     event: &V2Event,
     refresh: bool,
-    bound: u64,
+    events_max: u64,
 ) -> Checked<()> {
     let head = Head {
         action: event.action.into(),
@@ -59,26 +59,31 @@ pub(super) fn add(
         was_dir: event.prev_node.as_ref().is_some_and(|node| node.dir),
     };
     // Store the nodes without their key, which the record has once in `Head`, and without a directory's contents.
-    let bare = |node: &Node| Node { key: String::new(), nodes: Vec::new(), ..node.clone() };
-    let body =
-        Body { node: Some(bare(&event.node)), prev_node: event.prev_node.as_ref().map(bare) };
+    let without_key = |node: &Node| Node { key: String::new(), nodes: Vec::new(), ..node.clone() };
+    let body = Body {
+        node: Some(without_key(&event.node)),
+        prev_node: event.prev_node.as_ref().map(without_key),
+    };
     let mut record = Vec::with_capacity(head.encoded_len() + body.encoded_len());
     head.encode(&mut record).expect("invariant: a Vec grows as needed");
     body.encode(&mut record).expect("invariant: a Vec grows as needed");
     let key = keys::history(event.index);
     engine.insert(&key, &record)?;
+    // `numbers.bytes` is the size of all kept events.
     numbers.bytes = numbers.bytes.saturating_add((key.len() + record.len()) as u64);
-    trim(engine, numbers, bound.clamp(1, limits::V2_HISTORY_EVENTS_MAX))
+    evict_old_events(engine, numbers, events_max.clamp(1, limits::V2_HISTORY_EVENTS_MAX))
 }
 
-/// Evicts the oldest v2 events while there are more than `bound`, or they take too many bytes. An excess in number alone evicts
-/// only `DROPPED_PER_EVENT` of them, so that no request takes long after `bound` has shrunk.
-fn trim(engine: &mut Engine, numbers: &mut Numbers, bound: u64) -> Checked<()> {
-    let mut dropped = 0;
+/// Evicts the oldest v2 events while there are more than `events_max`, or they take too many bytes. An excess in number alone
+/// evicts only `EVICTIONS_PER_EVENT_MAX` of them, so that no request takes long after `events_max` has shrunk. `numbers` has the
+/// indexes of the oldest (`first`) and the newest event, and the `bytes` of all.
+fn evict_old_events(engine: &mut Engine, numbers: &mut Numbers, events_max: u64) -> Checked<()> {
+    let mut evicted = 0;
     // Evict the oldest events, but never the newest one, even if it alone exceeds the history's size limit.
     while numbers.first < numbers.index {
-        let is_over = numbers.index - numbers.first >= bound && dropped < DROPPED_PER_EVENT;
-        if !is_over && numbers.bytes <= limits::V2_HISTORY_BYTES_MAX {
+        let has_too_many =
+            numbers.index - numbers.first >= events_max && evicted < EVICTIONS_PER_EVENT_MAX;
+        if !has_too_many && numbers.bytes <= limits::V2_HISTORY_BYTES_MAX {
             return Ok(());
         }
         let key = keys::history(numbers.first);
@@ -87,7 +92,7 @@ fn trim(engine: &mut Engine, numbers: &mut Numbers, bound: u64) -> Checked<()> {
             engine.remove(&key)?;
         }
         numbers.first += 1;
-        dropped += 1;
+        evicted += 1;
     }
     Ok(())
 }
@@ -106,10 +111,12 @@ impl Interest {
     /// Whether the watcher gets an event on `key`. `removed_dir` means that the event removed a directory with its contents.
     pub(crate) fn concerns(&self, key: &str, removed_dir: bool) -> bool {
         let path = self.path.as_str();
+        // The event is on the watched node itself, or has removed a directory above it.
         if key == path || (removed_dir && self.path.is_within(key)) {
             return true;
         }
         let is_below = || V2Path::is_text_within(key, path);
+        // Hidden nodes, whose names begin with `_`, match only if `self.hidden` is set.
         self.recursive && is_below() && (self.hidden || !is_hidden_below(path, key))
     }
 }
@@ -137,45 +144,45 @@ impl View {
         since: u64,
         events_max: usize,
     ) -> Checked<Result<EventSearch, Error>> {
-        let mut sought = EventSearch::NotYet;
-        let next = self.v2_for_each_event(since, events_max, |seen| {
-            if seen.concerns(interest) {
-                sought = EventSearch::Found(Box::new(seen.event()));
+        let mut search = EventSearch::NotYet;
+        let next_index = self.v2_for_each_event(since, events_max, |candidate| {
+            if candidate.concerns(interest) {
+                search = EventSearch::Found(Box::new(candidate.event()));
             }
-            sought == EventSearch::NotYet
+            search == EventSearch::NotYet
         })?;
-        Ok(next.map(|next| match sought {
-            EventSearch::NotYet if next <= self.v2_index() => EventSearch::More(next),
-            sought => sought,
+        Ok(next_index.map(|next_index| match search {
+            EventSearch::NotYet if next_index <= self.v2_index() => EventSearch::More(next_index),
+            search => search,
         }))
     }
 
-    /// Calls `show` for up to `events_max` events from v2 index `since` on, until it returns false. Returns the index to continue
-    /// at. Fails with `EventIndexCleared` if the history no longer reaches back to `since`.
+    /// Calls `visit` for up to `events_max` events from v2 index `since` on, until it returns false. Returns the index to
+    /// continue at. Fails with `EventIndexCleared` if the history no longer reaches back to `since`.
     pub fn v2_for_each_event(
         &self,
         since: u64,
         events_max: usize,
-        mut show: impl FnMut(FoundEvent<'_>) -> bool,
+        mut visit: impl FnMut(FoundEvent<'_>) -> bool,
     ) -> Checked<Result<u64, Error>> {
-        let Numbers { index, first, .. } = *self.v2();
-        if since < first {
-            let cause = format!("the requested history has been cleared [{first}/{since}]");
-            return Ok(Err(Error::new(ErrorCode::EventIndexCleared, cause, index)));
+        let Numbers { index: newest_index, first: oldest_index, .. } = *self.v2();
+        if since < oldest_index {
+            let cause = format!("the requested history has been cleared [{oldest_index}/{since}]");
+            return Ok(Err(Error::new(ErrorCode::EventIndexCleared, cause, newest_index)));
         }
         let mut records =
-            TableScan::new(self.snapshot(), &keys::history(since), keys::history_key)?;
-        for shown in 0.. {
-            let Some((at, record)) = records.try_next()? else { break };
-            if shown == events_max {
-                return Ok(Ok(at));
+            TableScan::new(self.snapshot(), &keys::history(since), keys::parse_history_key)?;
+        for visited in 0.. {
+            let Some((event_index, record)) = records.try_next()? else { break };
+            if visited == events_max {
+                return Ok(Ok(event_index));
             }
             let head = Head::decode(record).expect("invariant: an event's record was encoded here");
-            if !show(FoundEvent { index: at, head, record }) {
-                return Ok(Ok(at + 1));
+            if !visit(FoundEvent { index: event_index, head, record }) {
+                return Ok(Ok(event_index + 1));
             }
         }
-        Ok(Ok(since.max(index + 1)))
+        Ok(Ok(since.max(newest_index + 1)))
     }
 }
 
@@ -214,12 +221,14 @@ impl FoundEvent<'_> {
     }
 
     pub fn event(&self) -> V2Event {
-        event(self.index, self.record).expect("invariant: an event's record was encoded here")
+        decode_event(self.index, self.record)
+            .expect("invariant: an event's record was encoded here")
     }
 }
 
 /// Decodes a stored record of the v2 history as an event; `None` if the record is invalid.
-pub(super) fn event(index: u64, record: &[u8]) -> Option<V2Event> {
+pub(super) fn decode_event(index: u64, record: &[u8]) -> Option<V2Event> {
+    // One record has the fields of both protobuf messages. The nodes are stored without their key, which is in `head`.
     let head = Head::decode(record).ok()?;
     let body = Body::decode(record).ok()?;
     let action = Action::try_from(head.action).ok()?;

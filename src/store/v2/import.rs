@@ -16,7 +16,7 @@ use super::record::Record;
 use super::request::{Expiry, V2Request};
 use crate::table_scan::TableScan;
 use crate::view::View;
-use crate::work::at_once;
+use crate::work::without_pausing;
 
 /// Changes v2's nodes and events outside of raft entries.
 pub struct V2Importer<'a> {
@@ -30,7 +30,8 @@ impl V2Importer<'_> {
         if index > RECEIVED_NUMBER_MAX {
             return Ok(false);
         }
-        self.engine.remove_range(keys::EXPIRING, crate::keys::V2_NUMBERS_KEY)?;
+        // This range has v2's tables of expirations, nodes and events.
+        self.engine.remove_range(keys::EXPIRING_PREFIX, crate::keys::V2_NUMBERS_KEY)?;
         *self.numbers = Numbers { index, first: index + 1, counts, ..Numbers::default() };
         Ok(true)
     }
@@ -41,7 +42,7 @@ impl V2Importer<'_> {
         let index = self.numbers.index + 1;
         self.numbers.index = index;
         // The history has no gaps, so an invisible change is stored as a refresh of the root, which notifies no watcher.
-        let nothing = || {
+        let invisible_event = || {
             let key = "/".to_owned();
             let dir = true;
             let node =
@@ -49,37 +50,43 @@ impl V2Importer<'_> {
             V2Event { action: Action::Set, node, prev_node: None, index }
         };
         let refresh = refresh || event.is_none();
-        let event = V2Event { index, ..event.unwrap_or_else(nothing) };
-        history::add(self.engine, self.numbers, &event, refresh, V2_HISTORY_EVENTS_DEFAULT)
+        let event = V2Event { index, ..event.unwrap_or_else(invisible_event) };
+        history::append_event(self.engine, self.numbers, &event, refresh, V2_HISTORY_EVENTS_DEFAULT)
     }
 
     /// Applies a v2 request from an etcd log that is being imported, regardless of v3's alarms.
     pub fn apply(&mut self, request: &V2Request) -> Checked<Outcome> {
-        Ok(*at_once(|work| V2Progress::default().apply(self.engine, self.numbers, request, work))?)
+        Ok(*without_pausing(|work| {
+            V2Progress::default().apply(self.engine, self.numbers, request, work)
+        })?)
     }
 
     /// Applies an expiry of v2 nodes from an etcd log that is being imported.
     pub fn expire(&mut self, request: &Expiry) -> Checked<()> {
-        at_once(|work| V2Progress::default().expire(self.engine, self.numbers, request, work))?;
+        without_pausing(|work| {
+            V2Progress::default().expire_nodes(self.engine, self.numbers, request, work)
+        })?;
         Ok(())
     }
 
     /// Adds an imported v2 node. Its directory may be added later. `node.key` is the whole path, for users and roles with the
     /// prefix of [`V2Path::auth`]. Returns false if the node is invalid or exists already.
     pub fn put_node(&mut self, node: &Node) -> Checked<bool> {
-        let path = V2Path::of_text(&node.key);
-        let modified = node.modified_index;
-        let created = node.created_index;
-        let is_sound = path.as_str() == node.key && !path.is_root() && !path.is_too_long();
-        if !is_sound || created > modified || modified > self.numbers.index {
+        let path = V2Path::from_stored(&node.key);
+        let modified_index = node.modified_index;
+        let created_index = node.created_index;
+        let is_valid_path = path.as_str() == node.key && !path.is_root() && !path.is_too_long();
+        if !is_valid_path || created_index > modified_index || modified_index > self.numbers.index {
             return Ok(false);
         }
         let value = if node.dir { Bytes::new() } else { node.value.clone().unwrap_or_default() };
+        // This node says whether v2's authentication is enabled. The flag is cached, since every request needs it.
         if path == V2Path::auth(AUTH_ENABLED) {
             self.numbers.auth_enabled = value == AUTH_IS_ENABLED;
         }
         let Node { dir, expiration, .. } = *node;
-        let record = Record { dir, modified, created, expiration, value };
+        let record =
+            Record { dir, modified: modified_index, created: created_index, expiration, value };
         let is_new = self.engine.get(&keys::node(path.as_str()))?.is_none();
         if is_new {
             record.insert(self.engine, path.as_str())?;
@@ -96,16 +103,17 @@ impl View {
 
     /// Whether v2 has any key, directory, user or role.
     pub fn v2_has_nodes(&self) -> Checked<bool> {
-        let mut nodes = TableScan::new(self.snapshot(), &keys::node("/"), keys::path)?;
+        let mut nodes = TableScan::new(self.snapshot(), &keys::node("/"), keys::parse_node_path)?;
         Ok(nodes.try_next()?.is_some())
     }
 
-    /// Calls `show` for all v2 nodes, hidden ones too: clients' keys first, then users and roles, each directory before its
-    /// contents. Each node's key is its whole path, as in [`V2Importer::put_node`].
-    pub fn v2_for_each_node(&self, mut show: impl FnMut(Node)) -> Checked<()> {
-        let mut records = TableScan::new(self.snapshot(), &keys::node("/"), keys::path)?;
+    /// Calls `visit` for all v2 nodes, hidden ones too: clients' keys first, then users and roles, each directory before its
+    /// contents. Each node's key is its whole path, as in [`V2Importer::put_node`]. Only a node's `expiration` is meaningful, not
+    /// its `ttl`.
+    pub fn v2_for_each_node(&self, mut visit: impl FnMut(Node)) -> Checked<()> {
+        let mut records = TableScan::new(self.snapshot(), &keys::node("/"), keys::parse_node_path)?;
         while let Some((path, value)) = records.try_next()? {
-            show(Record::known(value).node(&path, 0));
+            visit(Record::decode_or_panic(value).to_node(&path, 0));
         }
         Ok(())
     }

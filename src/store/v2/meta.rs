@@ -28,6 +28,7 @@ pub(crate) struct Numbers {
     pub index: u64,
     /// The lowest v2 index from which the event history is complete. At most one more than the newest v2 index.
     pub first: u64,
+    /// Size of the kept events' records.
     pub(super) bytes: u64,
     pub(super) counts: Counts,
     /// Whether v2's authentication is enabled. Cached from the node `AUTH_ENABLED`, since every request needs it.
@@ -35,6 +36,7 @@ pub(crate) struct Numbers {
 }
 
 impl Default for Numbers {
+    /// The numbers of a new single-member cluster, before any client's write. No event has been evicted, so `first` is 1.
     fn default() -> Self {
         Self {
             index: FIRST_INDEX,
@@ -79,6 +81,7 @@ impl Counts {
     }
 }
 
+/// How many requests of one kind have succeeded, and how many have failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ends {
     pub success: u64,
@@ -97,7 +100,8 @@ impl Numbers {
         Self { index: 2 * members as u64 + 1, ..Self::default() }
     }
 
-    /// All fields but `auth_enabled`, in the order of the record.
+    /// All fields but `auth_enabled`, in the order of the record. `first` is the index of the oldest kept event, and `bytes` the
+    /// size of all kept events.
     fn fields(&mut self) -> [&mut u64; 3 + COUNTS] {
         let Self { index, first, bytes, counts, auth_enabled: _ } = self;
         let Counts { sets, creates, updates, swaps, deletes, compared_deletes, expired } = counts;
@@ -121,6 +125,7 @@ impl Numbers {
         ]
     }
 
+    /// The record of v2's index and counters: each as a big-endian number of 8 bytes, and last whether auth is enabled.
     pub(crate) fn encode(mut self) -> [u8; NUMBERS_BYTES] {
         let mut encoded = [0; NUMBERS_BYTES];
         let mut rest = &mut encoded[..];
@@ -151,8 +156,9 @@ impl Numbers {
             1 => true,
             _ => return None,
         };
-        let is_sound =
+        // `first`, the index of the oldest kept event, is one after the newest index if none is kept.
+        let is_valid =
             numbers.index <= NUMBER_MAX && (1..=numbers.index + 1).contains(&numbers.first);
-        if is_sound { Some(numbers) } else { None }
+        if is_valid { Some(numbers) } else { None }
     }
 }

@@ -41,6 +41,6 @@ pub use path::V2Path;
 pub use request::{Action, Expiry, V2Request};
 
 pub(super) use apply::V2Progress;
-pub(super) use check::{check, is_sound};
+pub(super) use check::{check, is_valid_record};
 pub(super) use meta::Numbers;
 pub(super) use prefetch::{prefetch, prefetch_expiry};

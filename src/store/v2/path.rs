@@ -38,7 +38,7 @@ impl V2Path {
     }
 
     /// Parses the output of [`V2Path::as_str`], and keeps the prefix that marks the paths of v2's users and roles.
-    pub(super) fn of_text(text: &str) -> Self {
+    pub(super) fn from_stored(text: &str) -> Self {
         text.strip_prefix(AUTH).map_or_else(|| Self::new(text), Self::auth)
     }
 
@@ -74,20 +74,21 @@ impl V2Path {
         Self::is_text_within(&self.0, above)
     }
 
-    /// Whether the text `path` is `above`, or in that directory at any depth.
-    pub(super) fn is_text_within(path: &str, above: &str) -> bool {
-        if above == "/" {
+    /// Whether the text `path` is `ancestor`, or in that directory at any depth.
+    pub(super) fn is_text_within(path: &str, ancestor: &str) -> bool {
+        if ancestor == "/" {
             return path.starts_with('/');
         }
-        let below = path.strip_prefix(above);
+        let below = path.strip_prefix(ancestor);
         below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    /// Wraps a path that is already normalized: it has no empty, `.` or `..` components.
-    pub(super) fn of_clean(path: String) -> Self {
+    /// Wraps a path that is already normalized: it has no empty, `.` or `..` components. It may have the prefix of v2's users and
+    /// roles.
+    pub(super) fn from_normalized(path: String) -> Self {
         debug_assert!({
-            let plain = path.strip_prefix(AUTH).unwrap_or(&path);
-            Self::new(plain).0 == plain
+            let without_prefix = path.strip_prefix(AUTH).unwrap_or(&path);
+            Self::new(without_prefix).0 == without_prefix
         });
         Self(path)
     }

@@ -12,11 +12,11 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 use urd_engine::{Checked, Engine};
 
-use super::event::{Node, ttl};
+use super::event::{Node, remaining_ttl};
 use super::keys;
 
-const DIR: u8 = 1 << 0;
-const EXPIRES: u8 = 1 << 1;
+const FLAG_DIR: u8 = 1 << 0;
+const FLAG_EXPIRES: u8 = 1 << 1;
 
 /// The stored fields of a v2 file or directory. Its path is in the record's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Record {
         Self { dir: true, modified: 0, created: 0, expiration: None, value: Bytes::new() };
 
     /// A parent directory that is created implicitly, for a new node below it.
-    pub(super) fn on_the_way(index: u64) -> Self {
+    pub(super) fn implicit_directory(index: u64) -> Self {
         Self { modified: index, created: index, ..Self::ROOT }
     }
 
@@ -43,17 +43,19 @@ impl Record {
     pub(super) fn read(mut bytes: &[u8]) -> Option<Self> {
         let flags = *bytes.split_off_first()?;
         let modified = decode_varint(&mut bytes).ok()?;
+        // The created index is stored as its distance from the modified index.
         let created = modified.checked_sub(decode_varint(&mut bytes).ok()?)?;
-        let expiration = if flags & EXPIRES == 0 { None } else { Some(bytes.try_get_i64().ok()?) };
-        let dir = flags & DIR != 0;
-        if flags & !(DIR | EXPIRES) != 0 || (dir && !bytes.is_empty()) {
+        let expiration =
+            if flags & FLAG_EXPIRES == 0 { None } else { Some(bytes.try_get_i64().ok()?) };
+        let dir = flags & FLAG_DIR != 0;
+        if flags & !(FLAG_DIR | FLAG_EXPIRES) != 0 || (dir && !bytes.is_empty()) {
             return None;
         }
         Some(Self { dir, modified, created, expiration, value: Bytes::copy_from_slice(bytes) })
     }
 
     /// Decodes a v2 node's record from this member's own store. Panics if it is invalid.
-    pub(super) fn known(bytes: &[u8]) -> Self {
+    pub(super) fn decode_or_panic(bytes: &[u8]) -> Self {
         Self::read(bytes).expect("invariant: a node's record was written here")
     }
 
@@ -61,8 +63,8 @@ impl Record {
     pub(super) fn insert(&self, engine: &mut Engine, path: &str) -> Checked<()> {
         let key = keys::node(path);
         engine.insert(&key, &self.encode())?;
-        if let Some(expiring) = self.expiring_key(&key) {
-            engine.insert(&expiring, &[])?;
+        if let Some(expiring_key) = self.expiring_key(&key) {
+            engine.insert(&expiring_key, &[])?;
         }
         Ok(())
     }
@@ -72,11 +74,12 @@ impl Record {
         Some(keys::expiring(self.expiration?, self.created, node))
     }
 
+    /// The stored form of a v2 node: flags, its modified index, the distance to its created index, any expiration, and its value.
     pub(super) fn encode(&self) -> Vec<u8> {
         debug_assert!(self.created <= self.modified && (!self.dir || self.value.is_empty()));
         let mut buffer = Vec::new();
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
-        buffer.put_u8(flag(self.dir, DIR) | flag(self.expiration.is_some(), EXPIRES));
+        buffer.put_u8(flag(self.dir, FLAG_DIR) | flag(self.expiration.is_some(), FLAG_EXPIRES));
         encode_varint(self.modified, &mut buffer);
         encode_varint(self.modified - self.created, &mut buffer);
         if let Some(expiration) = self.expiration {
@@ -87,13 +90,13 @@ impl Record {
     }
 
     /// Converts this record to the node of a v2 response, with its remaining TTL at `now` and without a directory's contents.
-    pub(super) fn node(&self, key: &str, now: i64) -> Node {
+    pub(super) fn to_node(&self, key: &str, now: i64) -> Node {
         Node {
             key: key.to_owned(),
             value: if self.dir { None } else { Some(self.value.clone()) },
             dir: self.dir,
             expiration: self.expiration,
-            ttl: self.expiration.map_or(0, |expiration| ttl(expiration, now)),
+            ttl: self.expiration.map_or(0, |expiration| remaining_ttl(expiration, now)),
             nodes: Vec::new(),
             modified_index: self.modified,
             created_index: self.created,
@@ -103,5 +106,5 @@ impl Record {
 
 /// Whether the encoded v2 node is a directory.
 pub(super) fn is_dir(bytes: &[u8]) -> bool {
-    bytes.first().is_some_and(|flags| flags & DIR != 0)
+    bytes.first().is_some_and(|flags| flags & FLAG_DIR != 0)
 }

@@ -85,12 +85,13 @@ pub struct V2Request {
 }
 
 impl V2Request {
-    /// The path of the node that the request changes. `CreateInOrder` names its new node after `next`, the next v2 index.
-    pub(super) fn target(&self, next: u64) -> V2Path {
-        let path = if self.auth { V2Path::auth } else { V2Path::new };
+    /// The path of the node that the request changes. `CreateInOrder` names its new node after `next_index`, the next v2 index.
+    /// With `self.auth`, the path is in the namespace of v2's users and roles.
+    pub(super) fn target_path(&self, next_index: u64) -> V2Path {
+        let normalize = if self.auth { V2Path::auth } else { V2Path::new };
         match self.action() {
-            Action::CreateInOrder => path(&format!("{}/{next:020}", self.path)),
-            _ => path(&self.path),
+            Action::CreateInOrder => normalize(&format!("{}/{next_index:020}", self.path)),
+            _ => normalize(&self.path),
         }
     }
 

@@ -23,8 +23,8 @@ fn random_bytes_are_refused() {
             assert_eq!(Record::read(&record.encode()), Some(record));
             read += 1;
         }
-        std::hint::black_box((history::event(1, &bytes), Numbers::decode(&bytes)));
-        std::hint::black_box((keys::path(&bytes), keys::expiring_key(&bytes)));
+        std::hint::black_box((history::decode_event(1, &bytes), Numbers::decode(&bytes)));
+        std::hint::black_box((keys::parse_node_path(&bytes), keys::parse_expiring_key(&bytes)));
     }
     assert!(read > 0, "some of it looks like one");
 }
@@ -75,7 +75,10 @@ impl Bench {
                 v2: *self.view.v2(),
                 ..StoreState::default()
             },
-            compactions: Compactions { started: self.view.started_compaction(), last: None },
+            compactions: Compactions {
+                removal_started: self.view.started_compaction(),
+                last: None,
+            },
         }))
         .len()
     }
@@ -88,7 +91,7 @@ fn the_check_finds_each_fault() {
     let event = |index| keys::history(index).to_vec();
     let expiring = |created| keys::expiring(START + SECOND, created, &keys::node("/c"));
     let written = |record: Record| record.encode();
-    let file = |index| Record { dir: false, ..Record::on_the_way(index) };
+    let file = |index| Record { dir: false, ..Record::implicit_directory(index) };
     let put = |key: Vec<u8>, value: Vec<u8>| {
         bench.faults(move |engine| engine.insert(&key, &value).unwrap())
     };

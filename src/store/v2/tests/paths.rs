@@ -53,8 +53,8 @@ fn keys_are_in_depth_first_order() {
     }
     for path in &ordered {
         let own = keys::node(path);
-        let begin = keys::content(&own);
-        let end = keys::after(&own);
+        let begin = keys::contents_prefix(&own);
+        let end = keys::subtree_end(&own);
         for other in &ordered {
             let is_content = path != other && V2Path::new(other).is_within(path);
             let is_between = (begin.clone()..end.clone()).contains(&keys::node(other));
@@ -63,11 +63,11 @@ fn keys_are_in_depth_first_order() {
         }
     }
     for path in ordered.into_iter().skip(1) {
-        assert_eq!(keys::path(&keys::node(path)).as_deref(), Some(path));
+        assert_eq!(keys::parse_node_path(&keys::node(path)).as_deref(), Some(path));
         let expiring = keys::expiring(-7, 9, &keys::node(path));
-        assert_eq!(keys::expiring_key(&expiring), Some((-7, 9, path.to_owned())));
+        assert_eq!(keys::parse_expiring_key(&expiring), Some((-7, 9, path.to_owned())));
     }
-    assert_eq!(keys::path(&keys::node("/")), None, "the root has no record");
+    assert_eq!(keys::parse_node_path(&keys::node("/")), None, "the root has no record");
 }
 
 #[test]
