@@ -27,6 +27,6 @@ impl PassResults {
     /// The encoded requests of the pass's first applied proposal of this member, if any. Membership changes do not count.
     #[must_use]
     pub fn first_entry(&self) -> Option<&Bytes> {
-        self.outcomes.iter().find_map(|(proposal, _)| Some(&proposal.origin.as_ref()?.entry))
+        self.outcomes.iter().find_map(|(proposal, _)| Some(&proposal.origin.as_ref()?.batch_bytes))
     }
 }

@@ -16,14 +16,14 @@ use crate::world::ShardRequest;
 /// Most batches that a shard has sent without an outcome yet. At the limit, further writes gather in unsent batches.
 const BATCHES_SENT_MAX: usize = 16;
 
-struct Open<W> {
+struct UnsentBatch<W> {
     /// When the batch's first request arrived.
-    since: Instant,
+    first_write_at: Instant,
     batch: BatchBuilder,
     waiters: Vec<Option<W>>,
 }
 
-impl<W> Open<W> {
+impl<W> UnsentBatch<W> {
     /// Whether adding a request of `message_bytes` would exceed the batch's limit of bytes or requests. False for an empty batch.
     fn is_full_for(&self, message_bytes: usize) -> bool {
         !self.batch.is_empty()
@@ -32,8 +32,8 @@ impl<W> Open<W> {
     }
 }
 
-struct Sent<W> {
-    at: Instant,
+struct SentBatch<W> {
+    sent_at: Instant,
     bytes: usize,
     waiters: Vec<Option<W>>,
 }
@@ -41,27 +41,29 @@ struct Sent<W> {
 /// The writes and linearizable reads of one shard that have no response yet.
 pub struct Batches<W, R> {
     /// Batches that are not sent yet. Only the last one takes further writes: those before it are full.
-    open: VecDeque<Open<W>>,
-    sent: Slab<Sent<W>>,
+    unsent_batches: VecDeque<UnsentBatch<W>>,
+    sent_batches: Slab<SentBatch<W>>,
     /// Number of the shard's writes without an outcome, sent or not.
-    writes: usize,
-    bytes: usize,
+    pending_writes: usize,
+    /// Encoded size of the shard's writes without an outcome.
+    pending_bytes: usize,
     /// Size of the last batch that was sent. The next one begins with as much space, so that it is seldom moved.
     last_batch_bytes: usize,
     /// Linearizable reads that are not sent yet. Reads that are sent together share a read index.
-    open_reads: Vec<R>,
+    unsent_reads: Vec<R>,
+    /// Reads that wait for a read index, each group with the time at which it was sent.
     sent_reads: Slab<(Instant, Vec<R>)>,
 }
 
 impl<W, R> Default for Batches<W, R> {
     fn default() -> Self {
         Self {
-            open: VecDeque::new(),
-            sent: Slab::new(),
-            writes: 0,
-            bytes: 0,
+            unsent_batches: VecDeque::new(),
+            sent_batches: Slab::new(),
+            pending_writes: 0,
+            pending_bytes: 0,
             last_batch_bytes: 0,
-            open_reads: Vec::new(),
+            unsent_reads: Vec::new(),
             sent_reads: Slab::new(),
         }
     }
@@ -70,19 +72,19 @@ impl<W, R> Default for Batches<W, R> {
 impl<W, R> Batches<W, R> {
     /// Whether the shard's writes without an outcome have reached their limit, in number or in bytes.
     pub fn is_full(&self) -> bool {
-        self.writes >= limits::PROPOSALS_PER_SHARD_MAX
-            || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX
+        self.pending_writes >= limits::PROPOSALS_PER_SHARD_MAX
+            || self.pending_bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX
     }
 
     /// Whether the waiting writes, or their bytes, have reached half of the shard's limit.
     pub fn is_busy(&self) -> bool {
-        self.writes >= limits::PROPOSALS_PER_SHARD_MAX / 2
-            || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX / 2
+        self.pending_writes >= limits::PROPOSALS_PER_SHARD_MAX / 2
+            || self.pending_bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX / 2
     }
 
     /// Whether the shard has writes that it has not sent to the log shard yet.
     pub fn has_open(&self) -> bool {
-        !self.open.is_empty()
+        !self.unsent_batches.is_empty()
     }
 
     /// Adds a write of about `bytes` bytes to the newest unsent batch, or to a new one if that is full. `append` encodes the
@@ -94,58 +96,66 @@ impl<W, R> Batches<W, R> {
         waiter: W,
         append: impl FnOnce(&mut BatchBuilder),
     ) {
-        if self.open.back().is_none_or(|open| open.is_full_for(bytes)) {
+        if self.unsent_batches.back().is_none_or(|unsent| unsent.is_full_for(bytes)) {
             let batch = BatchBuilder::with_capacity(std::mem::take(&mut self.last_batch_bytes));
-            self.bytes += batch.byte_len();
-            self.open.push_back(Open { since: now(), batch, waiters: Vec::new() });
+            self.pending_bytes += batch.byte_len();
+            self.unsent_batches.push_back(UnsentBatch {
+                first_write_at: now(),
+                batch,
+                waiters: Vec::new(),
+            });
         }
-        let open = self.open.back_mut().expect("invariant: one was pushed if there was none");
-        let before = open.batch.byte_len();
-        append(&mut open.batch);
-        open.waiters.push(Some(waiter));
-        self.bytes += open.batch.byte_len() - before;
-        self.writes += 1;
+        let unsent =
+            self.unsent_batches.back_mut().expect("invariant: one was pushed if there was none");
+        let bytes_before = unsent.batch.byte_len();
+        append(&mut unsent.batch);
+        unsent.waiters.push(Some(waiter));
+        self.pending_bytes += unsent.batch.byte_len() - bytes_before;
+        self.pending_writes += 1;
     }
 
     /// Registers a membership change, which is never batched, and returns the request to send.
     pub fn change_members(&mut self, now: Instant, change: Bytes, waiter: W) -> ShardRequest {
         let bytes = change.len();
         let waiters = vec![Some(waiter)];
-        self.writes += 1;
-        self.bytes += bytes;
+        self.pending_writes += 1;
+        self.pending_bytes += bytes;
         ShardRequest::ChangeMembers {
-            key: self.sent.insert(Sent { at: now, bytes, waiters }),
+            key: self.sent_batches.insert(SentBatch { sent_at: now, bytes, waiters }),
             change,
         }
     }
 
     pub fn add_read(&mut self, read: R) {
-        self.open_reads.push(read);
+        self.unsent_reads.push(read);
     }
 
     /// Takes the next read index request or batch of writes for the log shard. `None` if nothing waits, or if too many batches
     /// are in flight: call it again after [`Batches::settle_writes`].
     pub fn next_request(&mut self, now: Instant) -> Option<ShardRequest> {
-        if !self.open_reads.is_empty() {
-            let key = self.sent_reads.insert((now, std::mem::take(&mut self.open_reads)));
+        if !self.unsent_reads.is_empty() {
+            let key = self.sent_reads.insert((now, std::mem::take(&mut self.unsent_reads)));
             return Some(ShardRequest::ReadIndex { key });
         }
-        if self.sent.len() >= BATCHES_SENT_MAX {
+        if self.sent_batches.len() >= BATCHES_SENT_MAX {
             return None;
         }
-        let Open { since, batch, waiters } = self.open.pop_front()?;
+        let UnsentBatch { first_write_at, batch, waiters } = self.unsent_batches.pop_front()?;
         self.last_batch_bytes = batch.byte_len();
-        let key = self.sent.insert(Sent { at: now, bytes: batch.byte_len(), waiters });
-        Some(ShardRequest::Propose { key, since, batch })
+        let key =
+            self.sent_batches.insert(SentBatch { sent_at: now, bytes: batch.byte_len(), waiters });
+        Some(ShardRequest::Propose { key, since: first_write_at, batch })
     }
 
     /// Removes the sent batch `key` once its outcome has arrived. Returns each write's waiter, or `None` if it has timed out.
     pub fn settle_writes(&mut self, key: RequestKey) -> Vec<Option<W>> {
-        let Sent { bytes, waiters, .. } = self.sent.remove(key);
-        self.writes -= waiters.len();
-        self.bytes -= bytes;
+        let SentBatch { bytes, waiters, .. } = self.sent_batches.remove(key);
+        self.pending_writes -= waiters.len();
+        self.pending_bytes -= bytes;
         assert!(
-            !self.sent.is_empty() || !self.open.is_empty() || (self.writes, self.bytes) == (0, 0),
+            !self.sent_batches.is_empty()
+                || !self.unsent_batches.is_empty()
+                || (self.pending_writes, self.pending_bytes) == (0, 0),
             "invariant: without batches a shard counts no writes and no bytes"
         );
         waiters
@@ -156,10 +166,11 @@ impl<W, R> Batches<W, R> {
     }
 
     /// Takes the writes and reads that have timed out since they were sent to the log shard. The writes may still be applied.
+    /// Their emptied batches stay until their outcomes arrive.
     pub fn take_overdue(&mut self, is_overdue: impl Fn(Instant) -> bool) -> (Vec<W>, Vec<R>) {
-        let writes = self.sent.iter_mut().filter(|(_, sent)| is_overdue(sent.at));
+        let writes = self.sent_batches.iter_mut().filter(|(_, sent)| is_overdue(sent.sent_at));
         let writes = writes.flat_map(|(_, sent)| sent.waiters.iter_mut().filter_map(Option::take));
-        let reads = self.sent_reads.iter_mut().filter(|(_, (at, _))| is_overdue(*at));
+        let reads = self.sent_reads.iter_mut().filter(|(_, (sent_at, _))| is_overdue(*sent_at));
         (writes.collect(), reads.flat_map(|(_, (_, reads))| reads.drain(..)).collect())
     }
 }

@@ -22,18 +22,25 @@ pub(super) fn check_change(
     // A malformed change has no separate error. It gets `NoLeader`, like all reasons without a code on the wire.
     let Ok(batch) = Batch::decode(batch.clone()) else { return Err(Unavailable::NoLeader) };
     let [change] = batch.commands() else { return Err(Unavailable::NoLeader) };
-    let own = settings.member;
-    // Not the published members: this pass may just have applied the change before this one.
+    let own_id = settings.member;
+    // Use the applied members instead of the published ones: this pass may just have applied the previous change.
     let members = driver.members();
-    let matched = |member| driver.node().follower(member).map_or(Index(0), |it| it.matched);
-    let others = members.iter().map(|member| MemberId(member.id)).filter(|id| *id != own);
-    let peers: Vec<PeerStatus> = others
+    let matched_index = |member| driver.node().follower(member).map_or(Index(0), |it| it.matched);
+    let peer_ids = members.iter().map(|member| MemberId(member.id)).filter(|id| *id != own_id);
+    let peers: Vec<PeerStatus> = peer_ids
         .map(|member| PeerStatus {
             member,
-            connected: world.connection(member).map(|PeerConnection { age, .. }| age),
-            matched: matched(member),
+            connected_for: world.connection(member).map(|PeerConnection { age, .. }| age),
+            matched: matched_index(member),
         })
         .collect();
-    let strict = settings.strict_reconfig_check;
-    ReconfigCheck { own, own_matched: matched(own), members, peers: &peers, strict }.check(change)
+    let is_strict = settings.strict_reconfig_check;
+    ReconfigCheck {
+        leader: own_id,
+        leader_matched: matched_index(own_id),
+        members,
+        peers: &peers,
+        is_strict,
+    }
+    .check(change)
 }

@@ -25,66 +25,74 @@ const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// Proposals are throttled when the changes in memory exceed this multiple of the size that triggers a checkpoint.
 const CHECKPOINTS_IN_MEMORY: f64 = 2.5;
 /// The longest pause between throttled proposals, reached when unwritten changes or sorted runs are at twice their limit.
-const PAUSE: Duration = Duration::from_millis(200);
+const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 pub(super) struct Checkpoints {
     /// Number of log entries after which a checkpoint begins (`--snapshot-count`).
-    entries: u64,
+    due_at_entries: u64,
     bounds: WorkBounds,
     /// Log bytes after which the next checkpoint begins.
-    log_bytes: usize,
-    /// Whether the log has reached `log_bytes`.
-    is_log_full: bool,
+    due_at_log_bytes: usize,
+    /// Whether the log has reached `due_at_log_bytes`.
+    is_due_by_log_bytes: bool,
     random: SplitMix64,
-    begun: Option<Instant>,
+    /// When the last checkpoint began. Before the first one, the time of the first call of `is_due`.
+    last_begun_at: Option<Instant>,
     /// Set if the last checkpoint found the disk full: the time of the next attempt.
-    not_before: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
 /// Draws a size between half of [`WorkBounds::log_bytes`] and all of it.
-fn first_log_bytes(bounds: &WorkBounds, random: &mut SplitMix64) -> usize {
+fn draw_staggered_log_bytes(bounds: &WorkBounds, random: &mut SplitMix64) -> usize {
     let half = (bounds.log_bytes / 2).max(1);
     half + (random.draw() % half as u64) as usize
 }
 
 impl Checkpoints {
-    pub(super) fn new(entries: u64, bounds: WorkBounds, seed: u64) -> Self {
+    /// A schedule in which a checkpoint is due after `due_at_entries` log entries, or at one of the `bounds`. `seed` randomizes
+    /// the log size for the first checkpoint, so that the members do not all write theirs at once.
+    pub(super) fn new(due_at_entries: u64, bounds: WorkBounds, seed: u64) -> Self {
         let mut random = SplitMix64::new(seed);
         Self {
-            entries,
+            due_at_entries,
+            // `heap_bytes` is used as a divisor, so it must not be 0.
             bounds: WorkBounds { heap_bytes: bounds.heap_bytes.max(1), ..bounds },
-            log_bytes: first_log_bytes(&bounds, &mut random),
-            is_log_full: false,
+            due_at_log_bytes: draw_staggered_log_bytes(&bounds, &mut random),
+            is_due_by_log_bytes: false,
             random,
-            begun: None,
-            not_before: None,
+            last_begun_at: None,
+            retry_at: None,
         }
     }
 
-    /// Whether a checkpoint should begin. `since` is the log since the last one, and `may_free_space` means that it could help a
-    /// full disk. One that found the disk full is retried on a timer, to notice when space is freed.
+    /// Whether a checkpoint should begin. `may_free_space` means that it could help a full disk. If the last one found the disk
+    /// full, only the time of its retry counts, so that the member notices when space is freed.
     pub(super) fn is_due(
         &mut self,
         now: Instant,
-        since: LogSize,
+        log_since_checkpoint: LogSize,
         sizes: &EngineStatistics,
         may_free_space: bool,
     ) -> bool {
-        let elapsed = now.duration_since(*self.begun.get_or_insert(now));
-        self.is_log_full = since.bytes >= self.log_bytes;
-        let is_due = self.is_log_full
-            || since.entries >= self.entries
+        let since_last_begun = now.duration_since(*self.last_begun_at.get_or_insert(now));
+        self.is_due_by_log_bytes = log_since_checkpoint.bytes >= self.due_at_log_bytes;
+        // A checkpoint bounds the log that a restart replays, and the memory of unwritten changes. After an interval, it is also
+        // worth writing for a quicker start, for a full disk, or to delete the files that merges have replaced (obsolete ones).
+        let is_due = self.is_due_by_log_bytes
+            || log_since_checkpoint.entries >= self.due_at_entries
             || sizes.unwritten_bytes >= self.bounds.heap_bytes
-            || since.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES && elapsed >= CHECKPOINT_INTERVAL
-            || may_free_space && elapsed >= FULL_DISK_INTERVAL
-            || sizes.obsolete_bytes >= self.bounds.obsolete_bytes && elapsed >= OBSOLETE_INTERVAL;
-        self.not_before.map_or(is_due, |not_before| now >= not_before)
+            || log_since_checkpoint.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES
+                && since_last_begun >= CHECKPOINT_INTERVAL
+            || may_free_space && since_last_begun >= FULL_DISK_INTERVAL
+            || sizes.obsolete_bytes >= self.bounds.obsolete_bytes
+                && since_last_begun >= OBSOLETE_INTERVAL;
+        self.retry_at.map_or(is_due, |retry_at| now >= retry_at)
     }
 
     /// The pause between two proposals that keeps unwritten changes and the engine's sorted runs bounded. `None` if not needed.
-    pub(super) fn pause(&self, sizes: &EngineStatistics) -> Option<Duration> {
+    pub(super) fn throttle_pause(&self, sizes: &EngineStatistics) -> Option<Duration> {
         let excess = self.memory_use(sizes).max(sizes.runs as f64 / self.bounds.runs as f64) - 1.0;
-        if excess > 0.0 { Some(PAUSE.mul_f64(excess.min(1.0))) } else { None }
+        if excess > 0.0 { Some(THROTTLE_PAUSE_MAX.mul_f64(excess.min(1.0))) } else { None }
     }
 
     /// Whether the unwritten changes take twice the memory at which proposals are throttled. No further entry may add to them.
@@ -100,30 +108,30 @@ impl Checkpoints {
 
     /// Records that a checkpoint begins, and sets the size of the log at which the next one is due.
     pub(super) fn begin(&mut self, now: Instant) {
-        self.begun = Some(now);
-        self.not_before = None;
+        self.last_begun_at = Some(now);
+        self.retry_at = None;
         // Members should not write their checkpoints at once. After a checkpoint by the log's size they are apart already. Other
         // causes, such as the number of entries, are the same on all members, so a random size separates them again.
-        self.log_bytes = match self.is_log_full {
+        self.due_at_log_bytes = match self.is_due_by_log_bytes {
             true => self.bounds.log_bytes,
-            false => first_log_bytes(&self.bounds, &mut self.random),
+            false => draw_staggered_log_bytes(&self.bounds, &mut self.random),
         };
     }
 
     /// How long ago the last checkpoint began.
-    pub(super) fn elapsed(&self, now: Instant) -> Duration {
-        self.begun.map_or(Duration::ZERO, |begun| now.duration_since(begun))
+    pub(super) fn time_since_last_begun(&self, now: Instant) -> Duration {
+        self.last_begun_at.map_or(Duration::ZERO, |begun_at| now.duration_since(begun_at))
     }
 
     /// Whether the last checkpoint found the disk full, and its retry is not due yet.
-    pub(super) fn has_failed(&self, now: Instant) -> bool {
-        self.not_before.is_some_and(|not_before| now < not_before)
+    pub(super) fn waits_for_retry(&self, now: Instant) -> bool {
+        self.retry_at.is_some_and(|retry_at| now < retry_at)
     }
 
     /// Records that a checkpoint found the disk full, and schedules the retry.
-    pub(super) fn failed(&mut self, now: Instant, retries_at_once: bool) {
+    pub(super) fn record_disk_full(&mut self, now: Instant, retries_at_once: bool) {
         let pause = if retries_at_once { Duration::ZERO } else { limits::CHECKPOINT_RETRY };
-        self.not_before = Some(now + pause);
+        self.retry_at = Some(now + pause);
     }
 }
 
@@ -162,10 +170,10 @@ mod tests {
         let limits_at = |unwritten_bytes, flushing_bytes| {
             let sizes =
                 EngineStatistics { unwritten_bytes, flushing_bytes, ..EngineStatistics::default() };
-            (checkpoints.pause(&sizes), checkpoints.is_memory_full(&sizes))
+            (checkpoints.throttle_pause(&sizes), checkpoints.is_memory_full(&sizes))
         };
         assert_eq!(limits_at(150, 100), (None, false));
-        assert_eq!(limits_at(275, 100), (Some(PAUSE / 2), false));
-        assert_eq!(limits_at(400, 100), (Some(PAUSE), true));
+        assert_eq!(limits_at(275, 100), (Some(THROTTLE_PAUSE_MAX / 2), false));
+        assert_eq!(limits_at(400, 100), (Some(THROTTLE_PAUSE_MAX), true));
     }
 }

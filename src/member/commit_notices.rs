@@ -22,78 +22,85 @@ const NOTICE_DELAY: Duration = Duration::from_micros(200);
 #[derive(Default)]
 pub(super) struct CommitNotices {
     /// For each follower, the newest held append that only carries the commit index.
-    held: BTreeMap<u64, Message>,
+    held_by_follower: BTreeMap<u64, Message>,
     /// Since when the oldest held commit notice waits to be sent.
-    since: Option<Instant>,
+    held_since: Option<Instant>,
     /// When notices were last released because no entry had followed. `None` once an entry has come within [`NOTICE_DELAY`].
-    released_at: Option<Instant>,
+    last_timed_out_at: Option<Instant>,
     /// Index of the newest entry that a follower forwarded. Commit notices go out without delay until one has covered this index.
-    forwarded: Index,
+    last_forwarded_index: Index,
     /// The highest commit index that was sent to any follower.
-    sent: Index,
+    highest_sent_commit: Index,
 }
 
 impl CommitNotices {
     /// Records that the log has proposals that other members forwarded, up to `index`.
     pub(super) fn record_forwarded(&mut self, index: Index) {
-        self.forwarded = self.forwarded.max(index);
+        self.last_forwarded_index = self.last_forwarded_index.max(index);
     }
 
     /// Holds back appends that only carry the commit index, since the next entry will carry it too, unless a follower waits for
     /// the commit of its proposal. Returns the messages to send now. A follower's held append is sent ahead of a
     /// `MsgReadIndexResp` or `MsgTimeoutNow` to that follower.
     pub(super) fn hold_back(&mut self, messages: Vec<Message>, now: Instant) -> Vec<Message> {
-        let mut leaving = Vec::with_capacity(messages.len());
+        let mut to_send = Vec::with_capacity(messages.len());
         for message in messages {
             match message.get_msg_type() {
                 MessageType::MsgAppend if !message.entries.is_empty() => {
                     // Drop the follower's held commit notice: an append with entries carries the commit index itself.
-                    self.held.remove(&message.to);
-                    self.sent = self.sent.max(Index(message.commit));
-                    self.released_at.take_if(|since| now < *since + NOTICE_DELAY);
+                    self.held_by_follower.remove(&message.to);
+                    self.highest_sent_commit = self.highest_sent_commit.max(Index(message.commit));
+                    // An entry soon after a notice that timed out shows enough load for delaying notices again.
+                    self.last_timed_out_at
+                        .take_if(|timed_out_at| now < *timed_out_at + NOTICE_DELAY);
                 }
-                MessageType::MsgAppend if self.sent >= self.forwarded => {
-                    if self.held.is_empty() {
-                        self.since = Some(now);
+                // The commit of every forwarded proposal was sent, so no follower waits for this notice.
+                MessageType::MsgAppend if self.highest_sent_commit >= self.last_forwarded_index => {
+                    if self.held_by_follower.is_empty() {
+                        self.held_since = Some(now);
                     }
-                    self.held.insert(message.to, message);
+                    self.held_by_follower.insert(message.to, message);
                     continue;
                 }
-                MessageType::MsgAppend => self.sent = self.sent.max(Index(message.commit)),
+                MessageType::MsgAppend => {
+                    self.highest_sent_commit = self.highest_sent_commit.max(Index(message.commit))
+                }
                 MessageType::MsgReadIndexResp | MessageType::MsgTimeoutNow => {
-                    leaving.extend(self.held.remove(&message.to));
+                    to_send.extend(self.held_by_follower.remove(&message.to));
                 }
                 _ => {}
             }
-            leaving.push(message);
+            to_send.push(message);
         }
-        leaving
+        to_send
     }
 
-    /// When the held commit notices must be sent. `None` if none is held.
-    pub(super) fn release_at(&self) -> Option<Instant> {
-        if self.held.is_empty() {
+    /// When the held commit notices (appends that only carry the commit index) must be sent. `None` if none is held.
+    pub(super) fn due_at(&self) -> Option<Instant> {
+        if self.held_by_follower.is_empty() {
             return None;
         }
         // No entry followed the last notice in time, so the load is light, and a delay would only cost a wake-up.
-        let delay = if self.released_at.is_some() { Duration::ZERO } else { NOTICE_DELAY };
-        Some(self.since? + delay)
+        let delay = if self.last_timed_out_at.is_some() { Duration::ZERO } else { NOTICE_DELAY };
+        Some(self.held_since? + delay)
     }
 
     /// Takes the held commit notices for sending, if their delay has passed.
-    pub(super) fn release(&mut self, now: Instant) -> Vec<Message> {
-        if self.release_at().is_none_or(|at| now < at) {
+    pub(super) fn take_due(&mut self, now: Instant) -> Vec<Message> {
+        if self.due_at().is_none_or(|at| now < at) {
             return Vec::new();
         }
-        self.released_at = Some(now);
-        self.release_all()
+        self.last_timed_out_at = Some(now);
+        self.take_all()
     }
 
-    pub(super) fn release_all(&mut self) -> Vec<Message> {
-        self.since = None;
-        let released: Vec<Message> = std::mem::take(&mut self.held).into_values().collect();
-        let sent = released.iter().map(|message| Index(message.commit)).max();
-        self.sent = self.sent.max(sent.unwrap_or_default());
+    /// Takes all held commit notices (appends that only carry the commit index), which the caller must send now.
+    pub(super) fn take_all(&mut self) -> Vec<Message> {
+        self.held_since = None;
+        let released: Vec<Message> =
+            std::mem::take(&mut self.held_by_follower).into_values().collect();
+        let highest_commit = released.iter().map(|message| Index(message.commit)).max();
+        self.highest_sent_commit = self.highest_sent_commit.max(highest_commit.unwrap_or_default());
         released
     }
 }
@@ -123,10 +130,10 @@ mod tests {
         assert_eq!(notices.hold_back(vec![append(2, 5, 0), append(3, 5, 0)], now), []);
         assert_eq!(sent(&notices.hold_back(vec![append(2, 5, 1)], now)), [(2, 5)]);
         assert_eq!(notices.hold_back(vec![append(3, 6, 0)], now), []);
-        assert_eq!(notices.release(now), []);
-        let later = notices.release_at().unwrap();
-        assert_eq!(sent(&notices.release(later)), [(3, 6)]);
-        assert_eq!((notices.release_at(), notices.release(later + NOTICE_DELAY)), (None, vec![]));
+        assert_eq!(notices.take_due(now), []);
+        let later = notices.due_at().unwrap();
+        assert_eq!(sent(&notices.take_due(later)), [(3, 6)]);
+        assert_eq!((notices.due_at(), notices.take_due(later + NOTICE_DELAY)), (None, vec![]));
     }
 
     #[test]
@@ -136,10 +143,10 @@ mod tests {
         // Sends a notice, and an entry after `pause`. Returns how long the notice was to wait.
         let mut delay_before = |pause: Duration| {
             notices.hold_back(vec![message(MessageType::MsgAppend, 2, 5, 0)], now);
-            let at = notices.release_at().unwrap();
+            let at = notices.due_at().unwrap();
             let delay = at - now;
             now += pause;
-            notices.release(at.min(now));
+            notices.take_due(at.min(now));
             notices.hold_back(vec![message(MessageType::MsgAppend, 2, 5, 1)], now);
             delay
         };
@@ -163,6 +170,6 @@ mod tests {
         let transfer = message(MessageType::MsgTimeoutNow, 2, 0, 0);
         assert_eq!(sent(&notices.hold_back(vec![transfer], now)), [(2, 9), (2, 0)]);
         assert_eq!(notices.hold_back(vec![append(10)], now), []);
-        assert_eq!(sent(&notices.release_all()), [(2, 10)]);
+        assert_eq!(sent(&notices.take_all()), [(2, 10)]);
     }
 }

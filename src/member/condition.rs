@@ -6,8 +6,8 @@
 //!                                   disk: 0 fast, 1 slow, 2 stuck
 //! ```
 //!
-//! `reach` is little-endian. Further flags and bytes are ignored, so that a later release can add some. A condition only guides
-//! transfers, campaigns and clients. No vote and no commit depends on it.
+//! `reach` is little-endian. Further flags and bytes are ignored, so that a later release can add some. A condition only
+//! guides transfers, campaigns and clients. No vote and no commit depends on it.
 
 use bytes::{Buf, BufMut};
 
@@ -37,6 +37,8 @@ pub struct Condition {
 }
 
 impl Condition {
+    /// Appends this report for the peers: a byte of flags, a byte for the disk's state, and the number of voters that the member
+    /// reaches.
     pub fn encode(self, out: &mut Vec<u8>) {
         let flags = u8::from(self.is_stopping)
             | u8::from(self.lacks_space) << 1
@@ -47,7 +49,8 @@ impl Condition {
         out.put_u32_le(self.reach);
     }
 
-    /// Decodes untrusted bytes. `None` if they are too few.
+    /// Decodes a peer's report of its disk, its space and the number of voters that it reaches. `None` if the untrusted bytes are
+    /// too few. Unknown flags and further bytes are ignored, so that a later release can add some.
     #[must_use]
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let flags = bytes.try_get_u8().ok()?;
@@ -70,21 +73,23 @@ impl Condition {
 /// How well a member would lead. The higher rank is better, and an earlier field outweighs all later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
-    pub(crate) stays: bool,
+    pub(crate) keeps_running: bool,
     pub(crate) has_working_disk: bool,
     pub(crate) has_space: bool,
-    pub(crate) reach: u32,
+    pub(crate) reached_voters: u32,
     pub(crate) has_fast_disk: bool,
     pub(crate) priority: u32,
 }
 
 impl Rank {
+    /// How well a member with this `condition` and `--leader-priority` would lead. Ranks are compared in the order of the fields.
     pub(crate) fn new(condition: Condition, priority: u32) -> Self {
         Self {
-            stays: !condition.is_stopping,
+            keeps_running: !condition.is_stopping,
             has_working_disk: condition.disk != DiskState::Stuck,
+            // The reserve is the disk space that a member holds for its next checkpoint.
             has_space: !condition.lacks_space && !condition.lacks_reserve,
-            reach: condition.reach,
+            reached_voters: condition.reach,
             has_fast_disk: condition.disk == DiskState::Fast,
             priority,
         }

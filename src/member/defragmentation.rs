@@ -24,23 +24,23 @@ pub enum DefragmentationStatus {
 /// Requests of all shards for a defragmentation, and their outcome.
 #[derive(Default)]
 pub struct DefragmentationRequests {
-    asked: AtomicU64,
-    done: AtomicU64,
+    last_requested: AtomicU64,
+    last_ended: AtomicU64,
     /// Sequence number of the last defragmentation request that failed because the disk was full.
-    failed: AtomicU64,
+    last_failed: AtomicU64,
 }
 
 impl DefragmentationRequests {
     /// Requests a defragmentation, and returns the request's number. The caller must wake the member.
     pub fn ask(&self) -> u64 {
-        self.asked.fetch_add(1, SeqCst) + 1
+        self.last_requested.fetch_add(1, SeqCst) + 1
     }
 
     /// The state of the request whose number [`Self::ask`] has returned.
-    pub fn status(&self, request: u64) -> DefragmentationStatus {
-        if self.done.load(SeqCst) < request {
+    pub fn status(&self, request_number: u64) -> DefragmentationStatus {
+        if self.last_ended.load(SeqCst) < request_number {
             DefragmentationStatus::Running
-        } else if self.failed.load(SeqCst) < request {
+        } else if self.last_failed.load(SeqCst) < request_number {
             DefragmentationStatus::Done
         } else {
             DefragmentationStatus::DiskFull
@@ -48,16 +48,18 @@ impl DefragmentationRequests {
     }
 
     /// Sequence number of the newest defragmentation request. `None` if all requests have an outcome.
-    fn newest(&self) -> Option<u64> {
-        Some(self.asked.load(SeqCst)).filter(|asked| *asked > self.done.load(SeqCst))
+    fn newest_unserved(&self) -> Option<u64> {
+        Some(self.last_requested.load(SeqCst))
+            .filter(|requested| *requested > self.last_ended.load(SeqCst))
     }
 
-    /// Ends the defragmentation requests up to sequence number `number`.
-    fn end(&self, number: u64, status: DefragmentationStatus) {
+    /// Publishes `status` to the shards as the outcome of all defragmentation requests up to sequence number `number`.
+    fn end_up_to(&self, number: u64, status: DefragmentationStatus) {
+        // Store the failure first: a shard that sees the request as ended must not take it for a success.
         if status == DefragmentationStatus::DiskFull {
-            self.failed.store(number, SeqCst);
+            self.last_failed.store(number, SeqCst);
         }
-        self.done.store(number, SeqCst);
+        self.last_ended.store(number, SeqCst);
     }
 }
 
@@ -67,12 +69,12 @@ pub(super) struct Defragmentation {
     /// When the running defragmentation began, and the number of the newest request that it serves.
     running: Option<(Instant, u64)>,
     /// A defragmentation that has ended and is not reported yet, with the number of the newest request that it served.
-    ended: Option<(u64, DefragmentationStatus)>,
+    unreported_end: Option<(u64, DefragmentationStatus)>,
 }
 
 impl Defragmentation {
     pub(super) fn new(requests: Arc<DefragmentationRequests>) -> Self {
-        Self { requests, running: None, ended: None }
+        Self { requests, running: None, unreported_end: None }
     }
 
     /// Begins a requested defragmentation, unless the previous one still runs or its clients still wait. True if it began.
@@ -82,35 +84,35 @@ impl Defragmentation {
         world: &impl World,
         driver: &mut MemberDriver<impl Disk>,
     ) -> bool {
-        if self.running.is_some() || self.ended.is_some() {
+        if self.running.is_some() || self.unreported_end.is_some() {
             return false;
         }
-        let Some(request) = self.requests.newest() else { return false };
-        self.running = Some((now, request));
+        let Some(request_number) = self.requests.newest_unserved() else { return false };
+        self.running = Some((now, request_number));
         driver.set_defragmenting(true);
         world.measure(Measurement::DefragmentationBegun);
         true
     }
 
-    /// Ends the running defragmentation, if there is one.
+    /// Ends the running defragmentation, if there is one. Its clients learn `status` only when `report_end` is called.
     pub(super) fn end(
         &mut self,
         world: &impl World,
         driver: &mut MemberDriver<impl Disk>,
         status: DefragmentationStatus,
     ) {
-        if let Some((begun, request)) = self.running.take() {
+        if let Some((begun_at, request_number)) = self.running.take() {
             driver.set_defragmenting(false);
-            self.ended = Some((request, status));
-            world.measure(Measurement::DefragmentationEnded(world.now().duration_since(begun)));
+            self.unreported_end = Some((request_number, status));
+            world.measure(Measurement::DefragmentationEnded(world.now().duration_since(begun_at)));
         }
     }
 
     /// Lets the shards respond to the requests for a defragmentation that has ended. Call it after publishing: the next request
     /// of such a client must see the new size of the files, or that the disk is full.
-    pub(super) fn report(&mut self) {
-        if let Some((request, status)) = self.ended.take() {
-            self.requests.end(request, status);
+    pub(super) fn report_end(&mut self) {
+        if let Some((request_number, status)) = self.unreported_end.take() {
+            self.requests.end_up_to(request_number, status);
         }
     }
 }

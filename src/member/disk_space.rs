@@ -25,69 +25,77 @@ const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct DiskSpace {
     /// Whether the log's next segment is being prepared.
-    is_preparing: bool,
+    is_preparing_segment: bool,
     /// When to try again, if the log's next segment could not be prepared.
-    retry_at: Option<Instant>,
-    is_log_full: bool,
+    retry_segment_at: Option<Instant>,
+    /// Whether preparing the log's next segment has found the disk full.
+    lacks_segment_space: bool,
     /// Whether writes to the raft log found the disk full, and wait to be repeated.
-    is_write_waiting: bool,
+    log_write_waits_for_space: bool,
     /// When the log writes that found the disk full are repeated.
-    repeat_at: Option<Instant>,
+    repeat_writes_at: Option<Instant>,
     /// The last checkpoint found no space.
-    is_checkpoint_full: bool,
+    checkpoint_lacked_space: bool,
     /// The disk had no space for the reserve after the last checkpoint.
     is_reserve_missing: bool,
 }
 
 impl DiskSpace {
-    pub(super) fn is_preparing(&self) -> bool {
-        self.is_preparing
+    pub(super) fn is_preparing_segment(&self) -> bool {
+        self.is_preparing_segment
     }
 
     /// Whether preparing the next log segment has failed, or log writes wait for free disk space.
-    pub(super) fn has_failed(&self) -> bool {
-        self.retry_at.is_some() || self.is_write_waiting
+    pub(super) fn has_segment_or_write_failed(&self) -> bool {
+        self.retry_segment_at.is_some() || self.log_write_waits_for_space
     }
 
     /// Whether the log cannot grow beyond the segments that it has.
     pub(super) fn is_log_full(&self) -> bool {
-        self.is_log_full || self.is_write_waiting
+        self.lacks_segment_space || self.log_write_waits_for_space
     }
 
     /// Whether writes to the log wait for space.
-    pub(super) fn is_write_waiting(&self) -> bool {
-        self.is_write_waiting
+    pub(super) fn log_write_waits_for_space(&self) -> bool {
+        self.log_write_waits_for_space
     }
 
     pub(super) fn is_full(&self) -> bool {
         self.is_log_full() || self.lacks_reserve()
     }
 
-    pub(super) fn is_checkpoint_full(&self) -> bool {
-        self.is_checkpoint_full
+    pub(super) fn checkpoint_lacked_space(&self) -> bool {
+        self.checkpoint_lacked_space
     }
 
     /// Whether more data could leave the next checkpoint without space.
     pub(super) fn lacks_reserve(&self) -> bool {
-        self.is_checkpoint_full || self.is_reserve_missing
+        self.checkpoint_lacked_space || self.is_reserve_missing
     }
 
+    /// Records whether the disk had space for the reserve, a file that holds space for the next checkpoint. If not, the disk
+    /// counts as full.
     pub(super) fn record_reserve(&mut self, has_reserve: bool) {
-        let full: Option<&dyn Display> =
+        let full_error: Option<&dyn Display> =
             if has_reserve { None } else { Some(&"no space is left for the next checkpoint") };
-        self.set_full(full, |space| &mut space.is_reserve_missing);
+        self.set_full_flag(full_error, |space| &mut space.is_reserve_missing);
     }
 
     /// Records the result of a checkpoint: the error if it found no space.
-    pub(super) fn record_checkpoint(&mut self, full: Option<&dyn Display>) {
-        self.set_full(full, |space| &mut space.is_checkpoint_full);
+    pub(super) fn record_checkpoint(&mut self, full_error: Option<&dyn Display>) {
+        self.set_full_flag(full_error, |space| &mut space.checkpoint_lacked_space);
     }
 
-    /// Sets a disk-full `flag` if `full` has an error, else clears it. Logs only when the disk becomes full or has space again.
-    fn set_full(&mut self, full: Option<&dyn Display>, flag: fn(&mut Self) -> &mut bool) {
+    /// Sets the disk-full flag that `select_flag` returns if there is a `full_error`, and clears it otherwise. The disk counts as
+    /// full while any such flag is set. Logs only when that changes.
+    fn set_full_flag(
+        &mut self,
+        full_error: Option<&dyn Display>,
+        select_flag: fn(&mut Self) -> &mut bool,
+    ) {
         let was_full = self.is_full();
-        *flag(self) = full.is_some();
-        match full {
+        *select_flag(self) = full_error.is_some();
+        match full_error {
             Some(error) if !was_full => tracing::error!(
                 "the disk is full: {error}; free some space, or delete keys and compact"
             ),
@@ -98,31 +106,31 @@ impl DiskSpace {
 
     /// Starts to prepare the next segment of the log, if it needs one.
     pub(super) fn prepare_segment<W: World>(&mut self, world: &W, log: &mut Log<W::Disk>) {
-        if self.is_preparing || self.retry_at.is_some_and(|at| world.now() < at) {
+        if self.is_preparing_segment || self.retry_segment_at.is_some_and(|at| world.now() < at) {
             return;
         }
-        self.retry_at = None;
-        let Some(prepare) = log.prepare() else { return };
-        self.is_preparing = true;
-        world.spawn(async move { MemberEvent::SegmentPrepared(prepare.run().await) });
+        self.retry_segment_at = None;
+        let Some(preparation) = log.prepare() else { return };
+        self.is_preparing_segment = true;
+        world.spawn(async move { MemberEvent::SegmentPrepared(preparation.run().await) });
     }
 
     /// Gives the log the result of preparing its next segment file. After a failure, schedules another attempt.
-    pub(super) fn segment_prepared<D: Disk>(
+    pub(super) fn finish_segment_preparation<D: Disk>(
         &mut self,
         world: &impl World,
         log: &mut Log<D>,
         prepared: PreparedSegment<D>,
     ) {
-        assert!(self.is_preparing, "invariant: one segment is prepared at a time");
-        self.is_preparing = false;
+        assert!(self.is_preparing_segment, "invariant: one segment is prepared at a time");
+        self.is_preparing_segment = false;
         let Err(error) = log.prepared(prepared) else {
-            self.set_full(None, |it| &mut it.is_log_full);
+            self.set_full_flag(None, |it| &mut it.lacks_segment_space);
             return;
         };
-        self.retry_at = Some(world.now() + FULL_DISK_RETRY);
+        self.retry_segment_at = Some(world.now() + FULL_DISK_RETRY);
         match error.is_full() {
-            true => self.set_full(Some(&error), |it| &mut it.is_log_full),
+            true => self.set_full_flag(Some(&error), |it| &mut it.lacks_segment_space),
             false => tracing::warn!("cannot prepare the next log segment, trying again: {error}"),
         }
     }
@@ -130,11 +138,13 @@ impl DiskSpace {
     /// Records whether log writes wait for free space, and repeats them at intervals.
     pub(super) fn retry_waiting_writes(&mut self, now: Instant, log: &mut Log<impl Disk>) {
         let error = log.waits_for_space();
-        self.set_full(error.as_ref().map(|it| it as &dyn Display), |it| &mut it.is_write_waiting);
+        self.set_full_flag(error.as_ref().map(|it| it as &dyn Display), |it| {
+            &mut it.log_write_waits_for_space
+        });
         if error.is_none() {
-            self.repeat_at = None;
-        } else if self.repeat_at.is_none_or(|at| at <= now) {
-            self.repeat_at = Some(now + FULL_DISK_RETRY);
+            self.repeat_writes_at = None;
+        } else if self.repeat_writes_at.is_none_or(|at| at <= now) {
+            self.repeat_writes_at = Some(now + FULL_DISK_RETRY);
             log.repeat_writes();
         }
     }

@@ -12,7 +12,7 @@ use crate::raft::PeerSurvey;
 use crate::settings::MemberSettings;
 use crate::upkeep::Upkeep;
 use crate::waiters::MemberDriver;
-use crate::world::{World, reached};
+use crate::world::{World, responsive_connection};
 
 /// Ticks in a row at which clients would be better off elsewhere, before they are shed. A shared disk recovers for one member
 /// first.
@@ -22,22 +22,22 @@ const TICKS_TO_SHED: u32 = 2;
 pub(super) struct Health {
     pub(super) condition: Condition,
     /// Since when the changes in memory have been at their limit.
-    full_since: Option<Instant>,
+    memory_full_since: Option<Instant>,
     /// The limit has held for an election timeout, so the checkpoints do not merely lag.
     is_out_of_memory: bool,
     /// A fault of this member has delayed its clients, and is not over.
-    is_unable: bool,
+    fault_delays_clients: bool,
     /// Whether another member reports that it serves.
-    has_substitute: bool,
-    /// Ticks in a row at which this member was unable, and had a substitute.
-    unable_ticks: u32,
+    has_serving_peer: bool,
+    /// Ticks in a row at which a fault of this member delayed its clients, and another member served.
+    should_shed_ticks: u32,
     /// Too few voters have their reserve of space for a majority that can take deletions.
     pub(super) refuses_growth: bool,
 }
 
 impl Health {
     pub(super) fn sheds_clients(&self) -> bool {
-        self.unable_ticks >= TICKS_TO_SHED
+        self.should_shed_ticks >= TICKS_TO_SHED
     }
 
     /// Updates this member's condition (its disk, its space, and the number of voters that it reaches), and reports it to the
@@ -50,76 +50,84 @@ impl Health {
         upkeep: &Upkeep<W::Disk>,
     ) {
         self.observe_memory(world.now(), settings, upkeep.is_memory_full(driver));
-        let mut surroundings =
-            PeerSurvey { priority: settings.failover.priority, ..PeerSurvey::default() };
-        let mut reach = 0;
+        let mut survey =
+            PeerSurvey { own_priority: settings.failover.priority, ..PeerSurvey::default() };
+        let mut reached_voters = 0;
         let mut voters = 0;
-        let mut without_reserve = 0;
-        self.has_substitute = false;
+        let mut reached_without_reserve = 0;
+        self.has_serving_peer = false;
         for member in driver.members().iter() {
             let id = MemberId(member.id);
+            // This value applies if `member` is this member, which always counts as reached. A peer's report overwrites it.
             let mut lacks_reserve = upkeep.space.lacks_reserve();
             if !member.is_learner {
                 voters += 1;
             }
-            if let Some(peer) = reached(world, settings, id) {
+            if let Some(peer) = responsive_connection(world, settings, id) {
                 lacks_reserve = peer.condition.is_some_and(|it| it.lacks_reserve);
-                surroundings.reached.insert(id, (peer.priority, peer.condition));
-                self.has_substitute |= peer.condition.is_some_and(|it| it.serves);
+                survey.reached.insert(id, (peer.priority, peer.condition));
+                self.has_serving_peer |= peer.condition.is_some_and(|it| it.serves);
             } else if id != settings.member {
-                surroundings.unreached.push(id);
+                survey.unreached.push(id);
                 continue;
             }
             if member.is_learner {
                 continue;
             }
-            reach += 1;
+            reached_voters += 1;
             if lacks_reserve {
-                without_reserve += 1;
+                reached_without_reserve += 1;
             }
         }
         // Data may grow only while a majority has its reserve: the disk space with which deletions can still be committed.
-        self.refuses_growth = without_reserve > 0 && reach - without_reserve <= voters / 2;
+        self.refuses_growth =
+            reached_without_reserve > 0 && reached_voters - reached_without_reserve <= voters / 2;
         let Condition { is_stopping, .. } = self.condition;
         let lacks_space = upkeep.space.is_log_full() || self.is_out_of_memory;
-        let is_delayed = is_stopping || lacks_space || driver.disks().is_stalled();
+        let delays_clients = is_stopping || lacks_space || driver.disks().is_stalled();
         let takes_clients =
             settings.failover.takes_clients && !driver.members().is_learner(settings.member);
         self.condition = Condition {
             is_stopping,
             lacks_space,
-            serves: takes_clients && driver.node().can_read() && !is_delayed,
+            serves: takes_clients && driver.node().can_read() && !delays_clients,
             lacks_reserve: upkeep.space.lacks_reserve(),
             disk: driver.disks().state(),
-            reach,
+            reach: reached_voters,
         };
         world.report_condition(self.condition);
-        driver.set_surroundings(PeerSurvey { own: self.condition, ..surroundings });
+        driver.set_peer_survey(PeerSurvey { own_condition: self.condition, ..survey });
     }
 
     /// Decides at each tick whether to shed clients, that is, to send them to other members: only if a fault of this member
-    /// delays them, and another member serves. `oldest_request` is when the longest waiting request has arrived.
+    /// delays them, and another member serves. `oldest_request_at` is when the longest waiting request has arrived.
     pub(super) fn decide_shedding(
         &mut self,
         now: Instant,
         settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
-        oldest_request: Option<Instant>,
+        oldest_request_at: Option<Instant>,
     ) {
-        let is_stuck = self.condition.disk == DiskState::Stuck;
-        let is_overdue = oldest_request.is_some_and(|at| now >= at + settings.election_timeout / 2);
+        let is_disk_stuck = self.condition.disk == DiskState::Stuck;
+        let has_overdue_request =
+            oldest_request_at.is_some_and(|at| now >= at + settings.election_timeout / 2);
         // A leader with a stuck disk still serves. But it is about to transfer leadership, and cannot write the next term.
-        let will_lag = is_stuck && driver.node().leads();
-        let has_fault = is_stuck || self.condition.lacks_space;
-        self.is_unable = has_fault && (self.is_unable || is_overdue || will_lag);
-        let did_shed = self.sheds_clients();
-        let should_shed = self.is_unable && self.has_substitute && settings.failover.sheds_clients;
-        self.unable_ticks = if should_shed { self.unable_ticks.saturating_add(1) } else { 0 };
-        if self.sheds_clients() && !did_shed {
+        let will_lag = is_disk_stuck && driver.node().leads();
+        let has_fault = is_disk_stuck || self.condition.lacks_space;
+        // Once a fault has delayed clients, that holds until the fault is over.
+        self.fault_delays_clients =
+            has_fault && (self.fault_delays_clients || has_overdue_request || will_lag);
+        let was_shedding = self.sheds_clients();
+        let should_shed =
+            self.fault_delays_clients && self.has_serving_peer && settings.failover.sheds_clients;
+        // `sheds_clients` turns true only after several such ticks in a row: a shared disk recovers for one member first.
+        self.should_shed_ticks =
+            if should_shed { self.should_shed_ticks.saturating_add(1) } else { 0 };
+        if self.sheds_clients() && !was_shedding {
             tracing::warn!(
                 "this member cannot keep up with the cluster: sending clients to the others"
             );
-        } else if did_shed && !self.sheds_clients() {
+        } else if was_shedding && !self.sheds_clients() {
             tracing::info!("this member takes clients again");
         }
     }
@@ -127,16 +135,16 @@ impl Health {
     /// Counts this member as out of memory once its unwritten changes have been at their limit (`is_full`) for an election
     /// timeout. A shorter time only means that checkpoints lag.
     fn observe_memory(&mut self, now: Instant, settings: &MemberSettings, is_full: bool) {
-        self.full_since = if is_full { self.full_since.or(Some(now)) } else { None };
-        let was_out = self.is_out_of_memory;
+        self.memory_full_since = if is_full { self.memory_full_since.or(Some(now)) } else { None };
+        let was_out_of_memory = self.is_out_of_memory;
         self.is_out_of_memory =
-            self.full_since.is_some_and(|since| now >= since + settings.election_timeout);
-        if self.is_out_of_memory && !was_out {
+            self.memory_full_since.is_some_and(|since| now >= since + settings.election_timeout);
+        if self.is_out_of_memory && !was_out_of_memory {
             tracing::error!(
                 "the changes in memory have reached their limit, and no checkpoint completes: this member takes no writes; check \
                  the disk of its data directory"
             );
-        } else if was_out && !self.is_out_of_memory {
+        } else if was_out_of_memory && !self.is_out_of_memory {
             tracing::info!("a checkpoint has freed memory: this member takes writes again");
         }
     }

@@ -17,7 +17,7 @@ use crate::world::World;
 pub(super) struct Identifier {
     random: SplitMix64,
     /// The last entry that this member has proposed for that.
-    proposed: Option<(Term, Index)>,
+    last_proposed: Option<(Term, Index)>,
 }
 
 impl Identifier {
@@ -27,41 +27,49 @@ impl Identifier {
     }
 
     /// On the leader, proposes an entry with the ids of disks and of the log that the store lacks. Called at each tick, so a
-    /// proposal that is refused is tried again.
+    /// proposal that is refused is tried again. It proposes nothing while its last such entry of this term is not applied.
     pub(super) fn propose(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
         let term = driver.node().term();
-        let is_pending = |(of, index): (Term, Index)| of == term && driver.applied() < index;
-        if !driver.node().leads() || self.proposed.is_some_and(is_pending) {
+        let is_pending = |(proposed_term, index): (Term, Index)| {
+            proposed_term == term && driver.applied() < index
+        };
+        if !driver.node().leads() || self.last_proposed.is_some_and(is_pending) {
             return;
         }
-        let Some(request) = self.missing(world, driver.members()) else { return };
-        if let Ok(index) = driver.propose_unnamed(&Command::Identify(request)) {
-            self.proposed = Some((term, index));
+        let Some(request) = self.request_for_missing_ids(world, driver.members()) else { return };
+        if let Ok(index) = driver.propose_without_id(&Command::Identify(request)) {
+            self.last_proposed = Some((term, index));
         }
     }
 
-    /// The request that records what the store lacks: the ids of the members' disks that this member has met, and, for a log
-    /// without an id, a random origin and timeline. `None` if nothing is missing, or the cluster version is too low.
-    fn missing(&mut self, world: &impl World, members: &Members) -> Option<Identify> {
+    /// The request that records the ids that the store lacks: those of the members' disks (data directories) that this member has
+    /// met, and, if the raft log has no id, a random origin and timeline that name the cluster's history. `None` if nothing is
+    /// missing, or the cluster version is too low.
+    fn request_for_missing_ids(
+        &mut self,
+        world: &impl World,
+        members: &Members,
+    ) -> Option<Identify> {
         if !members.version().has(Feature::Histories) {
             return None;
         }
         let ids = members.iter().map(|member| MemberId(member.id));
-        let unrecorded = ids.filter(|id| !members.recorded().disks.contains_key(id));
-        let disks: Vec<(MemberId, DiskId)> =
-            unrecorded.filter_map(|id| Some((id, world.disk_of(id)?))).collect();
+        let without_recorded_disk = ids.filter(|id| !members.recorded().disks.contains_key(id));
+        let new_disks: Vec<(MemberId, DiskId)> =
+            without_recorded_disk.filter_map(|id| Some((id, world.disk_of(id)?))).collect();
         if members.log().is_some() {
-            if disks.is_empty() {
+            if new_disks.is_empty() {
                 return None;
             }
-            return Some(Identify::default().with_disks(disks));
+            return Some(Identify::default().with_disks(new_disks));
         }
         let timeline = Timeline::from_random(self.random.draw());
-        let next = match members.history() {
-            // Restored data whose directory has lost its record, so that no founding has given them a timeline.
-            Some(pending) => ClusterHistory { timeline, ..pending.clone() },
+        let new_history = match members.history() {
+            // Restored data keep their origin. They lack a timeline if their directory lost its record before the founders chose
+            // one.
+            Some(restored) => ClusterHistory { timeline, ..restored.clone() },
             None => ClusterHistory::new(Origin::from_random(self.random.draw()), timeline),
         };
-        Some(Identify::history(members.history(), &next).with_disks(disks))
+        Some(Identify::history(members.history(), &new_history).with_disks(new_disks))
     }
 }

@@ -17,16 +17,16 @@ const LATE_AFTER: Duration = Duration::from_millis(15);
 #[derive(Default)]
 pub(super) struct LateWrite {
     /// The oldest write in flight.
-    oldest: Option<WriteNumber>,
+    oldest_write: Option<WriteNumber>,
     late_at: Option<Instant>,
     is_late: bool,
-    runs_ahead: bool,
+    runs_ahead_of_disk: bool,
 }
 
 impl LateWrite {
     /// Whether the member applies and proposes entries without waiting for its disk.
-    pub(super) fn runs_ahead(&self) -> bool {
-        self.runs_ahead
+    pub(super) fn runs_ahead_of_disk(&self) -> bool {
+        self.runs_ahead_of_disk
     }
 
     /// The time at which the oldest write will be late. `None` if there is none, or it is late already.
@@ -34,19 +34,26 @@ impl LateWrite {
         if self.is_late { None } else { self.late_at }
     }
 
-    /// Notices a new oldest write.
-    pub(super) fn observe(&mut self, now: Instant, driver: &MemberDriver<impl Disk>) {
-        // A sole member commits nothing without its disk.
-        let oldest = if driver.node().is_alone() { None } else { driver.writer().oldest() };
-        if oldest != self.oldest {
-            *self = Self { oldest, late_at: oldest.map(|_| now + LATE_AFTER), ..Self::default() };
+    /// When another log write becomes the oldest one in flight, restarts the timer after which it counts as late, and stops
+    /// applying entries ahead of the disk.
+    pub(super) fn track_oldest_write(&mut self, now: Instant, driver: &MemberDriver<impl Disk>) {
+        // A sole member commits nothing without its disk, so it never runs ahead, and its writes are not timed.
+        let oldest_write =
+            if driver.node().is_alone() { None } else { driver.writer().oldest_write() };
+        if oldest_write != self.oldest_write {
+            *self = Self {
+                oldest_write,
+                late_at: oldest_write.map(|_| now + LATE_AFTER),
+                ..Self::default()
+            };
         }
     }
 
-    /// Begins to run ahead if the oldest write is late, and the disk has caught up since the last time.
-    pub(super) fn decide(&mut self, now: Instant, driver: &MemberDriver<impl Disk>) {
-        self.observe(now, driver);
+    /// Begins to run ahead of the disk, which means to apply committed entries before they are durable here, if the oldest log
+    /// write is late. The disk must have caught up since the last time: the engine's jobs can only begin in between.
+    pub(super) fn decide_running_ahead(&mut self, now: Instant, driver: &MemberDriver<impl Disk>) {
+        self.track_oldest_write(now, driver);
         self.is_late = self.late_at.is_some_and(|at| now >= at);
-        self.runs_ahead |= self.is_late && !driver.is_ahead_of_disk();
+        self.runs_ahead_of_disk |= self.is_late && !driver.is_ahead_of_disk();
     }
 }

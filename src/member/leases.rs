@@ -26,7 +26,7 @@ pub(super) enum LeaseRequester {
         shard: usize,
         key: RequestKey,
     },
-    /// A follower that has forwarded a list of lease requests: the list's key in `LeaseService::calls`, and this request's
+    /// A follower that has forwarded a list of lease requests: the list's key in `LeaseService::peer_calls`, and this request's
     /// position.
     Peer {
         call: usize,
@@ -44,8 +44,8 @@ struct PeerCall {
 pub(super) struct LeaseService {
     pub(super) lessor: Lessor<LeaseRequester>,
     /// The raft term in which this member, as the leader, last started its lessor.
-    term: Term,
-    calls: Slab<PeerCall>,
+    lessor_term: Term,
+    peer_calls: Slab<PeerCall>,
 }
 
 /// The error for a lease request that timed out: `NoLeader` if there is no leader, because a client that uses etcd's "require
@@ -57,59 +57,65 @@ pub fn timeout_error(has_leader: bool) -> Unavailable {
 
 impl LeaseService {
     pub(super) fn new(now: Instant) -> Self {
-        Self { lessor: Lessor::new(now), term: Term(0), calls: Slab::new() }
+        Self { lessor: Lessor::new(now), lessor_term: Term(0), peer_calls: Slab::new() }
     }
 
     /// Whether the lessor still leads in `term`. Outcomes of entries from other terms must not reach the lessor.
-    fn is_of_term(&self, term: Term) -> bool {
-        self.lessor.leads() && self.term == term
+    fn lessor_leads_in(&self, term: Term) -> bool {
+        self.lessor.leads() && self.lessor_term == term
     }
 
-    /// Notifies the lessor that the raft entry which it proposed in `term` was applied.
-    pub(super) fn applied(&mut self, term: Term) {
-        if self.is_of_term(term) {
-            self.lessor.applied();
+    /// Notifies the lessor, which times the leases, that the raft entry which it proposed in `term` was applied.
+    pub(super) fn proposal_applied(&mut self, term: Term) {
+        if self.lessor_leads_in(term) {
+            self.lessor.proposal_applied();
         }
     }
 
-    /// Reports to the lessor that its entry of `term` was not proposed, or is lost.
-    pub(super) fn failed(&mut self, now: Instant, term: Term, unavailable: Unavailable) {
-        if self.is_of_term(term) {
-            self.lessor.failed(now, unavailable);
+    /// Notifies the lessor, which times the leases, that its entry of `term` was not proposed, or is lost.
+    pub(super) fn proposal_failed(&mut self, now: Instant, term: Term, unavailable: Unavailable) {
+        if self.lessor_leads_in(term) {
+            self.lessor.proposal_failed(now, unavailable);
         }
     }
 
-    /// Gives the lessor a follower's lease requests. Call it only if a quorum has confirmed this leader since they arrived.
-    pub(super) fn request_for_peer(
+    /// Gives the lessor a follower's lease requests. Call it only if a quorum has confirmed this leader since they arrived. Their
+    /// responses are collected, and sent together for `ticket`.
+    pub(super) fn handle_peer_requests(
         &mut self,
         now: Instant,
         ticket: Ticket,
         requests: Vec<LeaseRequest>,
     ) {
-        let call = self.calls.insert(PeerCall { ticket, responses: vec![None; requests.len()] });
+        let call_key =
+            self.peer_calls.insert(PeerCall { ticket, responses: vec![None; requests.len()] });
         for (position, request) in requests.into_iter().enumerate() {
-            self.lessor.ask(now, LeaseRequester::Peer { call, position }, request);
+            self.lessor.handle_request(
+                now,
+                LeaseRequester::Peer { call: call_key, position },
+                request,
+            );
         }
     }
 
     /// Records the response to one lease request of a peer's call. Returns all responses once the call is complete.
-    fn complete(
+    fn record_peer_response(
         &mut self,
-        call: usize,
+        call_key: usize,
         position: usize,
         response: LeaseResponse,
     ) -> Option<(Ticket, Vec<LeaseResponse>)> {
-        let responses = &mut self.calls.get_mut(call)?.responses;
+        let responses = &mut self.peer_calls.get_mut(call_key)?.responses;
         *responses.get_mut(position)? = Some(response);
         if responses.iter().any(Option::is_none) {
             return None;
         }
-        let PeerCall { ticket, responses } = self.calls.remove(call);
+        let PeerCall { ticket, responses } = self.peer_calls.remove(call_key);
         Some((ticket, responses.into_iter().flatten().collect()))
     }
 
     /// Queues a proposal with the expired leases and remaining TTLs that are due. True if the lessor has more timers to check.
-    pub(super) fn propose(
+    pub(super) fn queue_due_proposal(
         &mut self,
         world: &impl World,
         driver: &MemberDriver<impl Disk>,
@@ -117,14 +123,18 @@ impl LeaseService {
         proposals: &mut Proposals,
     ) -> Checked<bool> {
         let now = world.now();
-        let has_more = self.lessor.advance(now);
+        let has_more_timers = self.lessor.fire_due_timers(now);
         if self.lessor.wants_to_propose(now)
-            && prefetch.has_leases(world, driver.published(), self.lessor.due())
-            && let Some(batch) = self.lessor.propose(now, driver.published())?
+            && prefetch.ensure_leases_prefetched(
+                world,
+                driver.published(),
+                self.lessor.leases_to_revoke_next(),
+            )
+            && let Some(batch) = self.lessor.take_next_batch(now, driver.published())?
         {
-            proposals.push(now, BatchOwner::Lessor(self.term), batch);
+            proposals.push(now, BatchOwner::Lessor(self.lessor_term), batch);
         }
-        Ok(has_more)
+        Ok(has_more_timers)
     }
 
     /// Starts the lessor, which times the leases, once this member leads. A running lessor gets the applied `changes` of leases.
@@ -145,9 +155,9 @@ impl LeaseService {
                 let term = driver.node().term();
                 let view = driver.published();
                 // Do not start the lessor while this cluster mirrors an etcd cluster: etcd decides when the leases expire.
-                let decides = view.mirror().is_none();
-                if decides && lessor.promote(now, term, view)? {
-                    self.term = term;
+                let expires_leases_itself = view.mirror().is_none();
+                if expires_leases_itself && lessor.promote(now, term, view)? {
+                    self.lessor_term = term;
                 }
             }
             (false, _) => {}
@@ -157,9 +167,9 @@ impl LeaseService {
 
     /// Sends the lessor's finished responses to the shards and peers that made the lease requests.
     pub(super) fn respond(&mut self, world: &impl World) {
-        let renewed = self.lessor.take_renewed();
-        if renewed > 0 {
-            world.measure(Measurement::LeasesRenewed(renewed));
+        let renewal_count = self.lessor.take_renewal_count();
+        if renewal_count > 0 {
+            world.measure(Measurement::LeasesRenewed(renewal_count));
         }
         let mut by_shard: BTreeMap<usize, Vec<(RequestKey, LeaseResponse)>> = BTreeMap::new();
         for (requester, response) in self.lessor.take_responses() {
@@ -167,9 +177,11 @@ impl LeaseService {
                 LeaseRequester::Shard { shard, key } => {
                     by_shard.entry(shard).or_default().push((key, response))
                 }
-                LeaseRequester::Peer { call, position } => {
-                    if let Some((ticket, all)) = self.complete(call, position, response) {
-                        world.respond_to_peer(ticket, PeerResponse::Leases(all));
+                LeaseRequester::Peer { call: call_key, position } => {
+                    if let Some((ticket, call_responses)) =
+                        self.record_peer_response(call_key, position, response)
+                    {
+                        world.respond_to_peer(ticket, PeerResponse::Leases(call_responses));
                     }
                 }
             }
@@ -182,7 +194,7 @@ impl LeaseService {
     /// Demotes the lessor if this member does not lead any more, or leads in another term: another member may have led in
     /// between. Returns whether it was demoted.
     pub(super) fn demote_if_deposed(&mut self, world: &impl World, node: &RaftNode) -> bool {
-        let is_deposed = self.lessor.leads() && !(node.leads() && node.term() == self.term);
+        let is_deposed = self.lessor.leads() && !(node.leads() && node.term() == self.lessor_term);
         if is_deposed {
             self.lessor.demote(world.now());
         }

@@ -152,8 +152,10 @@ impl<W: World> Member<W> {
         disk: W::Disk,
         defragmentations: Arc<DefragmentationRequests>,
     ) -> Result<Self, MemberFailure> {
+        // From now on a full disk does not end the member: a log write waits for space, and is repeated at intervals.
         driver.log().let_writes_wait_for_space();
         driver.campaign_if_alone()?;
+        // Refuse connections to peers that do not understand the cluster version.
         world.require_version(driver.required_version());
         let now = world.now();
         let checkpoints =
@@ -175,6 +177,7 @@ impl<W: World> Member<W> {
             settings,
             driver,
         };
+        // A member that was removed before this start runs only until its peers know of the removal.
         if member.driver.node().is_leaving() {
             member.membership.mark_removed();
         }
@@ -190,27 +193,29 @@ impl<W: World> Member<W> {
         match event {
             MemberEvent::Request { shard, request } => self.queue_request(shard, request),
             MemberEvent::Peer(event) => self.peers.push(event),
-            MemberEvent::Written(written) => self.written(written)?,
+            MemberEvent::Written(written) => self.finish_log_write(written)?,
             MemberEvent::SegmentPrepared(prepared) => {
-                self.upkeep.space.segment_prepared(world, driver.log(), prepared)
+                self.upkeep.space.finish_segment_preparation(world, driver.log(), prepared)
             }
             MemberEvent::JobDone(done) => self.upkeep.finish_job(world, driver, *done)?,
             MemberEvent::CheckpointDone { done, has_reserve } => {
                 self.upkeep.finish_job(world, driver, *done)?;
                 self.upkeep.space.record_reserve(has_reserve);
             }
-            MemberEvent::SnapshotArrived(arrived) => self.snapshots.arrived(arrived),
+            MemberEvent::SnapshotArrived(arrived) => self.snapshots.queue_arrived(arrived),
             MemberEvent::SnapshotInstalled(installed) => {
                 let installed = installed.map_err(MemberFailure::Install)?;
                 self.snapshots.finish_install(world, driver, *installed)?;
             }
             MemberEvent::SnapshotDiscarded => {
+                // Raft did not want the received snapshot. Its sender gets this error.
                 world.end_snapshot(Err("this member has received the entries meanwhile".to_owned()))
             }
+            // A record or log entry was read for a peer that repairs its damaged files.
             MemberEvent::Prefetched(Prefetched::Piece { ticket, piece }) => {
                 world.respond_to_peer(ticket, PeerResponse::Repair(piece));
             }
-            MemberEvent::Prefetched(job) => self.prefetch.finish(driver, job),
+            MemberEvent::Prefetched(job) => self.prefetch.finish_job(driver, job),
         }
         Ok(())
     }
@@ -232,13 +237,15 @@ impl<W: World> Member<W> {
             ShardRequest::ReadIndex { key } => {
                 self.reads.push(now, ReadPurpose::Reads { shard, key })
             }
+            // Lease requests queue with the reads: a read index confirms that the leader, which serves them, still leads.
             ShardRequest::Leases(requests) => {
                 self.reads.push(now, ReadPurpose::Leases { shard, requests })
             }
             // This message only wakes the member's loop, which reads pending defragmentations from
             // `defragmentation::DefragmentationRequests`.
             ShardRequest::Defragment => {}
-            ShardRequest::Drained => self.stopping.drained += 1,
+            // During a shutdown, the shard has responded to all its calls and closed its connections.
+            ShardRequest::Drained => self.stopping.drained_shards += 1,
         }
     }
 
@@ -256,10 +263,10 @@ impl<W: World> Member<W> {
         let (failed_proposals, reads_to_repeat) = self.driver.tick();
         // The tick may have found the disk stuck. A member with such a fault sheds its clients: it sends them to other members.
         self.update_condition();
-        self.health.decide_shedding(now, &self.settings, &self.driver, self.oldest_request());
+        self.health.decide_shedding(now, &self.settings, &self.driver, self.oldest_request_at());
         for (unavailable, proposal) in failed_proposals {
             // Its parts are the shards' batches of requests.
-            self.fail(proposal.parts, unavailable);
+            self.fail_batches(proposal.parts, unavailable);
         }
         self.world.measure(Measurement::ReadsRepeated(reads_to_repeat.len()));
         self.reads.extend(reads_to_repeat);
@@ -268,28 +275,30 @@ impl<W: World> Member<W> {
             self.world.write(write);
         }
         let timeout = self.settings.request_timeout;
-        let late_reads = self.reads.take_overdue(now, timeout);
-        self.world.measure(Measurement::ReadsFailed(late_reads.len()));
-        for reader in late_reads {
+        let overdue_reads = self.reads.take_overdue(now, timeout);
+        self.world.measure(Measurement::ReadsFailed(overdue_reads.len()));
+        for reader in overdue_reads {
             let outcome = Err(Unavailable::TimedOut);
             end_read(&self.world, &self.driver, &mut self.leases, reader, outcome);
         }
-        let late_writes = self.proposals.take_overdue(now, timeout);
-        self.fail(late_writes, Unavailable::TimedOut);
-        self.maintain(now);
+        let overdue_writes = self.proposals.take_overdue(now, timeout);
+        self.fail_batches(overdue_writes, Unavailable::TimedOut);
+        self.run_periodic_work(now);
     }
 
-    /// The periodic work on members and space: the cluster version, the members' disks, the quota's alarm, and the promotion of
+    /// The work of each tick on membership and space: fails overdue membership changes, raises the cluster version, records the
+    /// ids of the members' disks in the log, repeats log writes that found the disk full, disarms the NOSPACE alarm, and promotes
     /// learners. Also updates how long a follower waits for a silent leader.
-    fn maintain(&mut self, now: Instant) {
+    fn run_periodic_work(&mut self, now: Instant) {
         let Self { world, settings, driver, membership, upkeep, .. } = self;
-        membership.end_overdue(now, world, settings);
+        membership.fail_overdue_changes(now, world, settings);
         membership.raise_version(now, world, settings, driver);
         membership.identifier.propose(world, driver);
         upkeep.space.retry_waiting_writes(now, driver.log());
         if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {
             self.proposals.push(now, BatchOwner::Quota, batch);
         }
+        // Only one membership change can be pending, and those of clients come first.
         if !membership.has_queued_changes() {
             membership.promotion.promote(now, world, settings, driver);
         }
@@ -300,35 +309,42 @@ impl<W: World> Member<W> {
         self.health.update_condition(&self.world, &self.settings, &mut self.driver, &self.upkeep);
     }
 
-    /// When the write or the read arrived that has waited longest for the log.
-    fn oldest_request(&self) -> Option<Instant> {
+    /// The arrival time of the oldest request that waits for raft: a queued write, a proposed write, or a read.
+    fn oldest_request_at(&self) -> Option<Instant> {
         let (proposal, reader) = self.driver.oldest_requests();
-        let proposed = proposal.and_then(|it| it.origin.as_ref()).map(|origin| origin.queued);
-        [self.proposals.oldest(), proposed, reader.map(|it| it.since)].into_iter().flatten().min()
+        let proposal_queued_at =
+            proposal.and_then(|it| it.origin.as_ref()).map(|origin| origin.queued_at);
+        [self.proposals.oldest_queued_at(), proposal_queued_at, reader.map(|it| it.arrived_at)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Measures a completed log write, and sends the raft messages that have waited for it.
-    fn written(&mut self, written: CompletedLogWrite) -> Result<(), MemberFailure> {
+    fn finish_log_write(&mut self, written: CompletedLogWrite) -> Result<(), MemberFailure> {
         let CompletedLogWrite { result, bytes, begun, ended } = written;
-        let took = ended.duration_since(begun);
-        self.timings.writes.record(begun..ended);
-        self.world.measure(Measurement::LogWrite { took, bytes });
+        let duration = ended.duration_since(begun);
+        self.timings.write_times.record(begun..ended);
+        self.world.measure(Measurement::LogWrite { took: duration, bytes });
         let messages = self.driver.write_completed(result?);
         self.world.send(messages);
         Ok(())
     }
 
     /// Reports a failed proposal to the submitter of each of its batches.
-    fn fail(&mut self, parts: Vec<ProposalPart>, unavailable: Unavailable) {
-        for ProposalPart { owner, requests } in parts {
-            self.world.measure(Measurement::RequestsFailed(requests));
+    fn fail_batches(&mut self, parts: Vec<ProposalPart>, unavailable: Unavailable) {
+        for ProposalPart { owner, request_count } in parts {
+            self.world.measure(Measurement::RequestsFailed(request_count));
             match owner {
                 BatchOwner::Shard { shard, key } => {
                     self.world.respond(shard, ShardResponse::Failed { key, unavailable });
                 }
-                BatchOwner::Lessor(term) => self.leases.failed(self.world.now(), term, unavailable),
+                BatchOwner::Lessor(term) => {
+                    self.leases.proposal_failed(self.world.now(), term, unavailable)
+                }
                 BatchOwner::V2Expiry => self.v2_expiry.failed(self.world.now()),
-                BatchOwner::Quota => self.upkeep.quota.disarmed(self.world.now()),
+                BatchOwner::Quota => self.upkeep.quota.end_disarm_attempt(self.world.now()),
+                // Nobody waits for the automatic promotion of a learner. A later tick tries it again.
                 BatchOwner::Promotion => {}
             }
         }
@@ -348,28 +364,31 @@ impl<W: World> Member<W> {
         self.health.condition.is_stopping |= is_signalled;
         self.update_condition();
         // First all shards must have responded to their calls, and closed their connections.
-        if self.stopping.drained < self.settings.shards {
+        if self.stopping.drained_shards < self.settings.shards {
             return None;
         }
         if self.membership.is_removed() {
-            let may_leave = self.membership.is_refused() || !self.driver.node().is_leaving();
+            // Either a peer has rejected this member as removed, or raft has stopped because enough voters know of the removal.
+            let may_leave =
+                self.membership.is_rejected_by_peer() || !self.driver.node().is_leaving();
             let end = if may_leave { MemberEnd::Removed } else { MemberEnd::Stopped };
-            let is_over = (is_signalled || end == MemberEnd::Removed) && self.is_disk_idle();
-            if !is_over {
+            let is_complete = (is_signalled || end == MemberEnd::Removed) && self.is_disk_idle();
+            if !is_complete {
                 return None;
             }
             self.world.send(self.driver.leave_now());
             return Some(end);
         }
         let Self { world, settings, driver, stopping, upkeep, leases, .. } = self;
-        let has_settled = !driver.node().leads()
-            || upkeep.space.is_write_waiting()
-            || stopping.has_saved_leases(driver, leases);
-        let is_over = has_settled
-            && stopping.has_transferred(world, settings, driver)
-            && stopping.has_last_checkpoint(world, driver, upkeep)
-            && self.is_idle();
-        if is_over { Some(MemberEnd::Stopped) } else { None }
+        // The steps run in order, each once the one before it is done. Only a leader that can write saves the leases' TTLs.
+        let has_saved_leases = !driver.node().leads()
+            || upkeep.space.log_write_waits_for_space()
+            || stopping.poll_save_leases(driver, leases);
+        let is_complete = has_saved_leases
+            && stopping.poll_transfer_leadership(world, settings, driver)
+            && stopping.poll_last_checkpoint(world, driver, upkeep)
+            && self.has_no_pending_work();
+        if is_complete { Some(MemberEnd::Stopped) } else { None }
     }
 
     /// Whether [`Member::stop`] has started work that needs another [`Member::pass`], since the last call of this method.
@@ -378,17 +397,19 @@ impl<W: World> Member<W> {
     }
 
     /// Whether a shutdown has no disk I/O or proposals to wait for. Proposals do not count without a leader or on a full disk.
-    fn is_idle(&self) -> bool {
-        let has_requests = !self.proposals.is_empty() || self.driver.pending_proposals() > 0;
-        let is_hopeless =
-            self.driver.node().leader().is_none() || self.upkeep.space.is_write_waiting();
-        self.is_disk_idle() && (is_hopeless || !has_requests)
+    fn has_no_pending_work(&self) -> bool {
+        let has_proposals = !self.proposals.is_empty() || self.driver.pending_proposals() > 0;
+        let cannot_commit =
+            self.driver.node().leader().is_none() || self.upkeep.space.log_write_waits_for_space();
+        self.is_disk_idle() && (cannot_commit || !has_proposals)
     }
 
+    /// Whether a shutdown has no log write, preparation of a log segment or installation of a snapshot to wait for.
     fn is_disk_idle(&self) -> bool {
         // A stop does not wait for log writes that lack disk space. They are lost as in a crash: none was acknowledged.
-        (self.driver.writer().writes_in_flight() == 0 || self.upkeep.space.is_write_waiting())
-            && !self.upkeep.space.is_preparing()
+        (self.driver.writer().writes_in_flight() == 0
+            || self.upkeep.space.log_write_waits_for_space())
+            && !self.upkeep.space.is_preparing_segment()
             && !self.snapshots.is_installing()
     }
 

@@ -32,13 +32,13 @@ pub(super) struct Membership {
     /// This member was removed from the cluster.
     is_removed: bool,
     /// Whether a peer has refused a connection because this member was removed from the cluster.
-    is_refused: bool,
+    is_rejected_by_peer: bool,
     /// Membership changes of this member's clients that are not proposed yet.
-    wanted: VecDeque<Change>,
+    client_changes: VecDeque<ClientChange>,
     /// Membership changes forwarded to the leader, each with the `context` field that identifies its raft entry.
-    forwarded: Slab<(Change, Bytes)>,
+    forwarded_to_leader: Slab<(ClientChange, Bytes)>,
     /// Membership changes that followers have forwarded: the time of arrival, the request's id, and the entry's context.
-    of_peers: VecDeque<(Instant, Ticket, Bytes)>,
+    follower_changes: VecDeque<(Instant, Ticket, Bytes)>,
     pub(super) transfers: Transfers,
     pub(super) promotion: Promotion,
     pub(super) suspicion: Suspicion,
@@ -48,19 +48,20 @@ pub(super) struct Membership {
 }
 
 /// A membership change that a client of this member has requested.
-struct Change {
-    since: Instant,
+struct ClientChange {
+    queued_at: Instant,
     shard: usize,
     key: RequestKey,
     /// The membership change, encoded as a batch of one command.
     batch: Bytes,
     /// If a leader has refused this membership change: its term, and the earliest time to send it the change again.
-    refused: Option<(Term, Instant)>,
+    last_refusal: Option<(Term, Instant)>,
 }
 
-impl Change {
+impl ClientChange {
     fn may_be_sent(&self, term: Term, now: Instant) -> bool {
-        self.refused.is_none_or(|(refused, until)| refused != term || now >= until)
+        self.last_refusal
+            .is_none_or(|(refused_term, resend_at)| refused_term != term || now >= resend_at)
     }
 }
 
@@ -75,8 +76,8 @@ impl Membership {
     }
 
     /// Whether a peer has refused a connection because this member was removed from the cluster.
-    pub(super) fn is_refused(&self) -> bool {
-        self.is_refused
+    pub(super) fn is_rejected_by_peer(&self) -> bool {
+        self.is_rejected_by_peer
     }
 
     /// Records that this member has applied its own removal.
@@ -87,8 +88,8 @@ impl Membership {
     }
 
     /// Records that a peer has refused a connection because this member was removed from the cluster.
-    pub(super) fn mark_refused(&mut self) {
-        self.is_refused = true;
+    pub(super) fn mark_rejected_by_peer(&mut self) {
+        self.is_rejected_by_peer = true;
         if !std::mem::replace(&mut self.is_removed, true) {
             tracing::error!("the cluster has removed this member: stopping");
         }
@@ -96,12 +97,18 @@ impl Membership {
 
     /// Queues a membership change that a shard has requested.
     pub(super) fn queue(&mut self, now: Instant, shard: usize, key: RequestKey, batch: Bytes) {
-        self.wanted.push_back(Change { since: now, shard, key, batch, refused: None });
+        self.client_changes.push_back(ClientChange {
+            queued_at: now,
+            shard,
+            key,
+            batch,
+            last_refusal: None,
+        });
     }
 
     /// Queues a membership change that another member has forwarded to this one as its leader.
     pub(super) fn queue_for_peer(&mut self, now: Instant, ticket: Ticket, context: Bytes) {
-        self.of_peers.push_back((now, ticket, context));
+        self.follower_changes.push_back((now, ticket, context));
     }
 
     /// Proposes the queued membership changes, one at a time. A follower forwards them to the leader instead.
@@ -113,42 +120,43 @@ impl Membership {
         space: &DiskSpace,
     ) {
         if self.is_removed {
-            for change in std::mem::take(&mut self.wanted) {
-                refuse_change(world, &change, Unavailable::Stopped);
+            for change in std::mem::take(&mut self.client_changes) {
+                respond_with_failure(world, &change, Unavailable::Stopped);
             }
         }
         // Only a leader serves forwarded changes. After `NoLeader`, their senders try again.
         if self.is_removed || driver.node().can_propose() && !driver.node().leads() {
-            for (_, ticket, _) in std::mem::take(&mut self.of_peers) {
-                respond_to_change(world, ticket, Err(Unavailable::NoLeader));
+            for (_, ticket, _) in std::mem::take(&mut self.follower_changes) {
+                respond_to_follower(world, ticket, Err(Unavailable::NoLeader));
             }
         }
+        // There is no leader that accepts proposals, so the changes stay queued, unless they are sure to be refused.
         if !driver.node().can_propose() {
             return self.refuse_hopeless_changes(world, settings, driver);
         }
         if !driver.node().leads() {
             let term = driver.node().term();
             let now = world.now();
-            let may_be_sent = |change: &mut Change| change.may_be_sent(term, now);
-            while let Some(change) = self.wanted.pop_front_if(may_be_sent) {
+            let may_be_sent = |change: &mut ClientChange| change.may_be_sent(term, now);
+            while let Some(change) = self.client_changes.pop_front_if(may_be_sent) {
                 self.forward(world, driver, change);
             }
             return;
         }
         while !driver.node().has_pending_change()
-            && let Some((_, ticket, context)) = self.of_peers.pop_front()
+            && let Some((_, ticket, context)) = self.follower_changes.pop_front()
         {
-            let proposed = pending::change_batch(&context)
+            let outcome = pending::batch_in_context(&context)
                 .ok_or(Unavailable::NoLeader)
                 .and_then(|batch| check_change(world, settings, driver, &batch))
                 .and_then(|()| driver.propose_change(context));
-            respond_to_change(world, ticket, proposed);
+            respond_to_follower(world, ticket, outcome);
         }
         while !driver.node().has_pending_change()
-            && let Some(change) = self.wanted.pop_front()
+            && let Some(change) = self.client_changes.pop_front()
         {
-            if let Some(waits) = propose_change(world, settings, driver, space, change) {
-                return self.wanted.push_front(waits);
+            if let Some(deferred) = propose_change(world, settings, driver, space, change) {
+                return self.client_changes.push_front(deferred);
             }
         }
     }
@@ -163,12 +171,12 @@ impl Membership {
         if driver.node().leader().is_some() {
             return;
         }
-        for change in std::mem::take(&mut self.wanted) {
+        for change in std::mem::take(&mut self.client_changes) {
             match check_change(world, settings, driver, &change.batch) {
                 Err(unavailable @ (Unavailable::Unhealthy | Unavailable::NotEnoughStarted)) => {
-                    refuse_change(world, &change, unavailable);
+                    respond_with_failure(world, &change, unavailable);
                 }
-                _ => self.wanted.push_back(change),
+                _ => self.client_changes.push_back(change),
             }
         }
     }
@@ -178,15 +186,15 @@ impl Membership {
         &mut self,
         world: &impl World,
         driver: &mut MemberDriver<impl Disk>,
-        change: Change,
+        change: ClientChange,
     ) {
         let Some(leader) = driver.node().leader() else {
-            return refuse_change(world, &change, Unavailable::NoLeader);
+            return respond_with_failure(world, &change, Unavailable::NoLeader);
         };
         let proposal = Proposal::of_change(change.shard, change.key);
         let context = driver.register_change(&change.batch, proposal);
-        let number = self.forwarded.insert((change, context.clone()));
-        let id = RequestId::ChangeMembers(number);
+        let call_key = self.forwarded_to_leader.insert((change, context.clone()));
+        let id = RequestId::ChangeMembers(call_key);
         world.request(leader, id, PeerRequest::ChangeMembers(context));
     }
 
@@ -196,10 +204,12 @@ impl Membership {
         world: &impl World,
         settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
-        number: usize,
+        call_key: usize,
         outcome: ChangeResponse,
     ) {
-        let Some((mut change, context)) = self.forwarded.try_remove(number) else { return };
+        let Some((mut change, context)) = self.forwarded_to_leader.try_remove(call_key) else {
+            return;
+        };
         // A change that the leader has proposed gets its outcome when its entry is applied.
         let Err(unavailable) = outcome else { return };
         if driver.unregister_change(&context).is_none() {
@@ -207,29 +217,31 @@ impl Membership {
             return;
         }
         if unavailable != Unavailable::NoLeader {
-            return refuse_change(world, &change, unavailable);
+            return respond_with_failure(world, &change, unavailable);
         }
-        let until = world.now() + settings.election_timeout;
-        change.refused = Some((driver.node().term(), until));
+        // Send the change again in a new term, or after an election timeout.
+        let resend_at = world.now() + settings.election_timeout;
+        change.last_refusal = Some((driver.node().term(), resend_at));
         // Put the refused membership change at the front of the queue for its retry: it has waited longest.
-        self.wanted.push_front(change);
+        self.client_changes.push_front(change);
     }
 
     /// Fails the queued membership changes that are older than the request timeout.
-    pub(super) fn end_overdue(
+    pub(super) fn fail_overdue_changes(
         &mut self,
         now: Instant,
         world: &impl World,
         settings: &MemberSettings,
     ) {
-        let is_overdue = |since: Instant| now.duration_since(since) > settings.request_timeout;
-        while let Some(change) = self.wanted.pop_front_if(|it| is_overdue(it.since)) {
-            refuse_change(world, &change, Unavailable::TimedOut);
+        let is_overdue =
+            |queued_at: Instant| now.duration_since(queued_at) > settings.request_timeout;
+        while let Some(change) = self.client_changes.pop_front_if(|it| is_overdue(it.queued_at)) {
+            respond_with_failure(world, &change, Unavailable::TimedOut);
         }
         while let Some((_, ticket, _)) =
-            self.of_peers.pop_front_if(|(since, ..)| is_overdue(*since))
+            self.follower_changes.pop_front_if(|(queued_at, ..)| is_overdue(*queued_at))
         {
-            respond_to_change(world, ticket, Err(Unavailable::TimedOut));
+            respond_to_follower(world, ticket, Err(Unavailable::TimedOut));
         }
     }
 
@@ -242,17 +254,18 @@ impl Membership {
         driver: &mut MemberDriver<impl Disk>,
     ) {
         if !driver.node().leads() {
+            // Restart the wait: it counts only while this member leads.
             self.upgrade = Upgrade::new(settings.upgrade_after);
             return;
         }
-        let own = settings.member;
-        let understands = settings.understands;
-        let highest = |member: MemberId| match member == own {
-            true => Some(understands),
+        let own_id = settings.member;
+        let own_highest_version = settings.understands;
+        let highest_version_of = |member: MemberId| match member == own_id {
+            true => Some(own_highest_version),
             false => world.connection(member)?.understands,
         };
-        let due = self.upgrade.due(now, driver.members(), highest);
-        if let Some(version) = due
+        let due_version = self.upgrade.due_version(now, driver.members(), highest_version_of);
+        if let Some(version) = due_version
             && driver.raise_version(version).is_ok()
         {
             tracing::info!(%version, "all members understand a higher version: raising the cluster version");
@@ -261,38 +274,40 @@ impl Membership {
 
     /// Whether a client's membership change waits to be proposed. It takes precedence over automatic promotions.
     pub(super) fn has_queued_changes(&self) -> bool {
-        !self.wanted.is_empty() || !self.of_peers.is_empty()
+        !self.client_changes.is_empty() || !self.follower_changes.is_empty()
     }
 }
 
 /// Proposes a client's membership change. Returns the change if it must wait for the next log segment or for another leader.
+/// `None` if it was proposed, or its client got an error.
 fn propose_change(
     world: &impl World,
     settings: &MemberSettings,
     driver: &mut MemberDriver<impl Disk>,
     space: &DiskSpace,
-    change: Change,
-) -> Option<Change> {
+    change: ClientChange,
+) -> Option<ClientChange> {
     if let Err(unavailable) = check_change(world, settings, driver, &change.batch) {
-        refuse_change(world, &change, unavailable);
+        respond_with_failure(world, &change, unavailable);
         return None;
     }
     let proposal = Proposal::of_change(change.shard, change.key);
     let context = driver.register_change(&change.batch, proposal);
     let Err(unavailable) = driver.propose_change(context.clone()) else { return None };
     driver.unregister_change(&context);
-    if unavailable == Unavailable::DiskFull && space.has_failed() {
-        refuse_change(world, &change, unavailable);
+    // A log without space usually gets its next segment soon. Fail the change only if that cannot be expected.
+    if unavailable == Unavailable::DiskFull && space.has_segment_or_write_failed() {
+        respond_with_failure(world, &change, unavailable);
         return None;
     }
     Some(change)
 }
 
-fn refuse_change(world: &impl World, change: &Change, unavailable: Unavailable) {
+fn respond_with_failure(world: &impl World, change: &ClientChange, unavailable: Unavailable) {
     let key = change.key;
     world.respond(change.shard, ShardResponse::Failed { key, unavailable });
 }
 
-fn respond_to_change(world: &impl World, ticket: Ticket, outcome: ChangeResponse) {
+fn respond_to_follower(world: &impl World, ticket: Ticket, outcome: ChangeResponse) {
     world.respond_to_peer(ticket, PeerResponse::ChangeMembers(outcome));
 }

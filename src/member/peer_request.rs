@@ -80,9 +80,10 @@ pub enum PeerResponse {
 }
 
 impl PeerRequest {
+    /// The request's kind and body for the wire. A membership change is sent as the `context` of its future raft entry.
     pub fn encode(self) -> (PeerRequestKind, Bytes) {
         match self {
-            Self::Leases(requests) => (PeerRequestKind::Leases, encode_leases(&requests)),
+            Self::Leases(requests) => (PeerRequestKind::Leases, encode_lease_requests(&requests)),
             Self::ChangeMembers(context) => (PeerRequestKind::ChangeMembers, context),
             Self::Repair(from, wanted) => (PeerRequestKind::Repair, wanted.encode(from)),
         }
@@ -91,7 +92,7 @@ impl PeerRequest {
     /// Decodes a peer's request. `None` if it is malformed, or of a kind that `Member::pass` does not serve, such as `Hash`.
     pub fn decode(kind: PeerRequestKind, body: Bytes) -> Option<Self> {
         match kind {
-            PeerRequestKind::Leases => decode_leases(body).map(Self::Leases),
+            PeerRequestKind::Leases => decode_lease_requests(body).map(Self::Leases),
             PeerRequestKind::ChangeMembers => Some(Self::ChangeMembers(body)),
             PeerRequestKind::Repair => {
                 WantedPiece::decode(&body).map(|(from, wanted)| Self::Repair(from, wanted))
@@ -107,6 +108,7 @@ impl PeerRequest {
 }
 
 impl PeerResponse {
+    /// The response's body for the wire. An empty one for a repair means that this member does not have the wanted data.
     pub fn encode(&self) -> Bytes {
         match self {
             Self::Leases(responses) => encode_lease_responses(responses),
@@ -123,6 +125,7 @@ impl PeerResponse {
                 decode_change_response(&body).map(Self::ChangeMembers)
             }
             PeerRequestKind::Repair => {
+                // An empty body means that the peer does not have the wanted data.
                 Some(Self::Repair(Some(body).filter(|body| !body.is_empty())))
             }
             PeerRequestKind::Hash
@@ -147,6 +150,8 @@ fn encode_pairs(pairs: impl ExactSizeIterator<Item = (u8, i64)>) -> Bytes {
     bytes.freeze()
 }
 
+/// Splits `bytes` into pairs of a type byte and a little-endian `i64`, and converts each with `decode`. `None` if bytes are left
+/// over, or `decode` refuses a pair.
 fn decode_pairs<T>(bytes: &[u8], decode: impl Fn(u8, i64) -> Option<T>) -> Option<Vec<T>> {
     let (pairs, []) = bytes.as_chunks::<PAIR_BYTES>() else { return None };
     let mut decoded = Vec::with_capacity(pairs.len());
@@ -156,14 +161,14 @@ fn decode_pairs<T>(bytes: &[u8], decode: impl Fn(u8, i64) -> Option<T>) -> Optio
     Some(decoded)
 }
 
-fn encode_leases(requests: &[LeaseRequest]) -> Bytes {
+fn encode_lease_requests(requests: &[LeaseRequest]) -> Bytes {
     encode_pairs(requests.iter().map(|request| match request {
         LeaseRequest::Renew(id) => (0, id.0),
         LeaseRequest::Remaining(id) => (1, id.0),
     }))
 }
 
-fn decode_leases(bytes: Bytes) -> Option<Vec<LeaseRequest>> {
+fn decode_lease_requests(bytes: Bytes) -> Option<Vec<LeaseRequest>> {
     decode_pairs(&bytes, |kind, id| match kind {
         0 => Some(LeaseRequest::Renew(LeaseId(id))),
         1 => Some(LeaseRequest::Remaining(LeaseId(id))),
@@ -172,7 +177,7 @@ fn decode_leases(bytes: Bytes) -> Option<Vec<LeaseRequest>> {
 }
 
 /// Errors that a response to a peer can carry. An error's position in this array is its code on the wire.
-const REASONS: [Unavailable; 9] = [
+const ERRORS_BY_CODE: [Unavailable; 9] = [
     Unavailable::NoLeader,
     Unavailable::LeaderChanged,
     Unavailable::TimedOut,
@@ -184,48 +189,53 @@ const REASONS: [Unavailable; 9] = [
     Unavailable::LearnerNotReady,
 ];
 
+/// Encodes each response as a type byte and seconds. Type 0: no such lease; 1: its TTL; from 2 on: 2 plus an error's code.
 fn encode_lease_responses(responses: &[LeaseResponse]) -> Bytes {
     encode_pairs(responses.iter().map(|response| match response {
         Ok(None) => (0, 0),
         Ok(Some(seconds)) => (1, *seconds),
-        Err(reason) => (2 + reason_number(*reason), 0),
+        Err(error) => (2 + code_of_error(*error), 0),
     }))
 }
 
+/// Decodes pairs of a type byte and seconds. Type 0: no such lease; 1: its TTL; from 2 on: 2 plus an error's code.
 fn decode_lease_responses(bytes: Bytes) -> Option<Vec<LeaseResponse>> {
     decode_pairs(&bytes, |kind, seconds| match kind {
         0 => Some(Ok(None)),
         1 => Some(Ok(Some(seconds))),
-        reason => Some(Err(reason_of(reason - 2))),
+        error_kind => Some(Err(error_of_code(error_kind - 2))),
     })
 }
 
-fn reason_of(number: u8) -> Unavailable {
-    REASONS.get(usize::from(number)).copied().unwrap_or(Unavailable::NoLeader)
+fn error_of_code(code: u8) -> Unavailable {
+    ERRORS_BY_CODE.get(usize::from(code)).copied().unwrap_or(Unavailable::NoLeader)
 }
 
-fn reason_number(reason: Unavailable) -> u8 {
+/// The code with which `error` is sent to a peer.
+fn code_of_error(error: Unavailable) -> u8 {
     // Errors with an unknown outcome are all sent as `TimedOut`: earlier releases have no other code for them.
-    let reason = if reason.leaves_outcome_open() { Unavailable::TimedOut } else { reason };
-    let place = REASONS.iter().position(|other| *other == reason);
+    let error = if error.leaves_outcome_open() { Unavailable::TimedOut } else { error };
+    let position = ERRORS_BY_CODE.iter().position(|other| *other == error);
     // Errors without a wire code are sent as code 0, `NoLeader`, after which the peer retries.
-    place.and_then(|place| u8::try_from(place).ok()).unwrap_or(0)
+    position.and_then(|position| u8::try_from(position).ok()).unwrap_or(0)
 }
 
 /// Whether a change of the members was proposed, or why not.
 pub type ChangeResponse = Result<(), Unavailable>;
 
+/// Encodes the leader's response to a forwarded membership change: empty if it was proposed, or else the error's code.
 fn encode_change_response(response: ChangeResponse) -> Bytes {
     match response {
         Ok(()) => Bytes::new(),
-        Err(reason) => Bytes::copy_from_slice(&[reason_number(reason)]),
+        Err(error) => Bytes::copy_from_slice(&[code_of_error(error)]),
     }
 }
 
+/// Decodes the leader's response to a forwarded membership change: empty if it was proposed, or else the error's code.
 fn decode_change_response(bytes: &[u8]) -> Option<ChangeResponse> {
     match *bytes {
         [] => Some(Ok(())),
-        [number] => Some(Err(reason_of(number))),
+        [code] => Some(Err(error_of_code(code))),
         _ => None,
     }
 }
@@ -241,6 +251,7 @@ pub struct HistoryHash {
 }
 
 impl HistoryHash {
+    /// Encodes the hash of the keys' history in 20 bytes, with the compaction revision and the last revision that it covers.
     pub fn encode(self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(20);
         bytes.put_u32_le(self.hash);
@@ -249,6 +260,8 @@ impl HistoryHash {
         bytes.freeze()
     }
 
+    /// Decodes a peer's hash of the keys' history, with the compaction revision and the last revision that it covers. `None`
+    /// unless there are exactly 20 bytes.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         if bytes.len() != 20 {
             return None;
@@ -272,12 +285,12 @@ mod tests {
         let requests = vec![LeaseRequest::Renew(LeaseId(-7)), LeaseRequest::Remaining(LeaseId(9))];
         let (kind, bytes) = PeerRequest::Leases(requests.clone()).encode();
         for cut in 1..bytes.len() {
-            let cut_short = decode_leases(bytes.slice(..cut));
+            let cut_short = decode_lease_requests(bytes.slice(..cut));
             assert!(cut_short.is_none_or(|found| found.len() < requests.len()));
         }
         assert_eq!(PeerRequest::decode(kind, bytes), Some(PeerRequest::Leases(requests)));
         let mut responses: Vec<LeaseResponse> = vec![Ok(None), Ok(Some(60))];
-        responses.extend(REASONS.map(Err));
+        responses.extend(ERRORS_BY_CODE.map(Err));
         let response = PeerResponse::Leases(responses);
         let bytes = response.encode();
         assert_eq!(PeerResponse::decode(kind, bytes.clone()), Some(response));
@@ -287,7 +300,7 @@ mod tests {
     #[test]
     fn responses_to_changes_survive_the_wire() {
         let mut responses: Vec<ChangeResponse> = vec![Ok(())];
-        responses.extend(REASONS.map(Err));
+        responses.extend(ERRORS_BY_CODE.map(Err));
         for response in responses {
             assert_eq!(decode_change_response(&encode_change_response(response)), Some(response));
         }
@@ -323,7 +336,7 @@ mod tests {
 
     #[test]
     fn unknown_bytes_are_refused() {
-        assert_eq!(decode_leases(Bytes::from_static(&[2, 0, 0, 0, 0, 0, 0, 0, 0])), None);
+        assert_eq!(decode_lease_requests(Bytes::from_static(&[2, 0, 0, 0, 0, 0, 0, 0, 0])), None);
         assert_eq!(
             decode_lease_responses(Bytes::from_static(&[99, 0, 0, 0, 0, 0, 0, 0, 0])),
             Some(vec![Err(Unavailable::NoLeader)]),

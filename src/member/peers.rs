@@ -23,13 +23,13 @@ const STEP_BYTES_PER_PASS: usize = 8 << 20;
 pub(super) struct PeerEvents {
     events: VecDeque<PeerEvent>,
     /// Raft messages that cannot be stepped yet, as when the log is full. They return to `events` for the next pass.
-    waiting: VecDeque<PeerEvent>,
-    /// Bytes of the messages in `waiting`.
-    waiting_bytes: usize,
+    deferred: VecDeque<PeerEvent>,
+    /// Bytes of the messages in `deferred`.
+    deferred_bytes: usize,
     /// Number of entries in the peer messages that the current pass has stepped.
     appended_entries: usize,
     appended_bytes: usize,
-    pub(super) notices: CommitNotices,
+    pub(super) commit_notices: CommitNotices,
 }
 
 impl PeerEvents {
@@ -37,26 +37,27 @@ impl PeerEvents {
         self.events.push_back(event);
     }
 
+    /// Resets the counts of the peers' entries that a pass has appended or deferred, by which one pass's work is limited.
     pub(super) fn begin_pass(&mut self) {
-        debug_assert!(self.waiting.is_empty(), "invariant: the last pass has seen all events");
+        debug_assert!(self.deferred.is_empty(), "invariant: the last pass has seen all events");
         self.appended_entries = 0;
         self.appended_bytes = 0;
-        self.waiting_bytes = 0;
+        self.deferred_bytes = 0;
     }
 
     /// Whether another pass should run at once: peer messages are still queued, and this pass made progress by appending entries.
-    pub(super) fn has_more(&self) -> bool {
+    pub(super) fn needs_another_pass(&self) -> bool {
         self.appended_entries > 0 && !self.events.is_empty()
     }
 
     /// The next peer event that the current pass may handle. The caller handles each before the next call, until `None`. Messages
     /// with entries wait in order for a later pass if this one is full, or while log space or memory is short or applying lags.
-    /// Beyond `waiting_bytes_max`, appends are dropped, and the leader sends them again.
-    pub(super) fn next(
+    /// Beyond `deferred_bytes_max`, appends are dropped, and the leader sends them again.
+    pub(super) fn next_to_handle(
         &mut self,
         driver: &MemberDriver<impl Disk>,
         upkeep: &Upkeep<impl Disk>,
-        waiting_bytes_max: usize,
+        deferred_bytes_max: usize,
     ) -> Option<PeerEvent> {
         while let Some(event) = self.events.pop_front() {
             let PeerEvent::Message(message) = &event else { return Some(event) };
@@ -64,36 +65,37 @@ impl PeerEvents {
             let is_append = message.get_msg_type() == MessageType::MsgAppend;
             let is_outdated = is_append && message.term < driver.node().term().0;
             let is_for_log = is_append || message.get_msg_type() == MessageType::MsgPropose;
-            if !is_for_log || is_outdated || message.entries.is_empty() && self.waiting.is_empty() {
+            if !is_for_log || is_outdated || message.entries.is_empty() && self.deferred.is_empty()
+            {
                 return Some(event);
             }
-            let own_bytes = entry_bytes(message);
-            if self.waiting.is_empty() {
-                let bytes = self.appended_bytes + own_bytes;
-                let entries = self.appended_entries + message.entries.len();
-                let has_space = driver.writer().has_space(entries, bytes);
-                let is_first = self.appended_entries == 0;
-                if !has_space && is_first && upkeep.space.has_failed() {
+            let message_bytes = entry_bytes(message);
+            if self.deferred.is_empty() {
+                let pass_bytes = self.appended_bytes + message_bytes;
+                let pass_entries = self.appended_entries + message.entries.len();
+                let has_space = driver.writer().has_space(pass_entries, pass_bytes);
+                let is_first_in_pass = self.appended_entries == 0;
+                if !has_space && is_first_in_pass && upkeep.space.has_segment_or_write_failed() {
                     // Drop the message: on a full disk no new log segment will come. The leader sends its entries again.
                     continue;
                 }
-                let is_pass_full = !is_first && bytes > STEP_BYTES_PER_PASS;
-                // Entries without a proposal's id come from the leader itself. It serves no reads before its first one is
-                // committed.
+                let is_pass_full = !is_first_in_pass && pass_bytes > STEP_BYTES_PER_PASS;
+                // Entries without a proposal id in `context` come from the leader itself. They pass even if memory is full: the
+                // leader serves no reads before its first entry is committed.
                 let has_requests = message.entries.iter().any(|entry| !entry.context.is_empty());
                 let lacks_memory = has_requests && upkeep.is_memory_full(driver);
                 if has_space && !is_pass_full && !driver.is_apply_lagging() && !lacks_memory {
-                    self.appended_entries = entries;
-                    self.appended_bytes = bytes;
+                    self.appended_entries = pass_entries;
+                    self.appended_bytes = pass_bytes;
                     return Some(event);
                 }
             }
-            if !is_append || self.waiting_bytes < waiting_bytes_max {
-                self.waiting_bytes += size_of::<PeerEvent>() + own_bytes;
-                self.waiting.push_back(event);
+            if !is_append || self.deferred_bytes < deferred_bytes_max {
+                self.deferred_bytes += size_of::<PeerEvent>() + message_bytes;
+                self.deferred.push_back(event);
             }
         }
-        self.events.append(&mut self.waiting);
+        self.events.append(&mut self.deferred);
         None
     }
 }

@@ -31,16 +31,16 @@ pub use crate::world::Prefetched;
 /// Limit of the bytes of the store that are prefetched for one request before it is applied.
 const PREFETCH_BYTES_PER_COMMAND: usize = 1 << 20;
 /// Most threads that prefetch the store's pages for one raft entry.
-const PARTS_MAX: usize = 16;
+const JOBS_PER_ENTRY_MAX: usize = 16;
 /// Number of a raft entry's puts that one prefetch job covers. Waking a thread for each put would cost more.
-const PUTS_PER_PART: usize = 128;
+const PUTS_PER_JOB: usize = 128;
 /// Most raft entries that are prefetched and not applied yet. Each takes memory, and keys that were looked up far in advance save
 /// less work, since the store changes meanwhile.
 const ENTRIES_MAX: usize = 64;
 
 /// State of the prefetch for the leases that expire next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Progress {
+enum LeasePrefetch {
     #[default]
     Idle,
     UnderWay,
@@ -51,99 +51,109 @@ enum Progress {
 #[derive(Debug, Default)]
 pub(super) struct Prefetch {
     /// Whether the member prefetches the store's pages that each raft entry needs.
-    is_on: bool,
-    entries: Entries,
-    leases: Progress,
+    reads_pages: bool,
+    entries: PrefetchedEntries,
+    lease_prefetch: LeasePrefetch,
 }
 
 impl Prefetch {
     /// Whether the leases that expire next are being prefetched.
     pub(super) fn is_reading_leases(&self) -> bool {
-        self.leases == Progress::UnderWay
+        self.lease_prefetch == LeasePrefetch::UnderWay
     }
 
     /// Whether committed entries may be held back from being applied until their prefetch is done.
-    pub(super) fn holds_entries(&self) -> bool {
-        self.is_on || self.entries.first_unready().is_some()
+    pub(super) fn may_hold_back_entries(&self) -> bool {
+        self.reads_pages || self.entries.first_unfinished().is_some()
     }
 
-    /// Keeps the driver from applying entries whose prefetch is not done.
+    /// Keeps the driver from applying entries whose prefetch is not done. Decides first whether the store's pages must be read
+    /// for each entry, because a page fault would block this thread for long.
     pub(super) fn limit_apply(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
-        self.is_on =
+        self.reads_pages =
             world.is_under_memory_pressure(driver.published()) || driver.disks().is_stalled();
-        self.forget_gone_entries(driver);
+        self.forget_applied_or_replaced_entries(driver);
         debug_assert!(
             self.entries.begun.front().is_none_or(|it| it.index.0 == driver.applied().0 + 1),
             "invariant: prefetched entries begin after the last applied one"
         );
-        let held = match self.entries.first_unready() {
-            None if self.is_on => Some(self.entries.next(driver.applied())),
-            unready => unready,
+        let first_held_back = match self.entries.first_unfinished() {
+            // An entry whose prefetch has not begun must wait too.
+            None if self.reads_pages => Some(self.entries.next_to_prefetch(driver.applied())),
+            unfinished => unfinished,
         };
-        driver.apply_queue().set_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
+        driver
+            .apply_queue()
+            .set_limit(Index(first_held_back.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
     /// Starts prefetch jobs for the unapplied raft entries. Returns true if an entry was held back but has nothing to prefetch:
     /// no job will wake the member, so it must run another pass to apply the entry.
-    pub(super) fn start(
+    pub(super) fn start_jobs(
         &mut self,
         world: &impl World,
         settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
     ) -> bool {
-        let is_on = self.is_on;
-        let mut needs_none = false;
-        self.forget_gone_entries(driver);
-        while (is_on || limits::is_log_shard_dedicated(settings.shards))
+        let reads_pages = self.reads_pages;
+        let mut has_entry_without_job = false;
+        self.forget_applied_or_replaced_entries(driver);
+        // Even if all pages are in memory, other threads decode large entries if the member's thread is the bottleneck.
+        while (reads_pages || limits::is_log_shard_dedicated(settings.shards))
             && self.entries.begun.len() < ENTRIES_MAX
-            && let index = self.entries.next(driver.applied())
+            && let index = self.entries.next_to_prefetch(driver.applied())
             && let Some(entry) = driver.unapplied_entry(index)
         {
-            let parts = if is_on {
-                read_pages(world, driver.published(), entry)
+            let running_jobs = if reads_pages {
+                start_page_reads(world, driver.published(), entry)
             } else {
-                prepare(world, settings, driver.published(), entry)
+                start_look_ups(world, settings, driver.published(), entry)
             };
-            self.entries.begun.push_back(Begun { index, term: Term(entry.term), parts });
-            needs_none |= is_on && parts == 0;
+            self.entries.begun.push_back(BegunEntry {
+                index,
+                term: Term(entry.term),
+                running_jobs,
+            });
+            has_entry_without_job |= reads_pages && running_jobs == 0;
         }
-        needs_none
+        has_entry_without_job
     }
 
     /// Records that a prefetch job has ended. Its key look-ups are kept, unless their entry was applied or replaced meanwhile.
-    pub(super) fn finish(&mut self, driver: &mut MemberDriver<impl Disk>, result: Prefetched) {
+    pub(super) fn finish_job(&mut self, driver: &mut MemberDriver<impl Disk>, result: Prefetched) {
         let Prefetched::Entry { index, term, prepared } = result else {
-            self.leases = Progress::Done;
+            // The job has read the pages of the leases that expire next.
+            self.lease_prefetch = LeasePrefetch::Done;
             return;
         };
-        self.entries.done(index, term);
+        self.entries.record_job_end(index, term);
         let is_needed = driver.unapplied_entry(index).is_some_and(|it| it.term == term.0);
         if is_needed && let Some(prepared) = prepared {
             driver.apply_queue().add_prepared(index, term, prepared);
         }
     }
 
-    /// Whether the expired leases in `due` can be revoked now. Under memory pressure, first prefetches their pages, and returns
-    /// false until that is done. The end of the prefetch wakes the member.
-    pub(super) fn has_leases(
+    /// Whether the expired leases in `expired` can be revoked now. Under memory pressure, first prefetches their pages, and
+    /// returns false until that is done. The end of the prefetch wakes the member.
+    pub(super) fn ensure_leases_prefetched(
         &mut self,
         world: &impl World,
         view: &View,
-        due: Vec<LeaseId>,
+        expired: Vec<LeaseId>,
     ) -> bool {
-        let progress = &mut self.leases;
+        let progress = &mut self.lease_prefetch;
         match progress {
-            _ if due.is_empty() || !self.is_on => true,
-            Progress::UnderWay => false,
-            Progress::Done => {
-                *progress = Progress::Idle;
+            _ if expired.is_empty() || !self.reads_pages => true,
+            LeasePrefetch::UnderWay => false,
+            LeasePrefetch::Done => {
+                *progress = LeasePrefetch::Idle;
                 true
             }
-            Progress::Idle => {
-                *progress = Progress::UnderWay;
+            LeasePrefetch::Idle => {
+                *progress = LeasePrefetch::UnderWay;
                 let view = view.clone();
                 world.prefetch(move || {
-                    view.prefetch_leases(&due, limits::LEASE_KEYS_PER_EXPIRY + 1);
+                    view.prefetch_leases(&expired, limits::LEASE_KEYS_PER_EXPIRY + 1);
                     Prefetched::Leases
                 });
                 false
@@ -151,67 +161,75 @@ impl Prefetch {
         }
     }
 
-    fn forget_gone_entries(&mut self, driver: &MemberDriver<impl Disk>) {
-        self.entries.forget_gone(|index| driver.unapplied_entry(index).map(|it| Term(it.term)));
+    fn forget_applied_or_replaced_entries(&mut self, driver: &MemberDriver<impl Disk>) {
+        self.entries.forget_applied_or_replaced(|index| {
+            driver.unapplied_entry(index).map(|it| Term(it.term))
+        });
     }
 }
 
 /// The unapplied raft entries for which a prefetch of the store's data has begun, in the log's order.
 #[derive(Debug, Default)]
-struct Entries {
+struct PrefetchedEntries {
     /// The entries whose prefetch has begun. Invariant: their indexes are consecutive.
-    begun: VecDeque<Begun>,
+    begun: VecDeque<BegunEntry>,
 }
 
 #[derive(Debug)]
-struct Begun {
+struct BegunEntry {
     index: Index,
     term: Term,
     /// Number of the entry's prefetch jobs that are still running.
-    parts: usize,
+    running_jobs: usize,
 }
 
-impl Entries {
+impl PrefetchedEntries {
     /// Forgets the entries that are applied, or that another leader has replaced. `term_at` gives the term of an unapplied entry.
-    fn forget_gone(&mut self, term_at: impl Fn(Index) -> Option<Term>) {
-        let is_gone = |begun: &mut Begun| term_at(begun.index) != Some(begun.term);
+    fn forget_applied_or_replaced(&mut self, term_at: impl Fn(Index) -> Option<Term>) {
+        let is_gone = |begun: &mut BegunEntry| term_at(begun.index) != Some(begun.term);
         while self.begun.pop_back_if(is_gone).is_some() {}
         while self.begun.pop_front_if(is_gone).is_some() {}
     }
 
-    fn next(&self, applied: Index) -> Index {
+    fn next_to_prefetch(&self, applied: Index) -> Index {
         Index(self.begun.back().map_or(applied, |begun| begun.index).0 + 1)
     }
 
     /// Records that one of an entry's prefetch jobs has ended.
-    fn done(&mut self, index: Index, term: Term) {
-        let mut begun = self.begun.iter_mut();
-        if let Some(begun) = begun.find(|begun| begun.index == index && begun.term == term) {
-            begun.parts = begun.parts.saturating_sub(1);
+    fn record_job_end(&mut self, index: Index, term: Term) {
+        let mut entries = self.begun.iter_mut();
+        if let Some(begun) = entries.find(|begun| begun.index == index && begun.term == term) {
+            begun.running_jobs = begun.running_jobs.saturating_sub(1);
         }
     }
 
-    fn first_unready(&self) -> Option<Index> {
-        self.begun.iter().find(|begun| begun.parts > 0).map(|begun| begun.index)
+    fn first_unfinished(&self) -> Option<Index> {
+        self.begun.iter().find(|begun| begun.running_jobs > 0).map(|begun| begun.index)
     }
 }
 
-/// Reads the store's pages that the requests `part` of `batch` will need, and looks up their keys. Runs on another thread.
-fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> PreparedEntry {
+/// Reads the store's pages that the requests at `positions` of `batch` will need, and looks up their keys. Runs on another
+/// thread.
+fn prefetch_commands(view: &View, batch: Arc<Batch>, positions: Range<usize>) -> PreparedEntry {
     // Look keys up with direct I/O only if all requests are puts. Other requests read the same pages again when they are applied,
     // and so need them in the page cache.
     let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
-    let are_puts = batch.commands()[part.clone()].iter().all(is_put);
-    let from = if are_puts { Residence::uncached_if_possible() } else { Residence::Disk };
-    let look_ups = view.look_up(&batch, part.clone(), from);
-    for command in &batch.commands()[part] {
+    let are_all_puts = batch.commands()[positions.clone()].iter().all(is_put);
+    let residence = if are_all_puts { Residence::uncached_if_possible() } else { Residence::Disk };
+    let look_ups = view.look_up(&batch, positions.clone(), residence);
+    for command in &batch.commands()[positions] {
         store::prefetch(view, command, PREFETCH_BYTES_PER_COMMAND);
     }
     PreparedEntry { batch, look_ups }
 }
 
 /// Has another thread decode a large entry and look up its keys. Returns the number of jobs started: 0 or 1.
-fn prepare(world: &impl World, settings: &MemberSettings, view: &View, entry: &Entry) -> usize {
+fn start_look_ups(
+    world: &impl World,
+    settings: &MemberSettings,
+    view: &View,
+    entry: &Entry,
+) -> usize {
     if entry.data.len() < settings.bounds.prepared_bytes {
         return 0;
     }
@@ -220,6 +238,7 @@ fn prepare(world: &impl World, settings: &MemberSettings, view: &View, entry: &E
     world.prefetch(move || {
         let index = Index(entry.index);
         let term = Term(entry.term);
+        // An invalid entry is not prepared. It fails when it is applied.
         let prepared = decode_batch(entry).ok().map(|batch| PreparedEntry {
             look_ups: view.look_up(&batch, 0..batch.len(), Residence::Memory),
             batch: Arc::new(batch),
@@ -230,25 +249,26 @@ fn prepare(world: &impl World, settings: &MemberSettings, view: &View, entry: &E
 }
 
 /// Starts jobs on other threads that prefetch the store's pages for applying `entry`. Returns the number of jobs.
-fn read_pages(world: &impl World, view: &View, entry: &Entry) -> usize {
+fn start_page_reads(world: &impl World, view: &View, entry: &Entry) -> usize {
     let index = Index(entry.index);
     let term = Term(entry.term);
     // An invalid entry needs no pages. It fails when it is applied.
     let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());
     let is_put = |command: &&Command| matches!(command, Command::Put(_));
-    let puts = batch.commands().iter().filter(is_put).count();
+    let put_count = batch.commands().iter().filter(is_put).count();
     // Puts share a job, since waking a thread for each would cost more. Every other request counts as one job.
-    let threads = (puts.div_ceil(PUTS_PER_PART) + batch.len() - puts).min(PARTS_MAX);
-    let part_len = batch.len().div_ceil(threads.max(1)).max(1);
+    let wanted_jobs =
+        (put_count.div_ceil(PUTS_PER_JOB) + batch.len() - put_count).min(JOBS_PER_ENTRY_MAX);
+    let commands_per_job = batch.len().div_ceil(wanted_jobs.max(1)).max(1);
     world.measure(Measurement::EntryPrefetched);
-    for first in (0..batch.len()).step_by(part_len) {
+    for first in (0..batch.len()).step_by(commands_per_job) {
         let view = view.clone();
         let batch = Arc::clone(&batch);
-        let part = first..batch.len().min(first + part_len);
-        let prepared = move || Some(read_part(&view, batch, part));
-        world.prefetch(move || Prefetched::Entry { index, term, prepared: prepared() });
+        let positions = first..batch.len().min(first + commands_per_job);
+        let run_job = move || Some(prefetch_commands(&view, batch, positions));
+        world.prefetch(move || Prefetched::Entry { index, term, prepared: run_job() });
     }
-    batch.len().div_ceil(part_len)
+    batch.len().div_ceil(commands_per_job)
 }
 
 #[cfg(test)]
@@ -257,26 +277,31 @@ mod tests {
 
     #[test]
     fn entries_wait_in_order_until_all_their_parts_are_done() {
-        let mut entries = Entries::default();
+        let mut entries = PrefetchedEntries::default();
         let term = Term(1);
         let next = Term(2);
-        assert_eq!((entries.next(Index(7)), entries.first_unready()), (Index(8), None));
+        assert_eq!(
+            (entries.next_to_prefetch(Index(7)), entries.first_unfinished()),
+            (Index(8), None)
+        );
         for (index, parts) in [(8, 2), (9, 1), (10, 1)] {
-            entries.begun.push_back(Begun { index: Index(index), term, parts });
+            entries.begun.push_back(BegunEntry { index: Index(index), term, running_jobs: parts });
         }
-        entries.done(Index(9), term);
-        entries.done(Index(8), term);
-        assert_eq!(entries.first_unready(), Some(Index(8)), "half of it is not done");
-        entries.done(Index(8), term);
-        assert_eq!(entries.first_unready(), Some(Index(10)));
+        entries.record_job_end(Index(9), term);
+        entries.record_job_end(Index(8), term);
+        assert_eq!(entries.first_unfinished(), Some(Index(8)), "half of it is not done");
+        entries.record_job_end(Index(8), term);
+        assert_eq!(entries.first_unfinished(), Some(Index(10)));
 
         // Another leader replaces 10, after 8 was applied.
-        entries.forget_gone(|index| [None, Some(term), Some(next)][index.0 as usize - 8]);
-        assert_eq!((entries.next(Index(8)), entries.begun.len()), (Index(10), 1));
-        entries.begun.push_back(Begun { index: Index(10), term: next, parts: 1 });
-        entries.done(Index(10), term);
-        assert_eq!(entries.first_unready(), Some(Index(10)));
-        entries.done(Index(10), next);
-        assert_eq!(entries.first_unready(), None);
+        entries.forget_applied_or_replaced(|index| {
+            [None, Some(term), Some(next)][index.0 as usize - 8]
+        });
+        assert_eq!((entries.next_to_prefetch(Index(8)), entries.begun.len()), (Index(10), 1));
+        entries.begun.push_back(BegunEntry { index: Index(10), term: next, running_jobs: 1 });
+        entries.record_job_end(Index(10), term);
+        assert_eq!(entries.first_unfinished(), Some(Index(10)));
+        entries.record_job_end(Index(10), next);
+        assert_eq!(entries.first_unfinished(), None);
     }
 }

@@ -9,7 +9,7 @@
 use std::time::{Duration, Instant};
 
 use urd_base::ids::MemberId;
-use urd_proto::etcdserverpb::{Member as Record, MemberPromoteRequest};
+use urd_proto::etcdserverpb::{Member as MemberRecord, MemberPromoteRequest};
 use urd_store::command::{BatchBuilder, Command};
 use urd_store::members::is_started;
 use urd_wal::disk::Disk;
@@ -20,7 +20,7 @@ use crate::waiters::{BatchOwner, MemberDriver, Proposal, ProposalPart};
 use crate::world::World;
 
 /// Time between two attempts to promote a learner, so that a failing promotion is not proposed again in every pass.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Paces the automatic promotion of learners.
 #[derive(Default)]
@@ -45,33 +45,40 @@ impl Promotion {
         {
             return;
         }
-        let all = settings.promotes_learners;
-        let is_due = |member: &&Record| {
-            member.is_learner && (all || member.urd_auto_promote) && is_ready(world, driver, member)
+        let promotes_all = settings.promotes_learners;
+        let is_promotable = |member: &&MemberRecord| {
+            member.is_learner
+                && (promotes_all || member.urd_auto_promote)
+                && is_healthy_learner(world, driver, member)
         };
-        let due = driver.members().iter().find(is_due).map(|member| member.id);
-        let Some(id) = due else { return };
+        let learner_id = driver.members().iter().find(is_promotable).map(|member| member.id);
+        let Some(id) = learner_id else { return };
         let command = Command::MemberPromote(MemberPromoteRequest { id });
         let batch = BatchBuilder::of_command(&command).finish();
+        // This check also refuses a learner that has not caught up.
         if check_change(world, settings, driver, &batch).is_err() {
             return;
         }
-        self.retry_at = Some(now + RETRY);
-        let parts = vec![ProposalPart { owner: BatchOwner::Promotion, requests: 1 }];
+        self.retry_at = Some(now + RETRY_DELAY);
+        let parts = vec![ProposalPart { owner: BatchOwner::Promotion, request_count: 1 }];
         let context = driver.register_change(&batch, Proposal { parts, origin: None });
         match driver.propose_change(context.clone()) {
             Ok(()) => {
                 let member = MemberId(id);
                 tracing::info!(%member, "a learner has caught up: making it a voter");
             }
-            // No client waits for this promotion. It is tried again after `RETRY`.
+            // No client waits for this promotion. It is tried again after `RETRY_DELAY`.
             Err(_) => _ = driver.unregister_change(&context),
         }
     }
 }
 
 /// Whether a learner has started, is connected, responds to the leader, and has no slow disk.
-fn is_ready(world: &impl World, driver: &MemberDriver<impl Disk>, learner: &Record) -> bool {
+fn is_healthy_learner(
+    world: &impl World,
+    driver: &MemberDriver<impl Disk>,
+    learner: &MemberRecord,
+) -> bool {
     let id = MemberId(learner.id);
     is_started(learner)
         && world.connection(id).is_some()

@@ -20,8 +20,8 @@ use crate::waiters::{BatchOwner, MemberDriver, Proposal, ProposalOrigin, Proposa
 use crate::world::World;
 
 /// One batch, or several joined ones, waiting to be proposed.
-struct Queued {
-    since: Instant,
+struct QueuedBatch {
+    queued_at: Instant,
     parts: Vec<ProposalPart>,
     batch: BatchBuilder,
 }
@@ -29,24 +29,24 @@ struct Queued {
 /// The queue of batches that are not proposed yet. It is short, since each shard has only a few batches in flight.
 #[derive(Default)]
 pub(super) struct Proposals {
-    queue: VecDeque<Queued>,
+    queue: VecDeque<QueuedBatch>,
     /// Earliest time of the next proposal while checkpoints do not keep up with the writes.
     paused_until: Option<Instant>,
 }
 
 impl Proposals {
     pub(super) fn push(&mut self, now: Instant, owner: BatchOwner, batch: BatchBuilder) {
-        let parts = vec![ProposalPart { owner, requests: batch.len() }];
-        self.queue.push_back(Queued { since: now, parts, batch });
+        let parts = vec![ProposalPart { owner, request_count: batch.len() }];
+        self.queue.push_back(QueuedBatch { queued_at: now, parts, batch });
     }
 
     /// Number of requests in all batches that wait to be proposed.
-    fn requests(&self) -> usize {
+    fn queued_requests(&self) -> usize {
         self.queue.iter().map(|queued| queued.batch.len()).sum()
     }
 
     /// Total size of the batches that wait to be proposed.
-    fn bytes(&self) -> usize {
+    fn queued_bytes(&self) -> usize {
         self.queue.iter().map(|queued| queued.batch.byte_len()).sum()
     }
 
@@ -55,31 +55,31 @@ impl Proposals {
     }
 
     /// When the first request of the oldest batch arrived.
-    pub(super) fn oldest(&self) -> Option<Instant> {
-        self.queue.front().map(|queued| queued.since)
+    pub(super) fn oldest_queued_at(&self) -> Option<Instant> {
+        self.queue.front().map(|queued| queued.queued_at)
     }
 
-    /// Whether the queue should become an entry now, while `writes` log writes are in flight. A small queue waits for an idle
-    /// disk: several small writes at once would cost CPU that the requests need.
-    fn is_worth_a_write(&self, writes: usize, is_disk_stuck: bool) -> bool {
-        match writes {
+    /// Whether the queue should become an entry now. A small queue waits for an idle disk: several small writes at once would
+    /// cost CPU that the requests need.
+    fn is_worth_a_write(&self, writes_in_flight: usize, is_disk_stuck: bool) -> bool {
+        match writes_in_flight {
             0 => true,
             // If the local disk is stuck, allow one extra log write in flight: its entry shows which followers' disks still work.
-            _ if is_disk_stuck => writes <= limits::LOG_WRITES_IN_FLIGHT,
+            _ if is_disk_stuck => writes_in_flight <= limits::LOG_WRITES_IN_FLIGHT,
             _ => {
-                writes < limits::LOG_WRITES_IN_FLIGHT
-                    && (self.requests() >= limits::BATCH_REQUESTS_WORTH_A_WRITE
-                        || self.bytes() >= limits::BATCH_BYTES_WORTH_A_WRITE)
+                writes_in_flight < limits::LOG_WRITES_IN_FLIGHT
+                    && (self.queued_requests() >= limits::BATCH_REQUESTS_WORTH_A_WRITE
+                        || self.queued_bytes() >= limits::BATCH_BYTES_WORTH_A_WRITE)
             }
         }
     }
 
     /// Dequeues as many batches as fit into one raft entry, and joins them. `None` if the queue is empty.
-    fn join(&mut self, bounds: WorkBounds) -> Option<Queued> {
+    fn join(&mut self, bounds: WorkBounds) -> Option<QueuedBatch> {
         let mut joined = self.queue.pop_front()?;
-        let rest = self.bytes();
-        if joined.batch.byte_len() + rest <= bounds.entry_bytes {
-            joined.batch.reserve(rest);
+        let other_bytes = self.queued_bytes();
+        if joined.batch.byte_len() + other_bytes <= bounds.entry_bytes {
+            joined.batch.reserve(other_bytes);
         }
         while let Some(next) = self.queue.pop_front_if(|next| {
             joined.batch.byte_len() + next.batch.byte_len() <= bounds.entry_bytes
@@ -93,22 +93,23 @@ impl Proposals {
 
     /// Dequeues every batch with a lease expiry or a TTL update from the lessor, whose decisions may be outdated after a change
     /// of leader. Returns the submitters of all requests in those batches.
-    pub(super) fn take_lessors(&mut self) -> Vec<ProposalPart> {
-        self.take(|queued| {
+    pub(super) fn take_lessor_batches(&mut self) -> Vec<ProposalPart> {
+        self.take_matching(|queued| {
             queued.parts.iter().any(|part| matches!(part.owner, BatchOwner::Lessor(_)))
         })
     }
 
     pub(super) fn take_all(&mut self) -> Vec<ProposalPart> {
-        self.take(|_| true)
+        self.take_matching(|_| true)
     }
 
     /// Dequeues the batches that have waited longer than `timeout`. Returns their submitters, which must get an error.
     pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<ProposalPart> {
-        self.take(|queued| now.duration_since(queued.since) > timeout)
+        self.take_matching(|queued| now.duration_since(queued.queued_at) > timeout)
     }
 
-    fn take(&mut self, is_taken: impl Fn(&Queued) -> bool) -> Vec<ProposalPart> {
+    /// Dequeues the batches for which `is_taken` is true. Returns their submitters, each with its number of requests.
+    fn take_matching(&mut self, is_taken: impl Fn(&QueuedBatch) -> bool) -> Vec<ProposalPart> {
         let mut taken = Vec::new();
         self.queue.retain_mut(|queued| {
             if !is_taken(queued) {
@@ -140,13 +141,14 @@ impl Proposals {
         if self.queue.is_empty() || !driver.node().can_propose() {
             return Ok(false);
         }
-        // While this member's write is late, the other disks set the pace: an entry follows when the last one has its outcome.
-        let is_ahead = late_write.runs_ahead() && driver.pending_proposals() == 0;
-        let is_due = is_ahead
+        // While this member's log write is late, the other members' disks set the pace: the next entry follows when the last one
+        // has its outcome.
+        let may_skip_disk_wait = late_write.runs_ahead_of_disk() && driver.pending_proposals() == 0;
+        let is_due = may_skip_disk_wait
             || self.is_worth_a_write(driver.writer().writes_in_flight(), driver.disks().is_stuck());
         // While log writes wait for disk space, batches are not delayed, but fail at once with `DiskFull`.
-        let is_refused = upkeep.space.is_write_waiting();
-        if !is_refused && (!is_due || self.pauses(world.now(), driver, upkeep)) {
+        let log_waits_for_space = upkeep.space.log_write_waits_for_space();
+        if !log_waits_for_space && (!is_due || self.throttle(world.now(), driver, upkeep)) {
             return Ok(false);
         }
         // While memory is full, batches wait for a checkpoint to free it. They fail if the disk has no space for that.
@@ -172,16 +174,20 @@ impl Proposals {
             self.queue.push_front(queued);
             return Ok(false);
         }
-        let Queued { since, parts, batch } = queued;
+        let QueuedBatch { queued_at, parts, batch } = queued;
         debug_assert_eq!(
-            parts.iter().map(|part| part.requests).sum::<usize>(),
+            parts.iter().map(|part| part.request_count).sum::<usize>(),
             batch.len(),
             "invariant: each request of an entry has one owner"
         );
-        let entry = batch.finish();
-        let origin = ProposalOrigin { queued: since, proposed: world.now(), entry: entry.clone() };
+        let batch_bytes = batch.finish();
+        let origin = ProposalOrigin {
+            queued_at,
+            proposed_at: world.now(),
+            batch_bytes: batch_bytes.clone(),
+        };
         let proposal = Proposal { parts, origin: Some(origin) };
-        let proposed = driver.propose(entry, proposal);
+        let proposed = driver.propose(batch_bytes, proposal);
         proposed.map(|()| true).map_err(|(unavailable, proposal)| (unavailable, proposal.parts))
     }
 
@@ -190,14 +196,14 @@ impl Proposals {
     pub(super) fn requeue(&mut self, lost: Vec<Proposal>) -> Vec<ProposalPart> {
         let mut failed = Vec::new();
         for Proposal { parts, origin } in lost.into_iter().rev() {
-            let is_of_clients =
+            let has_only_client_requests =
                 parts.iter().all(|part| matches!(part.owner, BatchOwner::Shard { .. }));
             match origin {
-                Some(ProposalOrigin { queued: since, entry, .. }) if is_of_clients => {
-                    let requests = parts.iter().map(|part| part.requests).sum();
+                Some(ProposalOrigin { queued_at, batch_bytes, .. }) if has_only_client_requests => {
+                    let request_count = parts.iter().map(|part| part.request_count).sum();
                     RarePath::RepeatedProposal.mark();
-                    let batch = BatchBuilder::of_entry(&entry, requests);
-                    self.queue.push_front(Queued { since, parts, batch });
+                    let batch = BatchBuilder::of_entry(&batch_bytes, request_count);
+                    self.queue.push_front(QueuedBatch { queued_at, parts, batch });
                 }
                 _ => failed.extend(parts),
             }
@@ -205,8 +211,8 @@ impl Proposals {
         failed
     }
 
-    /// Whether the next entry has to wait, because checkpoints do not keep up with the writes.
-    fn pauses(
+    /// Returns true if the next entry has to wait, because checkpoints or merges do not keep up with the writes.
+    fn throttle(
         &mut self,
         now: Instant,
         driver: &MemberDriver<impl Disk>,
@@ -216,7 +222,7 @@ impl Proposals {
             return true;
         }
         // If checkpoints lag, throttle writes: let this entry through, and start a pause that delays the next one.
-        let pause = upkeep.checkpoints.pause(&driver.statistics());
+        let pause = upkeep.checkpoints.throttle_pause(&driver.statistics());
         RarePath::Throttled.mark_if(pause.is_some());
         self.paused_until = pause.map(|pause| now + pause);
         false
@@ -254,11 +260,11 @@ mod tests {
         let bounds = WorkBounds { entry_requests: 6, ..WorkBounds::default() };
         let first = proposals.join(bounds).unwrap();
         assert_eq!((owners(&first.parts), first.batch.len()), (vec![1, 2, 3], 6));
-        assert_eq!(proposals.requests(), 4);
+        assert_eq!(proposals.queued_requests(), 4);
         proposals.queue.push_front(first);
-        assert_eq!(proposals.requests(), 10);
+        assert_eq!(proposals.queued_requests(), 10);
         assert_eq!(owners(&proposals.take_all()), [1, 2, 3, 4]);
-        assert_eq!((proposals.requests(), proposals.bytes()), (0, 0));
+        assert_eq!((proposals.queued_requests(), proposals.queued_bytes()), (0, 0));
     }
 
     #[test]
@@ -267,7 +273,7 @@ mod tests {
         let now = Instant::now();
         proposals.push(now, BatchOwner::Shard { shard: 0, key: 1 }, batch(1));
         proposals.push(now, BatchOwner::Lessor(Term(3)), batch(1));
-        assert_eq!(owners(&proposals.take_lessors()), [99]);
-        assert!(proposals.take_lessors().is_empty() && proposals.requests() == 1);
+        assert_eq!(owners(&proposals.take_lessor_batches()), [99]);
+        assert!(proposals.take_lessor_batches().is_empty() && proposals.queued_requests() == 1);
     }
 }

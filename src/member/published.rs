@@ -33,7 +33,7 @@ pub struct Published {
 }
 
 impl Published {
-    /// The state of a member that has `store`, and has not run raft yet.
+    /// The status that readers on all shards see for a member that has `store`, and has not run raft yet.
     #[must_use]
     pub fn of_store(store: &Store) -> Self {
         Self {

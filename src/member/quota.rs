@@ -24,15 +24,15 @@ use crate::settings::{MemberSettings, Quota};
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, World};
 
-/// Percentage of the quota at which the member warns. It warns again only after the use has fallen below `WARNING_OVER`.
-const WARNING: u64 = 80;
-const WARNING_OVER: u64 = 75;
-/// The NOSPACE alarm is disarmed only when more than `1 / MARGIN` of the quota is free.
-const MARGIN: u64 = 20;
+/// Percentage of the quota at which the member warns. It warns again only after the use has fallen below `WARNING_END_PERCENT`.
+const WARNING_PERCENT: u64 = 80;
+const WARNING_END_PERCENT: u64 = 75;
+/// The NOSPACE alarm is disarmed only when more than `1 / MARGIN_DIVISOR` of the quota is free.
+const MARGIN_DIVISOR: u64 = 20;
 /// Pause after a request to disarm the NOSPACE alarm, before the next one.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Least time for which a member keeps a NOSPACE alarm that it finds at startup despite free space, so that scripts can see it.
-const FOUND_ALARM: Duration = Duration::from_secs(60);
+const STARTUP_ALARM_DURATION: Duration = Duration::from_secs(60);
 
 impl Quota {
     fn bytes(self) -> Option<u64> {
@@ -42,7 +42,7 @@ impl Quota {
     /// Whether `in_use` bytes are far enough below the quota to disarm the NOSPACE alarm without it soon being raised again.
     fn has_space(self, in_use: u64) -> bool {
         let Some(bytes) = self.bytes() else { return true };
-        in_use + self.request_cost.max(bytes / MARGIN) < bytes
+        in_use + self.request_cost.max(bytes / MARGIN_DIVISOR) < bytes
     }
 }
 
@@ -51,25 +51,27 @@ impl Quota {
 pub(super) struct QuotaWatch {
     is_nearly_used: bool,
     /// Time of the first check of the quota, shortly after the start.
-    begun: Option<Instant>,
+    first_check_at: Option<Instant>,
     /// Whether the store was too full to disarm the NOSPACE alarm at any check since this member started.
     was_full: bool,
     is_disarming: bool,
-    disarm_from: Option<Instant>,
+    next_disarm_at: Option<Instant>,
 }
 
 impl QuotaWatch {
     /// Records that this member's proposal to disarm the NOSPACE alarm has ended, whether it was applied or not.
-    pub(super) fn disarmed(&mut self, now: Instant) {
+    pub(super) fn end_disarm_attempt(&mut self, now: Instant) {
         debug_assert!(self.is_disarming, "invariant: a request to disarm has one outcome");
         self.is_disarming = false;
-        self.disarm_from = Some(now + RETRY);
+        self.next_disarm_at = Some(now + RETRY_DELAY);
     }
 
-    /// Compares `in_use` bytes with the quota's warning level. Returns whether to warn now, or `None` if that has not changed.
-    fn update_usage(&mut self, quota: Quota, in_use: u64) -> Option<bool> {
-        let percentage = if self.is_nearly_used { WARNING_OVER } else { WARNING };
-        let is_nearly_used = quota.bytes().is_some_and(|bytes| in_use >= bytes / 100 * percentage);
+    /// Compares `bytes_in_use` with the quota's warning level. Returns whether the quota is nearly used, or `None` if that has
+    /// not changed. The warning ends at a lower level than it begins, so that it does not flap.
+    fn update_usage(&mut self, quota: Quota, bytes_in_use: u64) -> Option<bool> {
+        let percentage = if self.is_nearly_used { WARNING_END_PERCENT } else { WARNING_PERCENT };
+        let is_nearly_used =
+            quota.bytes().is_some_and(|quota_bytes| bytes_in_use >= quota_bytes / 100 * percentage);
         if is_nearly_used == self.is_nearly_used {
             return None;
         }
@@ -78,11 +80,11 @@ impl QuotaWatch {
     }
 
     /// Whether this member may propose to disarm the NOSPACE alarm now. An alarm that it has found at its start, although it had
-    /// space, stays for `FOUND_ALARM`: scripts that restart a member look at its alarms then.
+    /// space, stays for `STARTUP_ALARM_DURATION`: scripts that restart a member look at its alarms then.
     fn may_disarm(&mut self, now: Instant) -> bool {
-        let begun = *self.begun.get_or_insert(now);
-        let is_due = self.was_full || now.duration_since(begun) >= FOUND_ALARM;
-        is_due && !self.is_disarming && self.disarm_from.is_none_or(|from| now >= from)
+        let first_check_at = *self.first_check_at.get_or_insert(now);
+        let is_due = self.was_full || now.duration_since(first_check_at) >= STARTUP_ALARM_DURATION;
+        is_due && !self.is_disarming && self.next_disarm_at.is_none_or(|at| now >= at)
     }
 
     /// Warns if the quota is nearly used up. Once there is free space, returns a batch to propose that disarms the NOSPACE alarm.
@@ -101,7 +103,7 @@ impl QuotaWatch {
                 tracing::warn!(
                     quota = quota.bytes,
                     in_use,
-                    "{WARNING} % of the space quota are used: delete keys and compact, or raise --quota-backend-bytes"
+                    "{WARNING_PERCENT} % of the space quota are used: delete keys and compact, or raise --quota-backend-bytes"
                 );
             }
         }
@@ -109,18 +111,20 @@ impl QuotaWatch {
             self.was_full = true;
             return None;
         }
+        // `disarms` is `--auto-disarm`.
         if !quota.disarms || !self.may_disarm(now) {
             return None;
         }
         let alarms = driver.published().alarms(AlarmType::Nospace);
-        let ids = alarms.into_iter().map(|alarm| MemberId(alarm.member_id));
-        let due: Vec<MemberId> =
-            ids.filter(|member| disarms_for(world, settings, driver, *member)).collect();
-        if due.is_empty() || !driver.node().can_propose() {
+        let alarm_members = alarms.into_iter().map(|alarm| MemberId(alarm.member_id));
+        let to_disarm: Vec<MemberId> = alarm_members
+            .filter(|member| should_disarm_alarm_of(world, settings, driver, *member))
+            .collect();
+        if to_disarm.is_empty() || !driver.node().can_propose() {
             return None;
         }
         let mut batch = BatchBuilder::default();
-        for member in due {
+        for member in to_disarm {
             tracing::info!(%member, quota = quota.bytes, in_use, "there is space again: disarming the NOSPACE alarm");
             let action = AlarmAction::Deactivate.into();
             let alarm = AlarmType::Nospace.into();
@@ -138,7 +142,7 @@ impl QuotaWatch {
 
 /// Whether this member should disarm the NOSPACE alarm of `member`. Each member disarms its own, and the leader also does it for
 /// removed or disconnected members. An alarm with an id that no member ever had was raised by a client, and stays.
-fn disarms_for(
+fn should_disarm_alarm_of(
     world: &impl World,
     settings: &MemberSettings,
     driver: &MemberDriver<impl Disk>,
@@ -186,12 +190,12 @@ mod tests {
         let mut watch = QuotaWatch::default();
         let now = Instant::now();
         assert!(!watch.may_disarm(now), "an alarm from before the start stays for a while");
-        assert!(watch.may_disarm(now + FOUND_ALARM));
+        assert!(watch.may_disarm(now + STARTUP_ALARM_DURATION));
         watch.was_full = true;
         assert!(watch.may_disarm(now));
         watch.is_disarming = true;
-        assert!(!watch.may_disarm(now + RETRY));
-        watch.disarmed(now);
-        assert!(!watch.may_disarm(now) && watch.may_disarm(now + RETRY));
+        assert!(!watch.may_disarm(now + RETRY_DELAY));
+        watch.end_disarm_attempt(now);
+        assert!(!watch.may_disarm(now) && watch.may_disarm(now + RETRY_DELAY));
     }
 }

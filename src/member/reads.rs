@@ -22,16 +22,16 @@ use crate::world::{RequestId, ShardResponse, World};
 pub(super) struct Reads {
     /// Those for which no read index was requested yet.
     waiting: Vec<ReadWaiter>,
-    /// Lease requests at `leader`, by the number of the call. `None` once they were taken back, until the call ends.
-    forwarded: Slab<Option<ReadWaiter>>,
-    /// Lease requests that `leader` has not served. They wait for the next tick, or for another leader.
-    failed: Vec<ReadWaiter>,
-    leader: Option<MemberId>,
+    /// Lease requests at `last_leader`, by the number of the call. `None` once they were taken back, until the call ends.
+    forwarded_leases: Slab<Option<ReadWaiter>>,
+    /// Lease requests that `last_leader` has not served. They wait for the next tick, or for another leader.
+    leases_to_retry: Vec<ReadWaiter>,
+    last_leader: Option<MemberId>,
 }
 
 impl Reads {
     pub(super) fn push(&mut self, now: Instant, purpose: ReadPurpose) {
-        self.waiting.push(ReadWaiter { since: now, purpose });
+        self.waiting.push(ReadWaiter { arrived_at: now, purpose });
     }
 
     pub(super) fn extend(&mut self, readers: Vec<ReadWaiter>) {
@@ -40,8 +40,10 @@ impl Reads {
 
     /// Takes the requests that are older than `timeout`, and lets the other failed ones try again. Called at each tick.
     pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<ReadWaiter> {
-        self.waiting.append(&mut self.failed);
-        self.waiting.extract_if(.., |reader| now.duration_since(reader.since) > timeout).collect()
+        self.waiting.append(&mut self.leases_to_retry);
+        self.waiting
+            .extract_if(.., |reader| now.duration_since(reader.arrived_at) > timeout)
+            .collect()
     }
 
     /// Requests one read index for all waiting reads and lease requests. A follower forwards the latter to its leader instead.
@@ -52,15 +54,16 @@ impl Reads {
         driver: &mut MemberDriver<impl Disk>,
     ) {
         // Lease requests at a former leader are repeated at the new one: renewing a lease twice does no harm.
-        if self.leader != driver.node().leader() {
-            self.leader = driver.node().leader();
-            self.waiting.append(&mut self.failed);
-            self.waiting.extend(self.forwarded.iter_mut().filter_map(|(_, reader)| reader.take()));
+        if self.last_leader != driver.node().leader() {
+            self.last_leader = driver.node().leader();
+            self.waiting.append(&mut self.leases_to_retry);
+            self.waiting
+                .extend(self.forwarded_leases.iter_mut().filter_map(|(_, reader)| reader.take()));
         }
         if self.waiting.is_empty() {
             return;
         }
-        if let Some(leader) = self.leader.filter(|leader| *leader != settings.member) {
+        if let Some(leader) = self.last_leader.filter(|leader| *leader != settings.member) {
             self.forward_leases(world, leader);
         }
         if !self.waiting.is_empty()
@@ -78,34 +81,40 @@ impl Reads {
             match &reader.purpose {
                 ReadPurpose::Leases { requests, .. } => {
                     let requests = requests.iter().map(|(_, request)| *request).collect();
-                    let number = self.forwarded.insert(Some(reader));
-                    world.request(leader, RequestId::Leases(number), PeerRequest::Leases(requests));
+                    let call_key = self.forwarded_leases.insert(Some(reader));
+                    world.request(
+                        leader,
+                        RequestId::Leases(call_key),
+                        PeerRequest::Leases(requests),
+                    );
                 }
                 // Refuse lease requests of a peer that took this follower for the leader. The peer will retry.
                 ReadPurpose::PeerLeases { ticket, requests } => {
-                    refuse_peer(world, *ticket, requests.len(), Unavailable::NoLeader);
+                    refuse_peer_leases(world, *ticket, requests.len(), Unavailable::NoLeader);
                 }
                 ReadPurpose::Reads { .. } => unreachable!("invariant: not a request about leases"),
             }
         }
     }
 
-    /// Passes the leader's responses to the forwarded call `number` on to its shard, or keeps the requests for another attempt.
+    /// Passes the leader's responses to the forwarded lease requests `call_key` on to their shard. If responses are missing, or
+    /// the leader has lost leadership, keeps the requests for another attempt.
     pub(super) fn end_forwarded(
         &mut self,
         world: &impl World,
-        number: usize,
+        call_key: usize,
         responses: Vec<LeaseResponse>,
     ) {
-        let Some(reader) = self.forwarded.try_remove(number).flatten() else { return };
-        let ReadPurpose::Leases { shard, requests } = &reader.purpose else {
+        // The slot is empty if the requests were taken back after a change of leader.
+        let Some(waiter) = self.forwarded_leases.try_remove(call_key).flatten() else { return };
+        let ReadPurpose::Leases { shard, requests } = &waiter.purpose else {
             unreachable!("invariant: only a shard's lease requests are forwarded")
         };
-        let is_deposed = |response: &LeaseResponse| {
+        let shows_lost_leadership = |response: &LeaseResponse| {
             matches!(response, Err(Unavailable::NoLeader | Unavailable::LeaderChanged))
         };
-        if responses.len() != requests.len() || responses.iter().any(is_deposed) {
-            return self.failed.push(reader);
+        if responses.len() != requests.len() || responses.iter().any(shows_lost_leadership) {
+            return self.leases_to_retry.push(waiter);
         }
         let keys = requests.iter().map(|(key, _)| *key);
         world.respond(*shard, ShardResponse::Leases(keys.zip(responses).collect()));
@@ -127,10 +136,12 @@ pub(super) fn end_read(
         }
         (ReadPurpose::Leases { shard, requests }, Ok(())) => {
             for (key, request) in requests {
-                leases.lessor.ask(now, LeaseRequester::Shard { shard, key }, request);
+                leases.lessor.handle_request(now, LeaseRequester::Shard { shard, key }, request);
             }
         }
         (ReadPurpose::Leases { shard, requests }, Err(unavailable)) => {
+            // Without a leader, a timeout becomes `NoLeader`: clients with "require leader" give up their leases only on that
+            // error.
             let error = match unavailable {
                 Unavailable::TimedOut => timeout_error(driver.node().leader().is_some()),
                 other => other,
@@ -139,17 +150,23 @@ pub(super) fn end_read(
             world.respond(shard, ShardResponse::Leases(responses));
         }
         (ReadPurpose::PeerLeases { ticket, requests }, Ok(())) if !requests.is_empty() => {
-            leases.request_for_peer(now, ticket, requests);
+            leases.handle_peer_requests(now, ticket, requests);
         }
+        // The read index has failed, or the peer has sent an empty list, which gets an empty response.
         (ReadPurpose::PeerLeases { ticket, requests }, outcome) => {
             let unavailable = outcome.err().unwrap_or(Unavailable::NoLeader);
-            refuse_peer(world, ticket, requests.len(), unavailable);
+            refuse_peer_leases(world, ticket, requests.len(), unavailable);
         }
     }
 }
 
 /// Responds to a peer's batch of forwarded lease requests with the error `unavailable` for each request.
-fn refuse_peer(world: &impl World, ticket: Ticket, requests: usize, unavailable: Unavailable) {
+fn refuse_peer_leases(
+    world: &impl World,
+    ticket: Ticket,
+    requests: usize,
+    unavailable: Unavailable,
+) {
     let responses = vec![Err(unavailable); requests];
     world.respond_to_peer(ticket, PeerResponse::Leases(responses));
 }

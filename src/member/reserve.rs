@@ -10,7 +10,7 @@ use urd_engine::JobResult;
 use urd_wal::disk::{Disk, File};
 
 /// A start removes this file, like all others whose names begin with that of the manifest. Earlier releases do so, too.
-const FILE: &str = "checkpoint.reserve";
+const RESERVE_FILE: &str = "checkpoint.reserve";
 /// Space for a checkpoint, and for the rewrite of one file of the history.
 const BYTES_MAX: u64 = 128 << 20;
 /// The reserve is a multiple of this size. A smaller store has none, since deletions would free little.
@@ -19,31 +19,34 @@ const STEP_BYTES: u64 = 8 << 20;
 /// Sizes the reserve, a file that holds disk space for the next checkpoint, for a store with `bytes_in_use`. Removes it if
 /// `checkpoint` has found no space. Returns whether the member has its reserve, or is too small to need one.
 pub(super) async fn adjust(disk: &impl Disk, checkpoint: &JobResult, bytes_in_use: u64) -> bool {
-    let bytes = bytes_in_use.min(BYTES_MAX) / STEP_BYTES * STEP_BYTES;
+    let reserve_bytes = bytes_in_use.min(BYTES_MAX) / STEP_BYTES * STEP_BYTES;
     if checkpoint.has_found_no_space() {
-        release(disk).await;
+        remove_reserve(disk).await;
         return false;
     }
-    if bytes == 0 {
-        release(disk).await;
+    if reserve_bytes == 0 {
+        remove_reserve(disk).await;
         return true;
     }
-    let Err(error) = allocate(disk, bytes).await else { return true };
-    release(disk).await;
+    let Err(error) = allocate_reserve(disk, reserve_bytes).await else { return true };
+    remove_reserve(disk).await;
     // Other errors say nothing about space, and are reported by the next checkpoint if they last.
     !urd_wal::is_full(&error)
 }
 
-async fn allocate(disk: &impl Disk, bytes: u64) -> io::Result<()> {
-    let file = disk.open_cached(FILE).await?;
+/// Creates or resizes the reserve, a file that holds `bytes` of disk space for the next checkpoint.
+async fn allocate_reserve(disk: &impl Disk, bytes: u64) -> io::Result<()> {
+    let file = disk.open_cached(RESERVE_FILE).await?;
     file.allocate(bytes).await?;
+    // `allocate` does not shrink a larger file.
     file.truncate(bytes).await?;
     file.close().await
 }
 
-async fn release(disk: &impl Disk) {
+/// Removes the reserve, a file that holds disk space for the next checkpoint, so that this space can be used. Ignores errors.
+async fn remove_reserve(disk: &impl Disk) {
     // The file is usually missing. The sync makes its blocks available on a file system with a journal.
-    if disk.remove(FILE).await.is_ok() {
+    if disk.remove(RESERVE_FILE).await.is_ok() {
         disk.sync_directory().await.ok();
     }
 }

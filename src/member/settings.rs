@@ -77,7 +77,9 @@ impl Default for WorkBounds {
         Self {
             entry_bytes: limits::BATCH_BYTES,
             entry_requests: limits::BATCH_REQUESTS_MAX,
+            // The work on applying entries in one pass of the member's loop, in units of about one copied byte.
             apply_work: limits::APPLY_WORK_PER_PASS,
+            // A checkpoint begins once the changes that are only in memory have this size.
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
             // From this size on, another thread may decode an entry and look up its keys.
             prepared_bytes: 8 << 10,

@@ -27,7 +27,7 @@ use urd_wal::disk::Disk;
 use crate::defragmentation::{Defragmentation, DefragmentationStatus};
 use crate::failure::MemberFailure;
 use crate::raft::received_snapshot;
-use crate::repair::Orders;
+use crate::repair::SnapshotOffers;
 use crate::waiters::MemberDriver;
 use crate::world::{Installed, Measurement, MemberEvent, World};
 
@@ -37,22 +37,22 @@ pub use crate::world::ArrivedSnapshot;
 pub(super) struct Snapshots<D: Disk> {
     arrived: Option<Box<ArrivedSnapshot<D>>>,
     is_installing: bool,
-    pub(super) orders: Orders,
+    pub(super) repair_offers: SnapshotOffers,
 }
 
 impl<D: Disk> Default for Snapshots<D> {
     fn default() -> Self {
-        Self { arrived: None, is_installing: false, orders: Orders::default() }
+        Self { arrived: None, is_installing: false, repair_offers: SnapshotOffers::default() }
     }
 }
 
 impl<D: Disk> Snapshots<D> {
-    pub(super) fn arrived(&mut self, arrived: Box<ArrivedSnapshot<D>>) {
+    pub(super) fn queue_arrived(&mut self, arrived: Box<ArrivedSnapshot<D>>) {
         self.arrived = Some(arrived);
     }
 
     /// Whether a snapshot has arrived and is not installed yet. No job of the engine may begin meanwhile.
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(super) fn has_uninstalled(&self) -> bool {
         self.arrived.is_some() || self.is_installing
     }
 
@@ -68,6 +68,7 @@ impl<D: Disk> Snapshots<D> {
         driver: &mut MemberDriver<D>,
         defragmentation: &mut Defragmentation,
     ) -> Result<(), MemberFailure> {
+        // Cancel all engine jobs, so that the installation need not wait long for them.
         if self.arrived.is_some() {
             driver.store().engine().cancel(|_| true);
         }
@@ -103,7 +104,7 @@ impl<D: Disk> Snapshots<D> {
         Ok(())
     }
 
-    /// Opens the store from a snapshot that has replaced the checkpoint, hands it to raft, and notifies the sender.
+    /// Opens the store from a snapshot that has replaced the checkpoint, passes it to raft, and notifies the sender.
     pub(super) fn finish_install(
         &mut self,
         world: &impl World,
@@ -112,6 +113,7 @@ impl<D: Disk> Snapshots<D> {
     ) -> Result<(), MemberFailure> {
         assert!(self.is_installing, "invariant: raft has agreed to the installed snapshot");
         let Installed { message, engine } = installed;
+        // Keep the size thresholds with which the former engine was configured.
         let engine = engine.with_sizes(driver.store().engine().sizes());
         let store = Store::open(engine).map_err(|fault| match fault.damage() {
             Some(damage) => Box::new(damage.clone()).into(),
@@ -126,21 +128,22 @@ impl<D: Disk> Snapshots<D> {
     }
 }
 
-/// Receives a snapshot that `message` announces, in the chunks that `next` returns. `pause` is called after each chunk.
+/// Receives the snapshot that `message` announces into files beside the store's, and verifies it. `pause` is called after each
+/// chunk, so that the caller can leave the disk to other writes.
 ///
 /// # Errors
 /// The transfer broke, the disk failed, or the snapshot is not the announced one.
 pub async fn receive<D: Disk>(
     disk: D,
     message: Message,
-    mut next: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
+    mut next_chunk: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
     mut pause: impl AsyncFnMut(),
 ) -> Result<ArrivedSnapshot<D>, String> {
     let metadata = message.get_snapshot().get_metadata();
     tracing::info!(from = %MemberId(message.from), index = metadata.index, "receiving a snapshot");
     let mut import = SnapshotImport::new(disk);
     loop {
-        match next().await {
+        match next_chunk().await {
             // A failed `SnapshotImport::write` deletes the received files itself, so its error needs no cleanup.
             Ok(Some(chunk)) => {
                 import = import.write(&chunk).await.map_err(|error| error.to_string())?;
@@ -153,10 +156,10 @@ pub async fn receive<D: Disk>(
             }
         }
     }
-    let incoming = import.finish().await.map_err(|error| error.to_string())?;
-    if let Err(reason) = received_snapshot::verify(&incoming, &message).await {
-        incoming.discard().await;
+    let staged = import.finish().await.map_err(|error| error.to_string())?;
+    if let Err(reason) = received_snapshot::verify(&staged, &message).await {
+        staged.discard().await;
         return Err(reason);
     }
-    Ok(ArrivedSnapshot { message, incoming })
+    Ok(ArrivedSnapshot { message, incoming: staged })
 }

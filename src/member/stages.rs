@@ -23,21 +23,29 @@ pub struct EntryStages {
 }
 
 impl EntryStages {
-    /// Splits an entry's latency into stages. It became visible at `published`; applying and publishing it took `apply`.
+    /// Splits an entry's latency into stages. It became visible at `published_at`; applying and publishing it took `apply_time`.
     pub(super) fn of(
         origin: &ProposalOrigin,
-        published: Instant,
-        apply: Duration,
-        writes: &WriteTimes,
+        published_at: Instant,
+        apply_time: Duration,
+        write_times: &WriteTimes,
         is_alone: bool,
     ) -> Self {
-        let ProposalOrigin { queued, proposed, .. } = *origin;
-        let rest = published.duration_since(proposed).saturating_sub(apply);
-        let write = writes.first_since(proposed);
-        let written = write.map_or(Duration::ZERO, |ended| ended.duration_since(proposed));
+        let ProposalOrigin { queued_at, proposed_at, .. } = *origin;
+        let until_commit = published_at.duration_since(proposed_at).saturating_sub(apply_time);
+        // The first log write that began after the proposal is taken for the entry's.
+        let write_ended_at = write_times.end_of_first_write_since(proposed_at);
+        let until_written =
+            write_ended_at.map_or(Duration::ZERO, |ended_at| ended_at.duration_since(proposed_at));
         // A sole member replicates nothing: the whole time from proposal to commit counts as its log write.
-        let log_write = if is_alone { rest } else { written.min(rest) };
-        let queue = proposed.duration_since(queued);
-        Self { queue, log_write, replication: rest - log_write, apply, published }
+        let log_write = if is_alone { until_commit } else { until_written.min(until_commit) };
+        let queue = proposed_at.duration_since(queued_at);
+        Self {
+            queue,
+            log_write,
+            replication: until_commit - log_write,
+            apply: apply_time,
+            published: published_at,
+        }
     }
 }

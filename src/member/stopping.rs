@@ -33,29 +33,29 @@ pub enum MemberEnd {
 #[derive(Default)]
 pub(super) struct Stopping {
     /// Number of shards that have responded to all their calls and closed their connections.
-    pub(super) drained: usize,
+    pub(super) drained_shards: usize,
     /// Whether the shutdown has asked the lessor to write the remaining TTLs of all leases to the log.
-    has_saved_leases: bool,
+    has_begun_saving_leases: bool,
     /// Deadline of the leadership transfer at shutdown. `None` until the transfer begins.
-    transfer_until: Option<Instant>,
+    transfer_deadline: Option<Instant>,
     /// Deadline of the store's final checkpoint at shutdown.
-    checkpoint_until: Option<Instant>,
+    checkpoint_deadline: Option<Instant>,
     /// Whether the shutdown has requested the store's final checkpoint.
-    has_checkpoint: bool,
+    has_requested_checkpoint: bool,
     /// Whether the shutdown has given up on the store's final checkpoint, for lack of time or disk space.
-    has_no_checkpoint: bool,
+    has_given_up_checkpoint: bool,
     /// Whether the shutdown has started work, such as a leadership transfer, for which `Member::pass` must run.
     pub(super) needs_pass: bool,
 }
 
 impl Stopping {
     /// Whether the stop has reached its last step, the checkpoint.
-    pub(super) fn is_ending(&self) -> bool {
-        self.checkpoint_until.is_some()
+    pub(super) fn is_at_last_checkpoint(&self) -> bool {
+        self.checkpoint_deadline.is_some()
     }
 
-    /// Whether the log has the remaining TTLs of leases, for the next leader. The first call begins to save them.
-    pub(super) fn has_saved_leases(
+    /// Saves the remaining TTLs of leases in the log at shutdown, for the next leader. Call it until it returns true.
+    pub(super) fn poll_save_leases(
         &mut self,
         driver: &MemberDriver<impl Disk>,
         leases: &mut LeaseService,
@@ -65,15 +65,15 @@ impl Stopping {
             // cluster that is copying another cluster has no TTLs to save, and need not wait.
             return driver.published().mirror().is_some();
         }
-        if !std::mem::replace(&mut self.has_saved_leases, true) {
+        if !std::mem::replace(&mut self.has_begun_saving_leases, true) {
             leases.lessor.checkpoint_all();
             self.needs_pass = true;
         }
-        leases.lessor.is_settled()
+        leases.lessor.has_written_checkpoints()
     }
 
     /// Transfers leadership at shutdown. True once this member no longer leads, no successor is available, or the time is up.
-    pub(super) fn has_transferred(
+    pub(super) fn poll_transfer_leadership(
         &mut self,
         world: &impl World,
         settings: &MemberSettings,
@@ -81,44 +81,45 @@ impl Stopping {
     ) -> bool {
         let Some(successor) = driver.successor() else { return true };
         let now = world.now();
-        let patience = (2 * settings.election_timeout).min(LEADER_TRANSFER_TIMEOUT);
-        let until = *self.transfer_until.get_or_insert(now + patience);
-        if !driver.node().is_transferring() && now < until {
+        let timeout = (2 * settings.election_timeout).min(LEADER_TRANSFER_TIMEOUT);
+        let deadline = *self.transfer_deadline.get_or_insert(now + timeout);
+        if !driver.node().is_transferring() && now < deadline {
             tracing::info!(%successor, "transferring leadership");
             driver.transfer_leader(successor);
             self.needs_pass = true;
         }
-        now >= until
+        now >= deadline
     }
 
     /// Whether the shutdown's final checkpoint is done, is unneeded, or was given up for lack of time or space. Requests at most
     /// one checkpoint: a follower may keep receiving entries, so waiting until all of them are in one might never end.
-    pub(super) fn has_last_checkpoint(
+    pub(super) fn poll_last_checkpoint(
         &mut self,
         world: &impl World,
         driver: &MemberDriver<impl Disk>,
         upkeep: &mut Upkeep<impl Disk>,
     ) -> bool {
-        if self.has_no_checkpoint {
+        if self.has_given_up_checkpoint {
             return true;
         }
         let now = world.now();
-        let until = *self.checkpoint_until.get_or_insert(now + LAST_CHECKPOINT_TIMEOUT);
+        let deadline = *self.checkpoint_deadline.get_or_insert(now + LAST_CHECKPOINT_TIMEOUT);
         let is_under_way =
             upkeep.wants_checkpoint || driver.store().engine().is_job_running(JobKind::Checkpoint);
         let log_bytes = driver.log_since_checkpoint().bytes;
+        // The next start replays so short a log quickly.
         if !is_under_way && log_bytes < limits::LAST_CHECKPOINT_LOG_BYTES {
             return true;
         }
-        if now >= until || upkeep.checkpoints.has_failed(now) {
+        if now >= deadline || upkeep.checkpoints.waits_for_retry(now) {
             tracing::warn!(
                 "stopping without a new checkpoint: the next start replays more of the log"
             );
             driver.store().engine().cancel(|_| true);
-            self.has_no_checkpoint = true;
+            self.has_given_up_checkpoint = true;
             return true;
         }
-        if !is_under_way && self.has_checkpoint {
+        if !is_under_way && self.has_requested_checkpoint {
             return true;
         }
         // Cancel the engine's other jobs, so that the checkpoint gets the disk's whole bandwidth.
@@ -126,7 +127,7 @@ impl Stopping {
         if !is_under_way {
             tracing::info!(log_bytes, "writing a checkpoint for the next start");
             upkeep.wants_checkpoint = true;
-            self.has_checkpoint = true;
+            self.has_requested_checkpoint = true;
             self.needs_pass = true;
         }
         false

@@ -19,178 +19,191 @@ use crate::condition::{Condition, Rank};
 use crate::raft::Fatal;
 use crate::settings::MemberSettings;
 use crate::waiters::MemberDriver;
-use crate::world::{World, reached};
+use crate::world::{World, responsive_connection};
 
 /// Interval at which a member repeats its request for pre-votes.
-const REPEAT: Duration = Duration::from_millis(5);
+const PRE_VOTE_INTERVAL: Duration = Duration::from_millis(5);
 /// A member campaigns this long, and two round trips, after the one with the next higher rank.
-const TURN: Duration = Duration::from_millis(10);
+const TURN_BASE: Duration = Duration::from_millis(10);
 /// Number of turns for which a member leaves an election to another candidate, before any doubling.
 const TURNS_OF_AN_ELECTION: u32 = 6;
 /// The tolerated silence doubles with each false alarm, at most this many times.
 const DOUBLINGS_MAX: u32 = 3;
 /// After this long without a false alarm, the tolerated silence is the shortest again.
-const CALM: Duration = Duration::from_secs(600);
+const FALSE_ALARMS_RESET_AFTER: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(super) struct Suspicion {
-    search: Option<Search>,
+    search: Option<LeaderSearch>,
     /// Whether this process has known a leader, or has looked for its first one.
-    has_begun: bool,
+    has_known_or_sought_leader: bool,
     /// The time of the last tick.
-    ticked: Option<Instant>,
+    last_tick_at: Option<Instant>,
     /// The leader whose pongs are missing, and for how many ticks. Ticks count, and not time: this process may have been paused.
-    deaf: Option<(MemberId, u32)>,
+    missing_pongs: Option<(MemberId, u32)>,
     /// The last leader that was suspected for its silence, and when it will be clear whether it lives.
-    silent: Option<(MemberId, Instant)>,
+    silent_suspect: Option<(MemberId, Instant)>,
     /// The number of recent false alarms, and the time of the last one.
     false_alarms: Option<(u32, Instant)>,
 }
 
 /// The search for the successor of a suspected leader.
-struct Search {
+struct LeaderSearch {
     /// The newest term that this member has seen.
     term: Term,
-    until: Instant,
+    deadline: Instant,
     campaign_at: Instant,
-    turn: Duration,
+    turn_length: Duration,
     /// The time for which another candidate's election is left alone. It doubles with each term that has no winner.
-    election: Duration,
+    election_wait: Duration,
     /// The voters that campaign before this member.
-    earlier: Vec<MemberId>,
+    earlier_voters: Vec<MemberId>,
 }
 
-impl Search {
+impl LeaderSearch {
     /// Plans the election after the loss of the leader `suspect`. The voters campaign one after another (in turns), the best
-    /// suited first, so that they do not split the votes. `own` is the state of this member's disk and space.
+    /// suited first, so that they do not split the votes. `own_condition` is the state of this member's disk and space.
     fn new(
         world: &impl World,
         settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
         suspect: MemberId,
-        own: Condition,
+        own_condition: Condition,
     ) -> Self {
-        // The voters notice the loss of the leader at different times, so their reach would give each another order.
-        let place = |condition, priority, id| {
+        // Ignore how many voters each member reaches: they notice the loss of the leader at different times, and so would compute
+        // different orders.
+        let order_key = |condition, priority, id| {
             (Rank::new(Condition { reach: 0, ..condition }, priority), id)
         };
-        let own = place(own, settings.failover.priority, settings.member);
-        let mut earlier = Vec::new();
-        let mut round_trip = Duration::ZERO;
+        let own_key = order_key(own_condition, settings.failover.priority, settings.member);
+        let mut earlier_voters = Vec::new();
+        let mut longest_round_trip = Duration::ZERO;
         for id in driver.members().voter_ids().filter(|id| *id != suspect) {
-            let Some(peer) = reached(world, settings, id) else { continue };
-            round_trip = round_trip.max(peer.round_trip);
-            if place(peer.condition.unwrap_or_default(), peer.priority, id) > own {
-                earlier.push(id);
+            let Some(peer) = responsive_connection(world, settings, id) else { continue };
+            longest_round_trip = longest_round_trip.max(peer.round_trip);
+            if order_key(peer.condition.unwrap_or_default(), peer.priority, id) > own_key {
+                earlier_voters.push(id);
             }
         }
         let now = world.now();
-        let turn = TURN + 2 * round_trip;
+        let turn_length = TURN_BASE + 2 * longest_round_trip;
         let mut search = Self {
             term: driver.node().term(),
-            until: now + settings.election_timeout,
+            deadline: now + settings.election_timeout,
             campaign_at: now,
-            turn,
-            election: turn * TURNS_OF_AN_ELECTION,
-            earlier,
+            turn_length,
+            election_wait: turn_length * TURNS_OF_AN_ELECTION,
+            earlier_voters,
         };
-        search.wait_for_turn(now);
+        search.schedule_campaign_after_earlier_voters(now);
         search
     }
 
-    fn wait_for_turn(&mut self, first_at: Instant) {
-        let turns = u32::try_from(self.earlier.len()).expect("invariant: a cluster has few voters");
-        self.campaign_at = first_at + self.turn * turns;
+    fn schedule_campaign_after_earlier_voters(&mut self, first_turn_at: Instant) {
+        let turns =
+            u32::try_from(self.earlier_voters.len()).expect("invariant: a cluster has few voters");
+        self.campaign_at = first_turn_at + self.turn_length * turns;
     }
 }
 
+/// Whether this member and the voters that have lately responded to its pings are a majority.
 fn reaches_majority(
     world: &impl World,
     settings: &MemberSettings,
     driver: &MemberDriver<impl Disk>,
 ) -> bool {
-    let is_reached = |id: MemberId| id == settings.member || reached(world, settings, id).is_some();
+    let is_reached = |id: MemberId| {
+        id == settings.member || responsive_connection(world, settings, id).is_some()
+    };
     driver.members().has_majority(is_reached)
 }
 
 impl Suspicion {
     /// Replaces a lost leader before the election timeout: forgets a leader that is gone or silent, and asks for pre-votes when
     /// the better suited voters have had their turn. Returns when to call again, if a search for a leader is under way.
-    pub(super) fn act(
+    pub(super) fn campaign_if_leader_lost(
         &mut self,
         world: &impl World,
         settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
-        own: Condition,
+        own_condition: Condition,
     ) -> Result<Option<Instant>, Fatal> {
-        self.has_begun |= driver.node().leader().is_some();
-        if !driver.node().may_suspect() {
+        self.has_known_or_sought_leader |= driver.node().leader().is_some();
+        if !driver.node().may_campaign_early() {
             self.search = None;
             return Ok(None);
         }
         // Members that start together need not wait for a timeout before their first election.
-        if !self.has_begun
+        if !self.has_known_or_sought_leader
             && settings.failover.campaigns_at_start
             && reaches_majority(world, settings, driver)
         {
-            self.has_begun = true;
-            self.search = Some(Search::new(world, settings, driver, settings.member, own));
+            self.has_known_or_sought_leader = true;
+            self.search =
+                Some(LeaderSearch::new(world, settings, driver, settings.member, own_condition));
         }
         if let Some(leader) = driver.node().leader() {
             if !self.suspects(world, settings, driver, leader) {
                 self.search = None;
                 return Ok(None);
             }
+            // Without a known leader, this follower grants pre-votes at once.
             driver.forget_leader();
             // The last messages of a leader may arrive after its connection has ended. They do not restart the search.
             if self.search.as_ref().is_none_or(|search| search.term != driver.node().term()) {
                 let cause =
                     if world.is_gone(leader) { "accepts no connections" } else { "is silent" };
                 tracing::info!(%leader, "the leader {cause}: looking for another one");
-                self.search = Some(Search::new(world, settings, driver, leader, own));
+                self.search =
+                    Some(LeaderSearch::new(world, settings, driver, leader, own_condition));
             }
         }
         let Some(search) = &mut self.search else { return Ok(None) };
         let now = world.now();
-        if now >= search.until || own.is_stopping {
+        // From the deadline on, raft's own election timer takes over.
+        if now >= search.deadline || own_condition.is_stopping {
             self.search = None;
             return Ok(None);
         }
         // An election has begun in a new term. It gets time to end, and twice as much after each term without a winner.
         if search.term != driver.node().term() {
             search.term = driver.node().term();
-            search.wait_for_turn(now + search.election);
-            search.election = (2 * search.election).min(settings.election_timeout);
+            search.schedule_campaign_after_earlier_voters(now + search.election_wait);
+            search.election_wait = (2 * search.election_wait).min(settings.election_timeout);
         }
         if now >= search.campaign_at {
-            search.campaign_at = now + REPEAT;
+            search.campaign_at = now + PRE_VOTE_INTERVAL;
             driver.campaign()?;
         }
         Ok(Some(search.campaign_at))
     }
 
-    /// Leaves the election to a member whose `request` for a pre-vote this one is about to grant.
-    pub(super) fn observe_request(
+    /// During a search for a new leader, postpones this member's campaign if it is about to grant `request`, another member's
+    /// request for a pre-vote.
+    pub(super) fn yield_to_pre_vote_request(
         &mut self,
         now: Instant,
         driver: &mut MemberDriver<impl Disk>,
         request: &Message,
     ) {
         let Some(search) = &mut self.search else { return };
-        let log = driver.node().compare_log(request);
-        if request.term <= driver.node().term().0 || log == Ordering::Less {
+        let requester_log = driver.node().compare_log(request);
+        if request.term <= driver.node().term().0 || requester_log == Ordering::Less {
             return;
         }
-        search.wait_for_turn(now + search.election);
-        // If two members ask at once, each grants the other's request. Exactly one of them withdraws.
-        if log == Ordering::Greater || search.earlier.contains(&MemberId(request.from)) {
+        search.schedule_campaign_after_earlier_voters(now + search.election_wait);
+        // If two members ask at once, each grants the other's request. The one with the shorter log, or else the later turn,
+        // withdraws.
+        if requester_log == Ordering::Greater
+            || search.earlier_voters.contains(&MemberId(request.from))
+        {
             RarePath::WithdrawnCampaign.mark();
-            driver.withdraw();
+            driver.withdraw_pre_vote_request();
         }
     }
 
-    /// Counts the ticks in a row for which the leader has responded to no ping (`deaf`), and checks whether an earlier suspicion
-    /// of a leader was a false alarm.
+    /// Counts the ticks in a row for which the leader has responded to no ping, and checks whether an earlier suspicion of a
+    /// leader was a false alarm.
     pub(super) fn tick(
         &mut self,
         world: &impl World,
@@ -198,33 +211,38 @@ impl Suspicion {
         leader: Option<MemberId>,
     ) {
         let now = world.now();
-        let since_tick = self.ticked.replace(now).map_or(Duration::MAX, |last| now - last);
+        let since_last_tick =
+            self.last_tick_at.replace(now).map_or(Duration::MAX, |last| now - last);
         let lacks_pong =
-            |id: &MemberId| world.connection(*id).is_some_and(|it| it.silence > since_tick);
+            |id: &MemberId| world.connection(*id).is_some_and(|it| it.silence > since_last_tick);
         // A leader that receives nothing still sends heartbeats, so a member goes on counting after it has forgotten the leader.
-        let watched = leader.or(self.deaf.map(|(id, _)| id)).filter(lacks_pong);
-        self.deaf = watched.map(|id| (id, self.deaf_ticks(id).saturating_add(1)));
-        self.review(world, settings);
+        let leader_without_pong =
+            leader.or(self.missing_pongs.map(|(id, _)| id)).filter(lacks_pong);
+        self.missing_pongs =
+            leader_without_pong.map(|id| (id, self.ticks_without_pong(id).saturating_add(1)));
+        self.count_false_alarm(world, settings);
     }
 
-    fn deaf_ticks(&self, leader: MemberId) -> u32 {
-        self.deaf.filter(|(id, _)| *id == leader).map_or(0, |(_, ticks)| ticks)
+    fn ticks_without_pong(&self, leader: MemberId) -> u32 {
+        self.missing_pongs.filter(|(id, _)| *id == leader).map_or(0, |(_, ticks)| ticks)
     }
 
     /// Counts a false alarm if a leader that was suspected for its silence responds to pings again. Each one doubles the
-    /// tolerated silence, up to a limit.
-    fn review(&mut self, world: &impl World, settings: &MemberSettings) {
+    /// tolerated silence, up to a limit. The count starts over after a long time without one.
+    fn count_false_alarm(&mut self, world: &impl World, settings: &MemberSettings) {
         let now = world.now();
-        self.false_alarms.take_if(|(_, last)| now >= *last + CALM);
-        let Some((suspect, _)) = self.silent.take_if(|(_, clear_at)| now >= *clear_at) else {
+        self.false_alarms
+            .take_if(|(_, last_alarm_at)| now >= *last_alarm_at + FALSE_ALARMS_RESET_AFTER);
+        let Some((suspect, _)) = self.silent_suspect.take_if(|(_, verdict_at)| now >= *verdict_at)
+        else {
             return;
         };
-        if reached(world, settings, suspect).is_some() {
-            self.false_alarms = Some(((self.doublings() + 1).min(DOUBLINGS_MAX), now));
+        if responsive_connection(world, settings, suspect).is_some() {
+            self.false_alarms = Some(((self.false_alarm_count() + 1).min(DOUBLINGS_MAX), now));
         }
     }
 
-    fn doublings(&self) -> u32 {
+    fn false_alarm_count(&self) -> u32 {
         self.false_alarms.map_or(0, |(count, _)| count)
     }
 
@@ -240,19 +258,20 @@ impl Suspicion {
         if world.is_gone(leader) {
             return true;
         }
-        let ticks = driver.node().silent_ticks().max(self.deaf_ticks(leader));
-        let silence = settings.failover.heartbeat_interval * ticks;
-        let shortest = settings.failover.silence_min;
-        if silence < shortest {
+        let silent_ticks = driver.node().silent_ticks().max(self.ticks_without_pong(leader));
+        let silence = settings.failover.heartbeat_interval * silent_ticks;
+        let silence_min = settings.failover.silence_min;
+        if silence < silence_min {
             return false;
         }
         // TCP needs about two round trips to replace a lost packet. The shortest silence allows for those of a near leader.
         let round_trip = world.connection(leader).map_or(Duration::ZERO, |it| it.round_trip);
         let margin = (2 * round_trip).saturating_sub(settings.failover.heartbeat_interval / 2);
-        if silence < shortest * (1 << self.doublings()) + margin {
+        if silence < silence_min * (1 << self.false_alarm_count()) + margin {
             return false;
         }
-        self.silent.get_or_insert((leader, world.now() + settings.election_timeout));
+        // If this leader responds to pings after an election timeout, the suspicion will count as a false alarm.
+        self.silent_suspect.get_or_insert((leader, world.now() + settings.election_timeout));
         true
     }
 }

@@ -12,11 +12,13 @@ use crate::world::{ShardResponse, World};
 
 /// The `MoveLeader` requests that wait for their transfer of leadership to complete or time out.
 #[derive(Default)]
-pub(super) struct Transfers(Vec<Transfer>);
+pub(super) struct Transfers {
+    waiting: Vec<Transfer>,
+}
 
 /// A transfer of leadership that a shard has requested.
 struct Transfer {
-    until: Instant,
+    deadline: Instant,
     to: MemberId,
     shard: usize,
     key: RequestKey,
@@ -42,20 +44,20 @@ impl Transfers {
         } else {
             tracing::info!(%to, "transferring leadership");
             driver.transfer_leader(to);
-            let until = world.now() + settings.election_timeout;
-            return self.0.push(Transfer { until, to, shard, key });
+            let deadline = world.now() + settings.election_timeout;
+            return self.waiting.push(Transfer { deadline, to, shard, key });
         };
         world.respond(shard, ShardResponse::LeaderMoved { key, outcome });
     }
 
     /// Responds to the `MoveLeader` requests whose transfer of leadership has completed or timed out.
     pub(super) fn respond(&mut self, world: &impl World, leader: Option<MemberId>) {
-        if self.0.is_empty() {
+        if self.waiting.is_empty() {
             return;
         }
         let now = world.now();
-        let is_over = |it: &mut Transfer| leader == Some(it.to) || now >= it.until;
-        for Transfer { to, shard, key, .. } in self.0.extract_if(.., is_over) {
+        let is_over = |it: &mut Transfer| leader == Some(it.to) || now >= it.deadline;
+        for Transfer { to, shard, key, .. } in self.waiting.extract_if(.., is_over) {
             let has_moved = leader == Some(to);
             let outcome =
                 if has_moved { Ok(()) } else { Err(Unavailable::TransferTimedOut.into()) };

@@ -20,7 +20,7 @@ use crate::waiters::MemberDriver;
 use crate::world::{Measurement, MemberEvent, World};
 
 /// Interval at which a compaction checks again whether watchers still need the changes that it removes.
-const WATCHERS_PATIENCE: Duration = Duration::from_millis(1);
+const WATCHERS_RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(super) struct Upkeep<D> {
     /// The store's directory.
@@ -31,17 +31,19 @@ pub(super) struct Upkeep<D> {
     /// Whether a stopping member has requested a checkpoint that has not begun yet.
     pub(super) wants_checkpoint: bool,
     /// After a full disk, the storage engine's background merges pause until this time.
-    merges_from: Option<Instant>,
+    merges_paused_until: Option<Instant>,
     /// Start times of the first and the latest background job of the running compaction. `None` if no compaction runs.
-    compaction: Option<(Instant, Instant)>,
+    compaction_job_starts: Option<(Instant, Instant)>,
     pub(super) defragmentation: Defragmentation,
 }
 
 impl<D: Disk> Upkeep<D> {
+    /// The state of the background work on the store in the directory `disk`, before any checkpoint, merge or compaction has
+    /// begun.
     pub(super) fn new(
         disk: D,
         checkpoints: Checkpoints,
-        requests: Arc<DefragmentationRequests>,
+        defragmentation_requests: Arc<DefragmentationRequests>,
     ) -> Self {
         Self {
             disk,
@@ -49,9 +51,9 @@ impl<D: Disk> Upkeep<D> {
             quota: QuotaWatch::default(),
             checkpoints,
             wants_checkpoint: false,
-            merges_from: None,
-            compaction: None,
-            defragmentation: Defragmentation::new(requests),
+            merges_paused_until: None,
+            compaction_job_starts: None,
+            defragmentation: Defragmentation::new(defragmentation_requests),
         }
     }
 
@@ -60,69 +62,82 @@ impl<D: Disk> Upkeep<D> {
         self.checkpoints.is_memory_full(&driver.statistics())
     }
 
-    /// Starts the storage engine's due jobs, such as checkpoints, but no merges in the last step of a shutdown (`is_ending`). All
-    /// applied entries must be published. If a compaction has to wait for lagging watchers, returns when to call again.
+    /// Starts the storage engine's due jobs, such as checkpoints, but no merges in the last step of a shutdown
+    /// (`is_at_last_checkpoint`). All applied entries must be published. If a compaction has to wait for lagging watchers,
+    /// returns when to call again.
     pub(super) fn start_jobs(
         &mut self,
         world: &impl World<Disk = D>,
         driver: &mut MemberDriver<D>,
-        is_ending: bool,
+        is_at_last_checkpoint: bool,
     ) -> Option<Instant> {
         let now = world.now();
         if self.defragmentation.begin(now, world, driver) {
-            self.merges_from = None;
+            // A requested defragmentation ends the pause of merges after a full disk.
+            self.merges_paused_until = None;
         }
-        let pending = driver.store().pending_compaction();
-        let compacted = pending.filter(|target| !world.has_watchers_before(*target));
+        let pending_compaction = driver.store().pending_compaction();
+        let allowed_compaction =
+            pending_compaction.filter(|target| !world.has_watchers_before(*target));
         loop {
             let sizes = driver.statistics();
-            let wanted = AllowedJobs {
+            let allowed = AllowedJobs {
                 checkpoint: self.is_checkpoint_due(now, driver.log_since_checkpoint(), &sizes),
-                compacted: compacted.map(|revision| revision.0.cast_unsigned()),
-                merges: !is_ending && self.may_merge(now, &sizes),
+                compacted: allowed_compaction.map(|revision| revision.0.cast_unsigned()),
+                merges: !is_at_last_checkpoint && self.may_merge(now, &sizes),
             };
-            let Some(job) = driver.next_job(wanted) else {
-                let waits_for_watchers = pending != compacted;
+            let Some(job) = driver.next_job(allowed) else {
+                let waits_for_watchers = pending_compaction != allowed_compaction;
                 RarePath::CompactionWaitsForWatchers.mark_if(waits_for_watchers);
-                return if waits_for_watchers { Some(now + WATCHERS_PATIENCE) } else { None };
+                return if waits_for_watchers {
+                    Some(now + WATCHERS_RECHECK_INTERVAL)
+                } else {
+                    None
+                };
             };
             let disk = self.disk.clone();
             match job.kind() {
                 JobKind::Checkpoint => {
                     self.wants_checkpoint = false;
                     self.checkpoints.begin(now);
-                    let prepared = world.prepare_checkpoint(driver.published());
+                    let directory_prepared = world.prepare_checkpoint(driver.published());
                     world.spawn(async move {
-                        prepared.await;
-                        let done = Box::new(job.run(&disk).await);
-                        let has_reserve = reserve::adjust(&disk, &done, sizes.bytes_in_use).await;
-                        MemberEvent::CheckpointDone { done, has_reserve }
+                        directory_prepared.await;
+                        let result = Box::new(job.run(&disk).await);
+                        // The reserve is a file that holds disk space for the next checkpoint.
+                        let has_reserve = reserve::adjust(&disk, &result, sizes.bytes_in_use).await;
+                        MemberEvent::CheckpointDone { done: result, has_reserve }
                     });
                     continue;
                 }
-                JobKind::Compaction => self.compaction.get_or_insert((now, now)).1 = now,
+                // For the metrics, keep the start times of the compaction's first job and of its latest one (`.1`).
+                JobKind::Compaction => self.compaction_job_starts.get_or_insert((now, now)).1 = now,
                 JobKind::Merge | JobKind::Rewrite => {}
             }
             world.spawn(async move { MemberEvent::JobDone(Box::new(job.run(&disk).await)) });
         }
     }
 
+    /// Whether to begin a checkpoint: a stopping member has requested one, or the schedule calls for one.
     fn is_checkpoint_due(
         &mut self,
         now: Instant,
-        since: LogSize,
+        log_since_checkpoint: LogSize,
         sizes: &EngineStatistics,
     ) -> bool {
         // A checkpoint frees segments of the log, and brings back the reserve: the disk space that is held for the next one.
-        let may_free_space =
-            self.space.lacks_reserve() || self.space.is_log_full() && since.entries > 0;
-        self.wants_checkpoint || self.checkpoints.is_due(now, since, sizes, may_free_space)
+        let may_free_space = self.space.lacks_reserve()
+            || self.space.is_log_full() && log_since_checkpoint.entries > 0;
+        self.wants_checkpoint
+            || self.checkpoints.is_due(now, log_since_checkpoint, sizes, may_free_space)
     }
 
+    /// Whether the engine may begin to merge or rewrite files, which takes free disk space.
     fn may_merge(&self, now: Instant, sizes: &EngineStatistics) -> bool {
-        // Without a reserve, a checkpoint first deletes the files that the last merge has replaced.
+        // If the disk has no space in reserve for the next checkpoint, a checkpoint must first delete the files that the last
+        // merge has replaced.
         let waits_for_checkpoint = self.space.lacks_reserve() && sizes.obsolete_bytes > 0;
-        !waits_for_checkpoint && self.merges_from.is_none_or(|from| now >= from)
+        !waits_for_checkpoint && self.merges_paused_until.is_none_or(|until| now >= until)
     }
 
     /// Takes the result of a job of the storage engine. A full disk only postpones the work, and fails a defragmentation. Any
@@ -131,37 +146,42 @@ impl<D: Disk> Upkeep<D> {
         &mut self,
         world: &impl World,
         driver: &mut MemberDriver<D>,
-        done: JobResult,
+        result: JobResult,
     ) -> Result<(), MemberFailure> {
         let now = world.now();
-        let kind = done.kind();
-        match driver.finish_job(done) {
+        let kind = result.kind();
+        match driver.finish_job(result) {
             Ok(_) if kind == JobKind::Checkpoint => {
-                world.measure(Measurement::Checkpoint(self.checkpoints.elapsed(now)));
+                world.measure(Measurement::Checkpoint(self.checkpoints.time_since_last_begun(now)));
                 self.space.record_checkpoint(None);
             }
-            Ok(finished) if kind == JobKind::Compaction => {
-                let (first, last) = self.compaction.expect("invariant: the compaction was begun");
-                let took = now.duration_since(last);
-                let mut ended = None;
+            Ok(statistics) if kind == JobKind::Compaction => {
+                let (first_job_at, last_job_at) =
+                    self.compaction_job_starts.expect("invariant: the compaction was begun");
+                let job_duration = now.duration_since(last_job_at);
+                let mut total_duration = None;
                 if driver.store().pending_compaction().is_none() {
-                    self.compaction = None;
-                    ended = Some(now.duration_since(first));
+                    self.compaction_job_starts = None;
+                    total_duration = Some(now.duration_since(first_job_at));
                 }
-                world.measure(Measurement::Compaction { took, changes: finished.removed, ended });
+                world.measure(Measurement::Compaction {
+                    took: job_duration,
+                    changes: statistics.removed,
+                    ended: total_duration,
+                });
             }
             Ok(_) | Err(storage::EngineError::Canceled) => {}
             Err(full @ storage::EngineError::Full { .. }) => {
                 if kind == JobKind::Checkpoint {
                     // The first failure has released the disk space that was held in reserve, so another attempt follows at once.
-                    let is_first = !self.space.is_checkpoint_full();
+                    let is_first_failure = !self.space.checkpoint_lacked_space();
                     RarePath::CheckpointOnFullDisk.mark();
                     self.space.record_checkpoint(Some(&full));
-                    self.checkpoints.failed(now, is_first);
+                    self.checkpoints.record_disk_full(now, is_first_failure);
                 } else {
                     tracing::warn!("no space for a merge of files, trying again later: {full}");
                     RarePath::MergeOnFullDisk.mark();
-                    self.merges_from = Some(now + limits::CHECKPOINT_RETRY);
+                    self.merges_paused_until = Some(now + limits::CHECKPOINT_RETRY);
                 }
                 self.defragmentation.end(world, driver, DefragmentationStatus::DiskFull);
             }

@@ -14,65 +14,77 @@ use urd_store::v2::Expiry;
 use urd_store::{Checked, View};
 
 /// Pause before a failed proposal to expire v2 nodes is retried.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Proposes the expiry of v2 nodes, one entry at a time.
 #[derive(Debug)]
 pub(crate) struct V2Expiry {
     /// Number of v2 events that the store keeps (`--v2-history`).
-    history: u64,
+    history_size: u64,
     /// Cached earliest expiration time of any v2 node, in nanoseconds of Unix time. `None` if no node has a TTL.
-    first: Option<i64>,
-    as_of: Option<u64>,
-    under_way: bool,
+    earliest_expiration: Option<i64>,
+    cached_at_v2_index: Option<u64>,
+    is_in_flight: bool,
     /// After a failed proposal: the earliest time at which the expiry of v2 nodes is proposed again.
-    propose_from: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
 impl V2Expiry {
-    /// Creates the expiry timer of v2 nodes. `history` is the number of v2 events that the store keeps (`--v2-history`).
-    pub(crate) fn new(history: u64) -> Self {
-        Self { history, first: None, as_of: None, under_way: false, propose_from: None }
+    /// Creates the expiry timer of v2 nodes. `history_size` is the number of v2 events that the store keeps (`--v2-history`).
+    pub(crate) fn new(history_size: u64) -> Self {
+        Self {
+            history_size,
+            earliest_expiration: None,
+            cached_at_v2_index: None,
+            is_in_flight: false,
+            retry_at: None,
+        }
     }
 
     /// Refreshes the cached earliest expiration time of any v2 node from `view`.
-    pub(crate) fn update_first(&mut self, view: &View) -> Checked<()> {
+    pub(crate) fn update_earliest_expiration(&mut self, view: &View) -> Checked<()> {
         // Skip the look-up while the v2 index is unchanged: every change of an expiration time raises that index.
-        if self.as_of.replace(view.v2_index()) != Some(view.v2_index()) {
-            self.first = view.v2_first_expiration()?;
+        if self.cached_at_v2_index.replace(view.v2_index()) != Some(view.v2_index()) {
+            self.earliest_expiration = view.v2_first_expiration()?;
         }
         Ok(())
     }
 
-    /// Whether [`V2Expiry::propose`] would expire v2 nodes now. `unix` is the current Unix time in nanoseconds.
-    pub(crate) fn wants_to_propose(&self, now: Instant, unix: i64) -> bool {
-        let waits = self.propose_from.is_some_and(|from| now < from);
-        !self.under_way && !waits && self.first.is_some_and(|first| first <= unix)
+    /// Whether [`V2Expiry::propose`] would expire v2 nodes now.
+    pub(crate) fn wants_to_propose(&self, now: Instant, unix_nanoseconds: i64) -> bool {
+        let waits_for_retry = self.retry_at.is_some_and(|retry_at| now < retry_at);
+        !self.is_in_flight
+            && !waits_for_retry
+            && self.earliest_expiration.is_some_and(|expiration| expiration <= unix_nanoseconds)
     }
 
     /// The batch that expires v2 nodes, if any are due. Report its outcome to [`V2Expiry::applied`] or [`V2Expiry::failed`].
-    pub(crate) fn propose(&mut self, now: Instant, unix: i64) -> Option<BatchBuilder> {
-        if !self.wants_to_propose(now, unix) {
+    pub(crate) fn propose(&mut self, now: Instant, unix_nanoseconds: i64) -> Option<BatchBuilder> {
+        if !self.wants_to_propose(now, unix_nanoseconds) {
             return None;
         }
-        self.under_way = true;
-        self.propose_from = None;
-        let expiry =
-            Expiry { cutoff: unix, nodes_max: limits::V2_NODES_PER_EXPIRY, history: self.history };
+        self.is_in_flight = true;
+        self.retry_at = None;
+        let expiry = Expiry {
+            cutoff: unix_nanoseconds,
+            nodes_max: limits::V2_NODES_PER_EXPIRY,
+            history: self.history_size,
+        };
         Some(BatchBuilder::of_command(&Command::V2Expiry(expiry)))
     }
 
     /// Records that the entry that expires v2 nodes was applied, so that the next one may be proposed.
     pub(crate) fn applied(&mut self) {
-        debug_assert!(self.under_way, "invariant: an expiry of v2 has one outcome");
-        self.under_way = false;
+        debug_assert!(self.is_in_flight, "invariant: an expiry of v2 has one outcome");
+        self.is_in_flight = false;
     }
 
-    /// Records that the proposal to expire v2 nodes has failed or has an unknown outcome, and delays the next one by `RETRY`.
+    /// Records that the proposal to expire v2 nodes has failed or has an unknown outcome, and delays the next one by
+    /// `RETRY_DELAY`.
     pub(crate) fn failed(&mut self, now: Instant) {
-        debug_assert!(self.under_way, "invariant: an expiry of v2 has one outcome");
-        self.under_way = false;
-        self.propose_from = Some(now + RETRY);
+        debug_assert!(self.is_in_flight, "invariant: an expiry of v2 has one outcome");
+        self.is_in_flight = false;
+        self.retry_at = Some(now + RETRY_DELAY);
     }
 }
 
@@ -101,7 +113,7 @@ mod tests {
         fn apply(&mut self, batch: BatchBuilder) {
             let batch = Batch::decode(batch.finish()).unwrap();
             self.store.apply(self.store.applied().next(), Term(1), &batch).unwrap();
-            self.expiry.update_first(&self.store.publish()).unwrap();
+            self.expiry.update_earliest_expiration(&self.store.publish()).unwrap();
         }
 
         fn set(&mut self, path: &str, expiration: i64) {

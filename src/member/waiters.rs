@@ -20,7 +20,7 @@ pub type MemberDriver<D> = Driver<D, Proposal, ReadWaiter>;
 /// Consecutive requests in an entry that were submitted as one batch.
 pub(super) struct ProposalPart {
     pub(super) owner: BatchOwner,
-    pub(super) requests: usize,
+    pub(super) request_count: usize,
 }
 
 /// The submitter of a batch, which gets the outcome.
@@ -49,22 +49,22 @@ pub struct Proposal {
 /// When an entry was proposed, and what is in it.
 pub(super) struct ProposalOrigin {
     /// When the first request of the entry's oldest batch arrived.
-    pub(super) queued: Instant,
-    pub(super) proposed: Instant,
-    pub(super) entry: Bytes,
+    pub(super) queued_at: Instant,
+    pub(super) proposed_at: Instant,
+    pub(super) batch_bytes: Bytes,
 }
 
 impl Proposal {
     /// Creates the proposal for a membership change, whose outcome goes to request `key` of `shard`.
     pub(super) fn of_change(shard: usize, key: RequestKey) -> Self {
         let owner = BatchOwner::Shard { shard, key };
-        Self { parts: vec![ProposalPart { owner, requests: 1 }], origin: None }
+        Self { parts: vec![ProposalPart { owner, request_count: 1 }], origin: None }
     }
 }
 
 /// Linearizable reads or lease requests that wait for a read index.
 pub struct ReadWaiter {
-    pub(super) since: Instant,
+    pub(super) arrived_at: Instant,
     pub(super) purpose: ReadPurpose,
 }
 

@@ -275,8 +275,9 @@ pub trait World: 'static {
     fn measure(&self, measurement: Measurement<'_>);
 }
 
-/// The connection to another member, if that has responded to one of the last three pings. An election timeout has four.
-pub(super) fn reached(
+/// The connection to `member`, if that peer has responded to one of the last three pings. Four pings are sent in an election
+/// timeout.
+pub(super) fn responsive_connection(
     world: &impl World,
     settings: &MemberSettings,
     member: MemberId,

@@ -9,18 +9,21 @@ const WRITES_KEPT: usize = 16;
 
 /// The begin and the end of each recent log write.
 #[derive(Default)]
-pub(super) struct WriteTimes(VecDeque<Range<Instant>>);
+pub(super) struct WriteTimes {
+    recent: VecDeque<Range<Instant>>,
+}
 
 impl WriteTimes {
+    /// Records when a log write began and ended, for the latency breakdown of entries. Only the newest writes are kept.
     pub(super) fn record(&mut self, write: Range<Instant>) {
-        if self.0.len() == WRITES_KEPT {
-            self.0.pop_front();
+        if self.recent.len() == WRITES_KEPT {
+            self.recent.pop_front();
         }
-        self.0.push_back(write);
+        self.recent.push_back(write);
     }
 
     /// The end time of the first recent log write that began at `since` or later. `None` if no such write has ended.
-    pub(super) fn first_since(&self, since: Instant) -> Option<Instant> {
-        self.0.iter().find(|write| write.start >= since).map(|write| write.end)
+    pub(super) fn end_of_first_write_since(&self, since: Instant) -> Option<Instant> {
+        self.recent.iter().find(|write| write.start >= since).map(|write| write.end)
     }
 }

@@ -46,44 +46,51 @@ impl Card {
     /// Most bytes of an encoded card.
     pub const BYTES_MAX: usize = 1 + LogId::BYTES + 4 + 16 * DISKS_MAX + 20 + 24 * MARKS_MAX;
 
-    /// Decides in a handshake whether the member `own` and `peer` may exchange messages. Their cards, `self` and `other`, must
-    /// agree in the raft log's id, in its entries, and in the disk of each member that both know. Both get the same verdict.
+    /// Decides in a handshake whether the member `own_id` and `peer_id` may exchange messages. Their cards, `self` and
+    /// `peer_card`, must agree in the raft log's id, in its entries, and in the disk of each member that both know. Both get the
+    /// same verdict.
     ///
     /// # Errors
     /// The members must not exchange messages.
-    pub fn check(&self, own: MemberId, peer: MemberId, other: &Self) -> Result<(), Mismatch> {
-        if !may_share(self.log, other.log) {
-            return Err(Mismatch::History { own: self.log, other: other.log });
+    pub fn check(
+        &self,
+        own_id: MemberId,
+        peer_id: MemberId,
+        peer_card: &Self,
+    ) -> Result<(), Mismatch> {
+        if !may_be_same_log(self.log, peer_card.log) {
+            return Err(Mismatch::History { own: self.log, other: peer_card.log });
         }
-        if let Some(index) = self.marks.fork(&other.marks) {
+        if let Some(index) = self.marks.fork(&peer_card.marks) {
             return Err(Mismatch::Fork { index });
         }
         // A mismatch in the disk of one of the two is only remembered, since a `Split` over a third member takes precedence.
         let mut verdict = Ok(());
-        for (&member, &there) in &other.disks {
-            let Some(&here) = self.disks.get(&member) else { continue };
-            if here == there {
+        for (&member, &peer_knows) in &peer_card.disks {
+            let Some(&self_knows) = self.disks.get(&member) else { continue };
+            if self_knows == peer_knows {
                 continue;
             }
-            if member == own {
-                verdict = Err(Mismatch::Disk { member, known: there, found: here });
-            } else if member == peer {
-                verdict = Err(Mismatch::Disk { member, known: here, found: there });
+            if member == own_id {
+                verdict = Err(Mismatch::Disk { member, known: peer_knows, found: self_knows });
+            } else if member == peer_id {
+                verdict = Err(Mismatch::Disk { member, known: self_knows, found: peer_knows });
             } else {
-                return Err(Mismatch::Split { member, own: here, other: there });
+                return Err(Mismatch::Split { member, own: self_knows, other: peer_knows });
             }
         }
         verdict
     }
 
-    /// Appends the card that the member `own` shows in a handshake. Its own disk comes first, so that the limit never drops it.
+    /// Appends the card that the member `own` shows in a handshake: the id of its raft log, the disks that it knows, and the
+    /// marks (random numbers) of its newest terms. Its own disk comes first, so that the limit never drops it.
     pub fn encode(&self, own: MemberId, out: &mut Vec<u8>) {
-        let log = self.log.map(|log| log.encode()).unwrap_or_default();
-        out.put_u8(u8::try_from(log.len()).expect("invariant: the id of a log is short"));
-        out.put_slice(&log);
-        let others = self.disks.iter().filter(|(member, _)| **member != own);
-        let first = self.disks.get_key_value(&own);
-        let disks: Vec<_> = first.into_iter().chain(others).take(DISKS_MAX).collect();
+        let log_id = self.log.map(|log_id| log_id.encode()).unwrap_or_default();
+        out.put_u8(u8::try_from(log_id.len()).expect("invariant: the id of a log is short"));
+        out.put_slice(&log_id);
+        let other_disks = self.disks.iter().filter(|(member, _)| **member != own);
+        let own_disk = self.disks.get_key_value(&own);
+        let disks: Vec<_> = own_disk.into_iter().chain(other_disks).take(DISKS_MAX).collect();
         out.put_u32_le(u32::try_from(disks.len()).expect("invariant: there are DISKS_MAX at most"));
         for (member, disk) in disks {
             put_numbers(out, &[member.0, disk.0]);
@@ -96,12 +103,13 @@ impl Card {
         }
     }
 
-    /// Decodes untrusted bytes. `None` if they are not a card.
+    /// Decodes the card that a peer shows in a handshake: the id of its raft log, if it has one, the disk of each member that it
+    /// knows, and the marks (random numbers) of its newest terms. `None` if the untrusted bytes are malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader(bytes);
-        let [length] = reader.array::<1>()?;
-        let log = match reader.bytes(length.into())? {
+        let [log_id_len] = reader.array::<1>()?;
+        let log = match reader.bytes(log_id_len.into())? {
             [] => None,
             id => Some(LogId::decode(id)?),
         };
@@ -111,18 +119,18 @@ impl Card {
             disks.insert(MemberId(member), DiskId::unless_zero(disk)?);
         }
         let [applied, term] = reader.numbers()?;
-        let mut newest = Vec::new();
+        let mut newest_marks = Vec::new();
         for _ in 0..reader.u32()? {
             let [index, term, number] = reader.numbers()?;
-            newest.push(Mark { index, term, number });
+            newest_marks.push(Mark { index, term, number });
         }
-        Some(Self { log, disks, marks: TermMarks { applied, term, newest } })
+        Some(Self { log, disks, marks: TermMarks { applied, term, newest: newest_marks } })
     }
 }
 
 /// Whether two members can have the same log, judging by their ids of it. A member without an id matches only a log that got its
 /// id from an entry (`is_late`), since that member may not have the entry yet.
-pub(super) fn may_share(one: Option<LogId>, other: Option<LogId>) -> bool {
+pub(super) fn may_be_same_log(one: Option<LogId>, other: Option<LogId>) -> bool {
     match (one, other) {
         (Some(one), Some(other)) => one == other,
         (Some(log), None) | (None, Some(log)) => log.is_late,
@@ -131,12 +139,13 @@ pub(super) fn may_share(one: Option<LogId>, other: Option<LogId>) -> bool {
 }
 
 /// Names a log in a message to operators.
-pub(super) fn describe(log: Option<LogId>) -> String {
+pub(super) fn describe_log(log: Option<LogId>) -> String {
     log.map_or_else(|| "data without an origin".to_owned(), |log| log.to_string())
 }
 
 impl Mismatch {
-    /// Tells an operator what has happened between this member, `own`, and `peer`, and the two ways out.
+    /// Explains to an operator why this member, `own`, and `peer` exchange no messages, and how to go on. A disk is the id of a
+    /// data directory.
     #[must_use]
     pub fn explain(&self, own: MemberId, peer: MemberId) -> String {
         const WAYS_OUT: &str = "They exchange no vote, entry or snapshot, and each keeps its data. To go on with the data of the \
@@ -145,8 +154,8 @@ impl Mismatch {
         let cause = match *self {
             Self::History { own: here, other } => format!(
                 "members {own} and {peer} have different histories: {own} has {}, and {peer} has {}",
-                describe(here),
-                describe(other)
+                describe_log(here),
+                describe_log(other)
             ),
             Self::Fork { index } => format!(
                 "members {own} and {peer} have different histories: they have different entries up to {index}, as after a \

@@ -52,7 +52,8 @@ impl Vote {
         self.promised = self.promised.max(Some(ballot));
     }
 
-    /// Accepts `founding`, unless a higher ballot has a promise.
+    /// The second phase of a Paxos acceptor: accepts `founding`, the proposed beginning of the cluster's log, unless this founder
+    /// has promised a higher ballot.
     pub(super) fn accept(&mut self, ballot: Ballot, founding: &Founding) {
         self.promise(ballot);
         if self.promised == Some(ballot) {

@@ -26,6 +26,8 @@ pub struct TermMarks {
 }
 
 impl TermMarks {
+    /// The marks of a member's store and of its unapplied entries. A mark is the random number in the first entry of a term:
+    /// members compare them to notice that their logs have forked.
     #[must_use]
     pub fn of(published: &Published) -> Self {
         let view = &published.view;
@@ -42,17 +44,18 @@ impl TermMarks {
     /// The indexes at which `other` has an entry that cannot be in this member's log. Entries are compared by their marks: a mark
     /// is the random number in the first entry of a term.
     fn contradicted_by(&self, other: &Self) -> impl Iterator<Item = Index> {
-        let is_foreign = |mark: &&Mark| {
-            if let Some(own) = self.newest.iter().find(|own| own.term == mark.term) {
-                return own != *mark;
+        let is_contradiction = |mark: &&Mark| {
+            if let Some(own_mark) = self.newest.iter().find(|own_mark| own_mark.term == mark.term) {
+                return own_mark != *mark;
             }
             // This member has no mark of that term. That proves nothing before its oldest mark: a store drops its oldest marks,
             // and loses all on its way through etcd's files.
-            let is_covered = self.newest.first().is_some_and(|oldest| oldest.index <= mark.index);
+            let is_within_own_marks =
+                self.newest.first().is_some_and(|oldest| oldest.index <= mark.index);
             // The leader of a later term may rightly have replaced an entry that was not committed.
-            let is_binding = mark.index <= other.applied || mark.term >= self.term;
-            is_covered && is_binding && mark.index <= self.applied
+            let cannot_be_replaced = mark.index <= other.applied || mark.term >= self.term;
+            is_within_own_marks && cannot_be_replaced && mark.index <= self.applied
         };
-        other.newest.iter().filter(is_foreign).map(|mark| Index(mark.index))
+        other.newest.iter().filter(is_contradiction).map(|mark| Index(mark.index))
     }
 }

@@ -67,19 +67,23 @@ pub struct RunningMember {
 }
 
 impl RunningMember {
-    /// Whether `members` include a majority of the voters of `log`. Then that cluster is not lost, and must not be forced.
+    /// Whether the running `members` include a majority of the voters of `log`. Then that cluster is not lost, and
+    /// `--force-new-cluster` must not replace it.
     #[must_use]
     pub fn have_majority(members: &[Self], log: LogId) -> bool {
-        let of_log = || members.iter().filter(|member| member.card.log == Some(log));
-        let Some(newest) = of_log().max_by_key(|member| member.card.marks.applied) else {
+        let members_of_log = || members.iter().filter(|member| member.card.log == Some(log));
+        let Some(most_advanced) = members_of_log().max_by_key(|member| member.card.marks.applied)
+        else {
             return false;
         };
-        let voters = || newest.members.iter().filter(|voter| !voter.is_learner);
-        let running = voters().filter(|voter| of_log().any(|member| member.member.0 == voter.id));
-        2 * running.count() > voters().count()
+        let voters = || most_advanced.members.iter().filter(|voter| !voter.is_learner);
+        let running_voters =
+            voters().filter(|voter| members_of_log().any(|member| member.member.0 == voter.id));
+        2 * running_voters.count() > voters().count()
     }
 
-    /// The response of a running member to a newcomer, a process that has yet to be admitted to a raft log.
+    /// The response of a running member to a newcomer, a process that has yet to be admitted to a raft log. Its card has the id
+    /// of its log, the disks that it knows, and the marks by which forked logs are noticed.
     #[must_use]
     pub fn new(identity: MemberIdentity, record: &DiskRecord, published: &Published) -> Self {
         let view = &published.view;

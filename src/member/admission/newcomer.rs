@@ -93,7 +93,7 @@ enum Phase {
     /// The founders that have responded to `Status` were asked for a promise.
     Prepare {
         ballot: Ballot,
-        asked: Vec<Founder>,
+        responders: Vec<Founder>,
     },
     Accept {
         ballot: Ballot,
@@ -109,9 +109,9 @@ pub struct Newcomer {
     phase: Phase,
     random: SplitMix64,
     /// When enough founders had responded for the first time.
-    majority_since: Option<Duration>,
+    enough_founders_since: Option<Duration>,
     /// The founders that have reported to a restorer that they do not run.
-    idle: BTreeSet<MemberId>,
+    known_not_running: BTreeSet<MemberId>,
     has_met_cluster: bool,
 }
 
@@ -132,8 +132,8 @@ impl Newcomer {
             record,
             phase: Phase::Status,
             random,
-            majority_since: None,
-            idle: BTreeSet::new(),
+            enough_founders_since: None,
+            known_not_running: BTreeSet::new(),
             has_met_cluster: false,
         }
     }
@@ -145,17 +145,18 @@ impl Newcomer {
     /// The only cluster that this newcomer would join. `None` if any will do, as with `--initial-cluster-state=existing` or
     /// `--auto-rejoin`: `--initial-cluster` may have changed since the founding. Restored data (`seed`) fix the cluster.
     pub fn cluster(&self) -> Option<ClusterId> {
-        let takes_any = self.plan.role == NewcomerRole::Joiner || self.plan.rejoins;
-        if takes_any && self.record.seed.is_none() {
+        let joins_any_cluster = self.plan.role == NewcomerRole::Joiner || self.plan.rejoins;
+        if joins_any_cluster && self.record.seed.is_none() {
             return None;
         }
         Some(self.plan.identity.cluster)
     }
 
-    /// Begins an attempt: asks all other founders for their state.
+    /// Begins an attempt to get this process admitted to a raft log: asks all other members of `--initial-cluster` for their
+    /// state.
     pub fn begin(&mut self) -> NewcomerStep {
         self.phase = Phase::Status;
-        let peers = self.others().map(|other| other.peer_urls.clone()).collect();
+        let peers = self.other_founders().map(|other| other.peer_urls.clone()).collect();
         NewcomerStep::Ask { peers, request: AdmissionRequest::Status }
     }
 
@@ -168,22 +169,25 @@ impl Newcomer {
         }
     }
 
-    /// Goes on with the replies to the last request. `now` is the time since any fixed moment. `find_own` finds this member in
-    /// the list of a running cluster, for a joiner whose peer URLs are not there word for word.
+    /// Continues an attempt at admission with the replies to its last request: for the peers' state, or for a phase of the Paxos
+    /// by which founders agree on a new log. `now` is the time since any fixed moment. `find_own_id` finds this member in the
+    /// list of a running cluster, for a joiner whose peer URLs are not there word for word.
     pub fn receive(
         &mut self,
         replies: Vec<AdmissionReply>,
         now: Duration,
-        find_own: impl FnOnce(&RunningMember) -> Option<MemberId>,
+        find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> NewcomerStep {
         match self.phase.clone() {
-            Phase::Status => self.after_status(replies, now, find_own),
-            Phase::Prepare { ballot, asked } => self.after_prepare(ballot, &asked, replies),
+            Phase::Status => self.after_status(replies, now, find_own_id),
+            Phase::Prepare { ballot, responders } => {
+                self.after_prepare(ballot, &responders, replies)
+            }
             Phase::Accept { ballot, founding } => self.after_accept(ballot, founding, replies),
         }
     }
 
-    fn others(&self) -> impl Iterator<Item = &InitialMember> {
+    fn other_founders(&self) -> impl Iterator<Item = &InitialMember> {
         self.plan.founders.iter().filter(|founder| founder.id != self.plan.identity.member.0)
     }
 
@@ -192,20 +196,22 @@ impl Newcomer {
     }
 
     /// The number of founders that must take part. With `--auto-rejoin` these are all: a silent one may have the data.
-    fn needed(&self) -> usize {
+    fn founders_needed(&self) -> usize {
         if self.plan.rejoins { self.plan.founders.len() } else { self.majority() }
     }
 
     /// Acts as a Paxos acceptor in the founders' agreement on the id of the new log, and returns this founder's state. `Status`
     /// and the requests of other clusters leave the vote as it is.
     fn vote_on(&mut self, request: &AdmissionRequest) -> Founder {
-        let own = self.plan.identity;
-        let vote = self.record.vote.get_or_insert_with(|| Vote::new(own));
+        let own_identity = self.plan.identity;
+        let vote = self.record.vote.get_or_insert_with(|| Vote::new(own_identity));
         match request {
-            AdmissionRequest::Prepare { cluster, ballot } if *cluster == own.cluster => {
+            AdmissionRequest::Prepare { cluster, ballot } if *cluster == own_identity.cluster => {
                 vote.promise(*ballot)
             }
-            AdmissionRequest::Accept { cluster, ballot, founding } if *cluster == own.cluster => {
+            AdmissionRequest::Accept { cluster, ballot, founding }
+                if *cluster == own_identity.cluster =>
+            {
                 vote.accept(*ballot, founding);
             }
             _ => {}
@@ -219,32 +225,35 @@ impl Newcomer {
         &mut self,
         replies: Vec<AdmissionReply>,
         now: Duration,
-        find_own: impl FnOnce(&RunningMember) -> Option<MemberId>,
+        find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> NewcomerStep {
         let mut running = Vec::new();
-        let mut founders = Vec::new();
+        let mut ready_founders = Vec::new();
         let mut missing = Vec::new();
-        let others: Vec<InitialMember> = self.others().cloned().collect();
+        let others: Vec<InitialMember> = self.other_founders().cloned().collect();
         for (other, reply) in others.into_iter().zip(replies) {
-            let expected = MemberIdentity { member: MemberId(other.id), ..self.plan.identity };
+            let expected_identity =
+                MemberIdentity { member: MemberId(other.id), ..self.plan.identity };
             let reason = match reply {
-                Ok(AdmissionResponse::Running(member)) => match self.why_foreign(&member) {
+                Ok(AdmissionResponse::Running(member)) => match self.reason_not_to_join(&member) {
                     Some(reason) => reason,
                     None => {
                         running.push(member);
                         continue;
                     }
                 },
-                Ok(AdmissionResponse::Founder(founder)) if founder.vote.identity == expected => {
-                    self.idle.insert(expected.member);
-                    founders.push(founder);
+                Ok(AdmissionResponse::Founder(founder))
+                    if founder.vote.identity == expected_identity =>
+                {
+                    self.known_not_running.insert(expected_identity.member);
+                    ready_founders.push(founder);
                     continue;
                 }
                 Ok(AdmissionResponse::Founder(founder)) => {
-                    wait::other_cluster(founder.vote.identity.cluster)
+                    wait::cluster_mismatch_reason(founder.vote.identity.cluster)
                 }
                 Ok(AdmissionResponse::Restoring) => {
-                    self.idle.insert(expected.member);
+                    self.known_not_running.insert(expected_identity.member);
                     "it is about to restore a backup".to_owned()
                 }
                 Ok(AdmissionResponse::Joining) => {
@@ -258,46 +267,50 @@ impl Newcomer {
             self.has_met_cluster = true;
             return match self.plan.role {
                 NewcomerRole::Restorer => NewcomerStep::SkipRestore,
-                NewcomerRole::Founder | NewcomerRole::Joiner => self.join(running, find_own),
+                NewcomerRole::Founder | NewcomerRole::Joiner => self.join(running, find_own_id),
             };
         }
+        // With `--auto-rejoin` all founders must respond, since a silent one may have the cluster's data.
         let needs_all = self.plan.rejoins;
         match self.plan.role {
             NewcomerRole::Joiner if self.has_met_cluster => NewcomerStep::Wait(Wait::Silence),
             NewcomerRole::Joiner => NewcomerStep::NothingToJoin,
             NewcomerRole::Restorer => {
                 // A founder that has reported once that it does not run is not waited for again.
-                missing.retain(|(other, _)| !self.idle.contains(&MemberId(other.id)));
+                missing.retain(|(other, _)| !self.known_not_running.contains(&MemberId(other.id)));
                 if needs_all && !missing.is_empty() {
                     return NewcomerStep::Wait(Wait::Founders { missing, needs_all });
                 }
                 NewcomerStep::Restore
             }
-            NewcomerRole::Founder if founders.len() + 1 < self.needed() => {
+            NewcomerRole::Founder if ready_founders.len() + 1 < self.founders_needed() => {
                 NewcomerStep::Wait(Wait::Founders { missing, needs_all })
             }
             NewcomerRole::Founder => {
                 // Enough founders respond. They wait a while for the others, which may have data or run an earlier release.
-                let since = *self.majority_since.get_or_insert(now);
+                let since = *self.enough_founders_since.get_or_insert(now);
                 if !missing.is_empty() && now < since + self.plan.patience {
                     return NewcomerStep::Wait(Wait::Briefly);
                 }
-                self.prepare(founders)
+                self.begin_prepare(ready_founders)
             }
         }
     }
 
-    /// Begins the first phase of Paxos, by which the founders agree on the id of the new log: asks the founders `asked` for a
-    /// promise, with a ballot above all that they have promised.
-    fn prepare(&mut self, asked: Vec<Founder>) -> NewcomerStep {
-        let own = self.vote_on(&AdmissionRequest::Status);
-        let promised = asked.iter().chain([&own]).filter_map(|founder| founder.vote.promised);
+    /// Begins the first phase of Paxos, by which the founders agree on the id of the new log: asks `responders` for a promise,
+    /// with a ballot above all that they have promised.
+    fn begin_prepare(&mut self, responders: Vec<Founder>) -> NewcomerStep {
+        // `Status` only reads this founder's vote.
+        let own_state = self.vote_on(&AdmissionRequest::Status);
+        let promised =
+            responders.iter().chain([&own_state]).filter_map(|founder| founder.vote.promised);
         let round = promised.map(|ballot| ballot.round).max().unwrap_or(0).saturating_add(1);
         let ballot = Ballot { round, proposer: self.record.disk };
         let request = AdmissionRequest::Prepare { cluster: self.plan.identity.cluster, ballot };
+        // This founder is an acceptor too.
         self.vote_on(&request);
-        let peers = self.urls_of(&asked);
-        self.phase = Phase::Prepare { ballot, asked };
+        let peers = self.peer_urls_of(&responders);
+        self.phase = Phase::Prepare { ballot, responders };
         NewcomerStep::Ask { peers, request }
     }
 
@@ -306,30 +319,33 @@ impl Newcomer {
     fn after_prepare(
         &mut self,
         ballot: Ballot,
-        asked: &[Founder],
+        responders: &[Founder],
         replies: Vec<AdmissionReply>,
     ) -> NewcomerStep {
-        let mut promised = founders(replies);
+        let mut promised = distinct_founders(replies);
         // A founder counts only if it has shown the same disk twice. So all these disks were unused at one moment, between the
         // two requests, and none has replaced a disk that ran meanwhile.
-        promised.retain(|founder| asked.iter().any(|before| before.disk == founder.disk));
+        promised
+            .retain(|founder| responders.iter().any(|responder| responder.disk == founder.disk));
         promised.retain(|founder| founder.vote.promised == Some(ballot));
-        let peers = self.urls_of(&promised);
-        let own = self.vote_on(&AdmissionRequest::Status);
-        if own.vote.promised != Some(ballot) || promised.len() + 1 < self.needed() {
+        let peers = self.peer_urls_of(&promised);
+        // `Status` only reads this founder's vote.
+        let own_state = self.vote_on(&AdmissionRequest::Status);
+        if own_state.vote.promised != Some(ballot) || promised.len() + 1 < self.founders_needed() {
             return NewcomerStep::Wait(Wait::Briefly);
         }
-        promised.push(own);
+        promised.push(own_state);
         let accepted = promised.iter().filter_map(|founder| founder.vote.accepted.as_ref());
         let founding = match accepted.max_by_key(|(ballot, _)| *ballot) {
             Some((_, founding)) => founding.clone(),
-            None => match self.propose(&promised) {
+            None => match self.draw_founding(&promised) {
                 Some(founding) => founding,
                 None => return NewcomerStep::Wait(Wait::OtherBackups),
             },
         };
         let cluster = self.plan.identity.cluster;
         let request = AdmissionRequest::Accept { cluster, ballot, founding: founding.clone() };
+        // This founder is an acceptor too.
         self.vote_on(&request);
         self.phase = Phase::Accept { ballot, founding };
         NewcomerStep::Ask { peers, request }
@@ -337,14 +353,14 @@ impl Newcomer {
 
     /// Draws the id of a new log, and lists the disks of its founders. The log begins with restored data (a `seed`) if any
     /// founder has some, and then keeps their origin. `None` if two founders have different restored data.
-    fn propose(&mut self, founders: &[Founder]) -> Option<Founding> {
+    fn draw_founding(&mut self, founders: &[Founder]) -> Option<Founding> {
         let mut seeds = founders.iter().filter_map(|founder| founder.seed);
         let seed = seeds.next();
         if seeds.any(|other| Some(other) != seed) {
             return None;
         }
-        let drawn = Origin::from_random(self.random.draw());
-        let origin = seed.and_then(|seed| seed.origin).unwrap_or(drawn);
+        let random_origin = Origin::from_random(self.random.draw());
+        let origin = seed.and_then(|seed| seed.origin).unwrap_or(random_origin);
         let timeline = Timeline::from_random(self.random.draw());
         let disks = founders.iter().map(|founder| (founder.vote.identity.member, founder.disk));
         let log = LogId { origin, timeline, is_late: false };
@@ -359,13 +375,15 @@ impl Newcomer {
         founding: Founding,
         replies: Vec<AdmissionReply>,
     ) -> NewcomerStep {
-        let mut accepted = founders(replies);
+        let mut accepted = distinct_founders(replies);
+        // `Status` only reads this founder's vote.
         accepted.push(self.vote_on(&AdmissionRequest::Status));
         accepted.retain(|founder| founder.vote.has_accepted(ballot));
-        let own = self.plan.identity;
-        let is_replaced = founding.disks.get(&own.member).is_some_and(|it| *it != self.record.disk);
+        let own_identity = self.plan.identity;
+        let names_other_disk =
+            founding.disks.get(&own_identity.member).is_some_and(|it| *it != self.record.disk);
         // If the founding names another disk for this member, that disk is lost. A later attempt finds the others running.
-        if accepted.len() < self.majority() || is_replaced {
+        if accepted.len() < self.majority() || names_other_disk {
             return NewcomerStep::Wait(Wait::Briefly);
         }
         if founding.seed != self.record.seed {
@@ -378,19 +396,21 @@ impl Newcomer {
             });
         }
         self.record.admit(Some(founding.log), founding.disks.clone(), Some(founding));
-        NewcomerStep::Admitted(Admitted { identity: own, running: None })
+        // `running: None` means that this member has the log's first state, and needs no snapshot.
+        NewcomerStep::Admitted(Admitted { identity: own_identity, running: None })
     }
 
-    fn urls_of(&self, founders: &[Founder]) -> Vec<Vec<String>> {
+    /// The peer URLs of each of `founders` but this one, from `--initial-cluster`.
+    fn peer_urls_of(&self, founders: &[Founder]) -> Vec<Vec<String>> {
         let is_among = |other: &&InitialMember| {
             founders.iter().any(|founder| founder.vote.identity.member.0 == other.id)
         };
-        self.others().filter(is_among).map(|other| other.peer_urls.clone()).collect()
+        self.other_founders().filter(is_among).map(|other| other.peer_urls.clone()).collect()
     }
 }
 
-/// The founders among `replies`, each once.
-fn founders(replies: Vec<AdmissionReply>) -> Vec<Founder> {
+/// The founders (processes that wait to found the cluster) among `replies`. Replies with the same disk id count once.
+fn distinct_founders(replies: Vec<AdmissionReply>) -> Vec<Founder> {
     let mut founders: Vec<Founder> = Vec::new();
     for reply in replies {
         if let Ok(AdmissionResponse::Founder(founder)) = reply

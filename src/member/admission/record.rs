@@ -42,30 +42,31 @@ impl DiskRecord {
     }
 
     /// The record for a directory that has no member yet. It keeps `stored` only after an interrupted start without restored data
-    /// (`seed`), since a founder must not forget its Paxos vote. Otherwise the disk gets the random id `unused`.
+    /// (`seed`), since a founder must not forget its Paxos vote. Otherwise the disk gets the random id `new_disk_id`.
     #[must_use]
-    pub fn of_first_start(stored: Option<Self>, unused: DiskId) -> Self {
+    pub fn of_first_start(stored: Option<Self>, new_disk_id: DiskId) -> Self {
         match stored {
             Some(stored) if stored.vote.is_some() && stored.seed.is_none() => stored,
             // Any other record is left over from a member whose data are gone.
-            _ => Self::new(unused),
+            _ => Self::new(new_disk_id),
         }
     }
 
-    /// The record with which the member `own` runs: the `stored` one, updated by the ids of log and disks that its store has
-    /// `recorded`. The vote on founding the cluster is no longer needed.
+    /// The record of ids with which the data directory of the member `own_id` runs: the `stored` one, updated by the ids of log
+    /// and disks that its store has `recorded`. The vote on founding the cluster is no longer needed.
     #[must_use]
-    pub fn of_running(stored: Option<Self>, own: MemberId, recorded: &Recorded) -> Self {
+    pub fn of_running(stored: Option<Self>, own_id: MemberId, recorded: &Recorded) -> Self {
         // A directory that has lost only its record finds its disk in its store. One of an earlier release or of etcd takes the
         // member's id, so that each copy of it is the same disk, as after an upgrade that was rolled back and repeated.
-        let disk = recorded.disks.get(&own).copied().unwrap_or(DiskId(own.0));
+        let disk = recorded.disks.get(&own_id).copied().unwrap_or(DiskId(own_id.0));
         let mut record = stored.unwrap_or_else(|| Self::new(disk));
         record.vote = None;
         record.learn(recorded);
         record
     }
 
-    /// Binds the directory to a log. The vote stays, for the case that this start is interrupted.
+    /// Binds the data directory to the raft log `log`, whose members have `disks`. The description of restored data (`seed`) is
+    /// no longer needed. The Paxos vote on founding the cluster stays, in case this start is interrupted.
     pub(super) fn admit(
         &mut self,
         log: Option<LogId>,
@@ -78,7 +79,8 @@ impl DiskRecord {
         self.seed = None;
     }
 
-    /// The card that the member `own` shows to its peers, while its store has `marks`.
+    /// The card that the member `own` shows to its peers in a handshake: the id of its raft log, the disks that it knows with its
+    /// own among them, and the `marks` of its newest terms, by which forked logs are noticed.
     #[must_use]
     pub fn card(&self, own: MemberId, marks: TermMarks) -> Card {
         let mut disks = self.disks.clone();
@@ -86,7 +88,8 @@ impl DiskRecord {
         Card { log: self.log, disks, marks }
     }
 
-    /// Records the disk that `peer` has shown, unless one is known. The cards of both members must agree.
+    /// Records the id of the disk (data directory) that `peer` has shown in its handshake, unless one is known. The caller must
+    /// have checked that `card` agrees with this member's.
     pub fn meet(&mut self, peer: MemberId, card: &Card) {
         if let Some(disk) = card.disks.get(&peer) {
             self.disks.entry(peer).or_insert(*disk);
@@ -96,8 +99,9 @@ impl DiskRecord {
     /// Copies the id of the log and the members' disks from the store. The store wins, since a majority has its entries.
     pub fn learn(&mut self, recorded: &Recorded) {
         let Some(log) = recorded.log else { return };
-        let is_next_log = self.log.is_some_and(|own| own != log) || self.seed.is_some();
-        if is_next_log {
+        let store_has_other_log =
+            self.log.is_some_and(|own_log| own_log != log) || self.seed.is_some();
+        if store_has_other_log {
             // `--force-new-cluster` has begun another log, in which the former members never were.
             *self = Self::new(self.disk);
         }
@@ -108,9 +112,9 @@ impl DiskRecord {
     /// Writes the log's id, on which the founders have agreed, into the initial store of a new cluster. A store that has an id,
     /// or has no members because it waits for a snapshot, stays as it is.
     pub fn found(&self, store: &mut Store) -> Checked<()> {
-        let is_first_state = !store.members().is_empty() && store.members().log().is_none();
+        let is_initial_store = !store.members().is_empty() && store.members().log().is_none();
         if let Some(founding) = &self.founding
-            && is_first_state
+            && is_initial_store
         {
             store.found(founding.log)?;
         }

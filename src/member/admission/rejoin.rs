@@ -71,16 +71,18 @@ impl RejoinLeader<'_> {
         if !self.leads {
             return Err("it does not lead".to_owned());
         }
-        let Some(former) = with_urls(self.members.iter(), &request.peer_urls) else {
+        let Some(former) = find_by_peer_urls(self.members.iter(), &request.peer_urls) else {
+            // No member has these peer URLs, so there is none to replace.
             return Ok(RejoinChange::Vacant);
         };
         let id = MemberId(former.id);
         if request.member != 0 && request.member != former.id {
             return Err(format!("member {id} has these peer URLs now"));
         }
-        let has_disk = self.card.disks.contains_key(&id);
+        let knows_disk = self.card.disks.contains_key(&id);
+        // The process asks for an id that seems unused. Its disk is only recorded, and no member is replaced.
         if request.is_first_disk {
-            return self.record(id, request.disk, has_disk);
+            return self.record_first_disk(id, request.disk, knows_disk);
         }
         if !self.rejoins {
             return Err("it runs without --auto-rejoin".to_owned());
@@ -90,7 +92,7 @@ impl RejoinLeader<'_> {
         if request.member == 0 && (request.disk != 0 || !is_started(former)) {
             return Ok(RejoinChange::Nothing);
         }
-        self.check(former, &request.name)?;
+        self.check_replaceable(former, &request.name)?;
         let mut peer_urls = former.peer_ur_ls.clone();
         peer_urls.sort_unstable();
         let add = MemberAdd {
@@ -107,15 +109,22 @@ impl RejoinLeader<'_> {
             return Err("it has added this member less than a second ago".to_owned());
         }
         if !self.members.version().has(Feature::Histories) {
+            // At this cluster version, a replacement takes two entries.
             return Ok(RejoinChange::RemoveAndAdd(id, add));
         }
         Ok(RejoinChange::Replace(MemberAdd { replaces: former.id, disk: request.disk, ..add }))
     }
 
-    /// The change that writes `disk` to the log as the first disk of the member `id`. `has_disk`: the leader knows one already.
-    fn record(&self, id: MemberId, disk: u64, has_disk: bool) -> Result<RejoinChange, String> {
+    /// The change that writes `disk`, the id of a data directory, to the log as the first disk of the member `id`. `knows_disk`:
+    /// the leader knows one already.
+    fn record_first_disk(
+        &self,
+        id: MemberId,
+        disk: u64,
+        knows_disk: bool,
+    ) -> Result<RejoinChange, String> {
         let disk = DiskId::unless_zero(disk).ok_or("the request names no disk")?;
-        if has_disk {
+        if knows_disk {
             return Err(format!("it knows a disk of member {id}"));
         }
         if !self.members.version().has(Feature::Histories) {
@@ -125,7 +134,7 @@ impl RejoinLeader<'_> {
     }
 
     /// Checks that `former` may be replaced by the process `name`, which claims to be that member with a new disk.
-    fn check(&self, former: &Member, name: &str) -> Result<(), String> {
+    fn check_replaceable(&self, former: &Member, name: &str) -> Result<(), String> {
         let id = MemberId(former.id);
         let is_up = |voter: MemberId| voter == self.own || self.connected.contains(&voter);
         if is_started(former) && former.name != name {
@@ -137,6 +146,7 @@ impl RejoinLeader<'_> {
         if !self.members.has_majority(is_up) {
             return Err("too few other members are connected".to_owned());
         }
+        // The replacement joins as a learner, and must be able to become a voter by itself.
         if !self.members.version().has(Feature::AutoPromotion) {
             return Err(
                 "the cluster version is too low: use `member remove` and `member add`".to_owned()
@@ -147,7 +157,7 @@ impl RejoinLeader<'_> {
 }
 
 /// Finds the member whose peer URLs are `urls`.
-pub(super) fn with_urls<'a>(
+pub(super) fn find_by_peer_urls<'a>(
     mut members: impl Iterator<Item = &'a Member>,
     urls: &[String],
 ) -> Option<&'a Member> {

@@ -5,9 +5,9 @@
 //!
 //! # Proposals
 //!
-//! The lessor has one entry under way at most ([`Lessor::propose`]), so it knows the outcome before the next one, and a put waits
-//! for no more than one of them. An entry revokes a bounded number of expired leases and has a bounded number of checkpoints. If
-//! it fails, the lessor proposes the same again after a while.
+//! The lessor has one entry under way at most ([`Lessor::take_next_batch`]), so it knows the outcome before the next one, and a
+//! put waits for no more than one of them. An entry revokes a bounded number of expired leases and has a bounded number of
+//! checkpoints. If it fails, the lessor proposes the same again after a while.
 //!
 //! # A new leader
 //!
@@ -58,35 +58,36 @@ const LEASE_CHECKPOINTS_PER_SECOND: usize = 5000;
 const LEASE_TIMERS_PER_PASS: usize = 4096;
 /// Timers fire at multiples of this time, so that their leases share an entry. A lease may expire this much too late, plus the
 /// time until the next pass; never too early.
-const TICK: Duration = Duration::from_millis(100);
+const TIMER_RESOLUTION: Duration = Duration::from_millis(100);
 /// Pause before the lessor proposes again after a failed entry.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether the store has a remaining TTL for a lease. One that is proposed and not applied yet counts, too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stored {
+enum StoredTtl {
     /// No remaining TTL is stored for the lease: a new leader gives it the whole TTL.
-    Whole,
+    Full,
     /// A remaining TTL is stored or proposed for the lease: a new leader gives it only that time.
-    Part,
+    Partial,
     /// The lease was renewed, and an entry that clears its stored remaining TTL is proposed.
     Clearing,
 }
 
 #[derive(Debug)]
-struct Timed {
+struct TimedLease {
     ttl: Duration,
-    expires: Instant,
-    stored: Stored,
+    expires_at: Instant,
+    stored_ttl: StoredTtl,
     /// The time at which the lease expires, or its remaining TTL is due to be stored. `None` if the lease has expired, or was
     /// migrated from an etcd that may still renew it.
-    timer: Option<Instant>,
-    is_held: bool,
+    timer_at: Option<Instant>,
+    /// Whether the lease was migrated from an etcd that may still renew it. Such a lease does not expire.
+    is_held_for_etcd: bool,
 }
 
 /// The lessor's proposal in flight. It revokes the leases `expired`, and clears the stored remaining TTL of those in `cleared`.
 #[derive(Debug)]
-struct UnderWay {
+struct ProposalInFlight {
     cleared: Vec<LeaseId>,
     expired: Vec<LeaseId>,
 }
@@ -96,23 +97,23 @@ struct UnderWay {
 pub(crate) struct Lessor<A> {
     leads: bool,
     /// The time from which ticks are counted.
-    origin: Instant,
+    tick_origin: Instant,
     /// The timers of all leases, the earliest first.
     timers: BTreeSet<(Instant, LeaseId)>,
-    leases: BTreeMap<LeaseId, Timed>,
+    leases: BTreeMap<LeaseId, TimedLease>,
     /// Expired leases, to be revoked.
-    expired: VecDeque<LeaseId>,
+    to_revoke: VecDeque<LeaseId>,
     /// Renewed leases that still have a stored remaining TTL. It must be cleared, so that a new leader gives the whole TTL.
-    clear: VecDeque<LeaseId>,
+    to_clear: VecDeque<LeaseId>,
     /// Leases that are due to have their remaining TTL written to the log.
-    checkpoint: VecDeque<LeaseId>,
+    to_checkpoint: VecDeque<LeaseId>,
     /// For each lease, the senders of requests that wait until its TTL checkpoint is cleared, or until it is revoked.
-    waiting: BTreeMap<LeaseId, Vec<A>>,
-    under_way: Option<UnderWay>,
+    waiting_renewals: BTreeMap<LeaseId, Vec<A>>,
+    in_flight: Option<ProposalInFlight>,
     /// After a failed proposal: the earliest time at which the lessor proposes expiries or lease checkpoints again.
-    propose_from: Option<Instant>,
+    retry_at: Option<Instant>,
     responses: Vec<(A, LeaseResponse)>,
-    renewed: u64,
+    renewal_count: u64,
 }
 
 impl<A> Lessor<A> {
@@ -120,17 +121,17 @@ impl<A> Lessor<A> {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             leads: false,
-            origin: now,
+            tick_origin: now,
             timers: BTreeSet::new(),
             leases: BTreeMap::new(),
-            expired: VecDeque::new(),
-            clear: VecDeque::new(),
-            checkpoint: VecDeque::new(),
-            waiting: BTreeMap::new(),
-            under_way: None,
-            propose_from: None,
+            to_revoke: VecDeque::new(),
+            to_clear: VecDeque::new(),
+            to_checkpoint: VecDeque::new(),
+            waiting_renewals: BTreeMap::new(),
+            in_flight: None,
+            retry_at: None,
             responses: Vec::new(),
-            renewed: 0,
+            renewal_count: 0,
         }
     }
 
@@ -145,16 +146,27 @@ impl<A> Lessor<A> {
         if view.term() < term {
             return Ok(false);
         }
+        // Begin from an empty state.
         self.demote(now);
         self.leads = true;
         view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
-            let left = seconds(lease.seconds_left());
-            let stored = if lease.remaining == 0 { Stored::Whole } else { Stored::Part };
+            let time_left = seconds(lease.seconds_left());
+            // A `remaining` of 0 means that the store has no checkpoint of the lease's remaining TTL.
+            let stored_ttl =
+                if lease.remaining == 0 { StoredTtl::Full } else { StoredTtl::Partial };
             let ttl = seconds(lease.ttl);
             // A lease that was migrated from etcd is held, and does not expire, while etcd may still renew it.
-            let is_held = view.hold().is_some_and(|hold| hold.covers(lease.granted));
-            self.leases
-                .insert(id, Timed { ttl, expires: now + left, stored, timer: None, is_held });
+            let is_held_for_etcd = view.hold().is_some_and(|hold| hold.covers(lease.granted));
+            self.leases.insert(
+                id,
+                TimedLease {
+                    ttl,
+                    expires_at: now + time_left,
+                    stored_ttl,
+                    timer_at: None,
+                    is_held_for_etcd,
+                },
+            );
         })?;
         let ids: Vec<LeaseId> = self.leases.keys().copied().collect();
         for id in ids {
@@ -166,9 +178,9 @@ impl<A> Lessor<A> {
     /// Drops all timers and fails the waiting requests, because this member does not lead any more.
     pub(crate) fn demote(&mut self, now: Instant) {
         let mut responses = std::mem::take(&mut self.responses);
-        let waiting = std::mem::take(&mut self.waiting).into_values().flatten();
+        let waiting = std::mem::take(&mut self.waiting_renewals).into_values().flatten();
         responses.extend(waiting.map(|sender| (sender, Err(Unavailable::LeaderChanged))));
-        *self = Self { responses, renewed: self.renewed, ..Self::new(now) };
+        *self = Self { responses, renewal_count: self.renewal_count, ..Self::new(now) };
     }
 
     /// Updates the timers after an applied entry has changed a lease.
@@ -176,50 +188,62 @@ impl<A> Lessor<A> {
         match change {
             LeaseChange::Granted { id, ttl } => {
                 let ttl = seconds(ttl);
-                let stored = Stored::Whole;
-                let timed = Timed { ttl, expires: now + ttl, stored, timer: None, is_held: false };
-                self.leases.insert(id, timed);
+                let stored_ttl = StoredTtl::Full;
+                let lease = TimedLease {
+                    ttl,
+                    expires_at: now + ttl,
+                    stored_ttl,
+                    timer_at: None,
+                    is_held_for_etcd: false,
+                };
+                self.leases.insert(id, lease);
                 self.set_timer(id, now);
             }
             LeaseChange::Revoked { id, .. } => {
                 let lease = self.leases.remove(&id);
-                if let Some(timer) = lease.and_then(|lease| lease.timer) {
-                    self.timers.remove(&(timer, id));
+                if let Some(timer_at) = lease.and_then(|lease| lease.timer_at) {
+                    self.timers.remove(&(timer_at, id));
                 }
-                self.respond_to_waiting(id, Ok(None));
+                // `None` means that the lease does not exist.
+                self.respond_to_waiting_renewals(id, Ok(None));
             }
             // A migration began or ended, so any lease may have changed. Drop all timers: `promote` rebuilds them.
             LeaseChange::Replaced => self.demote(now),
-            LeaseChange::Released { id } => self.release(id, now),
+            // A migrated lease has expired at etcd, so it may expire here too.
+            LeaseChange::Released { id } => self.end_hold(id, now),
             // Migrated leases may expire from now on. Their TTLs start over, since etcd may have just renewed them.
             LeaseChange::HoldEnded => {
-                let mut held = Vec::new();
-                for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.is_held) {
-                    lease.expires = now + lease.ttl;
-                    held.push(*id);
+                let mut held_ids = Vec::new();
+                for (id, lease) in
+                    self.leases.iter_mut().filter(|(_, lease)| lease.is_held_for_etcd)
+                {
+                    lease.expires_at = now + lease.ttl;
+                    held_ids.push(*id);
                 }
-                for id in held {
-                    self.release(id, now);
+                for id in held_ids {
+                    self.end_hold(id, now);
                 }
             }
         }
     }
 
-    fn release(&mut self, id: LeaseId, now: Instant) {
+    /// Lets a lease that was migrated from etcd expire from now on. It had no timer while etcd could still renew it.
+    fn end_hold(&mut self, id: LeaseId, now: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
-            lease.is_held = false;
+            lease.is_held_for_etcd = false;
             self.set_timer(id, now);
         }
     }
 
     /// Renews a lease or reads its remaining TTL; `take_responses` returns the result. A quorum must have confirmed this member's
     /// leadership since `request` arrived.
-    pub(crate) fn ask(&mut self, now: Instant, sender: A, request: LeaseRequest) {
+    pub(crate) fn handle_request(&mut self, now: Instant, sender: A, request: LeaseRequest) {
         let response = match request {
             _ if !self.leads => Err(Unavailable::NoLeader),
             LeaseRequest::Remaining(id) => {
                 let lease = self.leases.get(&id);
-                Ok(lease.map(|lease| whole_seconds(lease.expires.saturating_duration_since(now))))
+                Ok(lease
+                    .map(|lease| whole_seconds(lease.expires_at.saturating_duration_since(now))))
             }
             LeaseRequest::Renew(id) => return self.renew(now, sender, id),
         };
@@ -230,26 +254,28 @@ impl<A> Lessor<A> {
     /// the response then waits for an entry that clears the stored value.
     fn renew(&mut self, now: Instant, sender: A, id: LeaseId) {
         let Some(lease) = self.leases.get_mut(&id) else {
+            // `None` means that the lease does not exist.
             self.responses.push((sender, Ok(None)));
             return;
         };
-        if lease.expires <= now && !lease.is_held {
+        if lease.expires_at <= now && !lease.is_held_for_etcd {
             // The lease has expired. Respond to the renewal only after the lease's keys are deleted.
-            self.waiting.entry(id).or_default().push(sender);
+            self.waiting_renewals.entry(id).or_default().push(sender);
             return;
         }
-        self.renewed += 1;
-        lease.expires = now + lease.ttl;
-        let stored = lease.stored;
+        self.renewal_count += 1;
+        lease.expires_at = now + lease.ttl;
+        let stored_ttl = lease.stored_ttl;
         let ttl = whole_seconds(lease.ttl);
         self.set_timer(id, now);
-        if stored == Stored::Whole {
+        if stored_ttl == StoredTtl::Full {
             self.responses.push((sender, Ok(Some(ttl))));
             return;
         }
-        let waiting = self.waiting.entry(id).or_default();
-        if waiting.is_empty() && stored == Stored::Part {
-            self.clear.push_back(id);
+        let waiting = self.waiting_renewals.entry(id).or_default();
+        // Only the first waiting renewal queues the lease for clearing.
+        if waiting.is_empty() && stored_ttl == StoredTtl::Partial {
+            self.to_clear.push_back(id);
         }
         waiting.push(sender);
     }
@@ -260,45 +286,52 @@ impl<A> Lessor<A> {
     }
 
     /// Returns the number of lease renewals since the last call, and resets it.
-    pub(crate) fn take_renewed(&mut self) -> u64 {
-        std::mem::take(&mut self.renewed)
+    pub(crate) fn take_renewal_count(&mut self) -> u64 {
+        std::mem::take(&mut self.renewal_count)
     }
 
-    fn respond_to_waiting(&mut self, id: LeaseId, response: LeaseResponse) {
-        let waiting = self.waiting.remove(&id).into_iter().flatten();
+    fn respond_to_waiting_renewals(&mut self, id: LeaseId, response: LeaseResponse) {
+        let waiting = self.waiting_renewals.remove(&id).into_iter().flatten();
         self.responses.extend(waiting.map(|sender| (sender, response)));
     }
 
-    /// Sets a lease's timer to its expiry, or to the next write of its remaining TTL to the log if that is earlier.
+    /// Sets a lease's timer to its expiry, or to the next write of its remaining TTL to the log if that is earlier. A lease that
+    /// etcd may still renew after a migration gets no timer.
     fn set_timer(&mut self, id: LeaseId, now: Instant) {
         // With many leases the interval grows, to limit the number of remaining TTLs that are written in a second.
-        let spread = Duration::from_secs((self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND) as u64);
-        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_held) else { return };
-        let interval = LEASE_CHECKPOINT_INTERVAL.max(lease.ttl / 10).max(spread);
-        let at = lease.expires.min(now + interval);
-        if let Some(timer) = lease.timer.replace(at) {
-            self.timers.remove(&(timer, id));
+        let rate_limit_interval =
+            Duration::from_secs((self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND) as u64);
+        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_held_for_etcd) else {
+            return;
+        };
+        let checkpoint_interval =
+            LEASE_CHECKPOINT_INTERVAL.max(lease.ttl / 10).max(rate_limit_interval);
+        let fires_at = lease.expires_at.min(now + checkpoint_interval);
+        if let Some(former_timer_at) = lease.timer_at.replace(fires_at) {
+            self.timers.remove(&(former_timer_at, id));
         }
-        self.timers.insert((at, id));
+        self.timers.insert((fires_at, id));
     }
 
     /// Queues a bounded number of leases that are due to expire or to have their remaining TTL stored. True if more may be due.
-    pub(crate) fn advance(&mut self, now: Instant) -> bool {
-        // Timers fire only at multiples of `TICK`, so that their leases share an entry.
-        let since_tick = now.saturating_duration_since(self.origin).as_nanos() % TICK.as_nanos();
-        let last_tick = now - Duration::from_nanos(since_tick as u64);
+    pub(crate) fn fire_due_timers(&mut self, now: Instant) -> bool {
+        // Timers fire only at multiples of `TIMER_RESOLUTION`, so that their leases share an entry.
+        let nanos_since_tick = now.saturating_duration_since(self.tick_origin).as_nanos()
+            % TIMER_RESOLUTION.as_nanos();
+        let last_tick = now - Duration::from_nanos(nanos_since_tick as u64);
         for _ in 0..LEASE_TIMERS_PER_PASS {
-            let Some(&(_, id)) = self.timers.first().filter(|(at, _)| *at <= last_tick) else {
+            let Some(&(_, id)) = self.timers.first().filter(|(fires_at, _)| *fires_at <= last_tick)
+            else {
                 return false;
             };
             self.timers.pop_first();
             let lease = self.leases.get_mut(&id).expect("invariant: a timer goes with its lease");
-            debug_assert!(!lease.is_held, "invariant: a held lease has no timer");
-            lease.timer = None;
-            if lease.expires <= now {
-                self.expired.push_back(id);
+            debug_assert!(!lease.is_held_for_etcd, "invariant: a held lease has no timer");
+            lease.timer_at = None;
+            if lease.expires_at <= now {
+                self.to_revoke.push_back(id);
             } else {
-                self.checkpoint.push_back(id);
+                self.to_checkpoint.push_back(id);
                 self.set_timer(id, now);
             }
         }
@@ -307,75 +340,90 @@ impl<A> Lessor<A> {
 
     /// Queues the remaining TTLs of all leases for writing to the log, because this member is stopping.
     pub(crate) fn checkpoint_all(&mut self) {
-        self.checkpoint = self.leases.keys().copied().collect();
+        self.to_checkpoint = self.leases.keys().copied().collect();
     }
 
     /// Whether no lease waits for a checkpoint of its remaining TTL, and no entry of the lessor is in flight.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.under_way.is_none() && self.checkpoint.is_empty()
+    pub(crate) fn has_written_checkpoints(&self) -> bool {
+        self.in_flight.is_none() && self.to_checkpoint.is_empty()
     }
 
     /// The expired leases that the next proposal may revoke.
-    pub(crate) fn due(&self) -> Vec<LeaseId> {
-        self.expired.iter().copied().take(limits::LEASES_PER_EXPIRY).collect()
+    pub(crate) fn leases_to_revoke_next(&self) -> Vec<LeaseId> {
+        self.to_revoke.iter().copied().take(limits::LEASES_PER_EXPIRY).collect()
     }
 
     /// Whether lease expiries or checkpoints are queued, and neither an entry in flight nor a retry delay holds them back.
     pub(crate) fn wants_to_propose(&self, now: Instant) -> bool {
-        let waits = self.propose_from.is_some_and(|from| now < from);
-        let has_work =
-            !(self.expired.is_empty() && self.clear.is_empty() && self.checkpoint.is_empty());
-        has_work && !waits && self.under_way.is_none()
+        let waits_for_retry = self.retry_at.is_some_and(|retry_at| now < retry_at);
+        let has_work = !(self.to_revoke.is_empty()
+            && self.to_clear.is_empty()
+            && self.to_checkpoint.is_empty());
+        has_work && !waits_for_retry && self.in_flight.is_none()
     }
 
-    /// The next batch of lease checkpoints and expiries, if any. `view` must be the newest. Call `applied` or `failed` later.
-    pub(crate) fn propose(&mut self, now: Instant, view: &View) -> Checked<Option<BatchBuilder>> {
+    /// The next batch of lease checkpoints and expiries, if any. `view` must be the newest. Call `proposal_applied` or
+    /// `proposal_failed` later.
+    pub(crate) fn take_next_batch(
+        &mut self,
+        now: Instant,
+        view: &View,
+    ) -> Checked<Option<BatchBuilder>> {
         if !self.wants_to_propose(now) {
             return Ok(None);
         }
-        let as_of = view.applied().0;
+        // The commands carry this index, so that they do not affect a lease that is revoked and granted again after it.
+        let applied_index = view.applied().0;
         let mut batch = BatchBuilder::default();
-        let (cleared, checkpoints) = self.next_checkpoints(now);
+        let (cleared, checkpoints) = self.take_checkpoints(now);
         if !checkpoints.is_empty() {
-            let command = LeaseCheckpoints { as_of, checkpoints };
+            let command = LeaseCheckpoints { as_of: applied_index, checkpoints };
             batch.append_command(&Command::LeaseCheckpoints(command));
         }
-        let expired = self.next_expired(now, view)?;
+        let expired = self.take_expired(now, view)?;
         if !expired.is_empty() {
             let leases = expired.iter().map(|id| id.0).collect();
-            batch.append_command(&Command::LeaseExpiry(LeaseExpiry { as_of, leases }));
+            batch.append_command(&Command::LeaseExpiry(LeaseExpiry {
+                as_of: applied_index,
+                leases,
+            }));
         }
         if batch.is_empty() {
             return Ok(None);
         }
-        self.under_way = Some(UnderWay { cleared, expired });
+        self.in_flight = Some(ProposalInFlight { cleared, expired });
         Ok(Some(batch))
     }
 
     /// Selects the TTL checkpoints for the next entry. Those that clear a stored TTL come first, because renewals wait for them.
     /// Returns the ids of the cleared leases, and all selected checkpoints.
-    fn next_checkpoints(&mut self, now: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
+    fn take_checkpoints(&mut self, now: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
         let mut cleared = Vec::new();
         let mut checkpoints = Vec::new();
         while checkpoints.len() < limits::LEASE_CHECKPOINTS_PER_ENTRY {
-            if let Some(id) = self.clear.pop_front() {
+            if let Some(id) = self.to_clear.pop_front() {
                 if let Some(lease) = self.leases.get_mut(&id)
-                    && lease.stored == Stored::Part
+                    && lease.stored_ttl == StoredTtl::Partial
                 {
-                    lease.stored = Stored::Clearing;
+                    lease.stored_ttl = StoredTtl::Clearing;
                     cleared.push(id);
+                    // A remaining TTL of 0 clears the stored one: a new leader then gives the lease its whole TTL.
                     checkpoints.push(LeaseCheckpoint { id: id.0, remaining_ttl: 0 });
                 }
                 continue;
             }
-            let Some(id) = self.checkpoint.pop_front() else { break };
+            let Some(id) = self.to_checkpoint.pop_front() else { break };
             let Some(lease) = self.leases.get_mut(&id) else { continue };
-            let left = lease.expires.saturating_duration_since(now);
+            let time_left = lease.expires_at.saturating_duration_since(now);
             // Round up: under a new leader, the lease must not end earlier than here.
-            let remaining_ttl = whole_seconds(left + Duration::from_nanos(999_999_999));
-            let is_news = left > Duration::ZERO && remaining_ttl < whole_seconds(lease.ttl);
-            if is_news && lease.stored != Stored::Clearing && !lease.is_held {
-                lease.stored = Stored::Part;
+            let remaining_ttl = whole_seconds(time_left + Duration::from_nanos(999_999_999));
+            let is_worth_storing =
+                time_left > Duration::ZERO && remaining_ttl < whole_seconds(lease.ttl);
+            if is_worth_storing
+                && lease.stored_ttl != StoredTtl::Clearing
+                && !lease.is_held_for_etcd
+            {
+                lease.stored_ttl = StoredTtl::Partial;
                 checkpoints.push(LeaseCheckpoint { id: id.0, remaining_ttl });
             }
         }
@@ -383,45 +431,49 @@ impl<A> Lessor<A> {
     }
 
     /// Takes the expired leases that the next entry revokes. Their number and keys are limited, since puts wait for that entry.
-    fn next_expired(&mut self, now: Instant, view: &View) -> Checked<Vec<LeaseId>> {
+    fn take_expired(&mut self, now: Instant, view: &View) -> Checked<Vec<LeaseId>> {
         let mut expired = Vec::new();
-        let mut keys = 0;
-        while expired.len() < limits::LEASES_PER_EXPIRY && keys < limits::LEASE_KEYS_PER_EXPIRY {
-            let Some(id) = self.expired.pop_front() else { break };
+        let mut key_count = 0;
+        while expired.len() < limits::LEASES_PER_EXPIRY && key_count < limits::LEASE_KEYS_PER_EXPIRY
+        {
+            let Some(id) = self.to_revoke.pop_front() else { break };
             // Check the expiry again: the lease may have been revoked, and even granted anew, since its timer fired.
-            if self.leases.get(&id).is_some_and(|lease| lease.expires <= now) {
-                keys += view.count_attached(id, limits::LEASE_KEYS_PER_EXPIRY)?;
+            if self.leases.get(&id).is_some_and(|lease| lease.expires_at <= now) {
+                key_count += view.count_attached(id, limits::LEASE_KEYS_PER_EXPIRY)?;
                 expired.push(id);
             }
         }
         Ok(expired)
     }
 
-    /// Records that the batch from `Lessor::propose` was applied, and responds to the lease renewals that waited for it.
-    pub(crate) fn applied(&mut self) {
-        let Some(UnderWay { cleared, .. }) = self.under_way.take() else { return };
+    /// Records that the batch from `Lessor::take_next_batch` was applied, and responds to the lease renewals that waited for it.
+    pub(crate) fn proposal_applied(&mut self) {
+        let Some(ProposalInFlight { cleared, .. }) = self.in_flight.take() else { return };
         self.end_clearing(cleared, Ok(()));
     }
 
-    /// Records that the batch from `Lessor::propose` was refused or lost. Renewals that waited for it fail; expiries are retried.
-    pub(crate) fn failed(&mut self, now: Instant, unavailable: Unavailable) {
-        let Some(UnderWay { cleared, expired }) = self.under_way.take() else { return };
-        self.propose_from = Some(now + RETRY);
-        self.expired.extend(expired);
+    /// Records that the batch from `Lessor::take_next_batch` was refused or lost. Renewals that waited for it fail; expiries are
+    /// retried.
+    pub(crate) fn proposal_failed(&mut self, now: Instant, unavailable: Unavailable) {
+        let Some(ProposalInFlight { cleared, expired }) = self.in_flight.take() else { return };
+        self.retry_at = Some(now + RETRY_DELAY);
+        self.to_revoke.extend(expired);
         // Drop the queued writes of remaining TTLs: each lease is queued again when its timer next fires.
-        self.checkpoint.clear();
+        self.to_checkpoint.clear();
         self.end_clearing(cleared, Err(unavailable));
     }
 
     /// Records the `outcome` of the entry that clears the stored TTLs of the leases `cleared`, and responds to their renewals.
+    /// After a failure, the store may still have the partial TTL.
     fn end_clearing(&mut self, cleared: Vec<LeaseId>, outcome: Result<(), Unavailable>) {
         for id in cleared {
             if let Some(lease) = self.leases.get_mut(&id)
-                && lease.stored == Stored::Clearing
+                && lease.stored_ttl == StoredTtl::Clearing
             {
-                lease.stored = if outcome.is_ok() { Stored::Whole } else { Stored::Part };
+                lease.stored_ttl =
+                    if outcome.is_ok() { StoredTtl::Full } else { StoredTtl::Partial };
                 let ttl = whole_seconds(lease.ttl);
-                self.respond_to_waiting(id, outcome.map(|()| Some(ttl)));
+                self.respond_to_waiting_renewals(id, outcome.map(|()| Some(ttl)));
             }
         }
     }

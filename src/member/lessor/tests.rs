@@ -74,7 +74,7 @@ impl Bench {
     }
 
     fn ask(&mut self, sender: u32, request: LeaseRequest) -> Vec<Answer> {
-        self.lessor.ask(self.now, sender, request);
+        self.lessor.handle_request(self.now, sender, request);
         self.lessor.take_responses()
     }
 
@@ -89,15 +89,15 @@ impl Bench {
 
     /// The next entry, if there is one.
     fn propose(&mut self) -> Option<BatchBuilder> {
-        while self.lessor.advance(self.now) {}
-        self.lessor.propose(self.now, &self.store.view()).unwrap()
+        while self.lessor.fire_due_timers(self.now) {}
+        self.lessor.take_next_batch(self.now, &self.store.view()).unwrap()
     }
 
     /// Carries out all that is due.
     fn settle(&mut self) {
         while let Some(batch) = self.propose() {
             self.apply(batch);
-            self.lessor.applied();
+            self.lessor.proposal_applied();
         }
     }
 
@@ -163,7 +163,7 @@ fn a_renewal_that_comes_too_late_waits_for_the_revocation() {
     let entry = bench.propose().expect("the expiry");
     assert_eq!(bench.renew(2, 7), []);
     bench.apply(entry);
-    bench.lessor.applied();
+    bench.lessor.proposal_applied();
     assert_eq!(bench.lessor.take_responses(), [(1, Ok(None)), (2, Ok(None))]);
 }
 
@@ -207,12 +207,12 @@ fn no_lease_ends_before_its_holder_was_told() {
                 }
                 1..4 => {
                     asked.insert(step, bench.now);
-                    bench.lessor.ask(bench.now, step, LeaseRequest::Renew(LeaseId(7)));
+                    bench.lessor.handle_request(bench.now, step, LeaseRequest::Renew(LeaseId(7)));
                 }
                 4..7 => {
                     if let Some(entry) = entry.take() {
                         bench.apply(entry);
-                        bench.lessor.applied();
+                        bench.lessor.proposal_applied();
                     }
                 }
                 _ => entry = entry.or(bench.propose()),
@@ -245,7 +245,7 @@ fn a_renewal_after_a_checkpoint_is_answered_when_that_is_cleared() {
     let entry = bench.propose().expect("it is cleared");
     assert_eq!(bench.renew(2, 7), []);
     bench.apply(entry);
-    bench.lessor.applied();
+    bench.lessor.proposal_applied();
     assert_eq!(bench.checkpointed(7), 0);
     assert_eq!(bench.lessor.take_responses(), [(1, Ok(Some(60))), (2, Ok(Some(60)))]);
     assert_eq!(bench.renew(3, 7), [(3, Ok(Some(60)))]);
@@ -260,7 +260,7 @@ fn a_renewal_beside_a_checkpoint_under_way_waits_too() {
     let checkpoint = bench.propose().expect("a checkpoint");
     assert_eq!(bench.renew(1, 7), []);
     bench.apply(checkpoint);
-    bench.lessor.applied();
+    bench.lessor.proposal_applied();
     assert_eq!(bench.lessor.take_responses(), []);
     bench.settle();
     assert_eq!(bench.checkpointed(7), 0);
@@ -292,7 +292,7 @@ fn an_entry_that_failed_is_proposed_again_after_a_while() {
     bench.sleep(2500);
     assert_eq!(bench.renew(1, 8), []);
     assert!(bench.propose().is_some());
-    bench.lessor.failed(bench.now, Unavailable::NoSpace);
+    bench.lessor.proposal_failed(bench.now, Unavailable::NoSpace);
     assert_eq!(bench.lessor.take_responses(), [(1, Err(Unavailable::NoSpace))]);
     assert!(bench.propose().is_none(), "not at once");
     bench.sleep(1000);
@@ -312,7 +312,7 @@ fn a_lease_granted_anew_is_not_ended_for_the_old_one() {
     bench.revoke(7);
     bench.grant(7, 30);
     bench.apply(expiry);
-    bench.lessor.applied();
+    bench.lessor.proposal_applied();
     assert!(bench.exists(7));
     assert_eq!(bench.remaining(7), Some(30));
 }
@@ -343,7 +343,7 @@ fn entries_are_bounded_and_nothing_is_left_behind() {
         let before_last = &expiry.leases[..expiry.leases.len() - 1];
         assert!(before_last.iter().map(keys).sum::<usize>() < limits::LEASE_KEYS_PER_EXPIRY);
         bench.apply(batch);
-        bench.lessor.applied();
+        bench.lessor.proposal_applied();
         entries += 1;
     }
     assert!(entries >= LEASES as usize / limits::LEASES_PER_EXPIRY, "{entries} entries");
@@ -359,9 +359,9 @@ fn all_are_checkpointed_before_a_stop() {
     bench.grant(3000, 60);
     bench.settle();
     bench.lessor.checkpoint_all();
-    assert!(!bench.lessor.is_settled());
+    assert!(!bench.lessor.has_written_checkpoints());
     bench.settle();
-    assert!(bench.lessor.is_settled());
+    assert!(bench.lessor.has_written_checkpoints());
     // A lease with its whole TTL needs none.
     assert_eq!([1, 2000, 3000].map(|id| bench.checkpointed(id)), [57, 57, 0]);
 }
@@ -372,7 +372,7 @@ fn an_entry_has_a_bounded_number_of_checkpoints() {
     bench.grant_many(limits::LEASE_CHECKPOINTS_PER_ENTRY as i64 + 1, 60);
     bench.sleep(3500);
     bench.lessor.checkpoint_all();
-    let entries = [1, 2].map(|_entry| bench.lessor.next_checkpoints(bench.now).1.len());
+    let entries = [1, 2].map(|_entry| bench.lessor.take_checkpoints(bench.now).1.len());
     assert_eq!(entries, [limits::LEASE_CHECKPOINTS_PER_ENTRY, 1]);
 }
 
@@ -399,8 +399,8 @@ fn who_does_not_lead_knows_nothing() {
     bench.live(100);
     assert!(bench.exists(7));
     // An outcome from before says nothing any more.
-    bench.lessor.applied();
-    bench.lessor.failed(bench.now, Unavailable::LeaderChanged);
+    bench.lessor.proposal_applied();
+    bench.lessor.proposal_failed(bench.now, Unavailable::LeaderChanged);
 }
 
 /// A committed entry may not be applied yet. Without it, a lease would end earlier than its holder was promised.

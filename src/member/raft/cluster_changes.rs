@@ -20,10 +20,10 @@ use super::replay;
 #[derive(Debug, Default)]
 pub(super) struct ClusterChanges {
     /// Unapplied membership changes. Each has the log write that records its commit, once there is one.
-    members: VecDeque<(Index, Option<WriteNumber>)>,
+    membership_changes: VecDeque<(Index, Option<WriteNumber>)>,
     /// Indexes of the entries that raise the cluster version, each with the new version. Applied ones are kept.
-    versions: Vec<(Index, Version)>,
-    marks: Arc<[Mark]>,
+    version_raises: Vec<(Index, Version)>,
+    unapplied_marks: Arc<[Mark]>,
 }
 
 impl ClusterChanges {
@@ -31,65 +31,80 @@ impl ClusterChanges {
     /// new log entries. Forgets those in the entries that they replace.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        while self.members.pop_back_if(|(index, _)| index.0 >= first.index).is_some() {}
-        let new = entries.iter().filter(|entry| replay::is_conf_change(entry));
-        self.members.extend(new.map(|entry| (Index(entry.index), None)));
-        self.versions.retain(|(index, _)| index.0 < first.index);
-        let raise = |entry: &Entry| Some((Index(entry.index), raised_version(&entry.data)?));
-        self.versions.extend(entries.iter().filter_map(raise));
-        let mut new = entries.iter().filter_map(|entry| mark_of(&entry.data)).peekable();
-        if new.peek().is_some() || self.marks.last().is_some_and(|last| last.index >= first.index) {
-            let kept = self.marks.iter().filter(|mark| mark.index < first.index);
-            self.marks = kept.copied().chain(new).collect();
+        while self.membership_changes.pop_back_if(|(index, _)| index.0 >= first.index).is_some() {}
+        let new_changes = entries.iter().filter(|entry| replay::is_conf_change(entry));
+        self.membership_changes.extend(new_changes.map(|entry| (Index(entry.index), None)));
+        self.version_raises.retain(|(index, _)| index.0 < first.index);
+        let version_raise =
+            |entry: &Entry| Some((Index(entry.index), raised_version(&entry.data)?));
+        self.version_raises.extend(entries.iter().filter_map(version_raise));
+        let mut new_marks = entries.iter().filter_map(|entry| mark_of(&entry.data)).peekable();
+        // Readers share the list of marks, so it is rebuilt only if it changes.
+        if new_marks.peek().is_some()
+            || self.unapplied_marks.last().is_some_and(|last| last.index >= first.index)
+        {
+            let kept = self.unapplied_marks.iter().filter(|mark| mark.index < first.index);
+            self.unapplied_marks = kept.copied().chain(new_marks).collect();
         }
     }
 
     pub(super) fn marks(&self) -> Arc<[Mark]> {
-        Arc::clone(&self.marks)
+        Arc::clone(&self.unapplied_marks)
     }
 
-    /// Forgets the marks up to `applied`, which the store has.
-    pub(super) fn forget_marks(&mut self, applied: Index) {
-        if self.marks.first().is_some_and(|first| first.index <= applied.0) {
-            self.marks = self.marks.iter().filter(|mark| mark.index > applied.0).copied().collect();
+    /// Forgets the marks (the random number that begins a term) up to the index `applied`. The store has them from then on.
+    pub(super) fn forget_applied_marks(&mut self, applied: Index) {
+        if self.unapplied_marks.first().is_some_and(|first| first.index <= applied.0) {
+            self.unapplied_marks = self
+                .unapplied_marks
+                .iter()
+                .filter(|mark| mark.index > applied.0)
+                .copied()
+                .collect();
         }
     }
 
     /// The highest cluster version that a log entry sets, whether or not that entry is committed.
-    pub(super) fn version(&self) -> Version {
-        self.versions.iter().map(|(_, version)| *version).max().unwrap_or_default()
+    pub(super) fn highest_raised_version(&self) -> Version {
+        self.version_raises.iter().map(|(_, version)| *version).max().unwrap_or_default()
     }
 
     /// Whether a membership change is committed, but no log write contains a commit index that covers it.
     pub(super) fn needs_commit_write(&self, committed: Index) -> bool {
-        self.members.iter().any(|(index, write)| *index <= committed && write.is_none())
+        self.membership_changes.iter().any(|(index, write)| *index <= committed && write.is_none())
     }
 
-    /// Records that the log write `write`, or an earlier one, contains the commit index `committed`.
+    /// Records that the log write `write`, or an earlier one, contains the commit index `committed`. Each membership change up to
+    /// that index keeps the first such write: it is applied only once that write is durable.
     pub(super) fn record_commit_write(&mut self, committed: Index, write: WriteNumber) {
-        for (index, recorded_by) in &mut self.members {
+        for (index, commit_write) in &mut self.membership_changes {
             if *index <= committed {
-                recorded_by.get_or_insert(write);
+                commit_write.get_or_insert(write);
             }
         }
     }
 
     /// The index of the first membership change whose commit is still being written to the log, and the number of that write.
-    pub(super) fn first_undurable(&self, durable: WriteNumber) -> Option<(Index, WriteNumber)> {
-        let mut written =
-            self.members.iter().filter_map(|(index, write)| Some((*index, (*write)?)));
-        written.find(|(_, write)| *write > durable)
+    pub(super) fn first_with_undurable_commit(
+        &self,
+        last_durable_write: WriteNumber,
+    ) -> Option<(Index, WriteNumber)> {
+        let mut with_commit_write =
+            self.membership_changes.iter().filter_map(|(index, write)| Some((*index, (*write)?)));
+        with_commit_write.find(|(_, write)| *write > last_durable_write)
     }
 
     /// Whether the committed entry at `index` may be applied. Only a membership change must wait, until its commit is durable.
     pub(super) fn may_apply(&self, index: Index, durable: WriteNumber) -> bool {
         let is_durable = |write: Option<WriteNumber>| write.is_some_and(|write| write <= durable);
-        self.members.front().is_none_or(|(change, write)| *change != index || is_durable(*write))
+        self.membership_changes
+            .front()
+            .is_none_or(|(change, write)| *change != index || is_durable(*write))
     }
 
     /// Stops tracking the oldest membership change, which the caller has applied. Returns its raft index.
     pub(super) fn pop_applied(&mut self) -> Option<Index> {
-        self.members.pop_front().map(|(index, _)| index)
+        self.membership_changes.pop_front().map(|(index, _)| index)
     }
 
     /// Forgets all entries: the log restarts after a snapshot.
@@ -129,13 +144,13 @@ mod tests {
         assert!(!changes.needs_commit_write(Index(4)) && changes.needs_commit_write(Index(5)));
         assert!(changes.may_apply(Index(4), write(0)) && !changes.may_apply(Index(5), write(9)));
         changes.record_commit_write(Index(4), write(1));
-        assert_eq!(changes.first_undurable(write(0)), None);
+        assert_eq!(changes.first_with_undurable_commit(write(0)), None);
         changes.record_commit_write(Index(6), write(2));
         changes.record_commit_write(Index(7), write(3));
         assert!(!changes.needs_commit_write(Index(7)));
-        assert_eq!(changes.first_undurable(write(1)), Some((Index(5), write(2))));
+        assert_eq!(changes.first_with_undurable_commit(write(1)), Some((Index(5), write(2))));
         assert!(!changes.may_apply(Index(5), write(1)) && changes.may_apply(Index(5), write(2)));
-        assert_eq!(changes.first_undurable(write(2)), None);
+        assert_eq!(changes.first_with_undurable_commit(write(2)), None);
         changes.pop_applied();
         assert!(changes.may_apply(Index(5), write(0)));
     }
@@ -148,13 +163,13 @@ mod tests {
             Entry { data: batch.finish(), ..entry(index, false) }
         };
         let mut changes = changes(&[entry(4, false), raise(5, 3)]);
-        assert_eq!(changes.version(), Version(3));
+        assert_eq!(changes.highest_raised_version(), Version(3));
         changes.append(&[raise(6, 4)]);
-        assert_eq!(changes.version(), Version(4));
+        assert_eq!(changes.highest_raised_version(), Version(4));
         changes.append(&[entry(6, false)]);
-        assert_eq!(changes.version(), Version(3));
+        assert_eq!(changes.highest_raised_version(), Version(3));
         changes.append(&[entry(5, false)]);
-        assert_eq!(changes.version(), Version::default());
+        assert_eq!(changes.highest_raised_version(), Version::default());
     }
 
     #[test]

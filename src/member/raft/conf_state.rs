@@ -23,15 +23,21 @@ pub(super) fn snapshot_metadata(view: &View) -> SnapshotMetadata {
 /// The first change that `conf` needs to match the table of members, if any. raft-rs changes one member at a time.
 pub(super) fn next_change(members: &Members, conf: &ConfState) -> Option<ConfChangeV2> {
     let wanted = of_members(members);
-    let first_missing = |ids: &[u64], known: &[u64], change_type: ConfChangeType| {
-        let id = ids.iter().find(|id| !known.contains(id))?;
-        Some(change_of(change_type, *id))
+    let change_for_first_missing = |ids: &[u64], others: &[u64], change_type: ConfChangeType| {
+        let id = ids.iter().find(|id| !others.contains(id))?;
+        Some(single_change(change_type, *id))
     };
     let all_wanted = [&wanted.voters[..], &wanted.learners].concat();
-    let all = [&conf.voters[..], &conf.learners].concat();
-    first_missing(&wanted.voters, &conf.voters, ConfChangeType::AddNode)
-        .or_else(|| first_missing(&wanted.learners, &conf.learners, ConfChangeType::AddLearnerNode))
-        .or_else(|| first_missing(&all, &all_wanted, ConfChangeType::RemoveNode))
+    let all_current = [&conf.voters[..], &conf.learners].concat();
+    change_for_first_missing(&wanted.voters, &conf.voters, ConfChangeType::AddNode)
+        .or_else(|| {
+            change_for_first_missing(
+                &wanted.learners,
+                &conf.learners,
+                ConfChangeType::AddLearnerNode,
+            )
+        })
+        .or_else(|| change_for_first_missing(&all_current, &all_wanted, ConfChangeType::RemoveNode))
 }
 
 /// The `ConfChangeV2` with which a membership change is proposed. raft-rs uses it only to allow one pending change at a time: the
@@ -46,10 +52,10 @@ pub(super) fn proposed_change(command: &Command) -> Option<ConfChangeV2> {
         Command::MemberRemove(request) => (ConfChangeType::RemoveNode, request.id),
         _ => return None,
     };
-    Some(change_of(change_type, id))
+    Some(single_change(change_type, id))
 }
 
-fn change_of(change_type: ConfChangeType, node_id: u64) -> ConfChangeV2 {
+fn single_change(change_type: ConfChangeType, node_id: u64) -> ConfChangeV2 {
     let change = ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() };
     ConfChangeV2 { changes: vec![change].into(), ..ConfChangeV2::default() }
 }

@@ -68,12 +68,12 @@ pub struct Driver<D: Disk, P, R> {
     writer: LogWriter<D>,
     disks: Disks,
     state: AppliedState,
-    queue: ApplyQueue,
+    apply_queue: ApplyQueue,
     since_checkpoint: LogSinceCheckpoint,
     retention: Retention,
-    pending: PendingProposals<P>,
+    pending_proposals: PendingProposals<P>,
     reads: ReadIndex<R>,
-    changes: ClusterChanges,
+    cluster_changes: ClusterChanges,
     removal: Removal,
     election_timeout: ElectionTimeout,
     marking: Marking,
@@ -85,27 +85,27 @@ pub struct Driver<D: Disk, P, R> {
 fn replay_log<D: Disk>(
     entries: &LogEntries<'_, D>,
     committed: Index,
-    window_entries: usize,
+    window_entries_max: usize,
     window: &mut EntryWindow,
     store: &mut Store,
     observer: &mut Option<Box<dyn ApplyObserver>>,
 ) -> Result<usize, Fatal> {
-    let mut bytes = 0;
+    let mut loaded_bytes = 0;
     if let Some(observer) = observer {
-        replay::observe_applied(entries, store, observer.as_mut())?;
+        replay::report_earlier_entries(entries, store, observer.as_mut())?;
     }
     replay::replay(entries, Index(entries.last()), store, |store, entry| {
-        bytes += entry.data.len();
+        loaded_bytes += entry.data.len();
         window.append(std::slice::from_ref(&entry));
         if entry.index <= committed.0 {
             replay::apply(store, entry.clone())?;
-            replay::observe(store, &entry, observer);
+            replay::report_applied_entry(store, &entry, observer);
             // Drop applied entries from memory, except for the newest ones, which lagging followers may need.
-            window.shrink(store.applied(), window_entries, WINDOW_BYTES_MAX);
+            window.shrink(store.applied(), window_entries_max, WINDOW_BYTES_MAX);
         }
         Ok(())
     })?;
-    Ok(bytes)
+    Ok(loaded_bytes)
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
@@ -131,21 +131,22 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     ) -> Result<Self, Fatal> {
         let entries = log.entries();
         let mut hard_state = replay::hard_state(&entries, recovered.hard_state.as_deref(), &store)?;
-        let checkpoint = store.applied();
+        let checkpoint_index = store.applied();
         if !replay::follows(&entries, &store)? {
             // The member crashed just after it installed a snapshot, so its log is older than its store. Restart the log after
             // the snapshot's index. The next log write makes that restart durable.
             RarePath::LogOlderThanSnapshot.mark_if(recovered.last > 0);
-            log.restart(checkpoint.0);
+            log.restart(checkpoint_index.0);
         }
         let entries = log.entries();
-        let last = log.last_index();
+        let last_index = log.last_index();
+        // With `--force-new-cluster`, all durable entries are applied now, so that none can change the members afterwards.
         if options.force_new_cluster {
-            hard_state.commit = hard_state.commit.max(last);
+            hard_state.commit = hard_state.commit.max(last_index);
         }
-        let mut window = EntryWindow::new(checkpoint, store.term());
+        let mut window = EntryWindow::new(checkpoint_index, store.term());
         let committed = Index(hard_state.commit);
-        let bytes = replay_log(
+        let loaded_bytes = replay_log(
             &entries,
             committed,
             options.window_entries,
@@ -153,10 +154,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             &mut store,
             &mut observer,
         )?;
-        let log_size = LogSize { entries: last.saturating_sub(checkpoint.0), bytes };
-        let mut changes = ClusterChanges::default();
-        changes.append(&window.after(store.applied()));
-        let (stage, conf_state) = removal::at_start(options.member, &store);
+        let log_size =
+            LogSize { entries: last_index.saturating_sub(checkpoint_index.0), bytes: loaded_bytes };
+        let mut cluster_changes = ClusterChanges::default();
+        cluster_changes.append(&window.entries_after(store.applied()));
+        let (stage, conf_state) = removal::initial_stage_and_conf(options.member, &store);
         let writer = LogWriter::new(log, &hard_state);
         window.set_initial_state(hard_state, conf_state);
         let config = options.raft_config(store.applied());
@@ -165,18 +167,19 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             stage,
             last_leader: 0,
         };
-        let queue = ApplyQueue::new(Term(node.raw.raft.raft_log.last_term()), Index(last));
+        let apply_queue =
+            ApplyQueue::new(Term(node.raw.raft.raft_log.last_term()), Index(last_index));
         let mut driver = Self {
             node,
             writer,
             disks: Disks::default(),
             state: AppliedState::new(store, observer),
-            queue,
-            since_checkpoint: LogSinceCheckpoint::new(checkpoint.next(), log_size),
+            apply_queue,
+            since_checkpoint: LogSinceCheckpoint::new(checkpoint_index.next(), log_size),
             retention: Retention::new(options.window_entries),
-            pending: PendingProposals::new(options.member, options.start_id),
+            pending_proposals: PendingProposals::new(options.member, options.start_id),
             reads: ReadIndex::new(options.member, options.start_id, committed),
-            changes,
+            cluster_changes,
             removal: Removal::default(),
             election_timeout: ElectionTimeout::new(options),
             marking: Marking::new(options),
@@ -187,11 +190,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(driver)
     }
 
-    /// Makes `own`, this member, the cluster's only member at a start. It keeps its stored peer URLs. See
-    /// [`Store::force_new_cluster`].
+    /// Implements `--force-new-cluster` at a start: makes `own`, this member, the only member, with its stored peer URLs. The ids
+    /// of the new history are drawn from `random`. See [`Store::force_new_cluster`].
     pub fn force_new_cluster(&mut self, own: &Member, random: u64) -> Result<(), Fatal> {
-        let known = self.members().get(MemberId(own.id)).unwrap_or(own);
-        let own = Member { peer_ur_ls: known.peer_ur_ls.clone(), ..own.clone() };
+        let stored = self.members().get(MemberId(own.id)).unwrap_or(own);
+        let own = Member { peer_ur_ls: stored.peer_ur_ls.clone(), ..own.clone() };
         self.state.store_mut().force_new_cluster(&own, random)?;
         self.node.configure(self.state.store().members())?;
         self.node.stage = MembershipStage::Member;
@@ -201,22 +204,26 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Advances all timeouts by a tick. Returns the proposals that have timed out with an unknown outcome, and the reads whose
     /// read index request has timed out and must be repeated.
     pub fn tick(&mut self) -> (Vec<UnknownOutcome<P>>, Vec<R>) {
-        if !self.node.has_stopped() && !self.node.must_not_campaign() {
+        if !self.node.has_stopped() && !self.node.would_campaign_panic() {
+            // This ticks raft-rs, unless the disk stalls.
             self.disks.tick(
                 &mut self.node,
                 &self.writer,
                 &self.clock,
-                &self.leadership.surroundings.unreached,
+                &self.leadership.survey.unreached,
             );
-            self.mark_term();
+            // The tick may have won an election. A new leader puts a random number, its mark, into its term's first entry.
+            self.write_term_mark();
             let members = self.state.store().members();
-            self.leadership.tick(&mut self.node, &mut self.disks, members, self.clock.now);
+            // A leader transfers leadership if another voter is better suited.
+            self.leadership.tick(&mut self.node, &mut self.disks, members, self.clock.now_tick);
         }
         self.update_election_timeout();
-        let Clock { now, request_timeout, read_timeout } = &mut self.clock;
-        *now += 1;
-        let proposals = self.pending.expire(now.saturating_sub(*request_timeout));
-        (proposals, self.reads.expire(now.saturating_sub(*read_timeout)))
+        let Clock { now_tick, request_timeout_ticks, read_timeout_ticks } = &mut self.clock;
+        *now_tick += 1;
+        let expired_proposals =
+            self.pending_proposals.expire(now_tick.saturating_sub(*request_timeout_ticks));
+        (expired_proposals, self.reads.expire(now_tick.saturating_sub(*read_timeout_ticks)))
     }
 
     /// Handles a message of another member.
@@ -227,7 +234,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.has_stopped() {
             return Ok(());
         }
-        incoming::check_history(&message, &self.node)?;
+        incoming::check_log_agrees(&message, &self.node)?;
         if incoming::must_ignore(&message, &self.node, &self.writer) {
             return Ok(());
         }
@@ -240,8 +247,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.raw.raft.prs().conf().voters().contains(message.from) {
             self.removal.record_commit(Index(message.commit));
         }
+        // Step raft-rs. If the message wins an election, the new leader puts a random number, its mark, into its first entry.
         let stepped = unanswered::step(&mut self.node, message);
-        self.mark_term();
+        self.write_term_mark();
         self.update_election_timeout();
         match stepped {
             // A message of a removed member, or a proposal without a leader, is dropped. The sender's request times out.
@@ -258,8 +266,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Sets the state of this member and of its peers, by which a leader chooses its successor. Call it before a tick.
-    pub(crate) fn set_surroundings(&mut self, surroundings: PeerSurvey) {
-        self.leadership.surroundings = surroundings;
+    pub(crate) fn set_peer_survey(&mut self, survey: PeerSurvey) {
+        self.leadership.survey = survey;
     }
 
     /// The best voter for a leader that must go. `None` if none can take over, or this member does not lead.
@@ -276,7 +284,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub(crate) fn leave_now(&mut self) -> Vec<Message> {
         let mut output = DriverOutput::<P, R>::default();
         if self.node.is_leaving() {
-            self.retention.sort_messages(self.node.leave(), &self.state, &mut output);
+            self.retention.route_messages(self.node.leave(), &self.state, &mut output);
         }
         output.messages
     }
@@ -286,7 +294,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Adds the effects to `output`. Before the next call, the caller must take out its messages, snapshots and write.
     pub fn advance(&mut self, output: &mut DriverOutput<P, R>) -> Result<bool, Fatal> {
         let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
-        let can_apply = || self.queue.has_turn() && self.has_entry_to_apply();
+        let can_apply = || self.apply_queue.has_slice_budget() && self.has_entry_to_apply();
         if !has_ready && !can_apply() && !self.removal.may_leave(&self.node) {
             return Ok(false);
         }
@@ -296,13 +304,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         self.apply(output)?;
         if self.removal.may_leave(&self.node) {
-            self.retention.sort_messages(self.node.leave(), &self.state, output);
+            self.retention.route_messages(self.node.leave(), &self.state, output);
         }
-        let former = std::mem::replace(&mut self.node.last_leader, self.node.raw.raft.leader_id);
-        if former != self.node.last_leader && former != 0 {
+        let former_leader =
+            std::mem::replace(&mut self.node.last_leader, self.node.raw.raft.leader_id);
+        if former_leader != self.node.last_leader && former_leader != 0 {
             // Fail the unconfirmed reads, since the former leader will not respond. Proposals stay pending: the new leader has
             // their entries, or replaces them.
             output.failed_reads.extend(self.reads.take_unconfirmed());
+            // Stop keeping entries in memory for followers that got a snapshot from the former leader.
             self.retention.clear();
         }
         self.reads.release(self.state.store().applied(), &mut output.released_reads);
@@ -316,16 +326,16 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Handles one `Ready`: sends or holds its messages, begins its log write, and queues its committed entries.
     fn handle_ready(&mut self, output: &mut DriverOutput<P, R>) -> Result<(), Fatal> {
-        self.node.drop_former_snapshots();
+        self.node.drop_outdated_snapshot_messages();
         let mut ready = self.node.raw.ready();
         let mut messages = ready.take_messages();
         // Appends that only report the commit index ask for no acknowledgement, which saves the leader a wake-up.
-        unanswered::mark(&self.node, &mut messages);
-        let snapshot = ready.snapshot().get_metadata().index;
+        unanswered::mark_needless_responses(&self.node, &mut messages);
+        let snapshot_index = ready.snapshot().get_metadata().index;
         let applied = self.applied();
         assert!(
-            snapshot == 0 || snapshot == applied.0,
-            "invariant: raft-rs has installed snapshot {snapshot}, but the store is at {applied}"
+            snapshot_index == 0 || snapshot_index == applied.0,
+            "invariant: raft-rs has installed snapshot {snapshot_index}, but the store is at {applied}"
         );
         let entries = ready.take_entries();
         assert!(
@@ -333,12 +343,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             "invariant: entries up to {applied} are applied, and never replaced"
         );
         self.node.raw.mut_store().append(&entries);
-        self.changes.append(&entries);
-        let has_vote = ready.hs().is_some_and(|state| self.writer.set_hard_state(state));
+        self.cluster_changes.append(&entries);
+        let has_new_term_or_vote =
+            ready.hs().is_some_and(|state| self.writer.set_hard_state(state));
         let committed = self.node.committed();
+        // A new commit index alone is written only if it commits a membership change, which is applied after that write.
         let must_write = ready.must_sync()
-            || self.writer.has_unwritten_hard_state() && self.changes.needs_commit_write(committed);
-        output.write = self.writer.append(&entries, must_write, self.clock.now)?;
+            || self.writer.has_unwritten_hard_state()
+                && self.cluster_changes.needs_commit_write(committed);
+        output.write = self.writer.append(&entries, must_write, self.clock.now_tick)?;
         if let Some(write) = &output.write {
             self.since_checkpoint.size.add(entries.len() as u64, write.bytes);
         }
@@ -346,42 +359,53 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             entries.last().is_none_or(|last| last.index == self.writer.log.last_index()),
             "invariant: the log ends with the last entry of raft-rs"
         );
-        let newest = self.writer.newest();
-        self.changes.record_commit_write(committed, newest);
+        let newest_write = self.writer.newest_write();
+        self.cluster_changes.record_commit_write(committed, newest_write);
         // Some messages must wait for a write in flight: one with a new term or vote, or with the commit of a membership change.
         let barriers = Barriers {
-            vote: if has_vote { Some(newest) } else { self.writer.vote_in_flight() },
-            change: self.changes.first_undurable(self.writer.durable()),
+            vote_write: if has_new_term_or_vote {
+                Some(newest_write)
+            } else {
+                self.writer.vote_in_flight()
+            },
+            membership_commit: self
+                .cluster_changes
+                .first_with_undurable_commit(self.writer.durable_write()),
         };
-        let (held, messages): (Vec<_>, Vec<_>) =
-            messages.into_iter().partition(|message| barriers.of(message).is_some());
-        self.retention.sort_messages(messages, &self.state, output);
-        self.queue.extend(ready.take_committed_entries(), applied);
+        let (held_messages, messages): (Vec<_>, Vec<_>) =
+            messages.into_iter().partition(|message| barriers.awaited_write(message).is_some());
+        self.retention.route_messages(messages, &self.state, output);
+        self.apply_queue.extend(ready.take_committed_entries(), applied);
         for state in ready.take_read_states() {
             let index = Index(state.index);
-            if self.reads.is_of_other_cluster(&state.request_ctx, index) {
+            // If the read index is below the commit index with which this member started, the leader lacks committed entries.
+            if self.reads.is_below_commit_at_start(&state.request_ctx, index) {
                 let leader = self.node.leader().unwrap_or_default();
                 let index = state.index + 1;
                 return Err(Fatal::Diverged { leader, index, committed: committed.0 });
             }
             self.reads.confirm(&state.request_ctx, index);
         }
-        let number = ready.number();
-        let persisted = ready.take_persisted_messages();
+        let ready_number = ready.number();
+        let persisted_messages = ready.take_persisted_messages();
         self.node.raw.advance_append_async(ready);
+        // No write is in flight or begins, so the `Ready` is durable at once.
         if self.writer.is_idle() && output.write.is_none() {
-            assert!(held.is_empty(), "invariant: held messages wait for a write in flight");
-            self.node.raw.on_persist_ready(number);
-            self.retention.sort_messages(persisted, &self.state, output);
+            assert!(
+                held_messages.is_empty(),
+                "invariant: held messages wait for a write in flight"
+            );
+            self.node.raw.on_persist_ready(ready_number);
+            self.retention.route_messages(persisted_messages, &self.state, output);
             return Ok(());
         }
         // Some of a follower's messages need not wait for its disk, so that a slow disk does not delay reads on other members.
-        let (free, persisted) =
-            persisted.into_iter().partition(|message| barriers.lets_pass(message));
-        self.retention.sort_messages(free, &self.state, output);
-        self.writer.push_ready(number, has_vote, persisted);
-        for message in held {
-            self.writer.hold(barriers.of(&message).unwrap_or(newest), message);
+        let (sendable_now, persisted_messages) =
+            persisted_messages.into_iter().partition(|message| barriers.may_send_now(message));
+        self.retention.route_messages(sendable_now, &self.state, output);
+        self.writer.push_ready(ready_number, has_new_term_or_vote, persisted_messages);
+        for message in held_messages {
+            self.writer.hold(barriers.awaited_write(&message).unwrap_or(newest_write), message);
         }
         Ok(())
     }
@@ -389,7 +413,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Once the log is idle, returns the write of a [sync marker](Log::sync_marker), so that damage to the last entry is not
     /// taken for a torn write. Call this after each tick, and run the result like any other log write.
     pub(crate) fn write_sync_marker(&mut self) -> Option<PendingLogWrite> {
-        self.writer.write_sync_marker(self.clock.now)
+        self.writer.write_sync_marker(self.clock.now_tick)
     }
 
     /// Records a completed log write, and returns the messages that waited for it. Call [`Driver::advance`] next.
@@ -406,10 +430,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         messages
     }
 
-    /// Publishes the applied changes for readers, and returns the newest view.
+    /// Publishes the applied changes for readers, and returns the newest view, an immutable snapshot of the store.
     pub fn publish(&mut self) -> View {
         let has_changed = self.state.publish();
-        self.changes.forget_marks(self.published().applied());
+        self.cluster_changes.forget_applied_marks(self.published().applied());
         // A follower that lags too far gets the newest view as its snapshot.
         if has_changed && !self.node.is_alone() {
             let snapshot = conf_state::snapshot_metadata(self.published());
@@ -420,7 +444,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// The marks of the log's entries after the published view.
     pub fn unapplied_marks(&self) -> Arc<[Mark]> {
-        self.changes.marks()
+        self.cluster_changes.marks()
     }
 
     /// The newest published view.

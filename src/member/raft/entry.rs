@@ -60,6 +60,7 @@ pub fn of_batch(index: u64, term: u64, batch: Bytes) -> Result<Entry, DecodeErro
     Ok(Entry {
         entry_type: EntryType::EntryConfChangeV2,
         data: change.write_to_bytes().expect("invariant: it has no required fields").into(),
+        // The change's batch follows the proposal id in `context`. An id of zeros belongs to no proposal.
         context: [&[0; ProposalId::BYTES][..], &batch[..]].concat().into(),
         ..entry
     })
@@ -81,7 +82,8 @@ pub fn encode_head(entry: &Entry) -> Vec<u8> {
     head
 }
 
-/// Decodes an entry from its payload in the log.
+/// Decodes an entry from its payload in the log. The payload has the term, the kind, the context's length, the context and the
+/// data.
 pub fn decode(index: u64, payload: impl Into<Bytes>) -> Result<Entry, MalformedRecord> {
     let mut payload: Bytes = payload.into();
     let malformed = |what| MalformedRecord { index, what, is_newer: false };
@@ -112,6 +114,8 @@ pub fn encode_hard_state(state: &HardState) -> [u8; HARD_STATE_BYTES] {
     numbers.as_flattened().try_into().expect("invariant: three numbers")
 }
 
+/// Decodes a hard state from the log: term, vote and commit index, each a little-endian `u64`. In an error, index 0 means the
+/// hard state.
 pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
     let malformed = |what| MalformedRecord { index: 0, what, is_newer: false };
     let (&[term, vote, commit], []) = bytes.as_chunks() else {
@@ -138,36 +142,38 @@ pub async fn write_log<D: Disk>(
     hard_state: &HardState,
     payloads: &[[&[u8]; 2]],
 ) -> Result<(), String> {
-    let text = |error: &dyn std::error::Error| error.to_string();
-    let (mut log, _) = Log::open(disk, options).await.map_err(|error| text(&error))?;
+    let to_text = |error: &dyn std::error::Error| error.to_string();
+    let (mut log, _) = Log::open(disk, options).await.map_err(|error| to_text(&error))?;
     log.restart(base.0);
     let hard_state = encode_hard_state(hard_state);
     let numbered = (base.0 + 1..).zip(payloads);
     let records: Vec<_> =
         numbered.map(|(index, &payload)| urd_wal::NewEntry { index, payload }).collect();
-    let mut rest = &records[..];
+    let mut unwritten = &records[..];
     let bytes_max = WRITE_BYTES.min(log.append_bytes_max());
     loop {
-        let mut bytes = 0;
-        let fitting = rest.iter().take_while(|record| {
-            bytes += urd_wal::ENTRY_BYTES + record.payload[0].len() + record.payload[1].len();
-            bytes <= bytes_max
+        let mut write_bytes = 0;
+        let fitting = unwritten.iter().take_while(|record| {
+            write_bytes += urd_wal::ENTRY_BYTES + record.payload[0].len() + record.payload[1].len();
+            write_bytes <= bytes_max
         });
-        let (next, later) = rest.split_at(fitting.count().max(1).min(rest.len()));
-        match log.append(Some(&hard_state), next) {
+        let (this_write, later_records) =
+            unwritten.split_at(fitting.count().max(1).min(unwritten.len()));
+        match log.append(Some(&hard_state), this_write) {
+            // The log needs its next segment first. Prepare it, and try the same records again.
             Err(AppendError::NotReady) => {
-                let prepare = log.prepare().ok_or_else(|| text(&AppendError::NotReady))?;
-                log.prepared(prepare.run().await).map_err(|error| text(&error))?;
+                let preparation = log.prepare().ok_or_else(|| to_text(&AppendError::NotReady))?;
+                log.prepared(preparation.run().await).map_err(|error| to_text(&error))?;
                 continue;
             }
             write => {
-                let written = write.map_err(|error| text(&error))?.done.await;
-                log.completed(written.map_err(|error| text(&error))?);
+                let written = write.map_err(|error| to_text(&error))?.done.await;
+                log.completed(written.map_err(|error| to_text(&error))?);
             }
         }
-        rest = later;
-        if rest.is_empty() {
-            return log.close().await.map_err(|error| text(&error));
+        unwritten = later_records;
+        if unwritten.is_empty() {
+            return log.close().await.map_err(|error| to_text(&error));
         }
     }
 }

@@ -17,7 +17,7 @@ use urd_store::members::{Members, is_started};
 pub(crate) struct PeerStatus {
     pub(crate) member: MemberId,
     /// How long the member has been connected to the leader. `None` while it is disconnected.
-    pub(crate) connected: Option<Duration>,
+    pub(crate) connected_for: Option<Duration>,
     /// Last entry known to be the same in the member's log and the leader's.
     pub(crate) matched: Index,
 }
@@ -26,14 +26,14 @@ pub(crate) struct PeerStatus {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReconfigCheck<'a> {
     /// The id of the leader, which runs the check.
-    pub(crate) own: MemberId,
+    pub(crate) leader: MemberId,
     /// Last durable entry in the leader's log.
-    pub(crate) own_matched: Index,
+    pub(crate) leader_matched: Index,
     pub(crate) members: &'a Members,
     /// The other members. Missing ones count as not connected.
     pub(crate) peers: &'a [PeerStatus],
     /// Whether changes that endanger the quorum are refused (`--strict-reconfig-check`).
-    pub(crate) strict: bool,
+    pub(crate) is_strict: bool,
 }
 
 impl ReconfigCheck<'_> {
@@ -45,24 +45,24 @@ impl ReconfigCheck<'_> {
         match change {
             // The learner that takes a member's place does not count for the quorum.
             Command::MemberAdd(request) if request.replaces != 0 => {
-                self.may_remove(MemberId(request.replaces))
+                self.check_remove(MemberId(request.replaces))
             }
-            Command::MemberAdd(request) => self.may_add(request.is_learner),
-            Command::MemberRemove(request) => self.may_remove(MemberId(request.id)),
-            Command::MemberPromote(request) => self.may_promote(MemberId(request.id)),
+            Command::MemberAdd(request) => self.check_add(request.is_learner),
+            Command::MemberRemove(request) => self.check_remove(MemberId(request.id)),
+            Command::MemberPromote(request) => self.check_promote(MemberId(request.id)),
             _ => Ok(()),
         }
     }
 
     /// etcd's `--strict-reconfig-check` for a new member: the enlarged cluster must have a quorum without it.
-    fn may_add(&self, is_learner: bool) -> Result<(), Unavailable> {
-        if !self.strict {
+    fn check_add(&self, is_learner: bool) -> Result<(), Unavailable> {
+        if !self.is_strict {
             return Ok(());
         }
-        let (voters, started) = self.count(None);
+        let (voters, started_voters) = self.count_voters_and_started(None);
         // A sole member may add a second one, although that one has not started yet.
-        let is_second = voters == 1 && started == 1;
-        if !is_learner && !is_second && started < quorum(voters + 1) {
+        let adds_second_member = voters == 1 && started_voters == 1;
+        if !is_learner && !adds_second_member && started_voters < quorum(voters + 1) {
             return Err(Unavailable::NotEnoughStarted);
         }
         // The connected voters alone must be a quorum of the enlarged cluster, since the new member may be down at first. A sole
@@ -74,16 +74,17 @@ impl ReconfigCheck<'_> {
     }
 
     /// etcd's `--strict-reconfig-check` for a removal: the remaining voters must have a quorum.
-    fn may_remove(&self, id: MemberId) -> Result<(), Unavailable> {
-        if !self.strict || self.members.is_learner(id) {
+    fn check_remove(&self, id: MemberId) -> Result<(), Unavailable> {
+        if !self.is_strict || self.members.is_learner(id) {
             return Ok(());
         }
-        let (left, started) = self.count(Some(id));
-        if started < quorum(left) {
+        let (remaining_voters, started_voters) = self.count_voters_and_started(Some(id));
+        if started_voters < quorum(remaining_voters) {
             return Err(Unavailable::NotEnoughStarted);
         }
         // A member that is down may be removed without a count of the connected voters, since their number stays the same.
-        let is_down = id != self.own && self.peer(id).is_none_or(|peer| peer.connected.is_none());
+        let is_down =
+            id != self.leader && self.peer(id).is_none_or(|peer| peer.connected_for.is_none());
         let voters = self.members.voters().count();
         // The 2 is one for the removed member, which is counted as connected, and one for the vote above half of the rest.
         if !is_down && self.connected_voters() < 2 + voters.saturating_sub(1) / 2 {
@@ -92,26 +93,28 @@ impl ReconfigCheck<'_> {
         Ok(())
     }
 
-    fn may_promote(&self, id: MemberId) -> Result<(), Unavailable> {
+    /// Checks that the learner `id` has caught up with the leader's log and, with `--strict-reconfig-check`, that the enlarged
+    /// cluster has a quorum of started voters.
+    fn check_promote(&self, id: MemberId) -> Result<(), Unavailable> {
         // Only a learner's progress is checked. The promotion of any other id fails when it is applied.
         if self.members.is_learner(id) {
-            let matched = self.peer(id).map_or(0, |peer| peer.matched.0);
-            let is_lagging = u128::from(matched) * 100
-                < u128::from(self.own_matched.0) * u128::from(limits::LEARNER_READY_PERCENT);
+            let learner_matched = self.peer(id).map_or(0, |peer| peer.matched.0);
+            let is_lagging = u128::from(learner_matched) * 100
+                < u128::from(self.leader_matched.0) * u128::from(limits::LEARNER_READY_PERCENT);
             if is_lagging {
                 return Err(Unavailable::LearnerNotReady);
             }
         }
-        let (voters, started) = self.count(None);
+        let (voters, started_voters) = self.count_voters_and_started(None);
         // Started voters must be a quorum after the promotion. Each `+ 1` is the promoted learner, which counts as started.
-        if self.strict && started + 1 < quorum(voters + 1) {
+        if self.is_strict && started_voters + 1 < quorum(voters + 1) {
             return Err(Unavailable::NotEnoughStarted);
         }
         Ok(())
     }
 
     /// Returns `(voters, voters that have ever started)`. The member `without` is left out of both counts.
-    fn count(&self, without: Option<MemberId>) -> (usize, usize) {
+    fn count_voters_and_started(&self, without: Option<MemberId>) -> (usize, usize) {
         let counted =
             || self.members.voters().filter(move |voter| Some(MemberId(voter.id)) != without);
         (counted().count(), counted().filter(|voter| is_started(voter)).count())
@@ -120,8 +123,9 @@ impl ReconfigCheck<'_> {
     /// The number of voters that have been connected to the leader for at least `HEALTH_INTERVAL`, including the leader itself.
     fn connected_voters(&self) -> usize {
         let is_connected = |id: MemberId| {
-            let connected = self.peer(id).and_then(|peer| peer.connected);
-            id == self.own || connected.is_some_and(|since| since >= limits::HEALTH_INTERVAL)
+            let connected_for = self.peer(id).and_then(|peer| peer.connected_for);
+            id == self.leader
+                || connected_for.is_some_and(|duration| duration >= limits::HEALTH_INTERVAL)
         };
         self.members.voter_ids().filter(|id| is_connected(*id)).count()
     }
@@ -184,18 +188,18 @@ mod tests {
         let store = members(of);
         let peers = connected.iter().zip(2..).map(|(&connected, id)| PeerStatus {
             member: MemberId(id),
-            connected,
+            connected_for: connected,
             matched: Index(if connected.is_some() { 100 } else { 0 }),
         });
         let peers: Vec<PeerStatus> = peers.collect();
         let strict = ReconfigCheck {
-            own: MemberId(1),
-            own_matched: Index(100),
+            leader: MemberId(1),
+            leader_matched: Index(100),
             members: store.members(),
             peers: &peers,
-            strict: true,
+            is_strict: true,
         };
-        let lax = ReconfigCheck { strict: false, ..strict };
+        let lax = ReconfigCheck { is_strict: false, ..strict };
         if !matches!(change, Command::MemberPromote(_)) {
             assert_eq!(lax.check(change), Ok(()), "a check that is not strict");
         }
@@ -291,13 +295,17 @@ mod tests {
         let store = members(&[VOTER, LEARNER]);
         for (matched, outcome) in [(89, NOT_READY), (90, Ok(()))] {
             let connected = LONG;
-            let peers = [PeerStatus { member: MemberId(2), connected, matched: Index(matched) }];
+            let peers = [PeerStatus {
+                member: MemberId(2),
+                connected_for: connected,
+                matched: Index(matched),
+            }];
             let lax = ReconfigCheck {
-                own: MemberId(1),
-                own_matched: Index(100),
+                leader: MemberId(1),
+                leader_matched: Index(100),
                 members: store.members(),
                 peers: &peers,
-                strict: false,
+                is_strict: false,
             };
             assert_eq!(lax.check(&promote(2)), outcome, "{matched}");
         }

@@ -23,7 +23,7 @@ pub fn decode(body: &Bytes, from: MemberId, to: MemberId) -> Result<Option<Messa
         Err(ProtobufError::WireError(WireError::InvalidEnumValue(_))) => return Ok(None),
         Err(_) => return Err(Invalid("not a raft message")),
     };
-    check_ends(&message, from, to)?;
+    check_sender_and_receiver(&message, from, to)?;
     if message.get_msg_type() == MessageType::MsgSnapshot {
         return Err(Invalid("a snapshot message without its snapshot"));
     }
@@ -47,7 +47,7 @@ pub fn read_snapshot_message(
 ) -> Result<Message, Invalid> {
     let message: Message =
         protobuf::Message::parse_from_bytes(header).map_err(|_| Invalid("not a raft message"))?;
-    check_ends(&message, from, to)?;
+    check_sender_and_receiver(&message, from, to)?;
     let metadata = message.get_snapshot().get_metadata();
     let is_valid = message.get_msg_type() == MessageType::MsgSnapshot
         && metadata.index > 0
@@ -61,7 +61,11 @@ pub fn read_snapshot_message(
     Ok(message)
 }
 
-fn check_ends(message: &Message, from: MemberId, to: MemberId) -> Result<(), Invalid> {
+fn check_sender_and_receiver(
+    message: &Message,
+    from: MemberId,
+    to: MemberId,
+) -> Result<(), Invalid> {
     if message.from == from.0 && message.to == to.0 {
         return Ok(());
     }
@@ -71,12 +75,12 @@ fn check_ends(message: &Message, from: MemberId, to: MemberId) -> Result<(), Inv
 /// Whether `conf` has a voter, no id twice or 0, and is not joint: members change one at a time.
 fn is_valid_conf(conf: &ConfState) -> bool {
     let mut ids = [&conf.voters[..], &conf.learners].concat();
-    let count = ids.len();
+    let listed_ids = ids.len();
     ids.sort_unstable();
     ids.dedup();
     let is_joint =
         !conf.voters_outgoing.is_empty() || !conf.learners_next.is_empty() || conf.auto_leave;
-    !conf.voters.is_empty() && ids.len() == count && !ids.contains(&0) && !is_joint
+    !conf.voters.is_empty() && ids.len() == listed_ids && !ids.contains(&0) && !is_joint
 }
 
 /// Refuses a peer's message that no correct member sends. raft-rs trusts its messages, and may panic on such a one.
@@ -141,8 +145,8 @@ fn check_numbers(message: &Message) -> Result<(), Invalid> {
         metadata.index,
         metadata.term,
     ];
-    let of_entries = message.entries.iter().flat_map(|entry| [entry.index, entry.term]);
-    if numbers.into_iter().chain(of_entries).any(|number| number > RECEIVED_NUMBER_MAX) {
+    let entry_numbers = message.entries.iter().flat_map(|entry| [entry.index, entry.term]);
+    if numbers.into_iter().chain(entry_numbers).any(|number| number > RECEIVED_NUMBER_MAX) {
         return Err(Invalid("a message with a number out of range"));
     }
     Ok(())
@@ -155,8 +159,8 @@ fn check_append(message: &Message) -> Result<(), Invalid> {
     if !has_term || message.log_term > message.term {
         return Err(Invalid("an append after an entry without a valid term"));
     }
-    let follows = message.entries.iter().zip(message.index + 1..);
-    if !follows.into_iter().all(|(entry, index)| entry.index == index) {
+    let with_expected_index = message.entries.iter().zip(message.index + 1..);
+    if !with_expected_index.into_iter().all(|(entry, index)| entry.index == index) {
         return Err(Invalid("an append with a gap between entries"));
     }
     // Refuse an entry of term 0: raft-rs gives missing entries that term, and would skip the entry as already appended.

@@ -11,7 +11,7 @@
 //! 2. New entries are added to the `window`, from which raft-rs reads them back. Hard state and entries become one write
 //!    to the log.
 //! 3. Committed entries are queued. They are durable on a quorum and in this member's log. While a write is late, the caller
-//!    may also queue those that are only durable elsewhere (`Driver::queue_undurable`).
+//!    may also queue those that are only durable elsewhere (`Driver::queue_committed_undurable`).
 //! 4. `advance_append_async()` ends the `Ready`. The next one may follow while several writes are in flight.
 //! 5. Queued entries are applied in order. The caller can hold them back with `ApplyQueue::set_limit`, for example to
 //!    prefetch the pages that they need. This does not delay commits.

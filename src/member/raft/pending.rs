@@ -47,7 +47,7 @@ impl ProposalId {
 }
 
 /// The encoded membership change that follows the proposal id in a raft entry's `context`. `None` if nothing follows.
-pub(crate) fn change_batch(context: &Bytes) -> Option<Bytes> {
+pub(crate) fn batch_in_context(context: &Bytes) -> Option<Bytes> {
     if context.len() <= ProposalId::BYTES {
         return None;
     }
@@ -69,16 +69,16 @@ pub(super) struct PendingProposals<P> {
 #[derive(Debug)]
 struct Waiting<P> {
     /// The tick at which the proposal was made.
-    tick: u64,
+    proposed_tick: u64,
     term: Term,
     /// Whether only the leader of `term` may append the proposal. If that leader did not, it is safe to propose it again.
-    is_bound: bool,
+    is_bound_to_term: bool,
     proposal: P,
 }
 
 /// Proposals of former terms that have no outcome.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct FormerTerms<P> {
+pub(super) struct FormerTermProposals<P> {
     /// Proposals that were not applied, and never will be.
     pub(super) not_applied: Vec<P>,
     pub(super) unknown: Vec<UnknownOutcome<P>>,
@@ -96,13 +96,14 @@ impl<P> PendingProposals<P> {
         self.last_id
     }
 
-    /// Adds a proposal, made at `tick` in `term`. `id` must be the newest. `is_bound`: only that term's leader may append it.
+    /// Adds a proposal, made at `tick` in `term`. `id` must be the newest. `is_bound_to_term`: only that term's leader
+    /// may append it.
     pub(super) fn insert(
         &mut self,
         id: ProposalId,
         tick: u64,
         term: Term,
-        is_bound: bool,
+        is_bound_to_term: bool,
         proposal: P,
     ) {
         assert_eq!(
@@ -110,10 +111,13 @@ impl<P> PendingProposals<P> {
             "invariant: proposals are added in the order of their ids"
         );
         debug_assert!(
-            self.waiting.last_key_value().is_none_or(|(_, it)| it.tick <= tick && it.term <= term),
+            self.waiting
+                .last_key_value()
+                .is_none_or(|(_, it)| it.proposed_tick <= tick && it.term <= term),
             "invariant: ticks and terms of proposals never decrease"
         );
-        self.waiting.insert(id.sequence, Waiting { tick, term, is_bound, proposal });
+        self.waiting
+            .insert(id.sequence, Waiting { proposed_tick: tick, term, is_bound_to_term, proposal });
     }
 
     /// Removes and returns the proposal whose id is in `context`, if this member waits for it.
@@ -129,26 +133,27 @@ impl<P> PendingProposals<P> {
         self.waiting.values().next().map(|waiting| &waiting.proposal)
     }
 
-    /// Gives up on proposals made before `tick`.
-    pub(super) fn expire(&mut self, tick: u64) -> Vec<UnknownOutcome<P>> {
+    /// Removes the proposals made before `cutoff_tick`, and returns them as timed out. They may still be applied.
+    pub(super) fn expire(&mut self, cutoff_tick: u64) -> Vec<UnknownOutcome<P>> {
         let mut expired = Vec::new();
-        while let Some(first) = self.waiting.first_entry()
-            && first.get().tick < tick
+        while let Some(oldest) = self.waiting.first_entry()
+            && oldest.get().proposed_tick < cutoff_tick
         {
-            expired.push((Unavailable::TimedOut, first.remove().proposal));
+            expired.push((Unavailable::TimedOut, oldest.remove().proposal));
         }
         expired
     }
 
-    /// Removes the proposals of terms before `term`. Call it once an entry of `term` is applied.
-    pub(super) fn end_former_terms(&mut self, term: Term) -> FormerTerms<P> {
-        let mut former = FormerTerms { not_applied: Vec::new(), unknown: Vec::new() };
-        while let Some(first) = self.waiting.first_entry()
-            && first.get().term < term
+    /// Removes the proposals of terms before `term`. Call it once an entry of `term` is applied. A proposal that only its term's
+    /// leader could append will never be applied. The outcome of any other is unknown.
+    pub(super) fn end_former_terms(&mut self, term: Term) -> FormerTermProposals<P> {
+        let mut former = FormerTermProposals { not_applied: Vec::new(), unknown: Vec::new() };
+        while let Some(oldest) = self.waiting.first_entry()
+            && oldest.get().term < term
         {
-            let Waiting { is_bound, proposal, .. } = first.remove();
-            RarePath::UnknownOutcome.mark_if(!is_bound);
-            match is_bound {
+            let Waiting { is_bound_to_term, proposal, .. } = oldest.remove();
+            RarePath::UnknownOutcome.mark_if(!is_bound_to_term);
+            match is_bound_to_term {
                 true => former.not_applied.push(proposal),
                 false => former.unknown.push((Unavailable::LeaderFailed, proposal)),
             }
@@ -157,9 +162,9 @@ impl<P> PendingProposals<P> {
     }
 
     /// Keeps all waiting proposals from being proposed again: an installed snapshot may contain their entries.
-    pub(super) fn unbind_all(&mut self) {
+    pub(super) fn forbid_repeating_all(&mut self) {
         for waiting in self.waiting.values_mut() {
-            waiting.is_bound = false;
+            waiting.is_bound_to_term = false;
         }
     }
 
@@ -243,16 +248,16 @@ mod tests {
     #[test]
     fn bound_proposals_of_former_terms_were_not_applied_unless_a_snapshot_may_have_them() {
         let mut pending = PendingProposals::new(MemberId(7), 3);
-        for (proposal, is_bound) in [("a", true), ("b", false), ("c", true)] {
+        for (proposal, is_bound_to_term) in [("a", true), ("b", false), ("c", true)] {
             let id = pending.next_id();
-            pending.insert(id, 1, Term(1), is_bound, proposal);
+            pending.insert(id, 1, Term(1), is_bound_to_term, proposal);
         }
         let former = pending.end_former_terms(Term(2));
         assert_eq!((former.not_applied, former.unknown.len()), (vec!["a", "c"], 1));
 
         let id = pending.next_id();
         pending.insert(id, 2, Term(2), true, "d");
-        pending.unbind_all();
+        pending.forbid_repeating_all();
         assert_eq!(pending.end_former_terms(Term(3)).unknown, [(LeaderFailed, "d")]);
     }
 

@@ -18,10 +18,10 @@ pub(super) struct ReadIndex<R> {
     member: MemberId,
     start_id: u64,
     /// The commit index when this member started. A leader that reports a lower read index belongs to another cluster.
-    floor: Index,
+    commit_at_start: Index,
     last_sequence: u64,
     /// Unconfirmed read index requests, oldest first.
-    requests: VecDeque<Unconfirmed<R>>,
+    unconfirmed: VecDeque<Unconfirmed<R>>,
     /// Reads whose index is confirmed, but not applied yet.
     confirmed: VecDeque<(Index, R)>,
 }
@@ -30,16 +30,16 @@ pub(super) struct ReadIndex<R> {
 struct Unconfirmed<R> {
     context: Vec<u8>,
     /// The raft tick at which the read index was requested, for the timeout.
-    tick: u64,
+    requested_tick: u64,
     readers: Vec<R>,
 }
 
 impl<R> ReadIndex<R> {
-    /// An empty queue of reads. `start_id` must differ at each start of this member. `floor` is the commit index at the start.
-    pub(super) fn new(member: MemberId, start_id: u64, floor: Index) -> Self {
-        let requests = VecDeque::new();
+    /// An empty queue of reads. `start_id` must differ at each start of this member, so that no request's context is used twice.
+    pub(super) fn new(member: MemberId, start_id: u64, commit_at_start: Index) -> Self {
+        let unconfirmed = VecDeque::new();
         let confirmed = VecDeque::new();
-        Self { member, start_id, floor, last_sequence: 0, requests, confirmed }
+        Self { member, start_id, commit_at_start, last_sequence: 0, unconfirmed, confirmed }
     }
 
     /// Registers one read index request for all `readers`, made at `tick`. Returns the unique context to pass to raft-rs.
@@ -47,26 +47,31 @@ impl<R> ReadIndex<R> {
         self.last_sequence += 1;
         let numbers = [self.member.0, self.start_id, self.last_sequence];
         let context = numbers.map(u64::to_le_bytes).concat();
-        self.requests.push_back(Unconfirmed { context: context.clone(), tick, readers });
+        self.unconfirmed.push_back(Unconfirmed {
+            context: context.clone(),
+            requested_tick: tick,
+            readers,
+        });
         context
     }
 
     /// Whether the read index `index` shows that the leader lacks committed entries, as in a new cluster with the same ids.
-    pub(super) fn is_of_other_cluster(&self, context: &[u8], index: Index) -> bool {
-        index < self.floor && self.requests.iter().any(|request| request.context == context)
+    pub(super) fn is_below_commit_at_start(&self, context: &[u8], index: Index) -> bool {
+        index < self.commit_at_start
+            && self.unconfirmed.iter().any(|request| request.context == context)
     }
 
     /// Gives the read index `index` to the request with `context`, and to all earlier requests. Ignores an unknown context.
     pub(super) fn confirm(&mut self, context: &[u8], index: Index) {
-        let position = self.requests.iter().position(|request| request.context == context);
+        let position = self.unconfirmed.iter().position(|request| request.context == context);
         let Some(position) = position else { return };
-        let readers = self.requests.drain(..=position).flat_map(|request| request.readers);
+        let readers = self.unconfirmed.drain(..=position).flat_map(|request| request.readers);
         self.confirmed.extend(readers.map(|reader| (index, reader)));
     }
 
     pub(super) fn oldest(&self) -> Option<&R> {
         let confirmed = self.confirmed.front().map(|(_, reader)| reader);
-        confirmed.or_else(|| self.requests.front()?.readers.first())
+        confirmed.or_else(|| self.unconfirmed.front()?.readers.first())
     }
 
     /// Moves the reads whose read index is applied to `released`.
@@ -76,10 +81,12 @@ impl<R> ReadIndex<R> {
         }
     }
 
-    /// Drops the unconfirmed read index requests made before `tick`. Returns their readers, which need a new request.
-    pub(super) fn expire(&mut self, tick: u64) -> Vec<R> {
+    /// Drops the unconfirmed read index requests made before `cutoff_tick`. Returns their readers, which need a new request.
+    pub(super) fn expire(&mut self, cutoff_tick: u64) -> Vec<R> {
         let mut readers = Vec::new();
-        while let Some(request) = self.requests.pop_front_if(|request| request.tick < tick) {
+        while let Some(request) =
+            self.unconfirmed.pop_front_if(|request| request.requested_tick < cutoff_tick)
+        {
             readers.extend(request.readers);
         }
         readers
@@ -87,7 +94,7 @@ impl<R> ReadIndex<R> {
 
     /// Returns the readers of all unconfirmed requests, for a new request: the leader has changed.
     pub(super) fn take_unconfirmed(&mut self) -> Vec<R> {
-        self.requests.drain(..).flat_map(|request| request.readers).collect()
+        self.unconfirmed.drain(..).flat_map(|request| request.readers).collect()
     }
 }
 

@@ -18,12 +18,12 @@ use super::conf_state;
 /// # Errors
 /// The reason why the snapshot must not be installed.
 pub(crate) async fn verify<D: Disk>(
-    incoming: &StagedStore<D>,
+    staged: &StagedStore<D>,
     announcement: &Message,
 ) -> Result<(), String> {
     let metadata = announcement.get_snapshot().get_metadata();
     let announced = Stamp { index: Index(metadata.index), term: Term(metadata.term) };
-    let engine = incoming.open_staged().await.map_err(|error| error.to_string())?;
+    let engine = staged.open_staged().await.map_err(|error| error.to_string())?;
     let store = Store::open(engine).map_err(|fault| fault.to_string())?;
     let view = store.view();
     if view.stamp() != announced {
@@ -35,6 +35,7 @@ pub(crate) async fn verify<D: Disk>(
     if conf_state::of_members(store.members()) != *metadata.get_conf_state() {
         return Err("its members differ from the announced ones".to_owned());
     }
-    let checked = incoming.disk().compute(move || store::check_records(&view)).await;
+    // Read every record now: a damaged one would end the member after the installation, which cannot be undone.
+    let checked = staged.disk().compute(move || store::check_records(&view)).await;
     checked.map_err(|fault| fault.to_string())
 }

@@ -17,12 +17,12 @@ use urd_wal::disk::ReadDisk;
 
 use super::entry;
 use super::fatal::{Fatal, InvalidEntry};
-use super::pending::{ProposalId, change_batch};
+use super::pending::{ProposalId, batch_in_context};
 
 /// Bytes of the log that a replay reads at once.
 const REPLAY_BYTES: usize = 4 << 20;
 /// Bytes of log entries for which a replay prefetches the store's pages at once: about 20 MB of pages if all are small puts.
-const LOT_BYTES: usize = 512 << 10;
+const GROUP_BYTES: usize = 512 << 10;
 
 /// Whether the log continues the store: it contains the store's last applied entry, or begins after it.
 ///
@@ -58,21 +58,24 @@ pub fn hard_state<D: ReadDisk>(
     let mut hard_state = recorded.map(entry::decode_hard_state).transpose()?.unwrap_or_default();
     let first = entries.first();
     let last = entries.last();
-    let gap = |what, found| Fatal::Gap { first, last, what, found };
+    let gap_error = |what, found| Fatal::Gap { first, last, what, found };
     let applied = store.applied().0;
     // Part of the log is lost if it has no hard state although the store has applied entries, or begins after `applied + 1`.
-    let is_missing = recorded.is_none() && applied > FIRST_INDEX.0;
-    if is_missing || (last > 0 && first > applied + 1) {
-        return Err(gap("the last applied entry", applied));
+    let lacks_hard_state = recorded.is_none() && applied > FIRST_INDEX.0;
+    if lacks_hard_state || (last > 0 && first > applied + 1) {
+        return Err(gap_error("the last applied entry", applied));
     }
     // Raise the commit index to the checkpoint's index, which can be higher: a new commit index alone is not written to the log.
-    let committed = hard_state.commit;
-    hard_state.commit = committed.max(applied);
-    let last = if follows(entries, store)? { last.max(applied) } else { applied };
+    let recorded_commit = hard_state.commit;
+    hard_state.commit = recorded_commit.max(applied);
+    // A log that does not continue the store is older than an installed snapshot, and none of its entries count.
+    let last_usable = if follows(entries, store)? { last.max(applied) } else { applied };
     // The commit index must be in the log or the store. If the log conflicts with the store, its conflicting entries must not be
     // committed: committed entries are the same on all members.
-    if hard_state.commit > last || (last < entries.last() && committed >= applied) {
-        return Err(gap("the commit index", committed));
+    if hard_state.commit > last_usable
+        || (last_usable < entries.last() && recorded_commit >= applied)
+    {
+        return Err(gap_error("the commit index", recorded_commit));
     }
     if hard_state.term < store.term().0 {
         hard_state.term = store.term().0;
@@ -105,52 +108,56 @@ pub fn replay_all<D: ReadDisk>(
     Ok(())
 }
 
-/// Calls `take` for each log entry that `store` has not applied yet, up to index `last`.
+/// Calls `handle_entry` for each log entry that `store` has not applied yet, up to `last_index`.
 ///
-/// While `take` gets one group of entries, another thread prefetches the store's pages for the next group. The kernel's
+/// While `handle_entry` gets one group of entries, another thread prefetches the store's pages for the next group. The kernel's
 /// readahead is off meanwhile: if the store is larger than the memory, it would evict the prefetched pages.
 pub(super) fn replay<D: ReadDisk>(
     entries: &LogEntries<'_, D>,
-    last: Index,
+    last_index: Index,
     store: &mut Store,
-    mut take: impl FnMut(&mut Store, Entry) -> Result<(), Fatal>,
+    mut handle_entry: impl FnMut(&mut Store, Entry) -> Result<(), Fatal>,
 ) -> Result<(), Fatal> {
     let view = store.view();
-    let first = store.applied().0 + 1;
+    let first_index = store.applied().0 + 1;
     view.expect_scattered_reads(true);
+    // Prefetch the Bloom filters of the key index.
     store.engine().request_filters();
-    let mut requested = Vec::new();
-    let mut next = Vec::new();
-    let mut bytes = 0;
-    // Begins to prefetch for the group `next`, and gives `take` the group before it. So the last group needs a further call.
-    let mut advance = |next: Vec<Entry>| {
-        let lot = std::mem::replace(&mut requested, next);
-        let request = || request_pages(&view, &requested);
+    let mut prefetching = Vec::new();
+    let mut next_group = Vec::new();
+    let mut group_bytes = 0;
+    // Begins to prefetch for `next_group`, and gives `handle_entry` the group before it. So the last group needs a further call.
+    let mut advance = |next_group: Vec<Entry>| {
+        let current_group = std::mem::replace(&mut prefetching, next_group);
+        let prefetch = || prefetch_pages(&view, &prefetching);
         thread::scope(|scope| {
-            let is_alone = lot.is_empty() || requested.is_empty();
-            if is_alone || thread::Builder::new().spawn_scoped(scope, request).is_err() {
-                request();
+            let has_nothing_to_overlap = current_group.is_empty() || prefetching.is_empty();
+            // Prefetch on this thread if a second one would not help, or cannot be started.
+            if has_nothing_to_overlap
+                || thread::Builder::new().spawn_scoped(scope, prefetch).is_err()
+            {
+                prefetch();
             }
-            lot.into_iter().try_for_each(|entry| take(store, entry))
+            current_group.into_iter().try_for_each(|entry| handle_entry(store, entry))
         })
     };
-    for_each_entry(entries, first, last.0, |entry| {
-        bytes += entry.data.len();
-        next.push(entry);
-        if bytes < LOT_BYTES {
+    for_each_entry(entries, first_index, last_index.0, |entry| {
+        group_bytes += entry.data.len();
+        next_group.push(entry);
+        if group_bytes < GROUP_BYTES {
             return Ok(());
         }
-        bytes = 0;
-        advance(std::mem::take(&mut next))
+        group_bytes = 0;
+        advance(std::mem::take(&mut next_group))
     })?;
-    advance(next)?;
+    advance(next_group)?;
     advance(Vec::new())?;
     view.expect_scattered_reads(false);
     Ok(())
 }
 
 /// Prefetches the store's pages that applying `entries` will read. Skips an invalid entry, which fails when it is applied.
-fn request_pages(view: &View, entries: &[Entry]) {
+fn prefetch_pages(view: &View, entries: &[Entry]) {
     for batch in entries.iter().filter_map(|entry| Batch::decode(batch_bytes(entry)).ok()) {
         view.request_leaves(batch.commands());
     }
@@ -167,12 +174,12 @@ pub(super) fn apply(store: &mut Store, entry: Entry) -> Result<(), Fatal> {
 
 /// Decodes the entry that `store` applies next.
 pub fn decode_next(store: &Store, entry: Entry) -> Result<Batch, Fatal> {
-    check_next(store, &entry)?;
+    check_term_order(store, &entry)?;
     decode_batch(entry)
 }
 
 /// Checks that `entry` has no lower term than the last entry that `store` has applied.
-pub(super) fn check_next(store: &Store, entry: &Entry) -> Result<(), Fatal> {
+pub(super) fn check_term_order(store: &Store, entry: &Entry) -> Result<(), Fatal> {
     if Term(entry.term) < store.term() {
         return Err(Fatal::InvalidEntry { index: entry.index, source: InvalidEntry::Term });
     }
@@ -197,33 +204,38 @@ pub trait ApplyObserver {
 }
 
 /// Reports `entry`, which `store` has just applied, to `observer` (the archive), if there is one.
-pub(super) fn observe(store: &Store, entry: &Entry, observer: &mut Option<Box<dyn ApplyObserver>>) {
+pub(super) fn report_applied_entry(
+    store: &Store,
+    entry: &Entry,
+    observer: &mut Option<Box<dyn ApplyObserver>>,
+) {
     if let Some(observer) = observer {
-        report(observer.as_mut(), entry, Some(store.revision()));
+        report_to_observer(observer.as_mut(), entry, Some(store.revision()));
     }
 }
 
 /// Gives `observer` an applied entry. `revision` is the store's revision after it, if known.
-fn report(observer: &mut dyn ApplyObserver, entry: &Entry, revision: Option<Revision>) {
-    let proposal = entry.context.get(..ProposalId::BYTES).unwrap_or_default();
+fn report_to_observer(observer: &mut dyn ApplyObserver, entry: &Entry, revision: Option<Revision>) {
+    let proposal_id = entry.context.get(..ProposalId::BYTES).unwrap_or_default();
     let batch = batch_bytes(entry);
-    observer.applied(Index(entry.index), Term(entry.term), revision, proposal, batch);
+    observer.applied(Index(entry.index), Term(entry.term), revision, proposal_id, batch);
 }
 
 /// Gives `observer` (the archive) the already applied entries that it still needs, as far as the log has them.
-pub(super) fn observe_applied<D: ReadDisk>(
+pub(super) fn report_earlier_entries<D: ReadDisk>(
     entries: &LogEntries<'_, D>,
     store: &Store,
     observer: &mut dyn ApplyObserver,
 ) -> Result<(), Fatal> {
     let applied = store.applied().0;
-    let Some(Index(needed)) = observer.needed() else { return Ok(()) };
+    let Some(Index(first_needed)) = observer.needed() else { return Ok(()) };
+    // A log that ends before the store's last entry does not lead up to the store.
     if entries.last() < applied {
         return Ok(());
     }
-    for_each_entry(entries, needed.max(entries.first()), applied, |entry| {
+    for_each_entry(entries, first_needed.max(entries.first()), applied, |entry| {
         let revision = if entry.index == applied { Some(store.revision()) } else { None };
-        report(observer, &entry, revision);
+        report_to_observer(observer, &entry, revision);
         Ok(())
     })
 }
@@ -253,10 +265,11 @@ pub(super) fn is_conf_change(entry: &Entry) -> bool {
     entry.entry_type != EntryType::EntryNormal
 }
 
-/// The encoded requests of an entry. They share its memory.
+/// The encoded requests of an entry. They share its memory. A membership change has them in its `context`, since its `data` are
+/// for raft-rs.
 fn batch_bytes(entry: &Entry) -> Bytes {
     if is_conf_change(entry) {
-        change_batch(&entry.context).unwrap_or_default()
+        batch_in_context(&entry.context).unwrap_or_default()
     } else {
         entry.data.clone()
     }
@@ -277,20 +290,20 @@ pub fn for_each_entry<D: ReadDisk, E: From<Fatal>>(
     high: u64,
     mut each: impl FnMut(Entry) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut next = low;
-    while next <= high {
-        let records = entries.read(next, high + 1, REPLAY_BYTES).map_err(Fatal::from)?;
+    let mut next_index = low;
+    while next_index <= high {
+        let records = entries.read(next_index, high + 1, REPLAY_BYTES).map_err(Fatal::from)?;
         if records.is_empty() {
             return Err(E::from(Fatal::Gap {
                 first: entries.first(),
                 last: entries.last(),
                 what: "the next entry to read",
-                found: next,
+                found: next_index,
             }));
         }
         for (index, payload) in records {
             each(entry::decode(index, payload).map_err(Fatal::from)?)?;
-            next = index + 1;
+            next_index = index + 1;
         }
     }
     Ok(())

@@ -16,48 +16,50 @@ use urd_store::members::Members;
 /// Tracks how long all members have understood a higher cluster version.
 #[derive(Debug, Default)]
 pub(crate) struct Upgrade {
-    after: Duration,
+    wait: Duration,
     /// The highest version that all members understand, and since when, if it is above the cluster version.
-    seen: Option<(Version, Instant)>,
+    common_version: Option<(Version, Instant)>,
 }
 
 impl Upgrade {
-    /// A tracker that reports an upgrade as due once all members have been connected with a higher version for `after`.
+    /// A tracker that reports an upgrade as due once all members have been connected with a higher version for `wait`.
     #[must_use]
-    pub(crate) fn new(after: Duration) -> Self {
-        Self { after, seen: None }
+    pub(crate) fn new(wait: Duration) -> Self {
+        Self { wait, common_version: None }
     }
 
-    /// The new cluster version, if it is time to raise it. `highest` returns the highest version that a member understands,
-    /// or `None` if the member is not connected.
-    pub(crate) fn due(
+    /// The new cluster version, if it is time to raise it. `highest_version_of` returns the highest version that a member
+    /// understands, or `None` if the member is not connected.
+    pub(crate) fn due_version(
         &mut self,
         now: Instant,
         members: &Members,
-        highest: impl Fn(MemberId) -> Option<Version>,
+        highest_version_of: impl Fn(MemberId) -> Option<Version>,
     ) -> Option<Version> {
         // An upgrade needs a quorum of connected voters: a voter that has never started may come with a release too old for the
         // new cluster version, and be refused.
-        let has_quorum = members.has_majority(|id| highest(id).is_some());
-        let all = members.iter().map(|member| {
+        let has_quorum = members.has_majority(|id| highest_version_of(id).is_some());
+        let versions = members.iter().map(|member| {
             // Assume `PREVIOUS_RELEASE` for a voter that has never started (it has no client URLs), so that a new cluster need
             // not wait for it. New clusters have no learners, so an unconnected learner still prevents the upgrade.
-            let is_new = has_quorum && !member.is_learner && member.client_ur_ls.is_empty();
-            match highest(MemberId(member.id)) {
-                None if is_new => Some(PREVIOUS_RELEASE),
+            let assumes_previous_release =
+                has_quorum && !member.is_learner && member.client_ur_ls.is_empty();
+            match highest_version_of(MemberId(member.id)) {
+                None if assumes_previous_release => Some(PREVIOUS_RELEASE),
                 known => known,
             }
         });
         // The highest version that all members understand. A member that is down gives `None`, which prevents an upgrade.
-        let all = all.min().flatten();
-        let higher = all.filter(|all| *all > members.version() && all.has(Feature::ClusterVersion));
-        match (higher, self.seen) {
-            (Some(higher), Some((seen, since))) if seen == higher => {
-                let has_lasted = now.duration_since(since) >= self.after;
-                if has_lasted { Some(higher) } else { None }
+        let common = versions.min().flatten();
+        let higher = common.filter(|it| *it > members.version() && it.has(Feature::ClusterVersion));
+        match (higher, self.common_version) {
+            (Some(higher), Some((seen_version, since))) if seen_version == higher => {
+                let has_waited = now.duration_since(since) >= self.wait;
+                if has_waited { Some(higher) } else { None }
             }
             _ => {
-                self.seen = higher.map(|higher| (higher, now));
+                // The common version has changed, so the wait starts over.
+                self.common_version = higher.map(|higher| (higher, now));
                 None
             }
         }
@@ -92,8 +94,8 @@ mod tests {
             let mut upgrade = Upgrade::new(Duration::ZERO);
             let now = Instant::now();
             let highest = |id: MemberId| versions[id.0 as usize - 1].map(Version);
-            upgrade.due(now, store.members(), highest);
-            upgrade.due(now, store.members(), highest)
+            upgrade.due_version(now, store.members(), highest);
+            upgrade.due_version(now, store.members(), highest)
         };
         assert_eq!(due([Some(99), Some(99), None]), Some(PREVIOUS_RELEASE));
         assert_eq!(due([Some(99), Some(99), Some(99)]), Some(Version(99)));
@@ -113,7 +115,7 @@ mod tests {
         let start = Instant::now();
         let mut due = |store: &Store, seconds: u64, versions: [Option<u8>; 3]| {
             let highest = |id: MemberId| versions[id.0 as usize - 1].map(Version);
-            upgrade.due(start + Duration::from_secs(seconds), store.members(), highest)
+            upgrade.due_version(start + Duration::from_secs(seconds), store.members(), highest)
         };
         assert_eq!(due(&store, 0, [Some(4), Some(4), Some(2)]), None);
         assert_eq!(due(&store, 9, [Some(4), Some(4), Some(2)]), None, "a learner is older");

@@ -43,20 +43,25 @@ impl EntryWindow {
     /// Appends `entries`, and first drops any conflicting entries from the first new index on.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        let keep = first
+        let kept_entries = first
             .index
             .checked_sub(self.base_index + 1)
             .expect("invariant: applied entries are never replaced");
-        let keep = usize::try_from(keep).expect("invariant: the window fits in memory");
-        assert!(keep <= self.entries.len(), "invariant: no gap before entry {}", first.index);
-        for replaced in self.entries.drain(keep..) {
+        let kept_entries =
+            usize::try_from(kept_entries).expect("invariant: the window fits in memory");
+        assert!(
+            kept_entries <= self.entries.len(),
+            "invariant: no gap before entry {}",
+            first.index
+        );
+        for replaced in self.entries.drain(kept_entries..) {
             self.bytes -= replaced.data.len();
         }
         for entry in entries {
             self.bytes += entry.data.len();
             self.entries.push_back(entry.clone());
         }
-        self.check();
+        self.assert_consecutive();
     }
 
     /// Removes applied entries from the front while the window exceeds one of the limits.
@@ -68,15 +73,16 @@ impl EntryWindow {
             self.base_term = removed.term;
             self.bytes -= removed.data.len();
         }
-        self.check();
+        self.assert_consecutive();
     }
 
     /// The entries after `index`. Panics if one of them has already been dropped from memory.
-    pub(super) fn after(&self, index: Index) -> Vec<Entry> {
-        let skip =
+    pub(super) fn entries_after(&self, index: Index) -> Vec<Entry> {
+        let skipped_entries =
             index.0.checked_sub(self.base_index).expect("invariant: the window has the entries");
-        let skip = usize::try_from(skip).expect("invariant: the window fits in memory");
-        self.entries.range(skip.min(self.entries.len())..).cloned().collect()
+        let skipped_entries =
+            usize::try_from(skipped_entries).expect("invariant: the window fits in memory");
+        self.entries.range(skipped_entries.min(self.entries.len())..).cloned().collect()
     }
 
     pub(super) fn get(&self, index: Index) -> Option<&Entry> {
@@ -103,27 +109,29 @@ impl EntryWindow {
         self.snapshot = snapshot;
     }
 
-    fn last(&self) -> u64 {
+    fn last_entry_index(&self) -> u64 {
         self.base_index + self.entries.len() as u64
     }
 
-    fn position(&self, index: u64) -> Result<usize, raft::Error> {
+    /// The position of the log entry `index` among the entries in memory. `Compacted` if it was dropped from memory,
+    /// `Unavailable` if the log does not reach it.
+    fn position_of(&self, index: u64) -> Result<usize, raft::Error> {
         if index <= self.base_index {
             return Err(StorageError::Compacted.into());
         }
-        if index > self.last() {
+        if index > self.last_entry_index() {
             return Err(StorageError::Unavailable.into());
         }
         usize::try_from(index - self.base_index - 1).map_err(|_| StorageError::Unavailable.into())
     }
 
-    fn check(&self) {
+    fn assert_consecutive(&self) {
         debug_assert!(
             self.entries.front().is_none_or(|entry| entry.index == self.base_index + 1),
             "invariant: the first entry follows the base"
         );
         debug_assert!(
-            self.entries.back().is_none_or(|entry| entry.index == self.last()),
+            self.entries.back().is_none_or(|entry| entry.index == self.last_entry_index()),
             "invariant: indexes are consecutive"
         );
     }
@@ -144,8 +152,8 @@ impl Storage for EntryWindow {
         if low >= high {
             return Ok(Vec::new());
         }
-        let first = self.position(low)?;
-        let last = self.position(high - 1)?;
+        let first = self.position_of(low)?;
+        let last = self.position_of(high - 1)?;
         let mut bytes_left = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         for entry in self.entries.range(first..=last) {
@@ -160,11 +168,12 @@ impl Storage for EntryWindow {
         Ok(entries)
     }
 
+    /// The term of the entry at `index`. It is also known for `base_index`, the entry before the first one in memory.
     fn term(&self, index: u64) -> raft::Result<u64> {
         if index == self.base_index {
             return Ok(self.base_term);
         }
-        Ok(self.entries[self.position(index)?].term)
+        Ok(self.entries[self.position_of(index)?].term)
     }
 
     fn first_index(&self) -> raft::Result<u64> {
@@ -172,7 +181,7 @@ impl Storage for EntryWindow {
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.last())
+        Ok(self.last_entry_index())
     }
 
     /// Returns only the snapshot's metadata: the caller of the driver transfers the data.

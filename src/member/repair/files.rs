@@ -29,6 +29,7 @@ pub enum Setback {
 }
 
 impl From<EngineError> for Setback {
+    /// Damaged files need data from other members (`Lacks`). Any other error of the engine is a problem of the disk.
     fn from(failure: EngineError) -> Self {
         match failure {
             EngineError::Damaged(damage) => Self::Lacks(damage.to_string()),
@@ -37,6 +38,6 @@ impl From<EngineError> for Setback {
     }
 }
 
-pub(super) fn disk(error: impl std::error::Error) -> Setback {
+pub(super) fn disk_setback(error: impl std::error::Error) -> Setback {
     Setback::Disk(error.to_string())
 }

@@ -9,7 +9,7 @@ use urd_store::{Stamp, Store};
 use urd_wal::disk::Disk;
 use urd_wal::{Offline, OpenError, salvage};
 
-use super::files::{RepairFiles, Setback, disk};
+use super::files::{RepairFiles, Setback, disk_setback};
 use super::log::Tail;
 use super::marker::Marker;
 use super::pieces::{Pieces, WantedPiece};
@@ -31,34 +31,37 @@ pub(super) enum LogState {
     /// The log's end is damaged or cannot be trusted, so votes or acknowledged entries may be lost.
     Lost { damage: String },
     /// The raft log was lost or incomplete, and the leader's snapshot has replaced the store. The repair writes an empty log.
-    Renewed,
+    RestartAfterSnapshot,
 }
 
 impl LogState {
     /// The lowest snapshot index that leaves no gap before the raft log's intact entries. `None` if no entries can be kept.
-    pub(super) fn floor(&self) -> Option<Index> {
+    pub(super) fn min_snapshot_index(&self) -> Option<Index> {
         match self {
             Self::Sound { base } => Some(*base),
-            Self::Partial { tail, .. } => Some(tail.floor()),
-            Self::Lost { .. } | Self::Renewed => None,
+            Self::Partial { tail, .. } => Some(tail.min_snapshot_index()),
+            Self::Lost { .. } | Self::RestartAfterSnapshot => None,
         }
     }
 
-    /// Whether the log has all entries that the member needs after `store`, the index and term of the store's last entry.
-    pub(super) fn follows(&self, store: Stamp) -> bool {
+    /// Whether the log has all entries that the member needs after `store_end`, the index and term of the store's last entry.
+    pub(super) fn continues(&self, store_end: Stamp) -> bool {
         match self {
-            Self::Sound { base } => *base <= store.index,
-            Self::Partial { tail, .. } => tail.follows(store),
+            Self::Sound { base } => *base <= store_end.index,
+            Self::Partial { tail, .. } => tail.continues(store_end),
             Self::Lost { .. } => false,
-            Self::Renewed => true,
+            Self::RestartAfterSnapshot => true,
         }
     }
 
     /// The kinds of snapshot to request for a repair, cheapest first. The leader is asked before followers, because only it
     /// retains the entries that this member needs after the snapshot.
-    pub(super) fn snapshots(&self) -> Vec<WantedPiece> {
-        let of = |floor| [true, false].map(|of_leader| WantedPiece::Snapshot { floor, of_leader });
-        let mut snapshots: Vec<WantedPiece> = self.floor().into_iter().flat_map(of).collect();
+    pub(super) fn snapshots_to_request(&self) -> Vec<WantedPiece> {
+        let from_leader_then_any = |min_index| {
+            [true, false].map(|of_leader| WantedPiece::Snapshot { floor: min_index, of_leader })
+        };
+        let mut snapshots: Vec<WantedPiece> =
+            self.min_snapshot_index().into_iter().flat_map(from_leader_then_any).collect();
         // As the last resort for a damaged log, ask the leader to commit a new entry and then send a snapshot. If the entries
         // that survived here were never committed, no peer may have a snapshot that reaches up to them.
         if !matches!(self, Self::Sound { .. }) {
@@ -68,13 +71,14 @@ impl LogState {
     }
 
     /// The entries and hard state with which the repair rewrites the raft log. `None` if the log is not rewritten.
-    pub(super) fn replacement(&self, store: Stamp) -> Option<Tail> {
+    pub(super) fn tail_to_rewrite(&self, store_end: Stamp) -> Option<Tail> {
         match self {
             Self::Sound { .. } | Self::Lost { .. } => None,
             Self::Partial { tail, .. } => Some(tail.clone()),
-            Self::Renewed => {
-                let term = store.term.0;
-                let commit = store.index.0;
+            // The leader's snapshot has replaced the store, and the log begins empty after its last entry.
+            Self::RestartAfterSnapshot => {
+                let term = store_end.term.0;
+                let commit = store_end.index.0;
                 let hard_state = HardState { term, commit, ..HardState::default() };
                 Some(Tail::new(commit, Vec::new(), hard_state))
             }
@@ -83,19 +87,20 @@ impl LogState {
 }
 
 impl Findings {
-    pub(super) fn describe(&self) -> Option<String> {
-        let log = match &self.log {
+    /// Describes the damage that was found in the store and in the log. `None` if both are intact.
+    pub(super) fn describe_damage(&self) -> Option<String> {
+        let log_damage = match &self.log {
             LogState::Partial { damage, .. } | LogState::Lost { damage } => Some(damage),
-            LogState::Sound { .. } | LogState::Renewed => None,
+            LogState::Sound { .. } | LogState::RestartAfterSnapshot => None,
         };
-        let mut all: Vec<&str> =
-            self.store.as_ref().err().into_iter().chain(log).map(|it| &it[..]).collect();
-        all.dedup();
-        if all.is_empty() { None } else { Some(all.join("; ")) }
+        let mut damages: Vec<&str> =
+            self.store.as_ref().err().into_iter().chain(log_damage).map(|it| &it[..]).collect();
+        damages.dedup();
+        if damages.is_empty() { None } else { Some(damages.join("; ")) }
     }
 
     /// A message for the operator: the damage to this member's files, and the data that no peer has sent yet to repair it.
-    pub(super) fn lacks(&self) -> String {
+    pub(super) fn describe_missing_data(&self) -> String {
         let missing = match (&self.log, &self.store, self.lost_revision) {
             (LogState::Lost { .. }, ..) => {
                 "Acknowledged writes may be missing here, and no leader of the other members has sent its data".to_owned()
@@ -104,14 +109,14 @@ impl Findings {
                 format!("No other member has sent the change of revision {revision}, or a snapshot")
             }
             (LogState::Partial { tail, .. }, Ok(_), _) => {
-                format!("No other member has sent log entry {}, or a snapshot with it", tail.base)
+                format!("No other member has sent log entry {}, or a snapshot with it", tail.base_index)
             }
             (log, ..) => {
-                let floor = log.floor().unwrap_or_default();
-                format!("No other member has sent a snapshot that has log entry {floor}")
+                let min_index = log.min_snapshot_index().unwrap_or_default();
+                format!("No other member has sent a snapshot that has log entry {min_index}")
             }
         };
-        format!("{}. {missing}", self.describe().unwrap_or_default())
+        format!("{}. {missing}", self.describe_damage().unwrap_or_default())
     }
 }
 
@@ -129,14 +134,14 @@ pub(super) async fn examine<D: Disk>(
         return Ok((Findings { store, log, lost_revision: None }, Pieces::default()));
     }
     let store = examine_store(&files.store).await?;
-    let salvaged = salvage::salvage(&files.log, files.known_end).await.map_err(disk)?;
-    let stamp = store.as_ref().map(|it| it.view().stamp()).map_err(String::clone);
+    let salvaged = salvage::salvage(&files.log, files.known_end).await.map_err(disk_setback)?;
+    let store_end = store.as_ref().map(|it| it.view().stamp()).map_err(String::clone);
     // A store without a checkpoint counts as the member's initial one: index and term are 1 for a founder, and 0 otherwise.
-    let stamp = stamp.map(|it| match it.index {
+    let store_end = store_end.map(|it| match it.index {
         Index(0) => Stamp { index: files.first, term: Term(files.first.0) },
         _ => it,
     });
-    let log = match examine_log(files, store.as_ref().ok(), stamp.as_ref().ok()).await? {
+    let log = match examine_log(files, store.as_ref().ok(), store_end.as_ref().ok()).await? {
         Ok(base) => LogState::Sound { base },
         Err(damage) => match intact_tail(&salvaged) {
             Some(tail) => LogState::Partial { tail, damage },
@@ -145,7 +150,7 @@ pub(super) async fn examine<D: Disk>(
     };
     let pieces =
         Pieces { store: StoreSalvage::open(&files.store).await.ok(), log: salvaged.fragments };
-    Ok((Findings { store: stamp, log, lost_revision: None }, pieces))
+    Ok((Findings { store: store_end, log, lost_revision: None }, pieces))
 }
 
 /// The readable entries at the end of a damaged log. `None` unless they reach its end, and have a hard state that fits them.
@@ -153,17 +158,18 @@ fn intact_tail(salvaged: &salvage::Salvage) -> Option<Tail> {
     if !salvaged.has_end {
         return None;
     }
-    let last = salvaged.fragments.last()?;
-    let hard_state = entry::decode_hard_state(last.hard_state.as_ref()?).ok()?;
-    if hard_state.commit > last.last() {
+    let last_fragment = salvaged.fragments.last()?;
+    let hard_state = entry::decode_hard_state(last_fragment.hard_state.as_ref()?).ok()?;
+    if hard_state.commit > last_fragment.last() {
         return None;
     }
-    let entries = last.entries.iter().map(|it| it.clone().into()).collect();
-    Some(Tail::new(last.base, entries, hard_state))
+    let entries = last_fragment.entries.iter().map(|it| it.clone().into()).collect();
+    Some(Tail::new(last_fragment.base, entries, hard_state))
 }
 
 /// Opens the store and verifies its pages. The inner error describes the damage.
 async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setback> {
+    // `u64::MAX`: assume enough free space to convert the files of an earlier release.
     let engine = match storage::open(disk, u64::MAX).await {
         Ok(engine) => engine,
         Err(EngineError::Damaged(damage)) => return Ok(Err(damage.to_string())),
@@ -180,22 +186,23 @@ async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setba
 async fn examine_log<D: Disk>(
     files: &RepairFiles<D>,
     store: Option<&Store>,
-    stamp: Option<&Stamp>,
+    store_end: Option<&Stamp>,
 ) -> Result<Result<Index, String>, Setback> {
     let log = match Offline::open(files.log.clone()).await {
         Ok(log) => log,
         Err(error @ (OpenError::Damaged(_) | OpenError::Io(_))) => {
             return Ok(Err(error.to_string()));
         }
-        Err(error) => return Err(disk(error)),
+        Err(error) => return Err(disk_setback(error)),
     };
     if let Err(lost) = log.check_end(files.known_end) {
         return Ok(Err(format!("the end of the log is lost: {lost}")));
     }
     let entries = log.entries();
-    let base = Index(entries.first() - 1);
-    let has_gap = stamp.is_some_and(|it| entries.last() > 0 && base > it.index);
+    let base_index = Index(entries.first() - 1);
+    let has_gap = store_end.is_some_and(|it| entries.last() > 0 && base_index > it.index);
     let checked = match store {
+        // Check log and store as a start would. A store without a checkpoint needs that only if the log begins too late for it.
         Some(store) if store.applied() > Index(0) || has_gap => {
             replay::hard_state(&entries, log.hard_state(), store)
                 .map(drop)
@@ -206,7 +213,7 @@ async fn examine_log<D: Disk>(
         _ if log.checked().segments == 0 => Err("the log is missing".to_owned()),
         _ => Ok(()),
     };
-    Ok(checked.map(|()| base))
+    Ok(checked.map(|()| base_index))
 }
 
 #[cfg(test)]
@@ -243,7 +250,7 @@ mod tests {
 
     #[test]
     fn without_a_checkpoint_the_log_of_a_founder_must_begin_after_its_first_store() {
-        assert_eq!(block_on(examine_founder(2)).describe(), None);
+        assert_eq!(block_on(examine_founder(2)).describe_damage(), None);
         assert!(matches!(block_on(examine_founder(3)).log, LogState::Partial { .. }));
     }
 }

@@ -15,15 +15,15 @@ use super::pieces::{WantedPiece, term_of};
 #[derive(Clone)]
 pub(super) struct Tail {
     /// The raft index just before the first entry of the damaged log's intact tail.
-    pub(super) base: u64,
-    /// The raft entries of the damaged log's intact tail, from index `base + 1` on, encoded as in the log.
+    pub(super) base_index: u64,
+    /// The raft entries of the damaged log's intact tail, from index `base_index + 1` on, encoded as in the log.
     entries: VecDeque<Bytes>,
     pub(super) hard_state: HardState,
 }
 
 impl Tail {
-    pub(super) fn new(base: u64, entries: Vec<Bytes>, hard_state: HardState) -> Self {
-        Self { base, entries: entries.into(), hard_state }
+    pub(super) fn new(base_index: u64, entries: Vec<Bytes>, hard_state: HardState) -> Self {
+        Self { base_index, entries: entries.into(), hard_state }
     }
 
     pub(super) fn payloads(&self) -> Vec<[&[u8]; 2]> {
@@ -36,34 +36,37 @@ impl Tail {
 
     /// The lowest snapshot index from which the damaged log's intact tail can continue. That is the index just before the tail,
     /// if that entry is known to be committed. Otherwise it is the tail's first index, as the entry before may be replaced.
-    pub(super) fn floor(&self) -> Index {
-        let is_certain = self.entries.is_empty() || self.hard_state.commit >= self.base;
-        if is_certain { Index(self.base) } else { Index(self.base + 1) }
+    pub(super) fn min_snapshot_index(&self) -> Index {
+        let is_certain = self.entries.is_empty() || self.hard_state.commit >= self.base_index;
+        if is_certain { Index(self.base_index) } else { Index(self.base_index + 1) }
     }
 
-    pub(super) fn follows(&self, store: Stamp) -> bool {
-        // The log's intact tail can also continue a store that ends just before it, if the store's last entry and the tail's
-        // first have the same term: one leader appended both.
-        store.index >= self.floor()
-            || store.index.0 == self.base && self.first_term() == Some(store.term)
+    /// Whether the intact tail of a damaged log continues the store without a gap. `store_end` is the index and term of the
+    /// store's last entry.
+    pub(super) fn continues(&self, store_end: Stamp) -> bool {
+        // The tail also continues a store that ends just before it, if the store's last entry and the tail's first have the same
+        // term: one leader appended both.
+        store_end.index >= self.min_snapshot_index()
+            || store_end.index.0 == self.base_index && self.first_term() == Some(store_end.term)
     }
 
-    /// The request to peers for the entry before the damaged log's intact tail. `None` if the tail is empty or continues `store`.
-    pub(super) fn wanted(&self, store: Stamp) -> Option<WantedPiece> {
+    /// The request to peers for the entry before the damaged log's intact tail. `None` if the tail is empty or continues the
+    /// store, whose last entry is `store_end`.
+    pub(super) fn next_missing_entry(&self, store_end: Stamp) -> Option<WantedPiece> {
         let term = self.first_term()?;
-        if self.follows(store) {
+        if self.continues(store_end) {
             return None;
         }
-        Some(WantedPiece::EntryBefore { index: Index(self.base + 1), term })
+        Some(WantedPiece::EntryBefore { index: Index(self.base_index + 1), term })
     }
 
     /// Prepends an encoded entry to the damaged log's intact tail. Returns false, and changes nothing, if the entry's term is
     /// unreadable or higher than the next entry's, or if the tail already begins at index 1.
     pub(super) fn prepend(&mut self, payload: Bytes) -> bool {
-        let is_valid =
-            self.base > 0 && term_of(&payload).is_some_and(|it| Some(it) <= self.first_term());
+        let is_valid = self.base_index > 0
+            && term_of(&payload).is_some_and(|it| Some(it) <= self.first_term());
         if is_valid {
-            self.base -= 1;
+            self.base_index -= 1;
             self.entries.push_front(payload);
         }
         is_valid

@@ -14,9 +14,10 @@ pub enum Marker {
 }
 
 impl Marker {
-    /// The markers that a repair acts on.
-    const ALL: [Self; 2] = [Self::Check, Self::Replace];
+    /// The markers that a repair acts on, the mildest first.
+    const BY_SEVERITY: [Self; 2] = [Self::Check, Self::Replace];
 
+    /// The name of the empty file in the store's directory by which a member remembers that it needs this kind of repair.
     pub const fn file_name(self) -> &'static str {
         match self {
             Self::Check => "repair.check",
@@ -25,20 +26,29 @@ impl Marker {
         }
     }
 
+    /// The kind of repair that a marker file in the store's directory, `disk`, asks for. `Replace` wins over `Check`, and
+    /// `Differs` is not looked for.
     pub async fn find(disk: &impl ReadDisk) -> Result<Option<Self>, EngineError> {
         let listed = disk.list().await.map_err(EngineError::of(disk, "list", ""))?;
         let is_set = |it: &Self| listed.iter().any(|file| file.name == it.file_name());
-        Ok(Self::ALL.into_iter().rfind(is_set))
+        Ok(Self::BY_SEVERITY.into_iter().rfind(is_set))
     }
 
+    /// Durably creates this marker's empty file in the store's directory, `disk`, so that the next start repairs the member.
     pub async fn set(self, disk: &impl Disk) -> Result<(), EngineError> {
-        let io = EngineError::of(disk, "create", self.file_name());
-        disk.open_cached(self.file_name()).await.map_err(&io)?.close().await.map_err(&io)?;
-        disk.sync_directory().await.map_err(&io)
+        let to_error = EngineError::of(disk, "create", self.file_name());
+        disk.open_cached(self.file_name())
+            .await
+            .map_err(&to_error)?
+            .close()
+            .await
+            .map_err(&to_error)?;
+        disk.sync_directory().await.map_err(&to_error)
     }
 
+    /// Durably removes the marker files for `Check` and `Replace` from the store's directory, `disk`.
     pub(super) async fn clear(disk: &impl Disk) -> Result<(), EngineError> {
-        for marker in Self::ALL {
+        for marker in Self::BY_SEVERITY {
             urd_engine::remove(disk, marker.file_name()).await?;
         }
         disk.sync_directory().await.map_err(EngineError::of(disk, "sync", ""))

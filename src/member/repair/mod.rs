@@ -37,13 +37,13 @@ use urd_base::coverage::RarePath;
 use urd_engine::{EngineError, Replacements};
 use urd_wal::disk::Disk;
 
-use self::files::disk;
+use self::files::disk_setback;
 pub use self::files::{RepairFiles, Setback};
 use self::findings::{Findings, LogState};
 use self::marker::Marker;
 pub use self::pieces::{Offer, Pieces, WantedPiece};
 pub use self::restarts::{DamagedMember, RepairCause, RestartFacts, StartStage};
-pub(super) use self::serving::Orders;
+pub(super) use self::serving::SnapshotOffers;
 use urd_base::ids::{Index, MemberId};
 use urd_store::Store;
 use urd_store::storage;
@@ -74,58 +74,62 @@ pub trait RepairServices {
 pub struct Repair<D> {
     files: RepairFiles<D>,
     findings: Findings,
-    pieces: Rc<Pieces>,
+    intact_pieces: Rc<Pieces>,
     /// The damaged records that a rebuild of the store needs from peers, or why it cannot be rebuilt. `None` until examined.
-    missing: Option<Result<Vec<urd_engine::ChangeId>, String>>,
-    replacements: Replacements,
+    missing_records: Option<Result<Vec<urd_engine::ChangeId>, String>>,
+    records_from_peers: Replacements,
 }
 
 impl<D: Disk> Repair<D> {
     /// Begins a repair: reads all files to find the damage.
     pub async fn begin(files: RepairFiles<D>) -> Result<Self, Setback> {
-        let (findings, pieces) = findings::examine(&files).await?;
-        let pieces = Rc::new(pieces);
-        let replacements = Replacements::new();
-        Ok(Self { files, findings, pieces, missing: None, replacements })
+        let (findings, intact_pieces) = findings::examine(&files).await?;
+        let intact_pieces = Rc::new(intact_pieces);
+        let records_from_peers = Replacements::new();
+        Ok(Self { files, findings, intact_pieces, missing_records: None, records_from_peers })
     }
 
     /// Describes the damage in the member's files that is not repaired yet. `None` if there is none.
     pub fn damage(&self) -> Option<String> {
-        self.findings.describe()
+        self.findings.describe_damage()
     }
 
     /// The intact data that this member can send to other members during its repair.
     pub fn pieces(&self) -> Rc<Pieces> {
-        Rc::clone(&self.pieces)
+        Rc::clone(&self.intact_pieces)
     }
 
     /// Tries once to replace the damaged parts of log and store with data of other members. After `Ok` the member can start.
-    pub async fn attempt(&mut self, around: &impl RepairServices<Disk = D>) -> Result<(), Setback> {
-        self.fill_log(around).await;
+    pub async fn attempt(
+        &mut self,
+        services: &impl RepairServices<Disk = D>,
+    ) -> Result<(), Setback> {
+        self.prepend_missing_entries(services).await;
         // A leader's snapshot is preferred. So the store is rebuilt from its own files only once no leader is expected any more.
-        let expects_leader = around.expects_leader();
+        let expects_leader = services.expects_leader();
         if self.needs_snapshot()
-            && !self.fetch_snapshot(around, expects_leader).await?
+            && !self.fetch_snapshot(services, expects_leader).await?
             && !expects_leader
         {
-            self.rebuild(around).await?;
-            self.fill_log(around).await;
+            self.rebuild_store(services).await?;
+            self.prepend_missing_entries(services).await;
         }
-        let stamp = match self.findings.store {
-            Ok(stamp) if !self.needs_snapshot() => stamp,
-            _ => return Err(Setback::Lacks(self.findings.lacks())),
+        let store_end = match self.findings.store {
+            Ok(store_end) if !self.needs_snapshot() => store_end,
+            _ => return Err(Setback::Lacks(self.findings.describe_missing_data())),
         };
-        if let Some(tail) = self.findings.log.replacement(stamp) {
+        if let Some(tail) = self.findings.log.tail_to_rewrite(store_end) {
             // A crash while the log is rewritten leaves it incomplete. This marker file makes the next start fetch a snapshot.
             Marker::Replace.set(&self.files.store).await?;
-            urd_wal::salvage::remove(&self.files.log).await.map_err(disk)?;
-            around.forget_log_end().map_err(Setback::Disk)?;
-            let log = self.files.log.clone();
+            urd_wal::salvage::remove(&self.files.log).await.map_err(disk_setback)?;
+            // Remove the stored position of the log's end, so that the rewritten log is not taken for a truncated one.
+            services.forget_log_end().map_err(Setback::Disk)?;
+            let log_directory = self.files.log.clone();
             let options = self.files.log_options;
             super::raft::entry::write_log(
-                log,
+                log_directory,
                 options,
-                Index(tail.base),
+                Index(tail.base_index),
                 &tail.hard_state,
                 &tail.payloads(),
             )
@@ -136,20 +140,21 @@ impl<D: Disk> Repair<D> {
     }
 
     fn needs_snapshot(&self) -> bool {
-        !self.findings.store.as_ref().is_ok_and(|stamp| self.findings.log.follows(*stamp))
+        !self.findings.store.as_ref().is_ok_and(|stamp| self.findings.log.continues(*stamp))
     }
 
     /// Prepends missing entries to the intact end of a damaged log, until it connects to the store or an entry cannot be found.
-    async fn fill_log(&mut self, around: &impl RepairServices) {
-        let (Ok(stamp), LogState::Partial { tail, .. }) =
+    /// Each entry is looked for in this member's own files first, and then requested from the peers.
+    async fn prepend_missing_entries(&mut self, services: &impl RepairServices) {
+        let (Ok(store_end), LogState::Partial { tail, .. }) =
             (&self.findings.store, &mut self.findings.log)
         else {
             return;
         };
-        while let Some(wanted) = tail.wanted(*stamp) {
-            let found = match self.pieces.get(wanted) {
-                Some(own) => Some(own),
-                None => first_response(around, wanted).await,
+        while let Some(wanted) = tail.next_missing_entry(*store_end) {
+            let found = match self.intact_pieces.get(wanted) {
+                Some(found_here) => Some(found_here),
+                None => ask_peers_in_turn(services, wanted).await,
             };
             if !found.is_some_and(|payload| tail.prepend(payload)) {
                 return;
@@ -162,27 +167,28 @@ impl<D: Disk> Repair<D> {
     /// whether one has replaced the store.
     async fn fetch_snapshot(
         &mut self,
-        around: &impl RepairServices<Disk = D>,
+        services: &impl RepairServices<Disk = D>,
         expects_leader: bool,
     ) -> Result<bool, Setback> {
-        let mut rounds = self.findings.log.snapshots();
-        rounds.retain(|it| {
+        let mut wanted_kinds = self.findings.log.snapshots_to_request();
+        wanted_kinds.retain(|it| {
             !(expects_leader && matches!(it, WantedPiece::Snapshot { of_leader: false, .. }))
         });
         for (wanted, peer) in
-            rounds.into_iter().flat_map(|it| std::iter::repeat(it).zip(around.peers()))
+            wanted_kinds.into_iter().flat_map(|it| std::iter::repeat(it).zip(services.peers()))
         {
-            let Some(offer) = around.request(peer, wanted).await.and_then(Offer::decode) else {
+            let Some(offer) = services.request(peer, wanted).await.and_then(Offer::decode) else {
                 continue;
             };
-            let Some(incoming) = receive_offered(around, peer, wanted, offer).await else {
+            let Some(staged) = receive_offered(services, peer, wanted, offer).await else {
                 continue;
             };
-            self.replace_store(incoming).await?;
+            self.replace_store(staged).await?;
             RarePath::RepairBySnapshot.mark_if(wanted != WantedPiece::FreshSnapshot);
             if wanted == WantedPiece::FreshSnapshot {
                 RarePath::RepairByFreshSnapshot.mark();
-                self.findings.log = LogState::Renewed;
+                // A fresh snapshot has all committed entries that this member may have lost, so the damaged log is not needed.
+                self.findings.log = LogState::RestartAfterSnapshot;
             }
             return Ok(true);
         }
@@ -190,52 +196,57 @@ impl<D: Disk> Repair<D> {
     }
 
     /// Rebuilds a damaged store from its history, if other members can supply the records that are unreadable here.
-    async fn rebuild(&mut self, around: &impl RepairServices) -> Result<(), Setback> {
-        let is_useful = self.findings.store.is_err() && self.findings.log.floor().is_some();
-        if !is_useful {
+    async fn rebuild_store(&mut self, services: &impl RepairServices) -> Result<(), Setback> {
+        // A rebuilt store helps only if the log's end is intact.
+        let can_help =
+            self.findings.store.is_err() && self.findings.log.min_snapshot_index().is_some();
+        if !can_help {
             return Ok(());
         }
-        let Some(salvage) = self.pieces.store.clone() else { return Ok(()) };
-        if self.missing.is_none() {
+        let Some(salvage) = self.intact_pieces.store.clone() else { return Ok(()) };
+        if self.missing_records.is_none() {
             let salvage = salvage.clone();
-            let missing = self.files.store.compute(move || salvage.missing()).await;
-            self.missing = Some(missing.map_err(|damage| damage.to_string()));
+            let missing_records = self.files.store.compute(move || salvage.missing()).await;
+            self.missing_records = Some(missing_records.map_err(|damage| damage.to_string()));
         }
-        let Some(Ok(missing)) = &self.missing else { return Ok(()) };
-        for id in missing {
-            if !self.replacements.contains_key(id) {
-                let Some(record) = first_response(around, WantedPiece::Change(*id)).await else {
+        let Some(Ok(missing_records)) = &self.missing_records else { return Ok(()) };
+        for id in missing_records {
+            if !self.records_from_peers.contains_key(id) {
+                let Some(record) = ask_peers_in_turn(services, WantedPiece::Change(*id)).await
+                else {
                     self.findings.lost_revision = Some(id.revision);
                     return Ok(());
                 };
                 RarePath::RepairByRecords.mark();
-                self.replacements.insert(*id, record.into());
+                self.records_from_peers.insert(*id, record.into());
             }
         }
         self.findings.lost_revision = None;
         RarePath::RepairByRebuild.mark();
         tracing::info!(
-            records_of_peers = missing.len(),
+            records_of_peers = missing_records.len(),
             "building the store anew from its history"
         );
         match salvage
-            .rebuild(&self.files.store, self.replacements.clone(), self.files.engine_sizes)
+            .rebuild(&self.files.store, self.records_from_peers.clone(), self.files.engine_sizes)
             .await
         {
             Ok(incoming) => self.replace_store(incoming).await,
             Err(EngineError::Damaged(damage)) => {
                 // The store cannot be rebuilt. Later attempts only ask for a snapshot.
-                self.missing = Some(Err(damage.to_string()));
+                self.missing_records = Some(Err(damage.to_string()));
                 Ok(())
             }
             Err(failure) => Err(failure.into()),
         }
     }
 
-    async fn replace_store(&mut self, incoming: urd_engine::StagedStore<D>) -> Result<(), Setback> {
-        incoming.install().await?;
+    /// Puts the `staged` files in place of the store's, and records the index and term of the new store's last entry.
+    async fn replace_store(&mut self, staged: urd_engine::StagedStore<D>) -> Result<(), Setback> {
+        staged.install().await?;
+        // Open it read-only. The vector takes warnings about the format of earlier releases, which are ignored.
         let store = Store::open(storage::read(&self.files.store, &mut Vec::new()).await?);
-        self.findings.store = Ok(store.map_err(disk)?.view().stamp());
+        self.findings.store = Ok(store.map_err(disk_setback)?.view().stamp());
         Ok(())
     }
 }
@@ -243,25 +254,25 @@ impl<D: Disk> Repair<D> {
 /// Receives the snapshot that `peer` has offered. One for an earlier offer may arrive first, and is skipped unless it fits. If
 /// the repair asked again instead, each attempt would get the snapshot of the attempt before it.
 async fn receive_offered<S: RepairServices>(
-    around: &S,
+    services: &S,
     peer: MemberId,
     wanted: WantedPiece,
     offer: Offer,
 ) -> Option<urd_engine::StagedStore<S::Disk>> {
     loop {
-        let ArrivedSnapshot { message, incoming } = match around.receive(peer).await {
+        let ArrivedSnapshot { message, incoming } = match services.receive(peer).await {
             Ok(arrived) => arrived,
             Err(reason) => {
                 tracing::warn!(%peer, "no snapshot for the repair: {reason}");
                 return None;
             }
         };
-        let at = message.get_snapshot().get_metadata();
+        let metadata = message.get_snapshot().get_metadata();
         // A fresh snapshot has the entry that the leader appended for this request, and was committed in the same term.
-        let is_fresh = message.term == offer.term.0 && at.term == offer.term.0;
+        let is_fresh = message.term == offer.term.0 && metadata.term == offer.term.0;
         let is_wanted = match wanted {
-            WantedPiece::Snapshot { floor, .. } => at.index >= floor.0,
-            _ => is_fresh && at.index >= offer.index.0,
+            WantedPiece::Snapshot { floor: min_index, .. } => metadata.index >= min_index.0,
+            _ => is_fresh && metadata.index >= offer.index.0,
         };
         if is_wanted {
             return Some(incoming);
@@ -270,9 +281,10 @@ async fn receive_offered<S: RepairServices>(
     }
 }
 
-async fn first_response(around: &impl RepairServices, wanted: WantedPiece) -> Option<Bytes> {
-    for peer in around.peers() {
-        if let Some(response) = around.request(peer, wanted).await {
+/// Asks one peer after the other for `wanted`, a record or a log entry, and returns the first copy that one sends.
+async fn ask_peers_in_turn(services: &impl RepairServices, wanted: WantedPiece) -> Option<Bytes> {
+    for peer in services.peers() {
+        if let Some(response) = services.request(peer, wanted).await {
             return Some(response);
         }
     }

@@ -25,25 +25,30 @@ pub enum WantedPiece {
 }
 
 impl WantedPiece {
+    /// Encodes the request of `from`, a member under repair: a byte for its kind, the member's id, and two arguments.
     pub(crate) fn encode(self, from: MemberId) -> Bytes {
-        let (kind, one, other) = match self {
+        let (kind, first_argument, second_argument) = match self {
             Self::Change(id) => (0, id.revision, id.sub.into()),
             Self::EntryBefore { index, term } => (1, index.0, term.0),
             Self::Snapshot { floor, of_leader } => (2, floor.0, of_leader.into()),
             Self::FreshSnapshot => (3, 0, 0),
         };
         let mut bytes = vec![kind];
-        put_numbers(&mut bytes, &[from.0, one, other]);
+        put_numbers(&mut bytes, &[from.0, first_argument, second_argument]);
         bytes.into()
     }
 
+    /// Decodes the request of a member under repair, and returns it with that member's id. `None` if it is malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<(MemberId, Self)> {
         let (&kind, rest) = bytes.split_first()?;
-        let [from, one, other] = ByteReader(rest).numbers()?;
+        let [from, first_argument, second_argument] = ByteReader(rest).numbers()?;
         let wanted = match kind {
-            0 => Self::Change(ChangeId { revision: one, sub: other.try_into().ok()? }),
-            1 => Self::EntryBefore { index: Index(one), term: Term(other) },
-            2 => Self::Snapshot { floor: Index(one), of_leader: other != 0 },
+            0 => Self::Change(ChangeId {
+                revision: first_argument,
+                sub: second_argument.try_into().ok()?,
+            }),
+            1 => Self::EntryBefore { index: Index(first_argument), term: Term(second_argument) },
+            2 => Self::Snapshot { floor: Index(first_argument), of_leader: second_argument != 0 },
             3 => Self::FreshSnapshot,
             _ => return None,
         };
@@ -89,18 +94,20 @@ impl Pieces {
     }
 }
 
-/// The encoded raft entry before the one with `index` and `term`, if the gapless log that `get` reads by index provably has it.
+/// The encoded raft entry before the one with `index` and `term`, if the gapless log that `read_entry` reads by index provably
+/// has it.
 pub(super) fn entry_before(
-    get: impl Fn(u64) -> Option<Bytes>,
+    read_entry: impl Fn(u64) -> Option<Bytes>,
     index: Index,
     term: Term,
 ) -> Option<Bytes> {
-    let before = get(index.0.checked_sub(1)?)?;
+    let previous_entry = read_entry(index.0.checked_sub(1)?)?;
     // The requester's entry at `index` came from the leader of `term`. If this log's entry at `index - 1` or `index` has that
     // term too, both logs match that leader's up to `index - 1` (raft's Log Matching property).
     let is_of_term = |payload: &[u8]| term_of(payload) == Some(term);
-    let logs_match = is_of_term(&before) || get(index.0).is_some_and(|it| is_of_term(&it));
-    if logs_match { Some(before) } else { None }
+    let logs_match =
+        is_of_term(&previous_entry) || read_entry(index.0).is_some_and(|it| is_of_term(&it));
+    if logs_match { Some(previous_entry) } else { None }
 }
 
 /// The term of an entry that is encoded as in the log.

@@ -64,7 +64,8 @@ impl RestartFacts {
         }
     }
 
-    /// The `failures` of the next process. `None` if the member exits, because it has restarted too often in a row.
+    /// The number of restarts in a row without serving clients, as the next process will count it. `None` if that is too many, so
+    /// that the member exits.
     pub fn next_failures(self) -> Option<u32> {
         let failures =
             if self.stage == StartStage::Serving { 1 } else { self.failures.saturating_add(1) };
@@ -84,23 +85,24 @@ pub struct DamagedMember<'a> {
 
 impl DamagedMember<'_> {
     /// Whether the member may stop for a repair. With peers it may if the other voters have a quorum without it, there is no
-    /// leader, or it is a learner. Among damaged members, the lowest id stops first.
+    /// leader, or it is a learner. Among damaged members, the lowest id stops first. Without peers it stops only for a damaged
+    /// index, which it can rebuild alone.
     ///
-    /// `is_damaged` asks a voter. It returns `None` if that is not connected, or does not respond.
+    /// `is_damaged` asks a voter. It returns `None` for this member, and if the voter is not connected or does not respond.
     pub async fn may_stop(self, is_damaged: impl AsyncFn(MemberId) -> Option<bool>) -> bool {
         if !self.has_peers {
             return self.is_index_damaged;
         }
         let voters: Vec<MemberId> = self.published.view.members().voter_ids().collect();
-        let mut others = 0;
+        let mut responding_voters = 0;
         for &voter in &voters {
             match is_damaged(voter).await {
                 Some(true) if voter < self.id => return false,
-                Some(_) => others += 1,
+                Some(_) => responding_voters += 1,
                 None => {}
             }
         }
-        if others > voters.len() / 2 {
+        if responding_voters > voters.len() / 2 {
             RarePath::StopForRepair.mark();
             return true;
         }
@@ -118,7 +120,9 @@ impl RepairCause {
                 RarePath::DamageInEntry.mark();
                 Some(Self::Damaged)
             }
+            // The log lacks entries that this member has acknowledged.
             MemberFailure::Driver(Fatal::Lost { .. }) => Some(Self::Outdated),
+            // A missing file can be repaired only with the data of peers.
             MemberFailure::Checkpoint(EngineError::Io { source, .. })
                 if source.kind() == io::ErrorKind::NotFound =>
             {
@@ -137,6 +141,7 @@ impl RepairCause {
     pub fn of_replay(error: &Fatal, has_peers: bool) -> Option<Self> {
         match error {
             Fatal::Damaged(_) | Fatal::Read(ReadError::Damaged(_)) => Some(Self::Damaged),
+            // A missing part of the log can be repaired only with the data of peers.
             Fatal::Gap { .. } => Self::of_missing_data(has_peers),
             _ => None,
         }

@@ -14,12 +14,14 @@ use crate::world::{MemberEvent, Prefetched, World};
 
 /// Accepted snapshot requests of members under repair, until the snapshots are sent. At most one for each member.
 #[derive(Default)]
-pub(crate) struct Orders(BTreeMap<MemberId, Offer>);
+pub(crate) struct SnapshotOffers {
+    by_member: BTreeMap<MemberId, Offer>,
+}
 
-impl Orders {
-    /// Serves `to`, a member under repair, with a history record, a log entry, or the offer of a snapshot. Other threads read
-    /// the first two.
-    pub(crate) fn serve<W: World>(
+impl SnapshotOffers {
+    /// Serves `to`, a member under repair, with a history record, a log entry, or the offer of a snapshot. The first two are read
+    /// in the background. An offered snapshot is sent later, once its index is published.
+    pub(crate) fn serve_request<W: World>(
         &mut self,
         world: &W,
         driver: &mut MemberDriver<W::Disk>,
@@ -31,7 +33,7 @@ impl Orders {
         if view.members().get(to).is_none() {
             return world.respond_to_peer(ticket, PeerResponse::Repair(None));
         }
-        let offered = match wanted {
+        let offered_index = match wanted {
             WantedPiece::Change(id) => {
                 return world.prefetch(move || {
                     let piece = view.snapshot().record(id).map(Bytes::copy_from_slice);
@@ -44,42 +46,54 @@ impl Orders {
                     MemberEvent::Prefetched(Prefetched::Piece { ticket, piece: found.await })
                 });
             }
-            WantedPiece::Snapshot { floor, of_leader } => {
-                let is_wanted = driver.node().leads() || !of_leader;
-                Some(view.applied()).filter(|applied| is_wanted && *applied >= floor)
+            WantedPiece::Snapshot { floor: min_index, of_leader } => {
+                let may_offer = driver.node().leads() || !of_leader;
+                Some(view.applied()).filter(|applied| may_offer && *applied >= min_index)
             }
+            // The snapshot must include a new entry. Then it has all committed entries that the member may have lost.
             WantedPiece::FreshSnapshot => driver.append_empty_entry(),
         };
-        let offer = offered.map(|index| Offer { index, term: driver.node().term() });
-        self.0.extend(offer.map(|offer| (to, offer)));
+        let offer = offered_index.map(|index| Offer { index, term: driver.node().term() });
+        self.by_member.extend(offer.map(|offer| (to, offer)));
         world.respond_to_peer(ticket, PeerResponse::Repair(offer.map(Offer::encode)));
     }
 
     /// Sends the snapshots that members under repair have requested, each once the raft index offered for it is published here.
-    pub(crate) fn send<W: World>(&mut self, world: &W, driver: &mut MemberDriver<W::Disk>) {
+    /// An offer is dropped if the term changes first.
+    pub(crate) fn send_due_snapshots<W: World>(
+        &mut self,
+        world: &W,
+        driver: &mut MemberDriver<W::Disk>,
+    ) {
         let applied = driver.published().applied();
         let term = driver.node().term();
-        let is_over = |_: &MemberId, it: &mut Offer| it.index <= applied || it.term != term;
-        for (to, offer) in self.0.extract_if(.., is_over) {
+        let is_due_or_outdated =
+            |_: &MemberId, it: &mut Offer| it.index <= applied || it.term != term;
+        for (to, offer) in self.by_member.extract_if(.., is_due_or_outdated) {
             if offer.index <= applied {
-                let (message, view) = driver.announce_repair(to);
+                let (message, view) = driver.snapshot_for_repair(to);
                 world.send_snapshot(message, view);
             }
         }
     }
 }
 
-/// [`entry_before`], with the two entries that it may need from the log's files.
+/// Reads from the log's files the encoded entry before the one with `index` and `term`, for a member under repair. `None` unless
+/// this log provably matches that member's there; see [`entry_before`].
 fn read_entry_before<D: Disk>(
     log: &Log<D>,
     index: Index,
     term: Term,
 ) -> impl Future<Output = Option<Bytes>> + use<D> {
-    let before = log.read_entry(index.0.saturating_sub(1));
-    let same = log.read_entry(index.0);
+    let previous_entry = log.read_entry(index.0.saturating_sub(1));
+    let entry_at_index = log.read_entry(index.0);
     async move {
-        let before = before.await.map(Bytes::from);
-        let same = same.await.map(Bytes::from);
-        entry_before(|at| if at == index.0 { same.clone() } else { before.clone() }, index, term)
+        let previous_entry = previous_entry.await.map(Bytes::from);
+        let entry_at_index = entry_at_index.await.map(Bytes::from);
+        entry_before(
+            |at| if at == index.0 { entry_at_index.clone() } else { previous_entry.clone() },
+            index,
+            term,
+        )
     }
 }

@@ -101,7 +101,7 @@ fn an_append_without_space_delays_later_ones_unless_the_disk_is_full() {
         let mut events = PeerEvents::default();
         events.push(append(1, 2 * SEGMENT_BYTES as usize));
         events.push(append(2, 1));
-        match events.next(&node.member.driver, &node.member.upkeep, usize::MAX) {
+        match events.next_to_handle(&node.member.driver, &node.member.upkeep, usize::MAX) {
             Some(PeerEvent::Message(message)) => Some(message.index),
             _ => None,
         }

@@ -25,7 +25,8 @@ pub enum Wait {
     Silence,
 }
 
-pub(super) fn other_cluster(cluster: ClusterId) -> String {
+/// The text for the log that explains why a peer of the other cluster `cluster` does not count as a founder of this one.
+pub(super) fn cluster_mismatch_reason(cluster: ClusterId) -> String {
     format!(
         "{CLUSTER_MISMATCH}: its cluster is {cluster}, so its --initial-cluster or its token differs"
     )
@@ -42,6 +43,7 @@ impl Wait {
 }
 
 impl fmt::Display for Wait {
+    /// Explains in the log why a starting process cannot found or join its cluster yet.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Briefly => f.write_str("the founders of the cluster have not agreed yet"),

@@ -3,8 +3,9 @@
 //! An entry that may take more than the rest of the pass's work begins only when all entries before it are published. It may
 //! then pause, and continue in later passes. Nothing is published meanwhile, so no response must be waiting for that.
 //!
-//! Work takes a hundred times as long if its pages are not in memory. So a pass spends it in *turns*, and the caller looks at the
-//! clock between them. The first turn is small, and each later one is a multiple of the work that the pass has done.
+//! Work takes a hundred times as long if its pages are not in memory. So a pass spends it in slices (*turns*), and the caller
+//! looks at the clock between them. The first slice is small, and each later one is a multiple of the work that the pass has
+//! done.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,8 +27,8 @@ use super::{Driver, DriverOutput};
 /// While so many bytes of committed entries wait to be applied, a member takes no further entries from its peers.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 /// Units of work that a pass may apply before it first checks the clock: about 25 puts.
-const FIRST_TURN: usize = 16 << 10;
-const TURN_GROWTH: usize = 3;
+const FIRST_SLICE_WORK: usize = 16 << 10;
+const SLICE_GROWTH: usize = 3;
 
 /// Committed entries that are not applied.
 #[derive(Default)]
@@ -36,65 +37,73 @@ pub(crate) struct ApplyQueue {
     /// Bytes of data in `entries`.
     bytes: usize,
     /// The decoded requests of the next entry to apply, kept while it is paused or waits for earlier entries to be published.
-    first: Option<PreparedEntry>,
+    paused_entry: Option<PreparedEntry>,
     prepared: BTreeMap<Index, (Term, PreparedEntry)>,
     /// Whether the entry that is being applied has changed the table of members so far.
     has_changed_members: bool,
     /// Index of the last entry that may be applied. Later ones are held back, for example until their pages are prefetched.
-    limit: Index,
+    last_allowed_index: Index,
     /// Remaining budget for applying entries in this pass of the member's loop, in units of about one copied byte.
-    work: usize,
+    pass_work_left: usize,
     /// Units of work that the current pass has spent on applying entries.
-    spent: usize,
-    turn: usize,
+    pass_work_spent: usize,
+    /// Units of work that may be spent before the member checks the clock again.
+    slice_work_left: usize,
     /// Term and index of the log's last entry when this member started. Logins up to this entry create no auth tokens when they
     /// are replayed, because a restart must invalidate the tokens.
-    last_at_start: (Term, Index),
+    last_entry_at_start: (Term, Index),
 }
 
 impl ApplyQueue {
     /// An empty queue for a member whose log ends with an entry of `last_term` at `last_index`.
     pub(super) fn new(last_term: Term, last_index: Index) -> Self {
         Self {
-            limit: Index(u64::MAX),
-            // Applying has no limit until `set_work` sets one.
-            work: usize::MAX,
-            spent: usize::MAX,
-            turn: usize::MAX,
-            last_at_start: (last_term, last_index),
+            last_allowed_index: Index(u64::MAX),
+            // Applying has no limit until `set_pass_budget` sets one.
+            pass_work_left: usize::MAX,
+            pass_work_spent: usize::MAX,
+            slice_work_left: usize::MAX,
+            last_entry_at_start: (last_term, last_index),
             ..Self::default()
         }
     }
 
     /// The last entry that is queued or applied.
-    fn last(&self, applied: Index) -> Index {
+    fn last_queued_or_applied(&self, applied: Index) -> Index {
         self.entries.back().map_or(applied, |entry| Index(entry.index))
     }
 
-    /// Queues committed entries, except for those that were queued before they were durable here.
+    /// Queues committed entries for applying. Skips those that are queued or applied already: while a log write is late, entries
+    /// are queued before raft-rs returns them as committed.
     pub(super) fn extend(&mut self, mut entries: Vec<Entry>, applied: Index) {
-        let last = self.last(applied);
-        entries.retain(|entry| entry.index > last.0);
+        let last_queued = self.last_queued_or_applied(applied);
+        entries.retain(|entry| entry.index > last_queued.0);
         self.bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         self.entries.extend(entries);
     }
 
+    /// Drops all committed entries that wait to be applied, and their decoded batches, because a snapshot has replaced them.
     pub(super) fn clear(&mut self) {
         self.entries.clear();
         self.prepared.clear();
         self.bytes = 0;
-        self.first = None;
+        self.paused_entry = None;
     }
 
     /// The budget for applying entries until the member next checks the clock, in units of about one copied byte.
-    fn turn_max(&self) -> usize {
-        self.spent.saturating_mul(TURN_GROWTH).max(FIRST_TURN).min(self.work)
+    fn next_slice_work(&self) -> usize {
+        self.pass_work_spent
+            .saturating_mul(SLICE_GROWTH)
+            .max(FIRST_SLICE_WORK)
+            .min(self.pass_work_left)
     }
 
-    fn spend(&mut self, work: usize) {
-        self.work = self.work.saturating_sub(work);
-        self.turn = self.turn.saturating_sub(work);
-        self.spent = self.spent.saturating_add(work);
+    /// Charges `work` units of applying entries to the budgets of the current pass and of its current slice, the work between two
+    /// checks of the clock.
+    fn spend_work(&mut self, work: usize) {
+        self.pass_work_left = self.pass_work_left.saturating_sub(work);
+        self.slice_work_left = self.slice_work_left.saturating_sub(work);
+        self.pass_work_spent = self.pass_work_spent.saturating_add(work);
     }
 
     /// Takes the decoded batch and key look-ups that were prefetched for `entry`. Drops those of earlier entries.
@@ -108,48 +117,52 @@ impl ApplyQueue {
         }
     }
 
-    /// Holds back entries after `limit` from being applied, for example until their pages are in memory. Their outcomes and
-    /// reads wait too. `u64::MAX` means no limit.
+    /// Holds back entries after `limit` from being applied, for example until their pages are in memory. Their outcomes and reads
+    /// wait too. `u64::MAX` means no limit.
     pub(crate) fn set_limit(&mut self, limit: Index) {
-        self.limit = limit;
+        self.last_allowed_index = limit;
     }
 
-    /// Sets the [work budget](urd_base::limits::APPLY_WORK_PER_PASS) for applying entries until the next call. Default: no limit.
-    pub(crate) fn set_work(&mut self, work: usize) {
-        self.work = work;
-        self.spent = 0;
-        self.grant_turn();
+    /// Sets the [work budget](urd_base::limits::APPLY_WORK_PER_PASS) for applying entries until the next call, and begins its
+    /// first slice, the work until the caller checks the clock. Without a call there is no limit.
+    pub(crate) fn set_pass_budget(&mut self, work: usize) {
+        self.pass_work_left = work;
+        self.pass_work_spent = 0;
+        self.begin_slice();
     }
 
     /// Whether the pass has budget left to apply entries without checking the clock first.
-    pub(super) fn has_turn(&self) -> bool {
-        self.turn > 0 && self.work > 0
+    pub(super) fn has_slice_budget(&self) -> bool {
+        self.slice_work_left > 0 && self.pass_work_left > 0
     }
 
-    /// Whether the pass has budget left to apply entries, but the caller must first check the clock and call `grant_turn`.
-    pub(crate) fn is_turn_over(&self) -> bool {
-        self.turn == 0 && self.work > 0
+    /// Whether the pass has budget left to apply entries, but the caller must first check the clock and call `begin_slice`.
+    pub(crate) fn is_slice_spent(&self) -> bool {
+        self.slice_work_left == 0 && self.pass_work_left > 0
     }
 
-    pub(crate) fn grant_turn(&mut self) {
-        self.turn = self.turn_max();
+    pub(crate) fn begin_slice(&mut self) {
+        self.slice_work_left = self.next_slice_work();
     }
 
     /// Keeps an entry's decoded batch and key look-ups until it is applied. They are ignored if a new leader overwrites it.
     pub(crate) fn add_prepared(&mut self, index: Index, term: Term, new: PreparedEntry) {
         match self.prepared.get_mut(&index) {
-            Some((of, prepared)) if *of == term => prepared.look_ups.extend(new.look_ups),
+            // Several jobs may prepare one entry, each with the look-ups of some of its requests.
+            Some((prepared_term, prepared)) if *prepared_term == term => {
+                prepared.look_ups.extend(new.look_ups)
+            }
             _ => drop(self.prepared.insert(index, (term, new))),
         }
     }
 
-    /// Applies as much of `entry` as the current slice of work (`turn`) allows. `Pending` if the entry has to go on later.
+    /// Applies as much of `entry` as the current slice of the work budget allows. `Pending` if the entry has to go on later.
     fn apply_slice(
         &mut self,
         state: &mut AppliedState,
         entry: &Entry,
     ) -> Result<Poll<Vec<CommandOutcome>>, Fatal> {
-        let mut prepared = match self.first.take() {
+        let mut prepared = match self.paused_entry.take() {
             Some(prepared) => prepared,
             None => {
                 assert_eq!(
@@ -157,7 +170,7 @@ impl ApplyQueue {
                     state.store().applied().0 + 1,
                     "invariant: entries are applied without a gap"
                 );
-                replay::check_next(state.store(), entry)?;
+                replay::check_term_order(state.store(), entry)?;
                 match self.take_prepared(entry) {
                     Some(prepared) => prepared,
                     None => {
@@ -167,26 +180,30 @@ impl ApplyQueue {
                 }
             }
         };
-        let members: *const Members = state.store().members();
+        let members_before: *const Members = state.store().members();
         // Nothing is published while an entry pauses, so it may pause only if all entries before it are published. Otherwise it
         // runs to its end if that certainly fits into a slice, or waits for the next pass.
-        let given = if state.store().applied() == state.published().applied() {
-            self.turn
-        } else if prepared.batch.work_max() <= self.turn_max() {
+        let work_allowed = if state.store().applied() == state.published().applied() {
+            self.slice_work_left
+        } else if prepared.batch.work_max() <= self.next_slice_work() {
             usize::MAX
         } else {
-            self.first = Some(prepared);
+            self.paused_entry = Some(prepared);
             RarePath::LongEntryWaits.mark();
-            self.work = 0;
+            self.pass_work_left = 0;
             return Ok(Poll::Pending);
         };
-        let mut left = given;
-        let outcomes = state.apply(entry, &mut prepared, &mut left)?;
-        self.spend(if outcomes.is_pending() { given } else { given - left });
+        let mut work_left = work_allowed;
+        let outcomes = state.apply(entry, &mut prepared, &mut work_left)?;
+        self.spend_work(if outcomes.is_pending() {
+            work_allowed
+        } else {
+            work_allowed - work_left
+        });
         // A change of the members replaces their table, so its address shows the change.
-        self.has_changed_members |= !std::ptr::eq(members, state.store().members());
+        self.has_changed_members |= !std::ptr::eq(members_before, state.store().members());
         if outcomes.is_pending() {
-            self.first = Some(prepared);
+            self.paused_entry = Some(prepared);
         }
         Ok(outcomes)
     }
@@ -203,12 +220,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Whether entries are queued or applied that are not durable in this member's log.
     pub(crate) fn is_ahead_of_disk(&self) -> bool {
-        self.queue.last(self.applied()) > self.node.durable()
+        self.apply_queue.last_queued_or_applied(self.applied()) > self.node.durable()
     }
 
     /// Queues the committed entries that are not durable here yet. They are on the disks of a quorum, so no crash can lose them.
     /// Returns whether there were any.
-    pub(crate) fn queue_undurable(&mut self) -> bool {
+    pub(crate) fn queue_committed_undurable(&mut self) -> bool {
         let log = &self.node.raw.raft.raft_log;
         // Until the next `Ready`, the window may have entries that a leader has replaced.
         let is_window_current = log.unstable.entries.is_empty() && log.unstable.snapshot.is_none();
@@ -216,32 +233,34 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return false;
         }
         let applied = self.applied();
-        let indexes = self.queue.last(applied).0 + 1..=log.committed;
+        let indexes = self.apply_queue.last_queued_or_applied(applied).0 + 1..=log.committed;
         let entries: Vec<Entry> =
             indexes.map_while(|index| self.node.raw.store().get(Index(index)).cloned()).collect();
         let has_entries = !entries.is_empty();
         RarePath::AppliedAheadOfDisk.mark_if(has_entries);
-        self.queue.extend(entries, applied);
+        self.apply_queue.extend(entries, applied);
         has_entries
     }
 
     /// Whether the next committed entry can be applied as soon as there is a work budget for it.
     pub(crate) fn has_entry_to_apply(&self) -> bool {
-        let Some(Entry { index, .. }) = self.queue.entries.front() else { return false };
+        let Some(Entry { index, .. }) = self.apply_queue.entries.front() else { return false };
         let index = Index(*index);
-        (index <= self.queue.limit || self.store().is_applying())
-            && self.changes.may_apply(index, self.writer.durable())
+        // An entry may be held back for its prefetch, unless it is partly applied. A membership change waits until its commit is
+        // durable.
+        (index <= self.apply_queue.last_allowed_index || self.store().is_applying())
+            && self.cluster_changes.may_apply(index, self.writer.durable_write())
     }
 
     /// Applies queued committed entries to the store while the work budget lasts, and reports the applied index to raft-rs.
     pub(super) fn apply(&mut self, output: &mut DriverOutput<P, R>) -> Result<(), Fatal> {
-        while self.queue.has_turn()
+        while self.apply_queue.has_slice_budget()
             && self.has_entry_to_apply()
-            && let Some(entry) = self.queue.entries.pop_front()
+            && let Some(entry) = self.apply_queue.entries.pop_front()
         {
-            match self.queue.apply_slice(&mut self.state, &entry)? {
+            match self.apply_queue.apply_slice(&mut self.state, &entry)? {
                 Poll::Ready(outcomes) => self.end_entry(&entry, outcomes, output)?,
-                Poll::Pending => self.queue.entries.push_front(entry),
+                Poll::Pending => self.apply_queue.entries.push_front(entry),
             }
         }
         self.node.report_applied(self.applied());
@@ -256,19 +275,19 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         outcomes: Vec<CommandOutcome>,
         output: &mut DriverOutput<P, R>,
     ) -> Result<(), Fatal> {
-        self.queue.bytes -= entry.data.len();
+        self.apply_queue.bytes -= entry.data.len();
         debug_assert!(
-            !self.queue.entries.is_empty() || self.queue.bytes == 0,
+            !self.apply_queue.entries.is_empty() || self.apply_queue.bytes == 0,
             "invariant: an empty apply queue has no bytes"
         );
-        let proposal = self.pending.take(&entry.context);
-        let former = self.pending.end_former_terms(Term(entry.term));
-        output.not_applied.extend(former.not_applied);
-        output.unknown_outcomes.extend(former.unknown);
+        let proposal = self.pending_proposals.take(&entry.context);
+        let of_former_terms = self.pending_proposals.end_former_terms(Term(entry.term));
+        output.not_applied.extend(of_former_terms.not_applied);
+        output.unknown_outcomes.extend(of_former_terms.unknown);
         if replay::is_conf_change(entry) {
-            let change = self.changes.pop_applied();
+            let change_index = self.cluster_changes.pop_applied();
             assert_eq!(
-                change,
+                change_index,
                 Some(Index(entry.index)),
                 "invariant: each membership change in the log is tracked until it is applied"
             );
@@ -278,10 +297,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output.lease_changes.extend_from_slice(store.lease_changes());
         // Ignore logins and token invalidations in entries from before this member started, so that a replay revives no auth
         // tokens. Compare the term as well as the index: a new leader may have overwritten the log's end.
-        if (Term(entry.term), Index(entry.index)) > self.queue.last_at_start {
+        if (Term(entry.term), Index(entry.index)) > self.apply_queue.last_entry_at_start {
             output.auth_changes.extend_from_slice(store.auth_changes());
         }
-        output.members_changed |= std::mem::take(&mut self.queue.has_changed_members);
+        output.members_changed |= std::mem::take(&mut self.apply_queue.has_changed_members);
         match proposal {
             Some(proposal) => output.outcomes.push((proposal, outcomes)),
             None => output.other_outcomes.push(outcomes),
@@ -298,7 +317,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.members().get(MemberId(self.node.raw.raft.id)).is_none() {
             RarePath::OwnRemoval.mark();
             self.node.stage = MembershipStage::Removed(self.applied());
-            output.unknown_outcomes.extend(self.pending.fail_all());
+            // A removed member serves no clients, so its waiting proposals and reads end here.
+            output.unknown_outcomes.extend(self.pending_proposals.fail_all());
             output.failed_reads.extend(self.reads.take_unconfirmed());
             return Ok(());
         }
@@ -307,11 +327,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Whether so many committed entries wait to be applied that this member should accept no further entries from peers.
     pub(crate) fn is_apply_lagging(&self) -> bool {
-        self.queue.bytes >= UNAPPLIED_BYTES_MAX
+        self.apply_queue.bytes >= UNAPPLIED_BYTES_MAX
     }
 
     /// The queue of committed entries, for setting the last index that may be applied and the work budget of a pass.
     pub(crate) fn apply_queue(&mut self) -> &mut ApplyQueue {
-        &mut self.queue
+        &mut self.apply_queue
     }
 }

@@ -25,25 +25,33 @@ impl LogSize {
 /// Tracks the first index and the size of the raft log after the store's newest checkpoint.
 pub(super) struct LogSinceCheckpoint {
     /// Index of the first entry after the checkpoint.
-    first: Index,
+    first_index: Index,
     /// Size of the log since the checkpoint, without the part that a checkpoint in progress covers.
     pub(super) size: LogSize,
     /// Size and last index of the part of the log that a checkpoint in progress covers.
-    covered: (LogSize, Index),
+    in_running_checkpoint: (LogSize, Index),
 }
 
 impl LogSinceCheckpoint {
-    pub(super) fn new(first: Index, size: LogSize) -> Self {
-        Self { first, size, covered: Default::default() }
+    pub(super) fn new(first_index: Index, size: LogSize) -> Self {
+        Self { first_index, size, in_running_checkpoint: Default::default() }
     }
 
-    /// Trims the log up to `index`, a durable checkpoint. Keeps the entries from `needed` on, which the archive still needs.
-    fn trim_log(&mut self, log: &mut Log<impl Disk>, index: Index, needed: Option<Index>) {
+    /// Trims the log up to `checkpoint_index`, which a durable checkpoint has. Keeps the entries from `needed_by_archive` on.
+    fn trim_log(
+        &mut self,
+        log: &mut Log<impl Disk>,
+        checkpoint_index: Index,
+        needed_by_archive: Option<Index>,
+    ) {
         // Trim no further than the log's end: the log may lack the last applied entries, if a quorum of others has them.
-        let end = index.0.min(log.last_index()) + 1;
-        let former = std::mem::replace(&mut self.first, Index(end));
+        let after_checkpoint = checkpoint_index.0.min(log.last_index()) + 1;
+        let after_previous_checkpoint =
+            std::mem::replace(&mut self.first_index, Index(after_checkpoint));
         // Trim up to the previous checkpoint even if the archive needs older entries, so a stuck archive cannot fill the disk.
-        log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former.0).min(end)));
+        log.trim_prefix(needed_by_archive.map_or(after_checkpoint, |needed| {
+            needed.0.max(after_previous_checkpoint.0).min(after_checkpoint)
+        }));
     }
 }
 
@@ -59,17 +67,19 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// The engine's next background job, such as a checkpoint or a merge, if one is due. All applied entries must be published.
-    pub(crate) fn next_job(&mut self, wanted: AllowedJobs) -> Option<EngineJob> {
+    pub(crate) fn next_job(&mut self, allowed: AllowedJobs) -> Option<EngineJob> {
         assert!(!self.store().is_applying(), "invariant: no job begins within an entry");
         debug_assert_eq!(
             self.published().applied(),
             self.applied(),
             "invariant: a job begins after all applied entries are published"
         );
-        let job = self.state.for_jobs().next_job(wanted)?;
+        let job = self.state.store_for_jobs().next_job(allowed)?;
         if job.kind() == JobKind::Checkpoint {
-            let since = &mut self.since_checkpoint;
-            since.covered = (std::mem::take(&mut since.size), self.state.store().applied());
+            // Count the log anew from this checkpoint on. The size so far is kept, to be added back if the checkpoint fails.
+            let log_since = &mut self.since_checkpoint;
+            log_since.in_running_checkpoint =
+                (std::mem::take(&mut log_since.size), self.state.store().applied());
         }
         Some(job)
     }
@@ -79,15 +89,20 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     ///
     /// # Errors
     /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
-    pub(crate) fn finish_job(&mut self, done: JobResult) -> Result<JobStatistics, EngineError> {
-        let is_checkpoint = done.kind() == JobKind::Checkpoint;
-        let finished = self.state.store_mut().finish_job(done);
-        let since = &mut self.since_checkpoint;
-        let (size, index) = since.covered;
+    pub(crate) fn finish_job(&mut self, result: JobResult) -> Result<JobStatistics, EngineError> {
+        let is_checkpoint = result.kind() == JobKind::Checkpoint;
+        let finished = self.state.store_mut().finish_job(result);
+        let log_since = &mut self.since_checkpoint;
+        let (covered_size, checkpoint_index) = log_since.in_running_checkpoint;
         if is_checkpoint && finished.is_ok() {
-            since.trim_log(&mut self.writer.log, index, self.state.needed_by_observer());
+            log_since.trim_log(
+                &mut self.writer.log,
+                checkpoint_index,
+                self.state.needed_by_observer(),
+            );
         } else if is_checkpoint {
-            since.size.add(size.entries, size.bytes);
+            // The entries that the failed checkpoint would have covered count towards the next one again.
+            log_since.size.add(covered_size.entries, covered_size.bytes);
         }
         finished
     }
@@ -99,12 +114,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub async fn write_checkpoint(&mut self, disk: &impl Disk) -> Result<(), EngineError> {
         self.publish();
         let job = self.next_job(AllowedJobs { checkpoint: true, ..AllowedJobs::default() });
-        let done = job.expect("invariant: no job is under way").run(disk).await;
-        self.finish_job(done).map(drop)
+        let result = job.expect("invariant: no job is under way").run(disk).await;
+        self.finish_job(result).map(drop)
     }
 
     /// Starts or ends a defragmentation, in which the storage engine merges all its files.
     pub(crate) fn set_defragmenting(&mut self, is_so: bool) {
-        self.state.for_jobs().set_defragmenting(is_so);
+        self.state.store_for_jobs().set_defragmenting(is_so);
     }
 }

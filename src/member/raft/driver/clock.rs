@@ -3,14 +3,14 @@
 use crate::raft::options::DriverOptions;
 
 pub(super) struct Clock {
-    pub(super) now: u64,
-    pub(super) request_timeout: u64,
-    pub(super) read_timeout: u64,
+    pub(super) now_tick: u64,
+    pub(super) request_timeout_ticks: u64,
+    pub(super) read_timeout_ticks: u64,
 }
 
 impl Clock {
     pub(super) fn new(options: &DriverOptions) -> Self {
-        let read_timeout = options.election_ticks as u64;
-        Self { now: 0, request_timeout: options.request_ticks, read_timeout }
+        let read_timeout_ticks = options.election_ticks as u64;
+        Self { now_tick: 0, request_timeout_ticks: options.request_ticks, read_timeout_ticks }
     }
 }

@@ -13,64 +13,73 @@ use super::Driver;
 pub(super) struct ElectionTimeout {
     random: SplitMix64,
     /// The term, the raft role and whether the disk was slow, as of the last draw of the election timeout.
-    role: (u64, StateRole, bool),
-    ticks: usize,
+    drawn_for: (u64, StateRole, bool),
+    timeout_ticks: usize,
     /// Whether this member has `--leader-priority` 0, and so lets others campaign first.
-    is_reluctant: bool,
+    has_priority_zero: bool,
 }
 
 impl ElectionTimeout {
+    /// A source of randomized election timeouts. The first use draws one, since no term equals the `u64::MAX` in `drawn_for`.
     pub(super) fn new(options: &DriverOptions) -> Self {
         let DriverOptions { member, start_id, is_reluctant, .. } = *options;
         // Hash the member id first: a plain XOR with `start_id` could give two members the same seed, and so equal timeouts.
         let random = SplitMix64::new(SplitMix64::new(member.0).draw() ^ start_id);
-        Self { random, role: (u64::MAX, StateRole::Follower, false), ticks: 0, is_reluctant }
+        Self {
+            random,
+            drawn_for: (u64::MAX, StateRole::Follower, false),
+            timeout_ticks: 0,
+            has_priority_zero: is_reluctant,
+        }
     }
 
     /// Sets the election timeout, replacing the one that raft-rs draws at each change of role. A member with a slow disk or
     /// priority 0 draws from the upper half of the range, so that other members are elected first.
     fn apply(&mut self, raft: &mut Raft<EntryWindow>, is_disk_slow: bool) {
-        let role = (raft.term, raft.state, is_disk_slow);
-        if self.role != role {
-            self.role = role;
-            let timeout = raft.election_timeout();
-            let least = if is_disk_slow || self.is_reluctant { timeout / 2 } else { 0 };
-            let extra = self.random.draw() % (timeout - least) as u64;
-            self.ticks = timeout + least + extra as usize;
+        let situation = (raft.term, raft.state, is_disk_slow);
+        if self.drawn_for != situation {
+            self.drawn_for = situation;
+            let min_ticks = raft.election_timeout();
+            let least_extra_ticks =
+                if is_disk_slow || self.has_priority_zero { min_ticks / 2 } else { 0 };
+            let random_ticks = self.random.draw() % (min_ticks - least_extra_ticks) as u64;
+            self.timeout_ticks = min_ticks + least_extra_ticks + random_ticks as usize;
         }
-        raft.set_randomized_election_timeout(self.ticks);
+        raft.set_randomized_election_timeout(self.timeout_ticks);
     }
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Starts an election if this member is the only voter: it need not wait for a timeout.
+    /// Starts an election if this member is the cluster's only one: it need not wait for a timeout.
     pub(crate) fn campaign_if_alone(&mut self) -> Result<(), Fatal> {
-        if self.node.is_alone() && !self.node.must_not_campaign() {
+        if self.node.is_alone() && !self.node.would_campaign_panic() {
             self.node.raw.campaign()?;
-            self.mark_term();
+            // It wins at once, and puts a random number, its mark, into its term's first entry.
+            self.write_term_mark();
         }
         Ok(())
     }
 
     /// Makes this follower grant pre-votes at once. Its term and its vote stay, and the leader's next message undoes it.
     pub(crate) fn forget_leader(&mut self) {
-        assert!(self.node.may_suspect(), "invariant: only a voter with pre-votes suspects");
+        assert!(self.node.may_campaign_early(), "invariant: only a voter with pre-votes suspects");
         self.node.raw.raft.leader_id = raft::INVALID_ID;
     }
 
-    /// Asks for pre-votes now, unless this member's disk is busy with a vote or stalls.
+    /// Asks for pre-votes now, unless this member's disk is writing a vote, or has had a log write in flight for a whole tick.
     pub(crate) fn campaign(&mut self) -> Result<(), Fatal> {
         let is_disk_busy = self.writer.vote_in_flight().is_some() || self.disks.write_ticks() > 0;
-        if self.node.may_suspect() && !self.node.must_not_campaign() && !is_disk_busy {
+        if self.node.may_campaign_early() && !self.node.would_campaign_panic() && !is_disk_busy {
             self.node.raw.campaign()?;
-            self.mark_term();
+            // A sole voter wins at once, and puts a random number, its mark, into its term's first entry.
+            self.write_term_mark();
             self.update_election_timeout();
         }
         Ok(())
     }
 
     /// Ends this member's request for pre-votes, so that it does not split the votes with another candidate.
-    pub(crate) fn withdraw(&mut self) {
+    pub(crate) fn withdraw_pre_vote_request(&mut self) {
         let raft = &mut self.node.raw.raft;
         if raft.state == StateRole::PreCandidate {
             let term = raft.term;

@@ -11,27 +11,29 @@ use super::node::RaftNode;
 use super::writes::LogWriter;
 
 /// Fails if the leader's log contradicts entries that this member has committed or acknowledged.
-pub(super) fn check_history(message: &Message, node: &RaftNode) -> Result<(), Fatal> {
+pub(super) fn check_log_agrees(message: &Message, node: &RaftNode) -> Result<(), Fatal> {
     if message.term < node.raw.raft.term {
         return Ok(());
     }
     let log = &node.raw.raft.raft_log;
     let leader = MemberId(message.from);
     let committed = log.committed;
-    let last = log.last_index();
+    let last_index = log.last_index();
     match message.get_msg_type() {
-        MessageType::MsgHeartbeat if message.commit > last.max(committed) => {
-            Err(Fatal::Lost { leader, known: message.commit, last })
+        // A heartbeat's commit index never exceeds what this follower has acknowledged, so the log has lost entries.
+        MessageType::MsgHeartbeat if message.commit > last_index.max(committed) => {
+            Err(Fatal::Lost { leader, known: message.commit, last: last_index })
         }
         MessageType::MsgAppend
             if log.match_term(message.index, message.log_term)
                 && message.entries.first().is_some_and(|first| first.index <= committed) =>
         {
-            let conflict = log.find_conflict(&message.entries);
-            if conflict == 0 || conflict > committed {
+            let conflict_index = log.find_conflict(&message.entries);
+            // 0 means that no entry conflicts.
+            if conflict_index == 0 || conflict_index > committed {
                 return Ok(());
             }
-            Err(Fatal::Diverged { leader, index: conflict, committed })
+            Err(Fatal::Diverged { leader, index: conflict_index, committed })
         }
         MessageType::MsgSnapshot => {
             // Compare the snapshot's term with the log's only if the snapshot is exactly at the commit index. The log may no
@@ -59,28 +61,31 @@ pub(super) fn must_ignore(
     };
     let raft = &node.raw.raft;
     let leads = raft.state == StateRole::Leader;
-    let is_current = message.term == raft.term;
+    let is_current_term = message.term == raft.term;
     match message.get_msg_type() {
         // A leader ignores responses while its vote is not durable: it has sent no append or heartbeat in its term yet.
         MsgAppendResponse | MsgHeartbeatResponse
-            if is_current && !writer.is_vote_durable(node.term(), MemberId(raft.vote)) =>
+            if is_current_term && !writer.is_vote_durable(node.term(), MemberId(raft.vote)) =>
         {
             leads
         }
         // Ignore an acknowledgement beyond the leader's last entry: raft-rs would try to send the entries after it.
         MsgAppendResponse => {
-            is_current && leads && !message.reject && message.index > raft.raft_log.last_index()
+            is_current_term
+                && leads
+                && !message.reject
+                && message.index > raft.raft_log.last_index()
         }
         // Ignore votes while this candidate has entries that are not durable: it has sent no vote request yet, and must not win.
         MsgRequestVoteResponse if raft.state == StateRole::Candidate => {
-            is_current && node.has_undurable_entries()
+            is_current_term && node.has_undurable_entries()
         }
-        MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.must_not_campaign(),
+        MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.would_campaign_panic(),
         // A forwarded proposal is valid only in the term in `log_term`: after a leader change, its sender may propose it again.
         MsgPropose => message.log_term != 0 && message.log_term != raft.term,
         // Ignore an order to campaign if raft-rs would panic: its applied index lags the store's, or this member is the only
         // voter and has entries that are not durable. Check on a leader too: a later term makes it step down and campaign.
-        MsgTimeoutNow => node.must_not_campaign() || node.would_win_undurable(),
+        MsgTimeoutNow => node.would_campaign_panic() || node.is_sole_voter_with_undurable_entries(),
         _ => false,
     }
 }

@@ -1,8 +1,8 @@
 //! The one policy by which a leader transfers leadership: it goes to the voter with the highest [`Rank`].
 //!
-//! All members use the same order, so no transfer undoes another. The first field of the rank that differs is the [`Reason`],
-//! which decides how long the leader waits. A follower's disk counts with the worse of the follower's report and the leader's
-//! [measurement](super::speeds). So members of releases without reports take part too.
+//! All members use the same order, so no transfer undoes another. The first field of the rank that differs is the
+//! [`TransferReason`], which decides how long the leader waits. A follower's disk counts with the worse of the follower's report
+//! and the leader's [measurement](super::speeds). So members of releases without reports take part too.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +15,18 @@ use super::stall::Disks;
 use crate::condition::{Condition, Rank};
 
 /// How long a voter must have had the higher priority before the first transfer to it, in election timeouts.
-const PRIORITY_WAIT: u64 = 5;
+const PRIORITY_WAIT_TIMEOUTS: u64 = 5;
 /// That wait doubles with each such transfer, at most this many times.
 const DOUBLINGS_MAX: u32 = 7;
 /// After this many election timeouts without a transfer, the wait is the shortest again.
-const CALM: u64 = 3600;
+const DOUBLINGS_RESET_TIMEOUTS: u64 = 3600;
 
 /// This member and its peers, as its connections show them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerSurvey {
-    pub(crate) own: Condition,
+    pub(crate) own_condition: Condition,
     /// This member's `--leader-priority`.
-    pub(crate) priority: u32,
+    pub(crate) own_priority: u32,
     /// The members that respond to pings, each with its `--leader-priority` and, unless its release has none, its report.
     pub(crate) reached: BTreeMap<MemberId, (u32, Option<Condition>)>,
     pub(crate) unreached: Vec<MemberId>,
@@ -34,7 +34,7 @@ pub(crate) struct PeerSurvey {
 
 /// Why a voter ranks higher than the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reason {
+enum TransferReason {
     StuckDisk,
     Space,
     Reach,
@@ -42,7 +42,7 @@ enum Reason {
     Priority,
 }
 
-impl Reason {
+impl TransferReason {
     /// The first respect in which a voter with the rank `other` would lead better than `own`. `None` unless `other` is higher.
     fn between(own: Rank, other: Rank) -> Option<Self> {
         if other <= own {
@@ -51,7 +51,7 @@ impl Reason {
             Some(Self::StuckDisk)
         } else if other.has_space != own.has_space {
             Some(Self::Space)
-        } else if other.reach != own.reach {
+        } else if other.reached_voters != own.reached_voters {
             Some(Self::Reach)
         } else if other.has_fast_disk != own.has_fast_disk {
             Some(Self::SlowDisk)
@@ -61,7 +61,7 @@ impl Reason {
     }
 
     /// Election timeouts that must have passed since this member's last transfer. A failed one stops writes for one timeout.
-    fn pause(self) -> u64 {
+    fn timeouts_since_last_transfer_min(self) -> u64 {
         match self {
             Self::StuckDisk => 0,
             Self::Space | Self::Reach | Self::Priority => 3,
@@ -70,7 +70,8 @@ impl Reason {
         }
     }
 
-    fn log(self, to: MemberId) {
+    /// Logs that this leader transfers leadership to `to`, and why.
+    fn log_transfer(self, to: MemberId) {
         match self {
             Self::StuckDisk | Self::SlowDisk => {
                 tracing::warn!(%to, "transferring leadership: this member's disk is slow");
@@ -91,16 +92,16 @@ impl Reason {
 /// All times are in ticks.
 #[derive(Default)]
 pub(super) struct Leadership {
-    pub(super) surroundings: PeerSurvey,
+    pub(super) survey: PeerSurvey,
     /// The voters that rank higher than this leader, each with the reason and the time since which it holds.
-    higher: BTreeMap<MemberId, (Reason, u64)>,
+    higher_ranked: BTreeMap<MemberId, (TransferReason, u64)>,
     /// The commit index of one to two election timeouts ago. A voter that lacks it lags.
-    expected: Index,
-    /// The next value of `expected`, and the time at which it was the commit index.
-    sample: Option<(Index, u64)>,
-    last_transfer: Option<u64>,
+    lag_limit_index: Index,
+    /// The next value of `lag_limit_index`, and the time at which it was the commit index.
+    commit_sample: Option<(Index, u64)>,
+    last_transfer_tick: Option<u64>,
     /// The number of recent transfers to a higher priority.
-    doublings: u32,
+    priority_wait_doublings: u32,
 }
 
 impl Leadership {
@@ -113,31 +114,39 @@ impl Leadership {
         members: &Members,
         now: u64,
     ) {
-        let before = std::mem::take(&mut self.higher);
-        if node.raw.raft.state != StateRole::Leader || self.surroundings.own.is_stopping {
+        let previously_higher = std::mem::take(&mut self.higher_ranked);
+        if node.raw.raft.state != StateRole::Leader || self.survey.own_condition.is_stopping {
             return;
         }
-        let timeout = node.raw.raft.election_timeout() as u64;
-        self.sample_commit(node.committed(), now, timeout);
-        if self.last_transfer.is_some_and(|last| now >= last + CALM * timeout) {
-            self.doublings = 0;
+        let election_ticks = node.raw.raft.election_timeout() as u64;
+        self.sample_commit(node.committed(), now, election_ticks);
+        if self
+            .last_transfer_tick
+            .is_some_and(|last_tick| now >= last_tick + DOUBLINGS_RESET_TIMEOUTS * election_ticks)
+        {
+            // The wait before a transfer for priority doubles with each one, and starts over after a long time without transfers.
+            self.priority_wait_doublings = 0;
         }
-        let own = self.own_rank(disks, node);
+        let own_rank = self.own_rank(disks, node);
         let mut best = None;
         for (id, progress) in node.other_voters() {
             let id = MemberId(id);
             let rank = self.rank_of(id, progress, disks, node);
-            let Some(reason) = Reason::between(own, rank) else { continue };
-            let serves_clients = node.leads() && members.get(id).is_some_and(is_started);
-            let is_optional = matches!(reason, Reason::Reach | Reason::Priority);
-            if !self.can_lead(id, progress, rank, node) || is_optional && !serves_clients {
+            let Some(reason) = TransferReason::between(own_rank, rank) else { continue };
+            // A transfer for reach or priority is not urgent. It waits until this leader serves, and the target has started.
+            let allows_optional = node.leads() && members.get(id).is_some_and(is_started);
+            let is_optional = matches!(reason, TransferReason::Reach | TransferReason::Priority);
+            if !self.can_lead(id, progress, rank, node) || is_optional && !allows_optional {
                 continue;
             }
-            let known = before.get(&id).filter(|(former, _)| *former == reason);
-            let since = known.map_or(now, |(_, since)| *since);
-            self.higher.insert(id, (reason, since));
+            let same_reason_before =
+                previously_higher.get(&id).filter(|(former_reason, _)| *former_reason == reason);
+            let since_tick = same_reason_before.map_or(now, |(_, since_tick)| *since_tick);
+            self.higher_ranked.insert(id, (reason, since_tick));
             // A transfer stops all writes until its target has the whole log, so the target must respond now.
-            if progress.recent_active && self.is_due(reason, since, now, timeout) {
+            if progress.recent_active
+                && self.is_transfer_due(reason, since_tick, now, election_ticks)
+            {
                 best = best.max(Some((rank, progress.matched, id)));
             }
         }
@@ -148,90 +157,110 @@ impl Leadership {
         }
     }
 
-    /// The best voter for a leader that must go, whatever its rank. `None` if none can take over, or this member does not lead.
+    /// The best voter to take over from a leader that must go, even if it ranks lower than the leader. Recent activity counts
+    /// most, then the rank (disk, space, reached voters, priority), then the log's length. `None` if none can take over, or this
+    /// member does not lead.
     pub(super) fn successor(&self, node: &RaftNode, disks: &Disks) -> Option<MemberId> {
         if node.raw.raft.state != StateRole::Leader {
             return None;
         }
-        let PeerSurvey { reached, unreached, .. } = &self.surroundings;
+        let PeerSurvey { reached, unreached, .. } = &self.survey;
         let mut best = None;
         for (id, progress) in node.other_voters() {
             let id = MemberId(id);
+            // `reached` and `unreached` are by responses to pings. For a voter in neither, raft's messages decide.
             let responds =
                 reached.contains_key(&id) || progress.recent_active && !unreached.contains(&id);
             let rank = self.rank_of(id, progress, disks, node);
-            if responds && rank.stays {
+            if responds && rank.keeps_running {
                 best = best.max(Some((progress.recent_active, rank, progress.matched, id)));
             }
         }
         best.map(|(.., id)| id)
     }
 
-    /// Keeps `expected` at the commit index of one to two election timeouts ago. A voter that lacks that entry lags too far to
-    /// lead.
-    fn sample_commit(&mut self, committed: Index, now: u64, timeout: u64) {
-        match self.sample {
-            Some((_, taken)) if now < taken + timeout => return,
-            Some((index, _)) => self.expected = index,
+    /// Keeps `lag_limit_index` at the commit index of one to two election timeouts ago. A voter that lacks that entry lags too
+    /// far to lead.
+    fn sample_commit(&mut self, committed: Index, now_tick: u64, election_ticks: u64) {
+        match self.commit_sample {
+            Some((_, sampled_at_tick)) if now_tick < sampled_at_tick + election_ticks => return,
+            Some((index, _)) => self.lag_limit_index = index,
             None => {}
         }
-        self.sample = Some((committed, now));
+        self.commit_sample = Some((committed, now_tick));
     }
 
     fn own_rank(&self, disks: &Disks, node: &RaftNode) -> Rank {
-        let condition = Condition { disk: disks.state_as_leader(node), ..self.surroundings.own };
-        Rank::new(condition, self.surroundings.priority)
+        let condition =
+            Condition { disk: disks.state_as_leader(node), ..self.survey.own_condition };
+        Rank::new(condition, self.survey.own_priority)
     }
 
     /// How well the follower `id` would lead. Its disk counts with the worse of its report and this leader's measurement. Without
-    /// a report, it is assumed to have space, and to reach as many voters as the leader.
+    /// a report, it is assumed to have space, and to reach as many voters as the leader. If it does not respond to pings, it is
+    /// also assumed to have the leader's priority.
     fn rank_of(&self, id: MemberId, progress: &Progress, disks: &Disks, node: &RaftNode) -> Rank {
-        let PeerSurvey { own, priority, reached, .. } = &self.surroundings;
-        let (priority, reported) = reached.get(&id).copied().unwrap_or((*priority, None));
-        let reported = reported.unwrap_or(Condition { reach: own.reach, ..Condition::default() });
+        let PeerSurvey { own_condition, own_priority, reached, .. } = &self.survey;
+        let (priority, reported) = reached.get(&id).copied().unwrap_or((*own_priority, None));
+        let reported =
+            reported.unwrap_or(Condition { reach: own_condition.reach, ..Condition::default() });
         let disk = reported.disk.max(disks.state_of_follower(id, progress, node));
         Rank::new(Condition { disk, ..reported }, priority)
     }
 
     /// Whether a voter has caught up, has a disk that works, and reaches a majority as far as that is known.
     fn can_lead(&self, id: MemberId, progress: &Progress, rank: Rank, node: &RaftNode) -> bool {
-        let PeerSurvey { reached, unreached, .. } = &self.surroundings;
+        // `reached` and `unreached` are the peers that do and do not respond to this member's pings.
+        let PeerSurvey { reached, unreached, .. } = &self.survey;
         let voters = node.other_voters().count() + 1;
-        let has_majority = !reached.contains_key(&id) || 2 * rank.reach as usize > voters;
+        let reaches_majority =
+            !reached.contains_key(&id) || 2 * rank.reached_voters as usize > voters;
         rank.has_working_disk
-            && has_majority
-            && progress.matched >= self.expected.0
+            && reaches_majority
+            && progress.matched >= self.lag_limit_index.0
             && !unreached.contains(&id)
     }
 
-    /// Whether to transfer leadership to a voter that has ranked higher for `reason` from the tick `since` on. `timeout` is the
-    /// election timeout in ticks.
-    fn is_due(&self, reason: Reason, since: u64, now: u64, timeout: u64) -> bool {
-        let wait = match reason {
+    /// Whether to transfer leadership to a voter that has ranked higher for `reason` from `since_tick` on.
+    fn is_transfer_due(
+        &self,
+        reason: TransferReason,
+        since_tick: u64,
+        now_tick: u64,
+        election_ticks: u64,
+    ) -> bool {
+        let ticks_ranked_higher_min = match reason {
             // A shared disk that recovers may complete a follower's write just before the leader's.
-            Reason::StuckDisk => 1,
+            TransferReason::StuckDisk => 1,
             // The voters notice the loss of a member at different times.
-            Reason::Reach => timeout.div_ceil(2),
+            TransferReason::Reach => election_ticks.div_ceil(2),
             // The wait doubles with each such transfer, so that leadership does not flap. A leader of priority 0 does not wait.
-            Reason::Priority if self.surroundings.priority > 0 => {
-                (PRIORITY_WAIT * timeout) << self.doublings
+            TransferReason::Priority if self.survey.own_priority > 0 => {
+                (PRIORITY_WAIT_TIMEOUTS * election_ticks) << self.priority_wait_doublings
             }
-            Reason::Space | Reason::SlowDisk | Reason::Priority => 0,
+            TransferReason::Space | TransferReason::SlowDisk | TransferReason::Priority => 0,
         };
-        let pause = reason.pause() * timeout;
-        now >= since + wait && self.last_transfer.is_none_or(|last| now >= last + pause)
+        let ticks_between_transfers = reason.timeouts_since_last_transfer_min() * election_ticks;
+        now_tick >= since_tick + ticks_ranked_higher_min
+            && self
+                .last_transfer_tick
+                .is_none_or(|last_tick| now_tick >= last_tick + ticks_between_transfers)
     }
 
-    fn transfer(&mut self, node: &mut RaftNode, disks: &mut Disks, to: MemberId, now: u64) {
-        let (reason, _) = self.higher[&to];
-        reason.log(to);
+    /// Starts to transfer leadership to `to`, one of the voters that rank higher. Counts a transfer away from a bad disk for the
+    /// metrics. One for priority doubles the wait before the next, so that leadership does not flap.
+    fn transfer(&mut self, node: &mut RaftNode, disks: &mut Disks, to: MemberId, now_tick: u64) {
+        let (reason, _) = self.higher_ranked[&to];
+        reason.log_transfer(to);
         match reason {
-            Reason::StuckDisk | Reason::SlowDisk => disks.transfers += 1,
-            Reason::Priority => self.doublings = (self.doublings + 1).min(DOUBLINGS_MAX),
-            Reason::Space | Reason::Reach => {}
+            TransferReason::StuckDisk | TransferReason::SlowDisk => disks.leadership_transfers += 1,
+            TransferReason::Priority => {
+                self.priority_wait_doublings = (self.priority_wait_doublings + 1).min(DOUBLINGS_MAX)
+            }
+            TransferReason::Space | TransferReason::Reach => {}
         }
-        self.last_transfer = Some(now);
-        self.higher.clear();
+        self.last_transfer_tick = Some(now_tick);
+        self.higher_ranked.clear();
         node.raw.transfer_leader(to.0);
     }
 }

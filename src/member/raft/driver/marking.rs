@@ -14,13 +14,13 @@ use super::Driver;
 pub(super) struct Marking {
     random: SplitMix64,
     /// The last term that this member has marked.
-    marked: u64,
+    last_marked_term: u64,
 }
 
 impl Marking {
     pub(super) fn new(options: &DriverOptions) -> Self {
         let seed = SplitMix64::new(options.start_id).draw() ^ options.member.0;
-        Self { random: SplitMix64::new(seed), marked: 0 }
+        Self { random: SplitMix64::new(seed), last_marked_term: 0 }
     }
 }
 
@@ -30,22 +30,23 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     ///
     /// raft-rs begins a term with an empty entry, and has queued the appends for it. The mark becomes the data of that entry, so
     /// no log has an entry of the term without the mark. The term in which the cluster version is raised gets a further entry.
-    pub(super) fn mark_term(&mut self) {
+    pub(super) fn write_term_mark(&mut self) {
         let raft = &self.node.raw.raft;
         let term = raft.term;
         if raft.state != StateRole::Leader
-            || self.marking.marked == term
+            || self.marking.last_marked_term == term
             || !self.members().version().has(Feature::Histories)
         {
             return;
         }
-        let is_blank = |entry: &Entry| {
+        let is_empty_entry_of_term = |entry: &Entry| {
             entry.term == term
                 && entry.data.is_empty()
                 && entry.entry_type == EntryType::EntryNormal
         };
-        let has_blank = raft.raft_log.unstable.entries.last().is_some_and(is_blank);
-        if !has_blank && self.append_empty_entry().is_none() {
+        let ends_with_empty_entry =
+            raft.raft_log.unstable.entries.last().is_some_and(is_empty_entry_of_term);
+        if !ends_with_empty_entry && self.append_empty_entry().is_none() {
             return;
         }
         let index = self.node.last_index().0;
@@ -53,13 +54,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let data = BatchBuilder::of_command(&Command::Identify(Identify::of_mark(mark))).finish();
         let raft = &mut self.node.raw.raft;
         let unstable = &mut raft.r.raft_log.unstable;
+        // The entry is changed in place, so raft-rs' count of its unstable bytes must follow.
         unstable.entries_size += data.len();
-        let queued = raft.msgs.iter_mut().filter_map(|message| message.entries.last_mut());
-        for entry in unstable.entries.last_mut().into_iter().chain(queued) {
+        let in_queued_appends =
+            raft.msgs.iter_mut().filter_map(|message| message.entries.last_mut());
+        for entry in unstable.entries.last_mut().into_iter().chain(in_queued_appends) {
             if entry.index == index && entry.term == term {
                 entry.data = data.clone();
             }
         }
-        self.marking.marked = term;
+        self.marking.last_marked_term = term;
     }
 }

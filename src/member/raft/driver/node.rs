@@ -67,7 +67,7 @@ impl RaftNode {
     pub fn leads(&self) -> bool {
         self.stage == MembershipStage::Member
             && self.raw.raft.state == StateRole::Leader
-            && self.is_ready_to_serve()
+            && self.has_own_commit_if_leader()
     }
 
     /// Whether a read index can be requested. Without a leader, or before the leader's first commit of its term, raft-rs
@@ -75,7 +75,7 @@ impl RaftNode {
     pub fn can_read(&self) -> bool {
         self.stage == MembershipStage::Member
             && self.raw.raft.leader_id != 0
-            && self.is_ready_to_serve()
+            && self.has_own_commit_if_leader()
     }
 
     /// Whether there is a leader to accept a proposal. A leader accepts none during a leadership transfer.
@@ -117,7 +117,7 @@ impl RaftNode {
 
     /// Index, term and batch of the log's entries after `applied`, committed or not.
     pub fn entries_after(&self, applied: Index) -> Vec<(Index, Term, Bytes)> {
-        let entries = self.raw.store().after(applied).into_iter();
+        let entries = self.raw.store().entries_after(applied).into_iter();
         entries.map(|entry| (Index(entry.index), Term(entry.term), entry.data)).collect()
     }
 
@@ -140,14 +140,16 @@ impl RaftNode {
     ///
     /// - Until raft-rs knows that an installed snapshot is durable, it would look for entries that the snapshot has replaced.
     /// - A sole voter wins at once, and raft-rs requires all entries of a new leader to be durable.
-    pub(super) fn must_not_campaign(&self) -> bool {
+    pub(super) fn would_campaign_panic(&self) -> bool {
         let raft = &self.raw.raft;
-        let is_lagging = raft.raft_log.applied < self.raw.store().base_index().0;
-        is_lagging || raft.state != StateRole::Leader && self.would_win_undurable()
+        let is_snapshot_unreported = raft.raft_log.applied < self.raw.store().base_index().0;
+        is_snapshot_unreported
+            || raft.state != StateRole::Leader && self.is_sole_voter_with_undurable_entries()
     }
 
-    /// Whether this member is a voter that does not lead, and whose campaigns begin with a pre-vote.
-    pub(crate) fn may_suspect(&self) -> bool {
+    /// Whether this member may suspect its leader and campaign before the election timeout: it is a voter that does not lead, and
+    /// its campaigns begin with a pre-vote, so a wrong suspicion changes no term.
+    pub(crate) fn may_campaign_early(&self) -> bool {
         let raft = &self.raw.raft;
         self.stage == MembershipStage::Member
             && raft.state != StateRole::Leader
@@ -173,9 +175,9 @@ impl RaftNode {
 
     /// Whether the cluster has no other member, neither voter nor learner.
     pub fn is_alone(&self) -> bool {
-        let own = self.raw.raft.id;
-        let prs = self.raw.raft.prs();
-        prs.get(own).is_some() && prs.iter().all(|(id, _)| *id == own)
+        let own_id = self.raw.raft.id;
+        let tracker = self.raw.raft.prs();
+        tracker.get(own_id).is_some() && tracker.iter().all(|(id, _)| *id == own_id)
     }
 
     /// Whether a leadership transfer is in progress.
@@ -184,26 +186,28 @@ impl RaftNode {
     }
 
     /// Whether this member either does not lead, or has committed an entry of its term as the leader.
-    fn is_ready_to_serve(&self) -> bool {
+    fn has_own_commit_if_leader(&self) -> bool {
         self.raw.raft.state != StateRole::Leader || self.raw.raft.commit_to_current_term()
     }
 
     /// The other voter with the highest match index. Recent activity breaks a tie.
-    fn longest_log(&self) -> Option<MemberId> {
+    fn voter_with_longest_log(&self) -> Option<MemberId> {
         self.other_voters()
             .max_by_key(|(id, progress)| (progress.matched, progress.recent_active, *id))
             .map(|(id, _)| MemberId(id))
     }
 
+    /// The id and replication progress of each voter but this member.
     pub(super) fn other_voters(&self) -> impl Iterator<Item = (u64, &Progress)> {
-        let own = self.raw.raft.id;
-        let prs = self.raw.raft.prs();
-        let others = prs.iter().map(|(id, progress)| (*id, progress));
-        others.filter(move |(id, _)| *id != own && prs.conf().voters().contains(*id))
+        let own_id = self.raw.raft.id;
+        let tracker = self.raw.raft.prs();
+        let members = tracker.iter().map(|(id, progress)| (*id, progress));
+        members.filter(move |(id, _)| *id != own_id && tracker.conf().voters().contains(*id))
     }
 
-    /// Whether this member is the only voter, and not all of its entries are durable.
-    pub(super) fn would_win_undurable(&self) -> bool {
+    /// Whether this member is the only voter, and not all of its entries are durable. It would win an election at once, and
+    /// raft-rs panics if a new leader has such entries.
+    pub(super) fn is_sole_voter_with_undurable_entries(&self) -> bool {
         let raft = &self.raw.raft;
         let is_sole_voter = raft.prs().conf().voters().ids().iter().all(|id| id == raft.id);
         is_sole_voter && self.has_undurable_entries()
@@ -235,7 +239,7 @@ impl RaftNode {
     }
 
     /// Drops unsent `MsgSnapshot`s from a term in which this member no longer leads: the snapshot they describe may be outdated.
-    pub(super) fn drop_former_snapshots(&mut self) {
+    pub(super) fn drop_outdated_snapshot_messages(&mut self) {
         let raft = &mut self.raw.raft;
         let leads = raft.state == StateRole::Leader;
         let term = raft.term;
@@ -258,7 +262,7 @@ impl RaftNode {
     pub(super) fn leave(&mut self) -> Vec<Message> {
         self.stage = MembershipStage::Stopped;
         if self.raw.raft.state == StateRole::Leader
-            && let Some(successor) = self.longest_log()
+            && let Some(successor) = self.voter_with_longest_log()
         {
             self.raw.raft.send_timeout_now(successor.0);
             return std::mem::take(&mut self.raw.raft.msgs);

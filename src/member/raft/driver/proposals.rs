@@ -23,40 +23,47 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// # Errors
     /// There is no leader to accept the batch. It was certainly not proposed.
     pub fn propose(&mut self, batch: Bytes, proposal: P) -> Result<(), (Unavailable, P)> {
-        let id = self.pending.next_id();
+        let id = self.pending_proposals.next_id();
         let context = Bytes::copy_from_slice(&id.to_bytes());
         if self.node.step_proposal(Entry { data: batch, context, ..Entry::default() }).is_err() {
             return Err((Unavailable::NoLeader, proposal));
         }
         // A proposal is bound if only this term's leader can append it. If it is lost in a change of leader, it can then be
         // repeated without being applied twice. A follower's proposal is bound only with the feature `BoundProposals`.
-        let is_bound = self.node.raw.raft.state == StateRole::Leader
+        let is_bound_to_term = self.node.raw.raft.state == StateRole::Leader
             || self.members().version().has(Feature::BoundProposals);
-        self.pending.insert(id, self.clock.now, self.node.term(), is_bound, proposal);
+        self.pending_proposals.insert(
+            id,
+            self.clock.now_tick,
+            self.node.term(),
+            is_bound_to_term,
+            proposal,
+        );
         Ok(())
     }
 
     /// Number of this member's proposals without an outcome.
     pub(crate) fn pending_proposals(&self) -> usize {
-        self.pending.len()
+        self.pending_proposals.len()
     }
 
     /// The caller's data for the oldest proposal without an outcome, and for the oldest read that waits for entries.
     pub(crate) fn oldest_requests(&self) -> (Option<&P>, Option<&R>) {
-        (self.pending.oldest(), self.reads.oldest())
+        (self.pending_proposals.oldest(), self.reads.oldest())
     }
 
     /// Registers a membership change, a batch of one command, as pending. Returns the raft entry context that the leader passes
     /// to [`Driver::propose_change`]. The caller gets `proposal` back with the change's outcome, or when that stays unknown.
     pub fn register_change(&mut self, batch: &[u8], proposal: P) -> Bytes {
-        let id = self.pending.next_id();
-        self.pending.insert(id, self.clock.now, self.node.term(), false, proposal);
+        let id = self.pending_proposals.next_id();
+        // `false`: the change is not bound to this term, so after a change of leader its outcome counts as unknown.
+        self.pending_proposals.insert(id, self.clock.now_tick, self.node.term(), false, proposal);
         [&id.to_bytes(), batch].concat().into()
     }
 
     /// Removes a pending membership change that will not be proposed. Returns the `proposal` that it was registered with.
     pub fn unregister_change(&mut self, context: &[u8]) -> Option<P> {
-        self.pending.take(context)
+        self.pending_proposals.take(context)
     }
 
     /// Proposes a membership change on the leader. `context` has the proposal's id and the encoded change.
@@ -65,23 +72,25 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// the next leader can report the outcome.
     ///
     /// # Errors
-    /// This member is not the leader or transfers leadership, another change is pending, or the log has no space.
+    /// `DiskFull` if the log has no space. Otherwise `NoLeader`, after which callers retry: this member is not the leader or
+    /// transfers leadership, another change is pending, or `context` is malformed.
     pub fn propose_change(&mut self, context: Bytes) -> Result<(), Unavailable> {
-        let refused = Err(Unavailable::NoLeader);
-        let batch = pending::change_batch(&context).and_then(|batch| Batch::decode(batch).ok());
-        let Some([command]) = batch.as_ref().map(Batch::commands) else { return refused };
-        let Some(change) = conf_state::proposed_change(command) else { return refused };
+        let no_leader_error = Err(Unavailable::NoLeader);
+        let batch = pending::batch_in_context(&context).and_then(|batch| Batch::decode(batch).ok());
+        let Some([command]) = batch.as_ref().map(Batch::commands) else { return no_leader_error };
+        let Some(change) = conf_state::proposed_change(command) else { return no_leader_error };
         let leads = self.node.stage == MembershipStage::Member
             && self.node.raw.raft.state == StateRole::Leader;
         if !leads || self.node.has_pending_change() {
-            return refused;
+            return no_leader_error;
         }
-        let is_own = matches!(command, Command::MemberRemove(it) if it.id == self.node.raw.raft.id);
+        let removes_self =
+            matches!(command, Command::MemberRemove(it) if it.id == self.node.raw.raft.id);
         let successor = self.successor();
-        if is_own && self.removal.transfers_first(&mut self.node, successor) {
-            return refused;
+        if removes_self && self.removal.transfer_before_own_removal(&mut self.node, successor) {
+            return no_leader_error;
         }
-        let Ok(data) = change.write_to_bytes() else { return refused };
+        let Ok(data) = change.write_to_bytes() else { return no_leader_error };
         if !self.writer.has_space(1, data.len() + context.len()) {
             return Err(Unavailable::DiskFull);
         }
@@ -98,39 +107,40 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// soon as it is in the log, because the leader sends it to the others. On a follower, it counts once it is applied:
     /// until then, another leader may replace it.
     pub fn required_version(&self) -> Version {
-        let applied = self.members().version();
+        let applied_version = self.members().version();
         match self.node.raw.raft.state {
-            StateRole::Leader => applied.max(self.changes.version()),
-            _ => applied,
+            StateRole::Leader => applied_version.max(self.cluster_changes.highest_raised_version()),
+            _ => applied_version,
         }
     }
 
     /// Proposes a higher cluster version. All members must understand it.
     ///
     /// # Errors
-    /// This member is not the leader, the log has no space, or the cluster has the version already.
+    /// `DiskFull` if the log has no space. `NoLeader` if this member is not the leader, and also if the cluster has the version
+    /// already: that case has no separate error.
     pub(crate) fn raise_version(&mut self, to: Version) -> Result<(), Unavailable> {
         if self.required_version() >= to {
             return Err(Unavailable::NoLeader);
         }
-        self.propose_unnamed(&Command::ClusterVersion(ClusterVersion::new(to))).map(drop)
+        self.propose_without_id(&Command::ClusterVersion(ClusterVersion::new(to))).map(drop)
     }
 
     /// Proposes an entry without a proposal id, since no request waits for its outcome. Returns its index.
     ///
     /// # Errors
     /// This member is not the leader, or the log has no space.
-    pub(crate) fn propose_unnamed(&mut self, command: &Command) -> Result<Index, Unavailable> {
-        self.append_unnamed(BatchBuilder::of_command(command).finish())
+    pub(crate) fn propose_without_id(&mut self, command: &Command) -> Result<Index, Unavailable> {
+        self.append_without_id(BatchBuilder::of_command(command).finish())
     }
 
     /// Proposes an empty entry, and returns its index. `None` unless this member leads and can append now.
     pub(crate) fn append_empty_entry(&mut self) -> Option<Index> {
-        self.append_unnamed(Bytes::new()).ok()
+        self.append_without_id(Bytes::new()).ok()
     }
 
     /// On the leader, appends an entry with `data` and without a proposal id. Returns its index.
-    fn append_unnamed(&mut self, data: Bytes) -> Result<Index, Unavailable> {
+    fn append_without_id(&mut self, data: Bytes) -> Result<Index, Unavailable> {
         if !self.node.leads() || !self.node.can_propose() {
             return Err(Unavailable::NoLeader);
         }
@@ -150,7 +160,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if !self.node.can_read() {
             return Err((Unavailable::NoLeader, readers));
         }
-        let context = self.reads.request(self.clock.now, readers);
+        let context = self.reads.request(self.clock.now_tick, readers);
         self.node.raw.read_index(context);
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::node::{MembershipStage, RaftNode};
 
 /// Whether this member starts as removed, and raft's initial configuration. A removed member still lists itself as a voter,
 /// because peers that do not know of the removal may need its vote or its entries.
-pub(super) fn at_start(own: MemberId, store: &Store) -> (MembershipStage, ConfState) {
+pub(super) fn initial_stage_and_conf(own: MemberId, store: &Store) -> (MembershipStage, ConfState) {
     let mut conf = conf_state::of_members(store.members());
     if !store.is_removed(own) {
         return (MembershipStage::Member, conf);
@@ -26,7 +26,7 @@ pub(super) struct Removal {
     /// Highest commit index that another voter has reported.
     reported_commit: Index,
     /// The term in which this member last transferred leadership before its removal.
-    transferred_in: Term,
+    last_transfer_term: Term,
 }
 
 impl Removal {
@@ -38,29 +38,30 @@ impl Removal {
     /// Whether this member was removed and may stop. Its vote may be needed until other voters know that the removal is
     /// committed: a majority of them if this member leads, otherwise one, which informs the rest.
     pub(super) fn may_leave(&self, node: &RaftNode) -> bool {
-        let MembershipStage::Removed(index) = node.stage else { return false };
+        let MembershipStage::Removed(removal_index) = node.stage else { return false };
         if node.raw.raft.state != StateRole::Leader {
-            return self.reported_commit >= index;
+            return self.reported_commit >= removal_index;
         }
-        let knows = |it: &(u64, &Progress)| it.1.committed_index >= index.0;
-        node.other_voters().filter(knows).count() > node.other_voters().count() / 2
+        let knows_removal =
+            |(_, progress): &(u64, &Progress)| progress.committed_index >= removal_index.0;
+        node.other_voters().filter(knows_removal).count() > node.other_voters().count() / 2
     }
 
     /// Starts a leadership transfer before this leader is removed. Returns false if it must propose its own removal instead.
-    pub(super) fn transfers_first(
+    pub(super) fn transfer_before_own_removal(
         &mut self,
         node: &mut RaftNode,
         successor: Option<MemberId>,
     ) -> bool {
-        let others = node.other_voters().count();
+        let other_voters = node.other_voters().count();
         // If a leadership transfer was already tried in this term, this leader proposes its own removal: maybe no other member
         // can lead. With two voters it keeps trying, since no third one could inform the remaining voter of the removal.
-        if others == 0 || others > 1 && self.transferred_in == node.term() {
+        if other_voters == 0 || other_voters > 1 && self.last_transfer_term == node.term() {
             return false;
         }
         if let Some(successor) = successor {
             RarePath::TransferBeforeRemoval.mark();
-            self.transferred_in = node.term();
+            self.last_transfer_term = node.term();
             node.raw.transfer_leader(successor.0);
         }
         true

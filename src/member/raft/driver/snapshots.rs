@@ -24,28 +24,28 @@ const WINDOW_ENTRIES_MAX_ALONE: usize = 64;
 /// Decides how many applied entries stay in memory.
 pub(super) struct Retention {
     /// Number of applied entries to keep while no follower catches up after a snapshot.
-    entries: usize,
+    window_entries_max: usize,
     /// Followers that catch up after a snapshot, each with the log index after which entries must stay in memory for it.
     catching_up: BTreeMap<MemberId, Index>,
 }
 
 impl Retention {
-    pub(super) fn new(entries: usize) -> Self {
-        Self { entries, catching_up: BTreeMap::new() }
+    pub(super) fn new(window_entries_max: usize) -> Self {
+        Self { window_entries_max, catching_up: BTreeMap::new() }
     }
 
     /// Stops keeping extra entries in memory for the followers that have caught up to `published` after their snapshots.
-    fn forget_caught_up(&mut self, prs: &ProgressTracker, published: Index) {
-        self.catching_up.retain(|member, index| {
-            let Some(progress) = prs.get(member.0) else { return false };
-            *index = Index(index.0.max(progress.matched));
+    fn forget_caught_up(&mut self, tracker: &ProgressTracker, published: Index) {
+        self.catching_up.retain(|member, keep_after| {
+            let Some(progress) = tracker.get(member.0) else { return false };
+            *keep_after = Index(keep_after.0.max(progress.matched));
             // Entries stay in memory for a follower until it has acknowledged its snapshot and caught up.
             progress.state == ProgressState::Snapshot || progress.matched < published.0
         });
     }
 
     /// Keeps the entries after the index `snapshot` in memory, until the snapshot's receiver has caught up.
-    pub(super) fn keep_after(&mut self, member: MemberId, snapshot: Index) {
+    pub(super) fn keep_entries_after(&mut self, member: MemberId, snapshot: Index) {
         self.catching_up.insert(member, snapshot);
     }
 
@@ -54,7 +54,8 @@ impl Retention {
     }
 
     /// Adds raft's outgoing `messages` to `output`. A `MsgSnapshot` goes to `output.snapshots`, with the store's view to send.
-    pub(super) fn sort_messages<P, R>(
+    /// The entries after that snapshot stay in memory until its receiver has caught up.
+    pub(super) fn route_messages<P, R>(
         &mut self,
         messages: Vec<Message>,
         state: &AppliedState,
@@ -73,7 +74,7 @@ impl Retention {
                 "invariant: raft-rs orders the newest published view"
             );
             let view = view.clone();
-            self.keep_after(MemberId(message.to), Index(index));
+            self.keep_entries_after(MemberId(message.to), Index(index));
             output.snapshots.push((message, view));
         }
     }
@@ -84,14 +85,14 @@ impl Retention {
         let applied = state.published().applied().min(state.store().applied());
         // Entries that were applied ahead of the disk stay: raft-rs reads them until they are durable.
         let applied = applied.min(Index(node.raw.raft.raft_log.applied));
-        let (entries, bytes) = match node.is_alone() {
+        let (entries_max, bytes_max) = match node.is_alone() {
             true => (WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE),
-            false => (self.entries, limits::WINDOW_BYTES_MAX),
+            false => (self.window_entries_max, limits::WINDOW_BYTES_MAX),
         };
         self.forget_caught_up(node.raw.raft.prs(), state.published().applied());
-        let not_needed = self.catching_up.values().copied().fold(applied, Index::min);
+        let last_droppable = self.catching_up.values().copied().fold(applied, Index::min);
         let window = node.raw.mut_store();
-        window.shrink(not_needed, entries, bytes);
+        window.shrink(last_droppable, entries_max, bytes_max);
         if window.bytes() > limits::CATCH_UP_BYTES_MAX {
             // Stop keeping entries for followers that catch up too slowly. They will need another snapshot.
             self.clear();
@@ -113,13 +114,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let status = if is_installed { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.node.raw.report_snapshot(member.0, status);
         if !is_installed {
+            // The follower has no snapshot to catch up from, so no entries are kept in memory for it.
             self.retention.catching_up.remove(&member);
         }
     }
 
     /// Returns a `MsgSnapshot` and the published view, for the [repair](crate::repair) of member `to`. In raft only leaders send
     /// snapshots, so the message's `reject` flag marks this one as no claim to leadership.
-    pub(crate) fn announce_repair(&mut self, to: MemberId) -> (Message, View) {
+    pub(crate) fn snapshot_for_repair(&mut self, to: MemberId) -> (Message, View) {
         let view = self.published().clone();
         let raft = &mut self.node.raw.raft;
         let from = raft.id;
@@ -127,12 +129,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let mut message = Message { from, to: to.0, term, reject: true, ..Message::default() };
         message.set_msg_type(MessageType::MsgSnapshot);
         message.mut_snapshot().set_metadata(conf_state::snapshot_metadata(&view));
+        // A leader treats it like its own snapshots: it pauses appends to the member, and keeps the later entries in memory.
         if raft.state == StateRole::Leader
             && to.0 != from
             && let Some(progress) = raft.mut_prs().get_mut(to.0)
         {
             progress.become_snapshot(view.applied().0);
-            self.retention.keep_after(to, view.applied());
+            self.retention.keep_entries_after(to, view.applied());
         }
         (message, view)
     }
@@ -161,9 +164,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.raw.mut_store().restart(applied, store.term());
         self.writer.log.restart(applied.0);
         *self.state.store_mut() = store;
-        self.queue.clear();
-        self.pending.unbind_all();
-        self.changes.clear();
+        self.apply_queue.clear();
+        // The snapshot may contain the entries of waiting proposals.
+        self.pending_proposals.forbid_repeating_all();
+        self.cluster_changes.clear();
         self.since_checkpoint.size = LogSize::default();
         Ok(())
     }

@@ -14,11 +14,11 @@ use urd_wal::WriteNumber;
 use super::node::RaftNode;
 
 /// After this many raft ticks without a write, a disk's count of ticks with an overdue write falls by one.
-const IDLE_TICKS: u32 = 10;
+const IDLE_TICKS_PER_DECAY: u32 = 10;
 
 /// Whether a disk's log writes were overdue, timely or absent during one raft tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tick {
+enum TickWrites {
     Late,
     InTime,
     Idle,
@@ -29,47 +29,48 @@ enum Tick {
 struct Speed {
     /// The disk's lateness: +1 for a raft tick with an overdue log write, -1 for one with a timely write. It stays between 0 and
     /// the number of ticks in three election timeouts.
-    late: u32,
+    lateness: u32,
     /// Raft ticks with a timely write since the last tick with an overdue one.
-    in_time: u32,
-    idle: u32,
+    timely_ticks: u32,
+    idle_ticks: u32,
     is_slow: bool,
 }
 
 impl Speed {
     /// Records whether a member's log writes were overdue, timely or absent in one raft tick. Returns true if `is_slow` changed.
-    /// `timeout` is the election timeout in ticks.
-    fn record(&mut self, tick: Tick, timeout: u32) -> bool {
+    /// A late tick adds to the disk's lateness, and a timely one or several idle ones take from it.
+    fn record(&mut self, tick: TickWrites, election_ticks: u32) -> bool {
         match tick {
-            Tick::Late => {
-                self.late = (self.late + 1).min(3 * timeout);
-                self.in_time = 0;
+            TickWrites::Late => {
+                self.lateness = (self.lateness + 1).min(3 * election_ticks);
+                self.timely_ticks = 0;
             }
-            Tick::InTime => {
-                self.late = self.late.saturating_sub(1);
-                self.in_time = self.in_time.saturating_add(1);
+            TickWrites::InTime => {
+                self.lateness = self.lateness.saturating_sub(1);
+                self.timely_ticks = self.timely_ticks.saturating_add(1);
             }
-            Tick::Idle => {
-                self.idle = (self.idle + 1) % IDLE_TICKS;
-                if self.idle == 0 {
-                    self.late = self.late.saturating_sub(1);
+            TickWrites::Idle => {
+                self.idle_ticks = (self.idle_ticks + 1) % IDLE_TICKS_PER_DECAY;
+                if self.idle_ticks == 0 {
+                    self.lateness = self.lateness.saturating_sub(1);
                 }
             }
         }
         // A disk that has become slow stays so until all its lateness is gone.
-        let is_slow = self.is_late(timeout) || self.is_slow && self.late > 0;
+        let is_slow =
+            self.is_persistently_late(election_ticks) || self.is_slow && self.lateness > 0;
         std::mem::replace(&mut self.is_slow, is_slow) != is_slow
     }
 
     /// Whether the disk is persistently late: raft ticks with an overdue log write outnumber those with a timely one by at least
     /// 1.5 times `timeout`, the election timeout in ticks.
-    fn is_late(&self, timeout: u32) -> bool {
-        2 * self.late >= 3 * timeout
+    fn is_persistently_late(&self, timeout: u32) -> bool {
+        2 * self.lateness >= 3 * timeout
     }
 
     /// Whether the disk has had timely writes in `timeout / 2` ticks since its last overdue one, and has no lateness left.
-    fn is_proven(&self, timeout: u32) -> bool {
-        self.late == 0 && 2 * self.in_time >= timeout
+    fn is_proven_fast(&self, timeout: u32) -> bool {
+        self.lateness == 0 && 2 * self.timely_ticks >= timeout
     }
 }
 
@@ -83,20 +84,20 @@ struct Follower {
 /// The speed of this member's disk and, on the leader, of its followers' disks.
 #[derive(Debug, Default)]
 pub(super) struct Speeds {
-    own: Speed,
-    durable: WriteNumber,
+    own_speed: Speed,
+    last_durable_write: WriteNumber,
     /// The disk speed of each follower in the current term. Empty unless this member leads.
     followers: BTreeMap<u64, Follower>,
     term: Term,
     /// The log's last index at the previous tick.
-    last_index: u64,
+    previous_last_index: u64,
     /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
-    pub(super) slow: Arc<[MemberId]>,
+    pub(super) slow_members: Arc<[MemberId]>,
 }
 
 impl Speeds {
     pub(super) fn is_own_slow(&self) -> bool {
-        self.own.is_slow
+        self.own_speed.is_slow
     }
 
     /// Updates whether this member's disk and, on the leader, its followers' disks count as slow. Called at each raft tick.
@@ -105,35 +106,39 @@ impl Speeds {
     pub(super) fn observe(
         &mut self,
         node: &RaftNode,
-        durable: WriteNumber,
-        write_ticks: u64,
+        durable_write: WriteNumber,
+        oldest_write_ticks: u64,
         unreached: &[MemberId],
     ) {
-        let timeout = election_ticks(node);
-        let has_written = std::mem::replace(&mut self.durable, durable) != durable;
-        let tick = match write_ticks {
-            1.. => Tick::Late,
-            0 if has_written => Tick::InTime,
-            0 => Tick::Idle,
+        let timeout_ticks = election_ticks(node);
+        let has_written =
+            std::mem::replace(&mut self.last_durable_write, durable_write) != durable_write;
+        let tick = match oldest_write_ticks {
+            1.. => TickWrites::Late,
+            0 if has_written => TickWrites::InTime,
+            0 => TickWrites::Idle,
         };
-        let has_changed = self.own.record(tick, timeout);
-        if has_changed && self.own.is_slow {
+        let has_slowness_changed = self.own_speed.record(tick, timeout_ticks);
+        if has_slowness_changed && self.own_speed.is_slow {
             tracing::warn!(
                 "the disk is slow: writes to the log take longer than a heartbeat interval"
             );
-        } else if has_changed {
+        } else if has_slowness_changed {
             tracing::info!("the disk is fast again");
         }
-        self.observe_followers(node, timeout, unreached);
+        self.observe_followers(node, timeout_ticks, unreached);
         let followers = self.followers.iter().map(|(id, follower)| (*id, follower.speed));
-        let all = std::iter::once((node.raw.raft.id, self.own)).chain(followers);
-        self.slow = all.filter(|(_, speed)| speed.is_slow).map(|(id, _)| MemberId(id)).collect();
+        let all_speeds = std::iter::once((node.raw.raft.id, self.own_speed)).chain(followers);
+        self.slow_members =
+            all_speeds.filter(|(_, speed)| speed.is_slow).map(|(id, _)| MemberId(id)).collect();
     }
 
-    /// Updates which followers' disks count as slow, if this member leads.
-    fn observe_followers(&mut self, node: &RaftNode, timeout: u32, unreached: &[MemberId]) {
+    /// Updates which followers' disks count as slow, if this member leads. A follower is late in a tick in which it has
+    /// acknowledged nothing, although it responds to pings and had entries to write.
+    fn observe_followers(&mut self, node: &RaftNode, election_ticks: u32, unreached: &[MemberId]) {
         let raft = &node.raw.raft;
-        let last_index = std::mem::replace(&mut self.last_index, raft.raft_log.last_index());
+        let previous_last_index =
+            std::mem::replace(&mut self.previous_last_index, raft.raft_log.last_index());
         if raft.state != StateRole::Leader || self.term != Term(raft.term) {
             self.term = Term(raft.term);
             self.followers.clear();
@@ -144,16 +149,16 @@ impl Speeds {
         self.followers.retain(|id, _| raft.prs().get(*id).is_some());
         for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != raft.id) {
             let follower = self.followers.entry(*id).or_default();
-            let before = std::mem::replace(&mut follower.matched, progress.matched);
-            let has_entries =
-                progress.state != ProgressState::Snapshot && progress.matched < last_index;
-            let is_unconnected = unreached.contains(&MemberId(*id));
-            let tick = match progress.matched > before {
-                true => Tick::InTime,
-                false if has_entries && !is_unconnected => Tick::Late,
-                false => Tick::Idle,
+            let previous_matched = std::mem::replace(&mut follower.matched, progress.matched);
+            let had_entries_to_write =
+                progress.state != ProgressState::Snapshot && progress.matched < previous_last_index;
+            let is_unreached = unreached.contains(&MemberId(*id));
+            let tick = match progress.matched > previous_matched {
+                true => TickWrites::InTime,
+                false if had_entries_to_write && !is_unreached => TickWrites::Late,
+                false => TickWrites::Idle,
             };
-            if follower.speed.record(tick, timeout) {
+            if follower.speed.record(tick, election_ticks) {
                 let member = MemberId(*id);
                 let is_slow = follower.speed.is_slow;
                 match is_slow {
@@ -167,18 +172,18 @@ impl Speeds {
     }
 
     /// Whether the follower `member` has lately acknowledged entries without delay. Also true if it was never measured.
-    pub(super) fn is_in_time(&self, member: u64) -> bool {
-        self.followers.get(&member).is_none_or(|it| it.speed.late == 0)
+    pub(super) fn has_no_lateness(&self, member: u64) -> bool {
+        self.followers.get(&member).is_none_or(|it| it.speed.lateness == 0)
     }
 
     /// Whether this member's log writes are persistently late. A disk counts as slow for a while longer.
-    pub(super) fn is_own_late(&self, node: &RaftNode) -> bool {
-        self.own.is_late(election_ticks(node))
+    pub(super) fn is_own_persistently_late(&self, node: &RaftNode) -> bool {
+        self.own_speed.is_persistently_late(election_ticks(node))
     }
 
     /// Whether the follower `member` has shown by several writes that its disk is fast.
-    pub(super) fn is_proven(&self, member: u64, node: &RaftNode) -> bool {
-        self.followers.get(&member).is_some_and(|it| it.speed.is_proven(election_ticks(node)))
+    pub(super) fn is_proven_fast(&self, member: u64, node: &RaftNode) -> bool {
+        self.followers.get(&member).is_some_and(|it| it.speed.is_proven_fast(election_ticks(node)))
     }
 }
 
@@ -192,7 +197,7 @@ mod tests {
 
     const TIMEOUT: u32 = 10;
 
-    fn after(speed: &mut Speed, ticks: &[(Tick, u32)]) -> bool {
+    fn after(speed: &mut Speed, ticks: &[(TickWrites, u32)]) -> bool {
         for (tick, times) in ticks {
             (0..*times).for_each(|_| _ = speed.record(*tick, TIMEOUT));
         }
@@ -202,33 +207,33 @@ mod tests {
     #[test]
     fn a_disk_is_slow_while_most_writes_are_late() {
         let mut speed = Speed::default();
-        assert!(!after(&mut speed, &[(Tick::Late, 14)]));
-        assert!(after(&mut speed, &[(Tick::Late, 1)]));
-        assert!(after(&mut speed, &[(Tick::InTime, 14)]), "not at the first write in time");
-        assert!(!after(&mut speed, &[(Tick::InTime, 1)]));
-        let mostly = [(Tick::Late, 2), (Tick::InTime, 1)].repeat(15);
+        assert!(!after(&mut speed, &[(TickWrites::Late, 14)]));
+        assert!(after(&mut speed, &[(TickWrites::Late, 1)]));
+        assert!(after(&mut speed, &[(TickWrites::InTime, 14)]), "not at the first write in time");
+        assert!(!after(&mut speed, &[(TickWrites::InTime, 1)]));
+        let mostly = [(TickWrites::Late, 2), (TickWrites::InTime, 1)].repeat(15);
         assert!(after(&mut speed, &mostly));
         let mut speed = Speed::default();
-        let seldom = [(Tick::Late, 1), (Tick::InTime, 1)].repeat(100);
+        let seldom = [(TickWrites::Late, 1), (TickWrites::InTime, 1)].repeat(100);
         assert!(!after(&mut speed, &seldom));
     }
 
     #[test]
     fn an_idle_disk_is_forgotten_to_be_slow() {
         let mut speed = Speed::default();
-        assert!(after(&mut speed, &[(Tick::Late, 100)]));
-        assert!(after(&mut speed, &[(Tick::Idle, 290)]));
-        assert!(!after(&mut speed, &[(Tick::Idle, 20)]));
+        assert!(after(&mut speed, &[(TickWrites::Late, 100)]));
+        assert!(after(&mut speed, &[(TickWrites::Idle, 290)]));
+        assert!(!after(&mut speed, &[(TickWrites::Idle, 20)]));
     }
 
     #[test]
     fn a_disk_is_proven_by_writes_only() {
         let mut speed = Speed::default();
-        after(&mut speed, &[(Tick::Idle, 100), (Tick::InTime, 4)]);
-        assert!(!speed.is_proven(TIMEOUT));
-        after(&mut speed, &[(Tick::Idle, 100), (Tick::InTime, 1)]);
-        assert!(speed.is_proven(TIMEOUT));
-        after(&mut speed, &[(Tick::Late, 1), (Tick::InTime, 1)]);
-        assert!(!speed.is_proven(TIMEOUT));
+        after(&mut speed, &[(TickWrites::Idle, 100), (TickWrites::InTime, 4)]);
+        assert!(!speed.is_proven_fast(TIMEOUT));
+        after(&mut speed, &[(TickWrites::Idle, 100), (TickWrites::InTime, 1)]);
+        assert!(speed.is_proven_fast(TIMEOUT));
+        after(&mut speed, &[(TickWrites::Late, 1), (TickWrites::InTime, 1)]);
+        assert!(!speed.is_proven_fast(TIMEOUT));
     }
 }

@@ -32,7 +32,7 @@ use crate::condition::DiskState;
 pub struct Disks {
     oldest_write: OldestWrite,
     pub(super) speeds: Speeds,
-    pub(super) transfers: u64,
+    pub(super) leadership_transfers: u64,
 }
 
 /// The oldest WAL write that was in flight at the last raft tick, tracked to detect a stuck disk.
@@ -40,41 +40,41 @@ pub struct Disks {
 struct OldestWrite {
     write: WriteNumber,
     /// Number of whole raft ticks for which the oldest unfinished WAL write has been in flight.
-    ticks: u64,
+    ticks_in_flight: u64,
     /// The log's last index when the oldest unfinished WAL write had taken half an election timeout. `None` until then.
-    stuck_at: Option<Index>,
+    last_index_when_stuck: Option<Index>,
 }
 
 impl Disks {
     /// Whether a WAL write has been in flight for half an election timeout. New entries are then proposed without waiting for it,
     /// since their acknowledgements show which followers' disks work.
     pub(crate) fn is_stuck(&self) -> bool {
-        self.oldest_write.stuck_at.is_some()
+        self.oldest_write.last_index_when_stuck.is_some()
     }
 
     /// Whether a WAL write has been in flight for a whole tick.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.oldest_write.ticks > 0
+        self.oldest_write.ticks_in_flight > 0
     }
 
     /// Number of whole raft ticks for which the oldest unfinished WAL write has been in flight.
     pub fn write_ticks(&self) -> u32 {
-        u32::try_from(self.oldest_write.ticks).unwrap_or(u32::MAX)
+        u32::try_from(self.oldest_write.ticks_in_flight).unwrap_or(u32::MAX)
     }
 
     /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub(crate) fn slow(&self) -> &Arc<[MemberId]> {
-        &self.speeds.slow
+        &self.speeds.slow_members
     }
 
     /// True unless this member has measured the disk of `member` as slow.
     pub(crate) fn is_fast(&self, member: MemberId) -> bool {
-        !self.speeds.slow.contains(&member)
+        !self.speeds.slow_members.contains(&member)
     }
 
     /// How often this member has transferred leadership because of its disk.
     pub fn transfers(&self) -> u64 {
-        self.transfers
+        self.leadership_transfers
     }
 
     /// The state of this member's disk, for its peers.
@@ -91,7 +91,7 @@ impl Disks {
     /// The state of this leader's disk. A slow one that has begun to recover is no reason to give up leadership.
     pub(super) fn state_as_leader(&self, node: &RaftNode) -> DiskState {
         match self.state() {
-            DiskState::Slow if !self.speeds.is_own_late(node) => DiskState::Fast,
+            DiskState::Slow if !self.speeds.is_own_persistently_late(node) => DiskState::Fast,
             state => state,
         }
     }
@@ -104,12 +104,14 @@ impl Disks {
         node: &RaftNode,
     ) -> DiskState {
         // While the leader's disk is stuck, only a later entry is proof: an earlier acknowledgement may precede a stall of both.
-        let is_better = match self.oldest_write.stuck_at {
-            Some(stuck_at) => progress.matched > stuck_at.0 && self.speeds.is_in_time(id.0),
-            None => self.speeds.is_proven(id.0, node),
+        let is_proven_better = match self.oldest_write.last_index_when_stuck {
+            Some(stuck_index) => {
+                progress.matched > stuck_index.0 && self.speeds.has_no_lateness(id.0)
+            }
+            None => self.speeds.is_proven_fast(id.0, node),
         };
         let measured = if self.is_fast(id) { DiskState::Fast } else { DiskState::Slow };
-        if is_better { measured } else { measured.max(self.state_as_leader(node)) }
+        if is_proven_better { measured } else { measured.max(self.state_as_leader(node)) }
     }
 
     /// Ticks raft-rs, unless a WAL write stalls: members may share the disk, and then an election would not help. During a stall
@@ -122,35 +124,45 @@ impl Disks {
         unreached: &[MemberId],
     ) {
         self.observe_oldest_write(node, writer);
-        let stalls = (1..clock.request_timeout).contains(&self.oldest_write.ticks);
-        if !stalls || node.is_transferring() {
+        // A stall counts only for the request timeout. A leadership transfer needs ticks, since it times out by them.
+        let is_stalled =
+            (1..clock.request_timeout_ticks).contains(&self.oldest_write.ticks_in_flight);
+        if !is_stalled || node.is_transferring() {
             node.raw.tick();
         } else if node.raw.raft.state == StateRole::Leader {
             node.raw.ping();
         }
-        self.speeds.observe(node, writer.durable(), self.oldest_write.ticks, unreached);
+        self.speeds.observe(
+            node,
+            writer.durable_write(),
+            self.oldest_write.ticks_in_flight,
+            unreached,
+        );
     }
 
-    /// Counts the ticks for which the oldest log write has been in flight. After half an election timeout the disk is stuck.
+    /// Counts the ticks for which the oldest log write has been in flight. After half an election timeout the disk is stuck. A
+    /// leader then probes whether its followers' disks still work.
     fn observe_oldest_write(&mut self, node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
-        let oldest = writer.oldest();
+        let oldest = writer.oldest_write();
         if oldest != Some(self.oldest_write.write) {
             let write = oldest.unwrap_or_default();
             self.oldest_write = OldestWrite { write, ..OldestWrite::default() };
             return;
         }
-        let OldestWrite { ticks, stuck_at, .. } = &mut self.oldest_write;
-        *ticks += 1;
-        if stuck_at.is_none() && 2 * *ticks >= node.raw.raft.election_timeout() as u64 {
-            *stuck_at = Some(node.last_index());
+        let OldestWrite { ticks_in_flight, last_index_when_stuck, .. } = &mut self.oldest_write;
+        *ticks_in_flight += 1;
+        if last_index_when_stuck.is_none()
+            && 2 * *ticks_in_flight >= node.raw.raft.election_timeout() as u64
+        {
+            *last_index_when_stuck = Some(node.last_index());
             RarePath::StuckDisk.mark();
-            test_other_disks(node, writer);
+            probe_follower_disks(node, writer);
         }
     }
 }
 
 /// On the leader, proposes an empty entry to find the followers with working disks: only they acknowledge it.
-fn test_other_disks(node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
+fn probe_follower_disks(node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
     let leads = node.raw.raft.state == StateRole::Leader;
     if leads && !node.is_alone() && !node.is_transferring() && writer.has_space(1, 0) {
         // If raft drops this empty entry, ignore it: the next client write also shows which followers' disks work.

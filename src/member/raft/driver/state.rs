@@ -23,13 +23,13 @@ pub(super) struct AppliedState {
     published: View,
     observer: Option<Box<dyn ApplyObserver>>,
     /// Whether the store has changed since the last publication.
-    has_changed: bool,
+    has_unpublished_changes: bool,
 }
 
 impl AppliedState {
     pub(super) fn new(store: Store, observer: Option<Box<dyn ApplyObserver>>) -> Self {
         let published = store.view();
-        Self { store, published, observer, has_changed: true }
+        Self { store, published, observer, has_unpublished_changes: true }
     }
 
     pub(super) fn store(&self) -> &Store {
@@ -38,32 +38,34 @@ impl AppliedState {
 
     /// The store, for a change that the next publication must show to readers.
     pub(super) fn store_mut(&mut self) -> &mut Store {
-        self.has_changed = true;
+        self.has_unpublished_changes = true;
         &mut self.store
     }
 
-    /// Applies `entry`, decoded in `prepared`, to the store. `Pending` if the budget `work` runs out before the entry ends.
+    /// Applies `entry`, decoded in `prepared`, to the store. `Pending` if the budget `work_left` runs out before the entry ends.
     pub(super) fn apply(
         &mut self,
         entry: &Entry,
         prepared: &mut PreparedEntry,
-        work: &mut usize,
+        work_left: &mut usize,
     ) -> Poll<Checked<Vec<CommandOutcome>>> {
         let PreparedEntry { batch, look_ups } = prepared;
         if !look_ups.is_empty() {
+            // Other threads have looked up the entry's keys in advance. That saves time, and changes no outcome.
             self.store.offer(std::mem::take(look_ups));
         }
         let index = Index(entry.index);
         let term = Term(entry.term);
-        let outcomes = ready!(self.store.apply_slice(index, term, batch, work))?;
-        self.has_changed = true;
-        replay::observe(&self.store, entry, &mut self.observer);
+        let outcomes = ready!(self.store.apply_slice(index, term, batch, work_left))?;
+        self.has_unpublished_changes = true;
+        replay::report_applied_entry(&self.store, entry, &mut self.observer);
         Poll::Ready(Ok(outcomes))
     }
 
     /// Publishes the store's changes, and returns whether there were any. A partly applied entry is never published.
     pub(super) fn publish(&mut self) -> bool {
-        let has_changed = !self.store.is_applying() && std::mem::take(&mut self.has_changed);
+        let has_changed =
+            !self.store.is_applying() && std::mem::take(&mut self.has_unpublished_changes);
         if has_changed {
             assert!(
                 self.store.applied() >= self.published.applied(),
@@ -84,7 +86,7 @@ impl AppliedState {
     }
 
     /// Mutable access to the store, only to begin the engine's background jobs. The store is not marked as changed for readers.
-    pub(super) fn for_jobs(&mut self) -> &mut Store {
+    pub(super) fn store_for_jobs(&mut self) -> &mut Store {
         &mut self.store
     }
 

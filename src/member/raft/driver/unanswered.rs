@@ -13,11 +13,11 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::node::RaftNode;
 
-const MARK: &[u8] = &[1];
+const NO_RESPONSE_CONTEXT: &[u8] = &[1];
 
-/// Marks the appends among `messages` that need no response. A leader that may be removed marks none: it stays until the
-/// responses show which voters know of its removal.
-pub(super) fn mark(node: &RaftNode, messages: &mut [Message]) {
+/// Marks the appends among `messages` that need no response: they have no entries, and the follower has acknowledged all earlier
+/// ones. A leader that may be removed marks none: it stays until the responses show which voters know of its removal.
+pub(super) fn mark_needless_responses(node: &RaftNode, messages: &mut [Message]) {
     if !node.leads() || node.has_pending_change() {
         return;
     }
@@ -27,20 +27,21 @@ pub(super) fn mark(node: &RaftNode, messages: &mut [Message]) {
         }
         let Some(progress) = node.raw.raft.prs().get(message.to) else { continue };
         if progress.state == ProgressState::Replicate && progress.matched >= message.index {
-            message.context = Bytes::from_static(MARK);
+            message.context = Bytes::from_static(NO_RESPONSE_CONTEXT);
         }
     }
 }
 
-/// Passes `message` to raft-rs, and drops the acknowledgement if its sender wants none.
+/// Passes `message` to raft-rs, and drops the acknowledgement if its sender wants none. A rejection is always sent.
 pub(super) fn step(node: &mut RaftNode, message: Message) -> raft::Result<()> {
-    let is_marked = message.get_msg_type() == MessageType::MsgAppend && message.context == MARK;
-    let is_current = message.term == node.raw.raft.term;
-    let before = node.raw.raft.msgs.len();
+    let wants_no_response =
+        message.get_msg_type() == MessageType::MsgAppend && message.context == NO_RESPONSE_CONTEXT;
+    let is_current_term = message.term == node.raw.raft.term;
+    let queued_before = node.raw.raft.msgs.len();
     node.raw.step(message)?;
-    let responses = &mut node.raw.raft.msgs;
-    if is_marked && is_current && responses.len() == before + 1 {
-        responses.pop_if(|it| it.get_msg_type() == MessageType::MsgAppendResponse && !it.reject);
+    let outgoing = &mut node.raw.raft.msgs;
+    if wants_no_response && is_current_term && outgoing.len() == queued_before + 1 {
+        outgoing.pop_if(|it| it.get_msg_type() == MessageType::MsgAppendResponse && !it.reject);
     }
     Ok(())
 }

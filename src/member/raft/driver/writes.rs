@@ -34,15 +34,15 @@ pub struct LogWriter<D: Disk> {
     pub(super) log: Log<D>,
     /// The `Ready`s and sync markers that are not durable. Invariant: their write and `Ready` numbers never decrease.
     in_flight: VecDeque<InFlight>,
-    newest: WriteNumber,
+    newest_write: WriteNumber,
     /// The raft tick at which the newest log write began.
-    newest_tick: u64,
+    newest_write_tick: u64,
     /// The last write that is durable together with all writes before it.
-    durable: WriteNumber,
+    durable_write: WriteNumber,
     /// The raft hard state to include in the next log write. `None` if the newest one is already written or in flight.
-    unwritten: Option<HardState>,
+    unwritten_hard_state: Option<HardState>,
     /// `(term, id of the candidate voted for)` in this member's newest raft hard state, durable or not.
-    vote: (u64, u64),
+    term_and_vote: (u64, u64),
 }
 
 /// A `Ready` that is not durable, or a sync marker.
@@ -50,9 +50,9 @@ struct InFlight {
     /// The log write to wait for: the one with this raft-rs `Ready`'s data, or the previous one if it has nothing to write.
     write: WriteNumber,
     /// The sequence number of the raft-rs `Ready` that waits for this log write. `None` if the write is only a sync marker.
-    ready: Option<u64>,
+    ready_number: Option<u64>,
     /// Whether the write contains a new term or vote.
-    has_vote: bool,
+    has_new_term_or_vote: bool,
     /// Messages to send once the write is durable.
     messages: Vec<Message>,
 }
@@ -60,9 +60,17 @@ struct InFlight {
 impl<D: Disk> LogWriter<D> {
     /// Wraps an opened write-ahead log. `hard_state` must be the last raft hard state in `log`.
     pub(super) fn new(log: Log<D>, hard_state: &HardState) -> Self {
-        let (in_flight, newest, durable) = Default::default();
-        let vote = (hard_state.term, hard_state.vote);
-        Self { log, in_flight, newest, newest_tick: 0, durable, unwritten: None, vote }
+        let (in_flight, newest_write, durable_write) = Default::default();
+        let term_and_vote = (hard_state.term, hard_state.vote);
+        Self {
+            log,
+            in_flight,
+            newest_write,
+            newest_write_tick: 0,
+            durable_write,
+            unwritten_hard_state: None,
+            term_and_vote,
+        }
     }
 
     pub fn log(&self) -> &Log<D> {
@@ -79,16 +87,16 @@ impl<D: Disk> LogWriter<D> {
         self.in_flight.len()
     }
 
-    pub(super) fn newest(&self) -> WriteNumber {
-        self.newest
+    pub(super) fn newest_write(&self) -> WriteNumber {
+        self.newest_write
     }
 
-    pub(super) fn durable(&self) -> WriteNumber {
-        self.durable
+    pub(super) fn durable_write(&self) -> WriteNumber {
+        self.durable_write
     }
 
     /// The oldest write in flight.
-    pub(crate) fn oldest(&self) -> Option<WriteNumber> {
+    pub(crate) fn oldest_write(&self) -> Option<WriteNumber> {
         self.in_flight.front().map(|it| it.write)
     }
 
@@ -98,32 +106,37 @@ impl<D: Disk> LogWriter<D> {
 
     /// Sets a new hard state for the next write. Returns whether its term or vote is new.
     pub(super) fn set_hard_state(&mut self, state: &HardState) -> bool {
-        self.unwritten = Some(state.clone());
-        let vote = (state.term, state.vote);
-        let former = std::mem::replace(&mut self.vote, vote);
-        assert!(vote.0 >= former.0, "invariant: the term never decreases: {former:?} to {vote:?}");
+        self.unwritten_hard_state = Some(state.clone());
+        let term_and_vote = (state.term, state.vote);
+        let former @ (former_term, former_vote) =
+            std::mem::replace(&mut self.term_and_vote, term_and_vote);
         assert!(
-            vote.0 > former.0 || former.1 == 0 || former == vote,
-            "invariant: a member votes once in a term: {former:?} to {vote:?}"
+            state.term >= former_term,
+            "invariant: the term never decreases: {former:?} to {term_and_vote:?}"
         );
-        former != vote
+        assert!(
+            state.term > former_term || former_vote == 0 || former == term_and_vote,
+            "invariant: a member votes once in a term: {former:?} to {term_and_vote:?}"
+        );
+        former != term_and_vote
     }
 
     pub(super) fn has_unwritten_hard_state(&self) -> bool {
-        self.unwritten.is_some()
+        self.unwritten_hard_state.is_some()
     }
 
-    /// Starts a log write of `entries` and any unwritten hard state at tick `now`. `None` without entries, unless `must_write`.
+    /// Starts a log write of `entries` and any unwritten hard state at `now_tick`. `None` without entries, unless `must_write`.
     pub(super) fn append(
         &mut self,
         entries: &[Entry],
         must_write: bool,
-        now: u64,
+        now_tick: u64,
     ) -> Result<Option<PendingLogWrite>, Fatal> {
         if entries.is_empty() && !must_write {
             return Ok(None);
         }
-        let hard_state = self.unwritten.take().map(|it| entry::encode_hard_state(&it));
+        let hard_state = self.unwritten_hard_state.take().map(|it| entry::encode_hard_state(&it));
+        // An entry's head has its term, kind and context. The log writes the data after it, so they need no copy here.
         let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
         let records: Vec<urd_wal::NewEntry<'_>> = entries
             .iter()
@@ -135,45 +148,60 @@ impl<D: Disk> LogWriter<D> {
             .collect();
         let hard_state = hard_state.as_ref().map(|bytes| &bytes[..]);
         let write = self.log.append(hard_state, &records)?;
-        self.begin(write.number, now);
+        self.record_write_begun(write.number, now_tick);
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
         Ok(Some(PendingLogWrite { bytes, done: Box::pin(write.done) }))
     }
 
     /// After `SYNC_MARKER_TICKS` idle ticks, starts a sync marker: an empty log write that proves the earlier writes durable.
-    pub(super) fn write_sync_marker(&mut self, now: u64) -> Option<PendingLogWrite> {
-        if now.saturating_sub(self.newest_tick) < SYNC_MARKER_TICKS || !self.is_idle() {
+    pub(super) fn write_sync_marker(&mut self, now_tick: u64) -> Option<PendingLogWrite> {
+        if now_tick.saturating_sub(self.newest_write_tick) < SYNC_MARKER_TICKS || !self.is_idle() {
             return None;
         }
         let marker = self.log.sync_marker()?;
-        self.begin(marker.number, now);
+        self.record_write_begun(marker.number, now_tick);
         let write = marker.number;
         let messages = Vec::new();
-        self.in_flight.push_back(InFlight { write, ready: None, has_vote: false, messages });
+        self.in_flight.push_back(InFlight {
+            write,
+            ready_number: None,
+            has_new_term_or_vote: false,
+            messages,
+        });
         Some(PendingLogWrite { bytes: 0, done: Box::pin(marker.done) })
     }
 
-    /// Records that `write` has begun at the tick `now`.
-    fn begin(&mut self, write: WriteNumber, now: u64) {
-        assert!(write >= self.newest, "invariant: writes begin in the order of their numbers");
-        self.newest = write;
-        self.newest_tick = now;
+    /// Records that the log write `write` has begun at `now_tick`.
+    fn record_write_begun(&mut self, write: WriteNumber, now_tick: u64) {
+        assert!(
+            write >= self.newest_write,
+            "invariant: writes begin in the order of their numbers"
+        );
+        self.newest_write = write;
+        self.newest_write_tick = now_tick;
     }
 
-    /// Registers that raft-rs' `Ready` number `ready` waits for the newest log write. `messages` are sent once that is durable.
-    pub(super) fn push_ready(&mut self, ready: u64, has_vote: bool, messages: Vec<Message>) {
+    /// Registers that raft-rs' `Ready` with `ready_number` waits for the newest log write. `messages` are sent once that is
+    /// durable.
+    pub(super) fn push_ready(
+        &mut self,
+        ready_number: u64,
+        has_new_term_or_vote: bool,
+        messages: Vec<Message>,
+    ) {
         debug_assert!(
-            self.newest > self.durable,
+            self.newest_write > self.durable_write,
             "invariant: a `Ready` waits for a write in flight"
         );
-        let write = self.newest;
-        let ready = Some(ready);
-        self.in_flight.push_back(InFlight { write, ready, has_vote, messages });
+        let write = self.newest_write;
+        let ready_number = Some(ready_number);
+        self.in_flight.push_back(InFlight { write, ready_number, has_new_term_or_vote, messages });
     }
 
     /// Holds back a raft message until the log write `write`, which must be in flight, is durable.
     pub(super) fn hold(&mut self, write: WriteNumber, message: Message) {
         RarePath::HeldMessage.mark();
+        // A `MsgSnapshot` must never be held: it would later be sent like a plain message, without its data.
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         assert!(
             !is_snapshot,
@@ -187,33 +215,37 @@ impl<D: Disk> LogWriter<D> {
 
     /// Records a completed write. Returns the number of the last `Ready` that became durable, and the messages to send.
     pub(super) fn complete(&mut self, completed: CompletedWrite) -> (Option<u64>, Vec<Message>) {
-        let durable = self.log.completed(completed);
-        assert!(durable >= self.durable, "invariant: a durable write stays durable");
-        debug_assert!(durable <= self.newest, "invariant: only the driver writes to its log");
-        self.durable = durable;
-        let mut ready = None;
+        // Writes may complete out of order. This is the last one that is durable together with all before it.
+        let durable_write = self.log.completed(completed);
+        assert!(durable_write >= self.durable_write, "invariant: a durable write stays durable");
+        debug_assert!(
+            durable_write <= self.newest_write,
+            "invariant: only the driver writes to its log"
+        );
+        self.durable_write = durable_write;
+        let mut last_durable_ready = None;
         let mut messages = Vec::new();
-        while let Some(done) = self.in_flight.pop_front_if(|it| it.write <= durable) {
-            ready = done.ready.or(ready);
+        while let Some(done) = self.in_flight.pop_front_if(|it| it.write <= durable_write) {
+            last_durable_ready = done.ready_number.or(last_durable_ready);
             messages.extend(done.messages);
         }
-        (ready, messages)
+        (last_durable_ready, messages)
     }
 
     /// The newest write in flight that contains a new term or vote.
     pub(super) fn vote_in_flight(&self) -> Option<WriteNumber> {
-        self.in_flight.iter().rfind(|it| it.has_vote).map(|it| it.write)
+        self.in_flight.iter().rfind(|it| it.has_new_term_or_vote).map(|it| it.write)
     }
 
     /// Whether this member's newest vote is the one for `candidate` in `term`, and is durable.
     pub(super) fn is_vote_durable(&self, term: Term, candidate: MemberId) -> bool {
-        self.vote == (term.0, candidate.0) && self.vote_in_flight().is_none()
+        self.term_and_vote == (term.0, candidate.0) && self.vote_in_flight().is_none()
     }
 
     /// Closes the log. With `writes_commit`, first writes the hard state if the log lacks it.
     pub(super) async fn close(self, writes_commit: bool) -> Result<(), CloseError> {
         // A full disk may refuse the hard state. That does no harm: a crash also leaves an older commit index.
-        match self.unwritten {
+        match self.unwritten_hard_state {
             Some(state) if writes_commit => {
                 self.log.close_with(Some(&entry::encode_hard_state(&state))).await
             }
@@ -226,28 +258,32 @@ impl<D: Disk> LogWriter<D> {
 #[derive(Clone, Copy)]
 pub(super) struct Barriers {
     /// The log write in flight that has the newest term or vote. Messages that depend on either wait for it.
-    pub(super) vote: Option<WriteNumber>,
+    pub(super) vote_write: Option<WriteNumber>,
     /// The index of a committed membership change, and the log write in flight that records its commit. Messages from which a
     /// peer would learn of the commit wait for that write.
-    pub(super) change: Option<(Index, WriteNumber)>,
+    pub(super) membership_commit: Option<(Index, WriteNumber)>,
 }
 
 impl Barriers {
-    /// The log write that must be durable before `message` is sent. `None` if no barrier delays the message.
-    pub(super) fn of(self, message: &Message) -> Option<WriteNumber> {
-        let vote = if is_independent(message, true) { None } else { self.vote };
-        let change = self.change.filter(|(change, _)| reports_commit(message, *change));
-        vote.max(change.map(|(_, write)| write))
+    /// The log write that must be durable before `message` is sent: the later of one with a new term or vote, and one with the
+    /// commit of a membership change that the message would report. `None` if neither delays the message.
+    pub(super) fn awaited_write(self, message: &Message) -> Option<WriteNumber> {
+        let vote_write = if needs_no_durable_write(message, true) { None } else { self.vote_write };
+        let membership_commit =
+            self.membership_commit.filter(|(index, _)| reports_commit(message, *index));
+        vote_write.max(membership_commit.map(|(_, write)| write))
     }
 
     /// Whether a follower may send this raft message at once, without waiting for its log writes in flight.
-    pub(super) fn lets_pass(self, message: &Message) -> bool {
-        is_independent(message, self.vote.is_some()) && self.of(message).is_none()
+    pub(super) fn may_send_now(self, message: &Message) -> bool {
+        needs_no_durable_write(message, self.vote_write.is_some())
+            && self.awaited_write(message).is_none()
     }
 }
 
-/// Whether a raft message may be sent before this member's log writes in flight are durable.
-fn is_independent(message: &Message, is_vote_in_flight: bool) -> bool {
+/// Whether a raft message may be sent before this member's log writes in flight are durable. Forwarded requests promise nothing
+/// about this member's log. A heartbeat response depends only on the term and the vote.
+fn needs_no_durable_write(message: &Message, is_vote_in_flight: bool) -> bool {
     match message.get_msg_type() {
         MessageType::MsgPropose | MessageType::MsgReadIndex => true,
         MessageType::MsgHeartbeatResponse => !is_vote_in_flight,
