@@ -167,7 +167,7 @@ impl<W: World> Member<W> {
             proposals: Proposals::default(),
             leases: LeaseService::new(now),
             v2_expiry: V2Expiry::new(settings.v2_history),
-            membership: Membership::new(&settings),
+            membership: Membership::new(&settings, Arc::clone(driver.published().members())),
             snapshots: Snapshots::default(),
             upkeep: Upkeep::new(disk, checkpoints, defragmentations),
             prefetch: Prefetch::default(),

@@ -5,12 +5,14 @@
 //! transfers leadership first, and the changes that wait are then sent to the next leader.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use slab::Slab;
 use urd_base::error::Unavailable;
 use urd_base::ids::{MemberId, Term};
+use urd_store::members::Members;
 use urd_wal::disk::Disk;
 
 use crate::change_check::check_change;
@@ -33,6 +35,8 @@ pub(super) struct Membership {
     is_removed: bool,
     /// Whether a peer has refused a connection because this member was removed from the cluster.
     is_rejected_by_peer: bool,
+    /// The table of members that the peer connections follow.
+    pub(super) connected: Arc<Members>,
     /// Membership changes of this member's clients that are not proposed yet.
     client_changes: VecDeque<ClientChange>,
     /// Membership changes forwarded to the leader, each with the `context` field that identifies its raft entry.
@@ -66,9 +70,9 @@ impl ClientChange {
 }
 
 impl Membership {
-    pub(super) fn new(settings: &MemberSettings) -> Self {
+    pub(super) fn new(settings: &MemberSettings, connected: Arc<Members>) -> Self {
         let upgrade = Upgrade::new(settings.upgrade_after);
-        Self { upgrade, identifier: Identifier::new(settings.random), ..Self::default() }
+        Self { connected, upgrade, identifier: Identifier::new(settings.random), ..Self::default() }
     }
 
     pub(super) fn is_removed(&self) -> bool {

@@ -1,6 +1,7 @@
 //! One pass of a member, in the steps that the [crate's page](crate#a-pass) describes.
 
 use std::mem::take;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft::eraftpb::{Message, MessageType};
@@ -154,7 +155,8 @@ impl<W: World> Member<W> {
             "invariant: applied entries are published before the responses"
         );
         let (published_at, apply_time) = self.measure_apply_time(&results);
-        if results.members_changed {
+        // Entries and installed snapshots both change the table of members.
+        if !Arc::ptr_eq(&self.membership.connected, self.driver.published().members()) {
             self.update_peer_connections();
         }
         self.demote_lessor_if_deposed();
@@ -209,6 +211,7 @@ impl<W: World> Member<W> {
     fn update_peer_connections(&mut self) {
         self.world.send(self.peers.commit_notices.take_all());
         let view = self.driver.published();
+        self.membership.connected = Arc::clone(view.members());
         self.world.update_connections(view.members(), self.driver.node().leads());
         if view.is_removed(self.settings.member) {
             self.membership.mark_removed();

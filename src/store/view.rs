@@ -52,7 +52,8 @@ impl View {
         &self.0.state.v2
     }
 
-    pub fn members(&self) -> &Members {
+    /// The table of members. A change replaces it, so `Arc::ptr_eq` shows whether two views have the same.
+    pub fn members(&self) -> &Arc<Members> {
         &self.0.state.members
     }
 

@@ -35,8 +35,6 @@ pub struct DriverOutput<P, R> {
     pub lease_changes: Vec<LeaseChange>,
     /// Logins and token invalidations in the applied entries, except in those that were in the log when this member started.
     pub auth_changes: Vec<auth::TokenChange>,
-    /// Whether an applied entry changed the table of members.
-    pub members_changed: bool,
     /// Proposals that were not applied and never will be, because the leader has changed. They may be proposed again.
     pub not_applied: Vec<P>,
     /// Proposals whose outcome this member will not learn.
@@ -57,7 +55,6 @@ impl<P, R> Default for DriverOutput<P, R> {
             other_outcomes: Vec::new(),
             lease_changes: Vec::new(),
             auth_changes: Vec::new(),
-            members_changed: false,
             not_applied: Vec::new(),
             unknown_outcomes: Vec::new(),
             released_reads: Vec::new(),

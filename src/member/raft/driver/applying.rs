@@ -15,7 +15,6 @@ use raft::eraftpb::Entry;
 use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId, Term};
 use urd_store::CommandOutcome;
-use urd_store::members::Members;
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
@@ -39,8 +38,6 @@ pub(crate) struct ApplyQueue {
     /// The decoded requests of the next entry to apply, kept while it is paused or waits for earlier entries to be published.
     paused_entry: Option<PreparedEntry>,
     prepared: BTreeMap<Index, (Term, PreparedEntry)>,
-    /// Whether the entry that is being applied has changed the table of members so far.
-    has_changed_members: bool,
     /// Index of the last entry that may be applied. Later ones are held back, for example until their pages are prefetched.
     last_allowed_index: Index,
     /// Remaining budget for applying entries in this pass of the member's loop, in units of about one copied byte.
@@ -180,7 +177,6 @@ impl ApplyQueue {
                 }
             }
         };
-        let members_before: *const Members = state.store().members();
         // Nothing is published while an entry pauses, so it may pause only if all entries before it are published. Otherwise it
         // runs to its end if that certainly fits into a slice, or waits for the next pass.
         let work_allowed = if state.store().applied() == state.published().applied() {
@@ -200,8 +196,6 @@ impl ApplyQueue {
         } else {
             work_allowed - work_left
         });
-        // A change of the members replaces their table, so its address shows the change.
-        self.has_changed_members |= !std::ptr::eq(members_before, state.store().members());
         if outcomes.is_pending() {
             self.paused_entry = Some(prepared);
         }
@@ -300,7 +294,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if (Term(entry.term), Index(entry.index)) > self.apply_queue.last_entry_at_start {
             output.auth_changes.extend_from_slice(store.auth_changes());
         }
-        output.members_changed |= std::mem::take(&mut self.apply_queue.has_changed_members);
         match proposal {
             Some(proposal) => output.outcomes.push((proposal, outcomes)),
             None => output.other_outcomes.push(outcomes),

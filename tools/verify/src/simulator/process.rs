@@ -264,6 +264,10 @@ impl Process {
         self.world().watched_from.set(self.shards.watched_from());
         let passed = self.run_member(rng);
         let mut next = passed.map_err(|failure| ProcessEnd::of(failure, &self.restarter))?;
+        assert!(
+            self.world().peers.borrow().connected == **self.member.driver().published().members(),
+            "the peer connections follow the table of members"
+        );
         let published = self.world().published();
         let responses = self.world().take_responses();
         self.view = published.view.clone();

@@ -138,6 +138,8 @@ pub(super) struct Peers {
     pub(super) conditions: BTreeMap<u64, Condition>,
     /// The peers that have reset their connections, and have not responded to a ping since.
     pub(super) gone: BTreeSet<u64>,
+    /// The members that the server's transport would accept.
+    pub(super) connected: Members,
     /// This member's last report.
     pub(super) own: Option<Condition>,
 }
@@ -163,6 +165,8 @@ impl SimulatedWorld {
         now: Instant,
     ) -> Self {
         let views = vec![published.view.clone()];
+        let peers =
+            Peers { connected: Members::clone(published.view.members()), ..Peers::default() };
         Self {
             settings: Rc::clone(settings),
             sites: Rc::clone(sites),
@@ -175,7 +179,7 @@ impl SimulatedWorld {
             late: RefCell::default(),
             responses: RefCell::default(),
             watched_from: Cell::new(None),
-            peers: RefCell::default(),
+            peers: RefCell::new(peers),
             receives: Cell::new(None),
             // Responses to calls of an earlier process must not fit.
             calls: RefCell::new(Calls { next: seed, ..Calls::default() }),
@@ -392,7 +396,9 @@ impl World for SimulatedWorld {
         self.peers.borrow().disks.get(&member).copied()
     }
 
-    fn update_connections(&self, _: &Members, _: bool) {}
+    fn update_connections(&self, members: &Members, _: bool) {
+        self.peers.borrow_mut().connected = members.clone();
+    }
 
     /// The cluster reads it from the driver.
     fn require_version(&self, _: Version) {}
