@@ -18,7 +18,7 @@ pub const DEPTH_MAX: usize = 512;
 pub const DEEP: usize = 50;
 
 /// Field number of `RequestOp.request_txn` and `ResponseOp.response_txn`.
-const NESTED_FIELD: u32 = 4;
+const NESTED_TXN_FIELD: u32 = 4;
 
 /// A message that can be nested in itself: `TxnRequest` or `TxnResponse`.
 pub trait Nesting: Message + Default {
@@ -28,7 +28,7 @@ pub trait Nesting: Message + Default {
     /// The list of operations with this field number, which is one of `OPS_FIELDS`.
     fn ops(&mut self, field: u32) -> &mut Vec<Self::Op>;
     /// Takes the nested transaction out of `op`. Returns an empty transaction if `op` is another kind of operation.
-    fn take(op: &mut Self::Op) -> Self;
+    fn take_nested(op: &mut Self::Op) -> Self;
     fn into_op(self) -> Self::Op;
 }
 
@@ -40,7 +40,8 @@ impl Nesting for TxnRequest {
         if field == 2 { &mut self.success } else { &mut self.failure }
     }
 
-    fn take(op: &mut RequestOp) -> Self {
+    /// Takes the nested transaction out of `op`. Returns an empty transaction if `op` is another kind of operation.
+    fn take_nested(op: &mut RequestOp) -> Self {
         match op.request.take() {
             Some(Request::RequestTxn(txn)) => txn,
             _ => Self::default(),
@@ -60,7 +61,8 @@ impl Nesting for TxnResponse {
         &mut self.responses
     }
 
-    fn take(op: &mut ResponseOp) -> Self {
+    /// Takes the nested transaction's response out of `op`. Returns an empty one if `op` is another kind of response.
+    fn take_nested(op: &mut ResponseOp) -> Self {
         match op.response.take() {
             Some(Response::ResponseTxn(txn)) => txn,
             _ => Self::default(),
@@ -119,31 +121,33 @@ impl Census {
     }
 
     /// Counts the compares, operations and nesting levels of an encoded transaction at level `depth`, without decoding it. `None`
-    /// if it is malformed. `ops` becomes the lowest `--max-txn-ops` that allows it.
+    /// if it is malformed. `items` counts all compares and operations. `ops` is the lowest `--max-txn-ops` that allows the
+    /// transaction: the length of its longest list, plus the highest `ops` of its nested transactions.
     fn of<M: Nesting>(message: &[u8], depth: usize) -> Option<Self> {
         let mut census = Self { depth, ..Self::default() };
+        // Stop the recursion. Callers see from the depth that the transaction nests too deeply.
         if depth > DEPTH_MAX {
             return Some(census);
         }
         // The length of each list, by its protobuf field number: 1 to 3 are a request's `compare`, `success` and `failure`.
-        let mut lengths = [0; 4];
+        let mut list_lengths = [0; 4];
         for field in delimited_fields(message) {
             let (field, op) = field?;
-            let Some(length) = lengths.get_mut(field as usize) else { continue };
-            *length += 1;
+            let Some(list_length) = list_lengths.get_mut(field as usize) else { continue };
+            *list_length += 1;
             if !M::OPS_FIELDS.contains(&field) {
                 continue;
             }
             for field in delimited_fields(op) {
-                let (NESTED_FIELD, nested) = field? else { continue };
-                let nested = Self::of::<M>(nested, depth + 1)?;
+                let (NESTED_TXN_FIELD, nested_message) = field? else { continue };
+                let nested = Self::of::<M>(nested_message, depth + 1)?;
                 census.items += nested.items;
                 census.depth = census.depth.max(nested.depth);
                 census.ops = census.ops.max(nested.ops);
             }
         }
-        census.items += lengths.iter().sum::<usize>();
-        census.ops += lengths.into_iter().max().unwrap_or_default();
+        census.items += list_lengths.iter().sum::<usize>();
+        census.ops += list_lengths.into_iter().max().unwrap_or_default();
         Some(census)
     }
 }
@@ -158,13 +162,13 @@ pub fn decode<M: Nesting>(message: &Bytes) -> Result<M, DecodeError> {
         // prost's recursion limit rejects `DEEP` or more levels. Only such a message is decoded again, without that limit.
         let census = Census::of::<M>(message, 0);
         let is_deep = census.is_some_and(|census| (DEEP..=DEPTH_MAX).contains(&census.depth));
-        let decoded = is_deep && merge(&mut txn, message.clone()).is_some();
-        if decoded { Ok(txn) } else { Err(error) }
+        let is_decoded = is_deep && merge_txn(&mut txn, message.clone()).is_some();
+        if is_decoded { Ok(txn) } else { Err(error) }
     })
 }
 
 /// Decodes `message` into `txn` as prost does, but resets prost's recursion limit for each operation. `None` if malformed.
-fn merge<M: Nesting>(txn: &mut M, mut message: Bytes) -> Option<()> {
+fn merge_txn<M: Nesting>(txn: &mut M, mut message: Bytes) -> Option<()> {
     while !message.is_empty() {
         let (field, wire_type) = decode_key(&mut message).ok()?;
         if M::OPS_FIELDS.contains(&field) {
@@ -177,15 +181,15 @@ fn merge<M: Nesting>(txn: &mut M, mut message: Bytes) -> Option<()> {
     Some(())
 }
 
-/// Decodes one operation of a transaction. A nested transaction goes through `merge`, which avoids prost's recursion limit.
+/// Decodes one operation of a transaction. A nested transaction goes through `merge_txn`, which avoids prost's recursion limit.
 fn decode_op<M: Nesting>(mut message: Bytes) -> Option<M::Op> {
     let mut op = M::Op::default();
     while !message.is_empty() {
         let (field, wire_type) = decode_key(&mut message).ok()?;
-        if field == NESTED_FIELD {
+        if field == NESTED_TXN_FIELD {
             // If the field occurs again, protobuf merges it into the earlier value.
-            let mut nested = M::take(&mut op);
-            merge(&mut nested, split_content(wire_type, &mut message)?)?;
+            let mut nested = M::take_nested(&mut op);
+            merge_txn(&mut nested, split_content(wire_type, &mut message)?)?;
             op = nested.into_op();
         } else {
             op.merge_field(field, wire_type, &mut message, DecodeContext::default()).ok()?;

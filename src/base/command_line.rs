@@ -37,12 +37,12 @@ pub fn accept_go_flags(command: Command) -> Command {
     command.mut_subcommands(accept_go_flags)
 }
 
-/// Moves the names of commands before all flags: cobra takes the flags of a command before its name, and clap does not.
-/// `line` begins with the program. A line with an unknown or incomplete command stays as it is.
+/// Moves the names of commands before all flags: etcd's parser, cobra, accepts the flags of a command before its name, and clap
+/// does not. `line` begins with the program. A line with an unknown or incomplete command stays as it is.
 #[must_use]
 pub fn commands_first(program: &Command, line: Vec<OsString>) -> Vec<OsString> {
     let mut words = line.iter();
-    let mut first: Vec<&OsString> = words.next().into_iter().collect();
+    let mut program_and_commands: Vec<&OsString> = words.next().into_iter().collect();
     let mut flags = Vec::new();
     let mut command = program;
     while command.has_subcommands() {
@@ -53,24 +53,25 @@ pub fn commands_first(program: &Command, line: Vec<OsString>) -> Vec<OsString> {
             if takes_next_word(program, &text) {
                 flags.extend(words.next());
             }
-        } else if let Some(inner) = subcommand(command, &text) {
-            first.push(word);
+        } else if let Some(inner) = find_by_prefix(command, &text) {
+            program_and_commands.push(word);
             command = inner;
         } else {
             return line;
         }
     }
-    first.into_iter().chain(flags).chain(words).cloned().collect()
+    program_and_commands.into_iter().chain(flags).chain(words).cloned().collect()
 }
 
 /// The subcommand called `name`, or else the only one that begins with `name`. `None` if there is none, or several.
-fn subcommand<'a>(command: &'a Command, name: &str) -> Option<&'a Command> {
+fn find_by_prefix<'a>(command: &'a Command, name: &str) -> Option<&'a Command> {
     if let Some(exact) = command.find_subcommand(name) {
         return Some(exact);
     }
-    let mut longer = command.get_subcommands().filter(|inner| inner.get_name().starts_with(name));
-    let first = longer.next()?;
-    if longer.next().is_some() {
+    let mut candidates =
+        command.get_subcommands().filter(|inner| inner.get_name().starts_with(name));
+    let first = candidates.next()?;
+    if candidates.next().is_some() {
         return None;
     }
     Some(first)
@@ -83,8 +84,9 @@ pub fn takes_next_word(command: &Command, word: &str) -> bool {
         Some(long) => arg.get_long() == Some(long),
         None => arg.get_short().is_some_and(|short| word == format!("-{short}")),
     };
-    let has_value = |arg: &Arg| arg.get_action().takes_values() && !arg.is_require_equals_set();
-    command.get_arguments().filter(is_named).any(has_value)
+    let has_separate_value =
+        |arg: &Arg| arg.get_action().takes_values() && !arg.is_require_equals_set();
+    command.get_arguments().filter(is_named).any(has_separate_value)
         || command.get_subcommands().any(|inner| takes_next_word(inner, word))
 }
 

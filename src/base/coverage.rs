@@ -116,7 +116,7 @@ impl RarePath {
         COUNTS.with(|counts| counts[self as usize].update(|count| count.wrapping_add(1)));
     }
 
-    /// Counts that this thread takes the path, if `is_taken`.
+    /// Counts that this thread takes this rare path, if `is_taken`. The simulator uses the counts to check its coverage.
     #[inline]
     pub fn mark_if(self, is_taken: bool) {
         if is_taken {

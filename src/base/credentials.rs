@@ -62,12 +62,11 @@ impl fmt::Debug for Secret {
 }
 
 impl ClientCredentials {
-    /// The credentials of `user`, which may be `NAME:PASSWORD` unless `password` is given. Calls `ask` if there is no
-    /// password.
+    /// The credentials of `user`, which may be `NAME:PASSWORD` unless `password` is given. Prompts if there is no password.
     pub fn of_user<E>(
         user: &Secret,
         password: &Secret,
-        ask: impl FnOnce() -> Result<Secret, E>,
+        prompt_for_password: impl FnOnce() -> Result<Secret, E>,
     ) -> Result<ClientCredentials, E> {
         if user.is_empty() {
             return Ok(ClientCredentials::None);
@@ -75,7 +74,7 @@ impl ClientCredentials {
         let (user, password) = match user.reveal().split_once(':') {
             _ if !password.is_empty() => (user.reveal(), password.clone()),
             Some((user, password)) => (user, Secret(password.to_owned())),
-            None => (user.reveal(), ask()?),
+            None => (user.reveal(), prompt_for_password()?),
         };
         Ok(ClientCredentials::Password { user: user.to_owned(), password })
     }

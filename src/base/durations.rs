@@ -10,17 +10,18 @@ pub struct Histogram<const N: usize> {
     pub bounds: &'static [Duration; N],
     buckets: [AtomicU64; N],
     /// Number of durations above the last bound.
-    above: AtomicU64,
-    nanoseconds: AtomicU64,
+    count_above_bounds: AtomicU64,
+    total_nanoseconds: AtomicU64,
 }
 
 impl<const N: usize> Histogram<N> {
+    /// Creates an empty histogram. `bounds` are the upper bounds of its buckets, ascending.
     pub const fn new(bounds: &'static [Duration; N]) -> Self {
         Self {
             bounds,
             buckets: [const { AtomicU64::new(0) }; N],
-            above: AtomicU64::new(0),
-            nanoseconds: AtomicU64::new(0),
+            count_above_bounds: AtomicU64::new(0),
+            total_nanoseconds: AtomicU64::new(0),
         }
     }
 
@@ -31,33 +32,38 @@ impl<const N: usize> Histogram<N> {
     /// Counts `count` events that took `duration` each.
     pub fn observe_many(&self, duration: Duration, count: u64) {
         self.bucket(duration).fetch_add(count, Relaxed);
-        self.nanoseconds.fetch_add(nanoseconds(duration).saturating_mul(count), Relaxed);
+        self.total_nanoseconds
+            .fetch_add(saturating_nanoseconds(duration).saturating_mul(count), Relaxed);
     }
 
     /// Counts an event without the cost of atomic additions. Counts are lost if another thread writes to this histogram.
     pub fn observe_as_only_writer(&self, duration: Duration) {
         let add = |sum: &AtomicU64, more| sum.store(sum.load(Relaxed).wrapping_add(more), Relaxed);
         add(self.bucket(duration), 1);
-        add(&self.nanoseconds, nanoseconds(duration));
+        add(&self.total_nanoseconds, saturating_nanoseconds(duration));
     }
 
+    /// The counter of the first bucket whose upper bound is at least `duration`, or the one for durations above all bounds.
     fn bucket(&self, duration: Duration) -> &AtomicU64 {
         // Search linearly: most durations belong to the first buckets, so a binary search would be slower.
-        let at = self.bounds.iter().position(|bound| duration <= *bound);
-        at.map_or(&self.above, |at| &self.buckets[at])
+        let index = self.bounds.iter().position(|bound| duration <= *bound);
+        index.map_or(&self.count_above_bounds, |index| &self.buckets[index])
     }
 
     /// Adds the durations of a histogram with the same bounds.
     pub fn add(&self, other: &Self) {
-        let totals = [(&self.above, &other.above), (&self.nanoseconds, &other.nanoseconds)];
-        for (sum, part) in self.buckets.iter().zip(&other.buckets).chain(totals) {
-            sum.fetch_add(part.load(Relaxed), Relaxed);
+        let totals = [
+            (&self.count_above_bounds, &other.count_above_bounds),
+            (&self.total_nanoseconds, &other.total_nanoseconds),
+        ];
+        for (counter, other_counter) in self.buckets.iter().zip(&other.buckets).chain(totals) {
+            counter.fetch_add(other_counter.load(Relaxed), Relaxed);
         }
     }
 
     /// The number of all durations, those above the last bound included.
     pub fn count(&self) -> u64 {
-        self.buckets().iter().sum::<u64>() + self.above.load(Relaxed)
+        self.buckets().iter().sum::<u64>() + self.count_above_bounds.load(Relaxed)
     }
 
     /// The count of each bucket, without those of the buckets below it.
@@ -67,11 +73,11 @@ impl<const N: usize> Histogram<N> {
 
     /// The sum of all durations.
     pub fn total(&self) -> Duration {
-        Duration::from_nanos(self.nanoseconds.load(Relaxed))
+        Duration::from_nanos(self.total_nanoseconds.load(Relaxed))
     }
 }
 
-fn nanoseconds(duration: Duration) -> u64 {
+fn saturating_nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -102,10 +108,10 @@ impl<const N: usize> Attempts<N> {
         self.under_way += 1;
     }
 
-    /// Counts the end of an operation, such as sending a snapshot. `succeeded` is its duration, or `None` if it failed.
-    pub fn end(&mut self, succeeded: Option<Duration>) {
+    /// Counts the end of an attempt that `begin` has counted, such as sending a snapshot. `None` means that it failed.
+    pub fn end(&mut self, duration_if_succeeded: Option<Duration>) {
         self.under_way -= 1;
-        match succeeded {
+        match duration_if_succeeded {
             Some(took) => self.succeeded.observe(took),
             None => self.failed += 1,
         }
@@ -115,10 +121,10 @@ impl<const N: usize> Attempts<N> {
 /// Bounds for a histogram: `first`, and then each twice the one before.
 pub const fn doubling<const N: usize>(first: Duration) -> [Duration; N] {
     let mut bounds = [first; N];
-    let mut at = 1;
-    while at < N {
-        bounds[at] = bounds[at - 1].saturating_add(bounds[at - 1]);
-        at += 1;
+    let mut index = 1;
+    while index < N {
+        bounds[index] = bounds[index - 1].saturating_add(bounds[index - 1]);
+        index += 1;
     }
     bounds
 }

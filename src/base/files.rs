@@ -45,7 +45,7 @@ pub fn write_and_sync(mut file: File, bytes: &[u8]) -> io::Result<()> {
 
 /// Replaces a file atomically: writes and syncs `NAME.new`, and renames it to `NAME`. The caller syncs the directory.
 pub fn write_and_rename(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let new = directory.join(format!("{name}.new"));
-    write_and_sync(File::create(&new)?, bytes)?;
-    fs::rename(&new, directory.join(name))
+    let temporary = directory.join(format!("{name}.new"));
+    write_and_sync(File::create(&temporary)?, bytes)?;
+    fs::rename(&temporary, directory.join(name))
 }

@@ -31,7 +31,7 @@ pub struct GoDuration(pub Duration);
 impl fmt::Display for GoDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nanoseconds = self.0.as_nanos();
-        let (whole, fraction, digits, unit) = match nanoseconds {
+        let (whole, fraction, fraction_digits, unit) = match nanoseconds {
             0 => return f.write_str("0s"),
             1..1_000 => (nanoseconds, 0, 0, "ns"),
             1_000..1_000_000 => (nanoseconds / 1_000, nanoseconds % 1_000, 3, "µs"),
@@ -48,7 +48,8 @@ impl fmt::Display for GoDuration {
                 (seconds.into(), self.0.subsec_nanos().into(), 9, "s")
             }
         };
-        let fraction = format!(".{fraction:0digits$}");
+        // Print the fraction without trailing zeros, and without the point if nothing else is left.
+        let fraction = format!(".{fraction:0fraction_digits$}");
         let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
         write!(f, "{whole}{fraction}{unit}")
     }
@@ -89,6 +90,7 @@ fn quote_character(character: char, text: &mut String) {
     }
 }
 
+/// Whether `character` needs no escape: Rust's `escape_debug` leaves it unchanged.
 fn is_printable(character: char) -> bool {
     // Prepend a letter, because `escape_debug` treats a combining mark as unprintable at the start of a string.
     let with_letter = format!("x{character}");

@@ -107,11 +107,13 @@ impl ClusterHistory {
         Self { origin, timeline, branches: Vec::new() }
     }
 
-    /// The history of `timeline`, which leaves this one after the entry `index`.
+    /// The history of a new `timeline`, which continues this history's timeline after the entry `index`, at `revision`. Only the
+    /// newest [`BRANCHES_MAX`] branch points are kept.
     #[must_use]
     pub fn branch(&self, timeline: Timeline, index: Index, revision: Revision) -> Self {
-        let dropped = (self.branches.len() + 1).saturating_sub(BRANCHES_MAX);
-        let mut branches: Vec<Branch> = self.branches.iter().skip(dropped).copied().collect();
+        let oldest_to_drop = (self.branches.len() + 1).saturating_sub(BRANCHES_MAX);
+        let mut branches: Vec<Branch> =
+            self.branches.iter().skip(oldest_to_drop).copied().collect();
         branches.push(Branch { parent: self.timeline, index, revision });
         Self { origin: self.origin, timeline, branches }
     }
@@ -122,7 +124,8 @@ impl ClusterHistory {
         self.branches.last()
     }
 
-    /// Encodes the origin, the timeline and each branch as little-endian numbers of 8 bytes.
+    /// Encodes where a cluster's data come from: the random ids of their origin and current timeline, and each point at which a
+    /// timeline branched off its parent. All numbers have 8 bytes, little-endian.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -133,13 +136,16 @@ impl ClusterHistory {
         bytes
     }
 
-    /// Decodes untrusted bytes. `None` if they are not exactly one history.
+    /// Decodes the ids of the origin and the timeline, and then the points at which timelines branched off their parents. The
+    /// bytes are untrusted: `None` if they are not exactly one history.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader(bytes);
         let origin = Origin::unless_zero(reader.u64()?)?;
+        // The timeline may be 0: restored data have none until their members have formed a cluster.
         let timeline = Timeline(reader.u64()?);
         let mut branches = Vec::new();
+        // `reader.0` has the unread bytes.
         while !reader.0.is_empty() && branches.len() < BRANCHES_MAX {
             let parent = Timeline(reader.u64()?);
             let index = Index(reader.u64()?);
@@ -176,7 +182,8 @@ pub struct LogId {
 impl LogId {
     pub const BYTES: usize = 17;
 
-    /// Encodes the origin and the timeline with 8 bytes each, little-endian, and `is_late` with one.
+    /// Encodes the id of a raft log: origin and timeline with 8 bytes each, little-endian, and one byte for `is_late`, which
+    /// means that the log is older than its id.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(Self::BYTES);
@@ -185,12 +192,13 @@ impl LogId {
         bytes
     }
 
-    /// Decodes untrusted bytes. `None` if they are not exactly one id.
+    /// Decodes the id of a raft log from untrusted bytes. `None` if they are not exactly one id.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader(bytes);
         let origin = Origin::unless_zero(reader.u64()?)?;
         let timeline = Timeline::unless_zero(reader.u64()?)?;
+        // Exactly one unread byte must be left: whether the log is older than its id, as after an upgrade.
         let is_late = match reader.0 {
             [0] => false,
             [1] => true,

@@ -35,16 +35,16 @@ pub struct InitialMember {
 }
 
 pub fn member_id(peer_urls: &[impl AsRef<str>], cluster_token: &str) -> MemberId {
-    hashed(peer_urls, cluster_token)
+    hash_to_member_id(peer_urls, cluster_token)
 }
 
 /// Returns the id of a member that is added to a running cluster at the Unix time `seconds`.
 pub fn added_member_id(peer_urls: &[impl AsRef<str>], seconds: u64) -> MemberId {
-    hashed(peer_urls, seconds)
+    hash_to_member_id(peer_urls, seconds)
 }
 
 /// A member's id as etcd computes it. `salt` is the cluster token for an initial member, and the Unix time for an added one.
-fn hashed(peer_urls: &[impl AsRef<str>], salt: impl Display) -> MemberId {
+fn hash_to_member_id(peer_urls: &[impl AsRef<str>], salt: impl Display) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(AsRef::as_ref).collect();
     urls.sort_unstable();
     let mut hash = Sha1::new();

@@ -34,15 +34,15 @@ impl ManualCommand {
     /// Adds the commands `completion` and `manual` to `program`.
     #[must_use]
     pub fn add_to(program: Command) -> Command {
-        let requests = Self::augment_subcommands(Command::new("requests"));
-        program.subcommands(requests.get_subcommands().cloned())
+        let parent_command = Self::augment_subcommands(Command::new("requests"));
+        program.subcommands(parent_command.get_subcommands().cloned())
     }
 
     /// Prints the completion script, or writes the manual pages, for the command line that `program` defines.
     #[must_use]
     pub fn serve(&self, program: Command) -> ExitCode {
         let name = program.get_name().to_owned();
-        match self.write(program) {
+        match self.generate(program) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 output::complain(format_args!("{name}: {error}"));
@@ -51,22 +51,23 @@ impl ManualCommand {
         }
     }
 
-    fn write(&self, mut program: Command) -> io::Result<()> {
+    /// Prints the completion script of `program`, or writes its manual pages to their directory.
+    fn generate(&self, mut program: Command) -> io::Result<()> {
         match self {
             ManualCommand::Completion { shell } => {
-                let own = program.get_name();
+                let own_name = program.get_name();
                 let mut script = Vec::new();
                 // Under etcd's name, as through a link `etcdctl`, the script must complete that name.
-                let of_etcd = own.replace("urd", "etcd");
-                let name = if is_called(&of_etcd) { of_etcd } else { own.to_owned() };
+                let etcd_name = own_name.replace("urd", "etcd");
+                let name = if is_called(&etcd_name) { etcd_name } else { own_name.to_owned() };
                 clap_complete::generate(*shell, &mut program, name, &mut script);
                 output::print(script)
             }
             ManualCommand::Manual { directory } => {
                 let mut program = program.disable_help_subcommand(true);
                 program.build();
-                let written = fs::create_dir_all(directory);
-                written.and_then(|()| write_pages(&program, directory)).map_err(|error| {
+                let created = fs::create_dir_all(directory);
+                created.and_then(|()| write_pages(&program, directory)).map_err(|error| {
                     io::Error::new(error.kind(), format!("{}: {error}", directory.display()))
                 })
             }
@@ -76,8 +77,8 @@ impl ManualCommand {
 
 /// Writes a page for the command and one for each of its subcommands: `urdctl-lease-grant.1`.
 fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
-    for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
-        write_pages(inner, directory)?;
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        write_pages(subcommand, directory)?;
     }
     let source = concat!("Urd ", env!("CARGO_PKG_VERSION"));
     Man::new(command.clone()).source(source).manual("Urd").generate_to(directory)?;
@@ -94,11 +95,11 @@ pub fn is_subcommand(arguments: &[OsString]) -> bool {
 #[must_use]
 pub fn run(program: Command, arguments: &[OsString]) -> ExitCode {
     let name = program.get_name().to_owned();
-    let requests = ManualCommand::augment_subcommands(Command::new(name.clone()));
-    let line = [OsString::from(&name)].into_iter().chain(arguments.iter().cloned());
-    let matches = requests.try_get_matches_from(line);
+    let parser = ManualCommand::augment_subcommands(Command::new(name.clone()));
+    let command_line = [OsString::from(&name)].into_iter().chain(arguments.iter().cloned());
+    let matches = parser.try_get_matches_from(command_line);
     match matches.and_then(|matches| ManualCommand::from_arg_matches(&matches)) {
-        Ok(request) => request.serve(program),
+        Ok(command) => command.serve(program),
         Err(error) => error.exit(),
     }
 }

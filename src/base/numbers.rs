@@ -17,7 +17,8 @@ pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 pub struct ByteReader<'a>(pub &'a [u8]);
 
 impl<'a> ByteReader<'a> {
-    /// Reads a varint of protobuf. `None` if the bytes end within it, or it has more than ten.
+    /// Reads a varint of protobuf from the front of the unread bytes. `None` if they end within it, or it has more than ten
+    /// bytes.
     #[inline(always)]
     pub fn varint(&mut self) -> Option<u64> {
         let mut number = 0;
@@ -40,11 +41,12 @@ impl<'a> ByteReader<'a> {
         self.0.split_off(..usize::try_from(length).ok()?)
     }
 
+    /// Reads the next `N` bytes. `None` if fewer are left.
     #[inline(always)]
     pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (first, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*first)
+        let (array, unread) = self.0.split_first_chunk()?;
+        self.0 = unread;
+        Some(*array)
     }
 
     #[inline(always)]

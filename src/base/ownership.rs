@@ -16,54 +16,57 @@ pub fn explain(path: &Path, error: &(dyn Error + 'static)) -> String {
     }
     let user = geteuid().as_raw();
     let group = getegid().as_raw();
-    let Some((file, metadata)) = culprit(path, user) else { return String::new() };
+    let Some((denied_path, metadata)) = likely_denied_path(path, user) else {
+        return String::new();
+    };
     let owner = metadata.uid();
-    let owners = metadata.gid();
+    let owner_group = metadata.gid();
     let mode = metadata.mode() & 0o7777;
-    let shown = path.display();
-    let parent = file.parent().unwrap_or(&file);
-    let is_own = |path| fs::metadata(path).is_ok_and(|found| found.uid() == user);
+    let shown_path = path.display();
+    let parent = denied_path.parent().unwrap_or(&denied_path);
+    let is_owned_by_user = |path| fs::metadata(path).is_ok_and(|found| found.uid() == user);
+    // `try_exists` fails if a directory on the way to `path` is inaccessible.
     let remedy = match path.try_exists() {
         _ if owner == user => "check its mode, and the rules of SELinux or AppArmor".to_owned(),
         Ok(true) if path.is_dir() => {
-            format!("`chown -R {user}:{group} {shown}`, or start as user {owner}")
+            format!("`chown -R {user}:{group} {shown_path}`, or start as user {owner}")
         }
-        Ok(true) => format!("`chown {user}:{group} {shown}`, or start as user {owner}"),
-        Ok(false) => format!("create {shown} with the owner {user}, or start as user {owner}"),
+        Ok(true) => format!("`chown {user}:{group} {shown_path}`, or start as user {owner}"),
+        Ok(false) => format!("create {shown_path} with the owner {user}, or start as user {owner}"),
         // Suggest `chown` if this user owns the inaccessible directory's parent: root may once have run the server there.
-        Err(_) if is_own(parent) => {
+        Err(_) if is_owned_by_user(parent) => {
             format!("`chown -R {user}:{group} {}`, or start as user {owner}", parent.display())
         }
-        Err(_) => format!("`chmod o+x {}`, or start as user {owner}", file.display()),
+        Err(_) => format!("`chmod o+x {}`, or start as user {owner}", denied_path.display()),
     };
     format!(
-        " ({} belongs to user {owner} and group {owners}, mode {mode:o}, and this process runs as user {user} and group \
+        " ({} belongs to user {owner} and group {owner_group}, mode {mode:o}, and this process runs as user {user} and group \
          {group}: {remedy})",
-        file.display()
+        denied_path.display()
     )
 }
 
 /// Whether `error`, or one of its sources, is the system's "permission denied".
 fn is_denied(error: &(dyn Error + 'static)) -> bool {
-    let system = error.downcast_ref::<io::Error>();
-    system.is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+    let io_error = error.downcast_ref::<io::Error>();
+    io_error.is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
         || error.source().is_some_and(is_denied)
 }
 
 /// The file or directory that `user` probably has no permission for: `path`, an entry of it that belongs to another user, or
 /// the nearest parent directory whose metadata can be read.
-fn culprit(path: &Path, user: u32) -> Option<(PathBuf, Metadata)> {
-    let nearest = path.ancestors().find_map(|part| {
+fn likely_denied_path(path: &Path, user: u32) -> Option<(PathBuf, Metadata)> {
+    let (nearest, nearest_metadata) = path.ancestors().find_map(|ancestor| {
         // The last ancestor of a relative path is empty: use the working directory for it.
-        let part = if part == Path::new("") { Path::new(".") } else { part };
-        Some((part.to_owned(), fs::metadata(part).ok()?))
+        let ancestor = if ancestor == Path::new("") { Path::new(".") } else { ancestor };
+        Some((ancestor.to_owned(), fs::metadata(ancestor).ok()?))
     })?;
-    if nearest.1.uid() != user {
-        return Some(nearest);
+    if nearest_metadata.uid() != user {
+        return Some((nearest, nearest_metadata));
     }
     let entries = fs::read_dir(path).ok().into_iter().flatten().flatten();
     let mut entries = entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
-    entries.find(|(_, metadata)| metadata.uid() != user).or(Some(nearest))
+    entries.find(|(_, metadata)| metadata.uid() != user).or(Some((nearest, nearest_metadata)))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 pub const CERTIFICATE: &str = "CERTIFICATE";
 
 /// The CA bundles of Linux distributions. The first readable one is used. `SSL_CERT_FILE` replaces the list.
-const BUNDLES: [&str; 6] = [
+const CA_BUNDLES: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
@@ -22,7 +22,7 @@ const BUNDLES: [&str; 6] = [
     "/etc/ssl/cert.pem",
 ];
 /// Directories whose files are all read as system CAs, in addition to a bundle. `SSL_CERT_DIR` replaces the list.
-const DIRECTORIES: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
+const CA_DIRECTORIES: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
@@ -52,25 +52,29 @@ impl<'a> PemFile<'a> {
     pub fn parse(bytes: &'a [u8]) -> Self {
         const NO_END: &str = "a PEM block has no end";
         let mut file = Self { bytes, blocks: Vec::new(), damage: None };
-        let mut open: Option<PemBlock> = None;
+        let mut unfinished_block: Option<PemBlock> = None;
         for line in String::from_utf8_lossy(bytes).split(['\n', '\r']) {
             let line = line.trim_end_matches([' ', '\t']);
-            let label = |start: &str| line.strip_prefix(start)?.strip_suffix("-----");
-            if let Some(label) = label("-----BEGIN ") {
-                if open.is_some() {
+            let label_after = |marker: &str| line.strip_prefix(marker)?.strip_suffix("-----");
+            if let Some(label) = label_after("-----BEGIN ") {
+                if unfinished_block.is_some() {
                     file.damage = Some(NO_END);
                 }
                 let label = label.to_owned();
-                open = Some(PemBlock { label, headers: Vec::new(), contents: Vec::new() });
+                unfinished_block =
+                    Some(PemBlock { label, headers: Vec::new(), contents: Vec::new() });
             } else if line.starts_with("-----END ")
-                && let Some(block) = open.take()
+                && let Some(block) = unfinished_block.take()
             {
                 match BASE64.decode(&block.contents) {
-                    _ if label("-----END ") != Some(&block.label) => file.damage = Some(NO_END),
+                    _ if label_after("-----END ") != Some(&block.label) => {
+                        file.damage = Some(NO_END)
+                    }
                     Ok(contents) => file.blocks.push(PemBlock { contents, ..block }),
                     Err(_) => file.damage = Some("a PEM block is not base64"),
                 }
-            } else if let Some(block) = &mut open {
+            } else if let Some(block) = &mut unfinished_block {
+                // Header lines such as `DEK-Info: ...` come first. Then `contents` collects the base64 text until the `END` line.
                 if block.contents.is_empty() && line.contains(':') {
                     block.headers.push(line.to_owned());
                 } else {
@@ -78,7 +82,7 @@ impl<'a> PemFile<'a> {
                 }
             }
         }
-        if open.is_some() {
+        if unfinished_block.is_some() {
             file.damage = Some(NO_END);
         }
         file
@@ -110,15 +114,16 @@ pub fn system_authorities() -> BTreeSet<Vec<u8>> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
     let bundle = match variable("SSL_CERT_FILE") {
         Some(path) => fs::read(path).ok(),
-        None => BUNDLES.iter().find_map(|path| fs::read(path).ok()),
+        None => CA_BUNDLES.iter().find_map(|path| fs::read(path).ok()),
     };
     let directories: Vec<PathBuf> = match variable("SSL_CERT_DIR") {
         Some(list) => env::split_paths(&list).collect(),
-        None => DIRECTORIES.iter().map(PathBuf::from).collect(),
+        None => CA_DIRECTORIES.iter().map(PathBuf::from).collect(),
     };
     let entries = directories.iter().filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
     // Resolve symbolic links, so that each CA file is read once: the system's CA directories list most under several names.
-    let paths: BTreeSet<PathBuf> = entries.filter_map(|it| it.path().canonicalize().ok()).collect();
+    let paths: BTreeSet<PathBuf> =
+        entries.filter_map(|entry| entry.path().canonicalize().ok()).collect();
     let files = paths.iter().filter(|path| path.is_file()).filter_map(|path| fs::read(path).ok());
     let texts = bundle.into_iter().chain(files);
     texts.flat_map(|text| plain_certificates(&text)).collect()

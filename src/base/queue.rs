@@ -16,8 +16,8 @@ use crate::mutex::Mutex;
 pub struct WriterQueue<T> {
     size_max: usize,
     state: Mutex<State<T>>,
-    /// Notified when `is_busy` or `is_ending` changes, and when `size` reaches `wake_size`.
-    changed: Condvar,
+    /// Notified when `writer_has_work` or `is_ending` changes, and when `size` reaches `size_that_ends_pause`.
+    state_changed: Condvar,
 }
 
 #[derive(Debug)]
@@ -26,16 +26,17 @@ struct State<T> {
     /// Size of the items that were pushed and not released yet.
     size: usize,
     /// Total size of the queued items at which a push wakes the writer thread from `WriterQueue::pause`.
-    wake_size: Option<usize>,
+    size_that_ends_pause: Option<usize>,
     /// Pushes that found the queue full since the last [`WriterQueue::take`].
-    lost: u64,
+    dropped_pushes: u64,
     /// Whether the writer thread has work: set by a push, and cleared once the thread has written all items.
-    is_busy: bool,
+    writer_has_work: bool,
     is_ending: bool,
 }
 
 impl<T: Send + 'static> WriterQueue<T> {
-    /// Starts a thread with this name that runs `write`, which calls [`WriterQueue::take`] in a loop.
+    /// Creates a queue for items of total size `size_max`, in a unit that the caller chooses. Starts a thread with this name that
+    /// runs `write`, which calls [`WriterQueue::take`] in a loop.
     pub fn start(
         name: &str,
         size_max: usize,
@@ -44,12 +45,13 @@ impl<T: Send + 'static> WriterQueue<T> {
         let state = State {
             items: Vec::new(),
             size: 0,
-            wake_size: None,
-            lost: 0,
-            is_busy: false,
+            size_that_ends_pause: None,
+            dropped_pushes: 0,
+            writer_has_work: false,
             is_ending: false,
         };
-        let queue = Arc::new(Self { size_max, state: Mutex::new(state), changed: Condvar::new() });
+        let queue =
+            Arc::new(Self { size_max, state: Mutex::new(state), state_changed: Condvar::new() });
         let shared = Arc::clone(&queue);
         crate::thread::spawn(name, move || write(shared))?;
         Ok(queue)
@@ -58,27 +60,30 @@ impl<T: Send + 'static> WriterQueue<T> {
     /// Lets `append` queue items of total `size`. If they exceed the capacity, counts one dropped push and returns false.
     pub fn push(&self, size: usize, append: impl FnOnce(&mut Vec<T>)) -> bool {
         let mut state = self.state.lock();
-        let size = state.size + size;
-        let fits = size <= self.size_max;
+        let new_size = state.size + size;
+        let fits = new_size <= self.size_max;
         if fits {
-            state.size = size;
+            state.size = new_size;
             append(&mut state.items);
         } else {
-            state.lost += 1;
+            state.dropped_pushes += 1;
         }
-        let was_busy = mem::replace(&mut state.is_busy, true);
-        let ends_pause = fits && state.wake_size.take_if(|it| size >= *it).is_some();
+        let had_work = mem::replace(&mut state.writer_has_work, true);
+        let ends_pause = fits
+            && state.size_that_ends_pause.take_if(|threshold| new_size >= *threshold).is_some();
         drop(state);
-        if !was_busy || ends_pause {
-            self.changed.notify_all();
+        // Wake the writer thread if it is idle, or if it pauses until the queue has this size.
+        if !had_work || ends_pause {
+            self.state_changed.notify_all();
         }
         fits
     }
 
     /// Waits until the writer has written all items and calls [`WriterQueue::wait`]. Returns false after `timeout`.
     pub fn flush(&self, timeout: Duration) -> bool {
-        let wait =
-            self.changed.wait_timeout_while(self.state.lock(), timeout, |state| state.is_busy);
+        let wait = self
+            .state_changed
+            .wait_timeout_while(self.state.lock(), timeout, |state| state.writer_has_work);
         let (_state, result) = wait.unwrap_or_else(PoisonError::into_inner);
         !result.timed_out()
     }
@@ -87,7 +92,7 @@ impl<T: Send + 'static> WriterQueue<T> {
     /// once.
     pub fn end(&self) {
         self.state.lock().is_ending = true;
-        self.changed.notify_all();
+        self.state_changed.notify_all();
     }
 
     /// Whether the process is ending, as announced by [`WriterQueue::end`].
@@ -99,11 +104,12 @@ impl<T: Send + 'static> WriterQueue<T> {
     /// it only after writing all items from `take`.
     pub fn wait(&self) -> bool {
         let mut state = self.state.lock();
-        let is_idle = state.items.is_empty() && state.lost == 0;
+        let is_idle = state.items.is_empty() && state.dropped_pushes == 0;
         if is_idle {
-            state.is_busy = false;
-            self.changed.notify_all();
-            drop(self.changed.wait_while(state, |state| !state.is_busy));
+            // All items are written: wake the callers of `flush`, and sleep until the next push.
+            state.writer_has_work = false;
+            self.state_changed.notify_all();
+            drop(self.state_changed.wait_while(state, |state| !state.writer_has_work));
         }
         is_idle
     }
@@ -111,15 +117,19 @@ impl<T: Send + 'static> WriterQueue<T> {
     /// Blocks the writer thread for `time`, or until the queued items have reached `size` or the process is ending.
     pub fn pause(&self, time: Duration, size: usize) {
         let mut state = self.state.lock();
-        state.wake_size = Some(size);
-        drop(self.changed.wait_timeout_while(state, time, |it| it.size < size && !it.is_ending));
+        // The push that reaches this size wakes this thread.
+        state.size_that_ends_pause = Some(size);
+        drop(
+            self.state_changed
+                .wait_timeout_while(state, time, |state| state.size < size && !state.is_ending),
+        );
     }
 
     /// Moves all items into `batch`, which must be empty. Returns how many pushes the full queue dropped since the last call.
     pub fn take(&self, batch: &mut Vec<T>) -> u64 {
         let mut state = self.state.lock();
         mem::swap(batch, &mut state.items);
-        mem::take(&mut state.lost)
+        mem::take(&mut state.dropped_pushes)
     }
 
     /// Frees `size` of the queue's capacity. Items keep using capacity after `take` has removed them, until this call.

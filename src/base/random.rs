@@ -6,7 +6,9 @@ use rustix::rand::{GetRandomFlags, getrandom};
 
 /// SplitMix64 (Steele, Lea, Flood 2014). Its period is 2^64.
 #[derive(Clone, Debug, Default)]
-pub struct SplitMix64(u64);
+pub struct SplitMix64 {
+    state: u64,
+}
 
 impl SplitMix64 {
     /// The odd number that each draw adds to the state: 2^64 divided by the golden ratio.
@@ -14,15 +16,15 @@ impl SplitMix64 {
 
     /// Creates a generator. Equal seeds give equal sequences.
     pub fn new(seed: u64) -> Self {
-        Self(seed)
+        Self { state: seed }
     }
 
     pub fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(Self::INCREMENT);
-        Self::mix(self.0)
+        self.state = self.state.wrapping_add(Self::INCREMENT);
+        Self::mix(self.state)
     }
 
-    /// Scrambles `number`, so that every bit of the result depends on all of its bits.
+    /// Scrambles `number` with SplitMix64's shifts and multipliers, so that every bit of the result depends on all of its bits.
     pub fn mix(mut number: u64) -> u64 {
         number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

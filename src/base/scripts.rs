@@ -16,8 +16,8 @@ pub trait Runner {
 }
 
 /// Runs each test script in `folder`, a path in the repository, with a new runner. Fails if the output differs from the expected
-/// output in the script.
-pub fn replay<R: Runner>(folder: &str, runner: impl Fn() -> R) {
+/// output in the script. With `URD_UPDATE_SCRIPTS` set, it writes the output to the script instead.
+pub fn replay<R: Runner>(folder: &str, new_runner: impl Fn() -> R) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(folder);
     let scripts = fs::read_dir(&folder).expect("the folder exists");
     let mut paths: Vec<_> = scripts.map(|entry| entry.expect("readable").path()).collect();
@@ -25,7 +25,7 @@ pub fn replay<R: Runner>(folder: &str, runner: impl Fn() -> R) {
     assert!(!paths.is_empty());
     for path in paths {
         let script = fs::read_to_string(&path).expect("readable");
-        let replayed = replay_one(&script, runner());
+        let replayed = replay_one(&script, new_runner());
         if env::var_os("URD_UPDATE_SCRIPTS").is_some() {
             fs::write(&path, replayed).expect("writable");
         } else {
@@ -41,8 +41,9 @@ fn replay_one<R: Runner>(script: &str, mut runner: R) -> String {
     while let Some(line) = lines.next() {
         if let Some(command) = line.strip_prefix("> ") {
             let mut command = vec![command];
-            while let Some(more) = lines.next_if(|line| line.starts_with(">   ")) {
-                command.push(&more[2..]);
+            // A command continues in indented lines, of which only the `> ` is removed.
+            while let Some(continuation) = lines.next_if(|line| line.starts_with(">   ")) {
+                command.push(&continuation[2..]);
             }
             for line in &command {
                 replayed += &format!("> {line}\n");

@@ -9,7 +9,7 @@ use crate::waker::WakerSlot;
 /// A wake-up flag within one executor. Any number of tasks set it, and one task waits for it.
 #[derive(Debug, Default)]
 pub struct Signal {
-    set: Cell<bool>,
+    is_set: Cell<bool>,
     waiter: RefCell<WakerSlot>,
 }
 
@@ -17,7 +17,7 @@ impl Signal {
     /// Wakes the waiting task, or lets its next wait return at once.
     #[inline]
     pub fn set(&self) {
-        if !self.set.replace(true) {
+        if !self.is_set.replace(true) {
             self.waiter.borrow_mut().wake();
         }
     }
@@ -25,7 +25,7 @@ impl Signal {
     /// Returns once the signal has been set since the last wait.
     pub async fn wait(&self) {
         poll_fn(|context| {
-            if self.set.replace(false) {
+            if self.is_set.replace(false) {
                 return Poll::Ready(());
             }
             self.waiter.borrow_mut().register(context.waker());

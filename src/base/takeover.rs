@@ -22,7 +22,7 @@ pub enum MemberProgram {
 }
 
 impl MemberProgram {
-    /// The value of the key `order`.
+    /// The value for the key `urd-takeover/CLUSTER/order`, which orders all members to run this program.
     pub fn order(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",

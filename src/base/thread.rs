@@ -16,7 +16,8 @@ pub type BoxedOutput = Box<dyn Any + Send>;
 /// Work for another thread, with a result of any type.
 pub type BoxedWork = Box<dyn FnOnce() -> BoxedOutput + Send>;
 
-/// Hides the type of a result, so that the channel which carries it is compiled once. The returned function restores the type.
+/// Boxes `work` and its result, so that the channel which carries the result is compiled once and not for each type. The returned
+/// function turns the boxed result into a `T` again.
 pub fn erase<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> (BoxedWork, fn(BoxedOutput) -> T) {

@@ -7,26 +7,26 @@ use std::time::{Duration, Instant};
 pub struct Throttle {
     interval: Duration,
     /// The earliest time of the next warning. `None`: at once.
-    next: Option<Instant>,
+    next_allowed: Option<Instant>,
 }
 
 impl Throttle {
     /// Allows the first warning at once.
     pub const fn new(interval: Duration) -> Self {
-        Self { interval, next: None }
+        Self { interval, next_allowed: None }
     }
 
     /// Allows no warning before `first`.
     pub fn starting_at(first: Instant, interval: Duration) -> Self {
-        Self { interval, next: Some(first) }
+        Self { interval, next_allowed: Some(first) }
     }
 
     /// Whether the caller may warn now. If so, the next interval begins.
     pub fn admit(&mut self) -> bool {
         let now = Instant::now();
-        let is_due = self.next.is_none_or(|next| now >= next);
+        let is_due = self.next_allowed.is_none_or(|next_allowed| now >= next_allowed);
         if is_due {
-            self.next = Some(now + self.interval);
+            self.next_allowed = Some(now + self.interval);
         }
         is_due
     }

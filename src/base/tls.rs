@@ -81,6 +81,7 @@ impl Settings {
         self.client_cert_auth || self.trusted_ca_file.is_some()
     }
 
+    /// The paths of all certificates, keys, CAs and revocation lists that are set.
     pub fn files(&self) -> impl Iterator<Item = &PathBuf> {
         [
             &self.cert_file,

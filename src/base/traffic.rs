@@ -34,6 +34,7 @@ pub struct PeerTraffic {
 }
 
 impl PeerTraffic {
+    /// Creates the counters of the traffic with the peer `member`, all at zero.
     pub fn new(member: MemberId) -> Self {
         Self {
             member,
@@ -53,15 +54,17 @@ impl PeerTraffic {
     }
 
     /// Counts the round trip of a ping.
-    pub fn record_round_trip(&mut self, took: Duration) {
-        let trips = &mut self.round_trips;
-        trips.shortest = if trips.count == 0 { took } else { trips.shortest.min(took) };
-        trips.longest = trips.longest.max(took);
-        trips.last = took;
-        trips.count += 1;
-        trips.total += took;
-        trips.squares += took.as_secs_f64() * took.as_secs_f64();
-        self.round_trip_times.observe(took);
+    pub fn record_round_trip(&mut self, round_trip: Duration) {
+        let statistics = &mut self.round_trips;
+        statistics.shortest =
+            if statistics.count == 0 { round_trip } else { statistics.shortest.min(round_trip) };
+        statistics.longest = statistics.longest.max(round_trip);
+        statistics.last = round_trip;
+        statistics.count += 1;
+        statistics.total += round_trip;
+        // The sum of the squares, in square seconds, gives the standard deviation.
+        statistics.squares += round_trip.as_secs_f64() * round_trip.as_secs_f64();
+        self.round_trip_times.observe(round_trip);
     }
 }
 
@@ -83,6 +86,7 @@ impl RoundTrips {
     pub fn deviation(&self) -> Duration {
         let count = self.count.max(1) as f64;
         let mean = self.total.as_secs_f64() / count;
+        // The variance is the mean of the squared times minus the squared mean. Rounding can make it negative.
         let variance = self.squares / count - mean * mean;
         Duration::from_secs_f64(variance.max(0.0).sqrt())
     }

@@ -58,18 +58,19 @@ impl Url {
             _ => return Err(bad_scheme()),
         };
         if matches!(scheme, Scheme::Unix | Scheme::Unixs) {
+            // Decode `%XX` in the socket's path. A `+` stays as it is.
             let path = unescape(rest.as_bytes(), b'+').ok();
             let path = path.and_then(|path| String::from_utf8(path).ok());
             let host = path.ok_or_else(|| format!("invalid URL escape: {text}"))?;
             return Ok(Url { text: text.to_owned(), scheme, host, port: 0 });
         }
         let authority_len = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-        let (authority, tail) = rest.split_at(authority_len);
+        let (authority, path_and_query) = rest.split_at(authority_len);
         // As in etcd, a user, a query and a fragment stay in the URL's text but have no effect.
         let address = authority.rsplit_once('@').map_or(authority, |(_, address)| address);
         let (host, port) = split_host_port(address)
             .ok_or_else(|| format!("URL address does not have the form \"host:port\": {text}"))?;
-        if tail.starts_with('/') {
+        if path_and_query.starts_with('/') {
             return Err(format!("URL must not contain a path: {text}"));
         }
         if authority.contains(' ') {
@@ -143,11 +144,11 @@ pub fn are_equivalent(urls: &[Url], others: &[Url]) -> bool {
 /// # Errors
 /// The list is empty or too long, or a URL is invalid.
 pub fn peer_urls(texts: &[String]) -> Result<Vec<String>, String> {
-    let is_long = |text: &String| text.len() > limits::MEMBER_URL_BYTES_MAX;
+    let is_too_long = |text: &String| text.len() > limits::MEMBER_URL_BYTES_MAX;
     if texts.is_empty() {
         return Err("no valid URLs given".to_owned());
     }
-    if texts.len() > limits::MEMBER_URLS_MAX || texts.iter().any(is_long) {
+    if texts.len() > limits::MEMBER_URLS_MAX || texts.iter().any(is_too_long) {
         return Err(format!(
             "a member can have at most {} URLs of at most {} bytes",
             limits::MEMBER_URLS_MAX,
@@ -165,29 +166,29 @@ fn split_scheme(text: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// Replaces `+` by `plus` and `%XX` by its byte.
+/// Replaces `+` by `plus_replacement` and `%XX` by its byte.
 ///
 /// # Errors
 /// An escape is invalid. The text is that of Go.
-pub fn unescape(text: &[u8], plus: u8) -> Result<Vec<u8>, String> {
-    let mut plain = Vec::with_capacity(text.len());
+pub fn unescape(text: &[u8], plus_replacement: u8) -> Result<Vec<u8>, String> {
+    let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text;
-    while let Some((&byte, tail)) = rest.split_first() {
+    while let Some((&byte, after_byte)) = rest.split_first() {
         rest = match byte {
             b'%' => {
-                plain.push(escaped(tail).ok_or_else(|| {
+                decoded.push(escaped(after_byte).ok_or_else(|| {
                     let invalid = rest.get(..3).unwrap_or(rest);
                     format!("invalid URL escape {}", quote(invalid))
                 })?);
-                tail.get(2..).unwrap_or_default()
+                after_byte.get(2..).unwrap_or_default()
             }
             byte => {
-                plain.push(if byte == b'+' { plus } else { byte });
-                tail
+                decoded.push(if byte == b'+' { plus_replacement } else { byte });
+                after_byte
             }
         };
     }
-    Ok(plain)
+    Ok(decoded)
 }
 
 /// Decodes the two hexadecimal digits that follow the `%` of a URL escape. `None` if there are not two.

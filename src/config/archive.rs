@@ -55,33 +55,36 @@ pub struct Restore {
     pub target: RestoreTarget,
 }
 
-/// Reads `--restore-from` and its options: the backup from which a new cluster takes its data. `None` without that flag.
-pub(super) fn restore(
+/// Reads `--restore-from` and its options: the backup from which a new cluster takes its data. `None` without that flag. The
+/// backup is an archive's directory or URL, or a snapshot file. `identity` is the file with its private key.
+pub(super) fn read_restore(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Restore>, ConfigFailure> {
     let has_discovery =
-        ["discovery-srv", "discovery-token"].iter().any(|it| !settings.text(it).is_empty());
-    let place = settings.read_optional("restore-from", |text| match text {
+        ["discovery-srv", "discovery-token"].iter().any(|flag| !settings.text(flag).is_empty());
+    let backup_location = settings.read_optional("restore-from", |text| match text {
         _ if has_discovery => {
             Err("it needs --initial-cluster, and cannot be used with discovery".to_owned())
         }
-        _ if ArchiveSource::is_url(text) => BucketAddress::parse(text).map(|it| it.to_string()),
+        _ if ArchiveSource::is_url(text) => BucketAddress::parse(text).map(|url| url.to_string()),
         _ => Ok(text.to_owned()),
     })?;
-    if place.is_none() {
-        settings.warn_without("restore-identity", "restore-from", warnings);
-        settings.warn_without("restore-timeline", "restore-from", warnings);
-        settings.warn_without("restore-to", "restore-from", warnings);
+    if backup_location.is_none() {
+        settings.warn_no_effect_without("restore-identity", "restore-from", warnings);
+        settings.warn_no_effect_without("restore-timeline", "restore-from", warnings);
+        settings.warn_no_effect_without("restore-to", "restore-from", warnings);
     }
     let timeline = settings.read_optional("restore-timeline", |text| Ok(text.to_owned()))?;
-    let target = settings.read_optional("restore-to", target)?.unwrap_or(RestoreTarget::Newest);
+    let target = settings
+        .read_optional("restore-to", parse_restore_target)?
+        .unwrap_or(RestoreTarget::Newest);
     let identity = settings.path("restore-identity");
-    Ok(place.map(|place| Restore { place, identity, timeline, target }))
+    Ok(backup_location.map(|place| Restore { place, identity, timeline, target }))
 }
 
 /// Parses `--restore-to`: a positive revision, or else a time.
-fn target(text: &str) -> Result<RestoreTarget, String> {
+fn parse_restore_target(text: &str) -> Result<RestoreTarget, String> {
     if let Ok(revision @ 1..) = text.parse() {
         return Ok(RestoreTarget::Revision(Revision(revision)));
     }
@@ -102,34 +105,34 @@ pub(super) fn build(
         })?;
     let retention = settings.read("archive-retention", values::duration_with_days)?;
     let directory = settings.path("archive-dir");
-    let address = settings.read_optional("archive-url", |text| match directory {
+    let bucket = settings.read_optional("archive-url", |text| match directory {
         Some(_) => Err("a member has one archive: leave out --archive-dir".to_owned()),
         None => BucketAddress::parse(text),
     })?;
     let recipients = settings.read("archive-recipient", |text| {
         match Recipients::parse(&values::list(text))? {
-            keys if keys.is_empty() || directory.is_none() => Ok(keys),
+            public_keys if public_keys.is_empty() || directory.is_none() => Ok(public_keys),
             _ => Err("only the archive of --archive-url can be encrypted".to_owned()),
         }
     })?;
-    let place = match (address, directory) {
-        (Some(address), _) => {
+    let destination = match (bucket, directory) {
+        (Some(bucket), _) => {
             if recipients.is_empty() {
                 warnings.push(
                     "the archive is not encrypted: --archive-recipient takes a public key"
                         .to_owned(),
                 );
             }
-            Destination::Bucket(address, recipients)
+            Destination::Bucket(bucket, recipients)
         }
         (None, Some(directory)) => Destination::Directory(directory),
         (None, None) => {
             for name in ["archive-interval", "archive-retention"] {
-                settings.warn_without(name, "archive-dir", warnings);
+                settings.warn_no_effect_without(name, "archive-dir", warnings);
             }
-            settings.warn_without("archive-recipient", "archive-url", warnings);
+            settings.warn_no_effect_without("archive-recipient", "archive-url", warnings);
             return Ok(None);
         }
     };
-    Ok(Some(Archive { place, interval, retention }))
+    Ok(Some(Archive { place: destination, interval, retention }))
 }

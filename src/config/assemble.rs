@@ -27,15 +27,15 @@ pub(super) fn config(
 ) -> Result<Config, ConfigFailure> {
     let initial_advertise_peer_urls = settings.read("initial-advertise-peer-urls", values::urls)?;
     let advertise_client_urls = advertise_client_urls(settings, warnings)?;
-    features::warn(settings, warnings)?;
+    features::warn_of_ignored_gates(settings, warnings)?;
     Ok(Config {
         data_dir: given_data_dir(settings).unwrap_or_else(|| default_data_dir(settings)),
         is_data_dir_given: given_data_dir(settings).is_some(),
         wal_dir: settings.path("wal-dir"),
-        listen_client_urls: listen(settings, "listen-client-urls")?,
-        listen_client_http_urls: listen(settings, "listen-client-http-urls")?,
-        listen_peer_urls: listen(settings, "listen-peer-urls")?,
-        listen_metrics_urls: listen(settings, "listen-metrics-urls")?,
+        listen_client_urls: read_listen_urls(settings, "listen-client-urls")?,
+        listen_client_http_urls: read_listen_urls(settings, "listen-client-http-urls")?,
+        listen_peer_urls: read_listen_urls(settings, "listen-peer-urls")?,
+        listen_metrics_urls: read_listen_urls(settings, "listen-metrics-urls")?,
         tls: tls::build(settings, warnings)?,
         migrate_from: migration::build(settings, &advertise_client_urls, warnings)?,
         takeover: takeover::build(settings)?,
@@ -45,22 +45,22 @@ pub(super) fn config(
         first_start_error: discovery::first_start_error(settings),
         initial_advertise_peer_urls,
         initial_cluster_token: settings.text("initial-cluster-token").to_owned(),
-        initial_cluster_state: cluster_state(settings),
+        initial_cluster_state: initial_cluster_state(settings),
         strict_reconfig_check: settings.read("strict-reconfig-check", values::boolean)?,
         promotes_learners: features::is_on(settings, gates::AUTO_PROMOTE)?,
-        max_learners: settings.read("max-learners", not_negative)?,
+        max_learners: settings.read("max-learners", parse_not_negative)?,
         force_new_cluster: settings.read("force-new-cluster", values::boolean)?,
         corrupt_check_time: settings.read("corrupt-check-time", values::duration)?,
         initial_corrupt_check: features::is_on(settings, gates::INITIAL_CORRUPT_CHECK)?,
         compact_hash_check_time: compact_hash_check_time(settings)?,
-        heartbeat_interval: milliseconds(settings, "heartbeat-interval")?,
-        election_timeout: milliseconds(settings, "election-timeout")?,
+        heartbeat_interval: read_milliseconds(settings, "heartbeat-interval")?,
+        election_timeout: read_milliseconds(settings, "election-timeout")?,
         is_election_timeout_given: settings.is_set("election-timeout"),
         pre_vote: settings.read("pre-vote", values::boolean)?,
         max_request_bytes: max_request_bytes(settings, warnings)?,
-        max_txn_ops: number(settings, "max-txn-ops")?,
-        max_concurrent_streams: streams(settings, warnings)?,
-        grpc_keepalive: keepalive(settings)?,
+        max_txn_ops: read_unsigned(settings, "max-txn-ops")?,
+        max_concurrent_streams: max_concurrent_streams(settings, warnings)?,
+        grpc_keepalive: grpc_keepalive(settings)?,
         auto_compaction: auto_compaction(settings, warnings)?,
         quota_bytes: quota_bytes(settings)?,
         auto_disarm: settings.read("auto-disarm", values::boolean)?,
@@ -72,24 +72,25 @@ pub(super) fn config(
         learner_serves_clients: settings.read("learner-serves-clients", values::boolean)?,
         sheds_clients: settings.read("shed-clients", values::boolean)?,
         compress_values: settings.read("compress-values", values::boolean)?,
-        snapshot_count: settings.read_nonzero("snapshot-count", values::unsigned)?,
+        snapshot_count: settings.read_zero_as_default("snapshot-count", values::unsigned)?,
         snapshot_catchup_entries: snapshot_catchup_entries(settings)?,
         cors: settings.read("cors", values::origins)?,
         enable_grpc_gateway: settings.read("enable-grpc-gateway", values::boolean)?,
         enable_v2: settings.read("enable-v2", values::boolean)?,
+        // Only an explicit `--enable-v2=true` lets the v2 API admit anonymous callers despite v3's authentication.
         is_v2_open: settings.is_set("enable-v2") && settings.read("enable-v2", values::boolean)?,
         v2_history: v2_history(settings)?,
         watch_progress_notify_interval: watch_progress_notify_interval(settings, warnings)?,
         auth: auth(settings, warnings)?,
-        shards: settings.read_optional("shards", shards)?,
+        shards: settings.read_optional("shards", parse_shard_count)?,
         cpus: settings.read_optional("cpus", values::cpus)?,
-        io: io(settings),
-        memory_limit: settings.read_optional("memory-limit", memory_limit)?,
+        io: io_interface(settings),
+        memory_limit: settings.read_optional("memory-limit", parse_memory_limit)?,
         log: logging::build(settings, warnings)?,
         network: network::build(settings)?,
         monitoring: monitoring::build(settings, warnings)?,
         archive: archive::build(settings, warnings)?,
-        restore: archive::restore(settings, warnings)?,
+        restore: archive::read_restore(settings, warnings)?,
         name: settings.text("name").to_owned(),
     })
 }
@@ -98,7 +99,7 @@ fn default_data_dir(settings: &FlagValues) -> PathBuf {
     format!("{}.urd", settings.text("name")).into()
 }
 
-fn not_negative(text: &str) -> Result<u64, String> {
+fn parse_not_negative(text: &str) -> Result<u64, String> {
     u64::try_from(values::integer(text)?).map_err(|_| "must not be negative".to_owned())
 }
 
@@ -116,7 +117,8 @@ fn leader_priority(settings: &FlagValues) -> Result<u32, ConfigFailure> {
     })
 }
 
-fn keepalive(settings: &FlagValues) -> Result<Keepalive, ConfigFailure> {
+/// Reads the flags for HTTP/2 pings on client connections. A duration of zero or less turns its check off.
+fn grpc_keepalive(settings: &FlagValues) -> Result<Keepalive, ConfigFailure> {
     Ok(Keepalive {
         min_time: settings.read("grpc-keepalive-min-time", values::duration_or_off)?,
         interval: settings.read("grpc-keepalive-interval", values::duration_or_off)?,
@@ -132,7 +134,8 @@ fn quota_bytes(settings: &FlagValues) -> Result<i64, ConfigFailure> {
     }
 }
 
-fn cluster_state(settings: &FlagValues) -> ClusterState {
+/// Reads `--initial-cluster-state`. Values other than `new` and `existing` were rejected when the flag was set.
+fn initial_cluster_state(settings: &FlagValues) -> ClusterState {
     match settings.text("initial-cluster-state") {
         "existing" => ClusterState::Existing,
         _ => ClusterState::New,
@@ -141,7 +144,7 @@ fn cluster_state(settings: &FlagValues) -> ClusterState {
 
 /// Reads `--compact-hash-check-time`; zero means no checks. Unlike in etcd, the flag also works if its feature gate is not set.
 fn compact_hash_check_time(settings: &FlagValues) -> Result<Duration, ConfigFailure> {
-    match features::value(settings, gates::COMPACT_HASH_CHECK)? {
+    match features::gate_value(settings, gates::COMPACT_HASH_CHECK)? {
         Some(false) => Ok(Duration::ZERO),
         Some(true) if !settings.is_set("compact-hash-check-time") => {
             Ok(limits::COMPACT_HASH_CHECK_TIME_DEFAULT)
@@ -155,16 +158,16 @@ fn max_request_bytes(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<usize, ConfigFailure> {
-    let bytes: usize = number(settings, "max-request-bytes")?;
+    let bytes: usize = read_unsigned(settings, "max-request-bytes")?;
     if bytes > limits::REQUEST_BYTES_MAX {
         let max = limits::REQUEST_BYTES_MAX;
-        warn_of_bound(settings, "max-request-bytes", "above the maximum", max, warnings);
+        warn_that_bound_is_used(settings, "max-request-bytes", "above the maximum", max, warnings);
     }
     Ok(bytes.min(limits::REQUEST_BYTES_MAX))
 }
 
 /// Warns that flag `name` is out of range, so that `bound` is used. `side` is "above the maximum" or "below the minimum".
-fn warn_of_bound(
+fn warn_that_bound_is_used(
     settings: &FlagValues,
     name: &'static str,
     side: &str,
@@ -180,34 +183,35 @@ fn watch_progress_notify_interval(
     warnings: &mut Vec<String>,
 ) -> Result<Duration, ConfigFailure> {
     const NAME: &str = "watch-progress-notify-interval";
-    let interval = settings.read_nonzero(NAME, values::duration_or_off)?;
+    let interval = settings.read_zero_as_default(NAME, values::duration_or_off)?;
     if interval < limits::WATCH_PROGRESS_INTERVAL_MIN {
-        warn_of_bound(settings, NAME, "below the minimum", "100ms", warnings);
+        warn_that_bound_is_used(settings, NAME, "below the minimum", "100ms", warnings);
     }
     Ok(interval.max(limits::WATCH_PROGRESS_INTERVAL_MIN))
 }
 
 /// Reads the flags for authentication. As in etcd, a token TTL of zero and a bcrypt cost out of range mean the default.
 fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<auth::Options, ConfigFailure> {
-    let ttl = settings.read_nonzero("auth-token-ttl", values::unsigned)?;
-    let tokens =
-        settings.read("auth-token", |text| TokenOptions::parse(text, Duration::from_secs(ttl)))?;
+    let ttl_seconds = settings.read_zero_as_default("auth-token-ttl", values::unsigned)?;
+    let tokens = settings
+        .read("auth-token", |text| TokenOptions::parse(text, Duration::from_secs(ttl_seconds)))?;
     if let TokenOptions::Jwt(jwt) = &tokens {
-        for name in &jwt.unknown {
+        for option in &jwt.unknown {
             settings.warn(
                 "auth-token",
-                &format!("has an unknown option, which is ignored: {name}"),
+                &format!("has an unknown option, which is ignored: {option}"),
                 warnings,
             );
         }
     }
-    let cost = settings.read("bcrypt-cost", values::unsigned)?;
-    let bcrypt_cost = u32::try_from(cost).ok().filter(|cost| auth::BCRYPT_COSTS.contains(cost));
+    let given_cost = settings.read("bcrypt-cost", values::unsigned)?;
+    let bcrypt_cost =
+        u32::try_from(given_cost).ok().filter(|cost| auth::BCRYPT_COSTS.contains(cost));
     if bcrypt_cost.is_none() {
-        let from = settings.origin("bcrypt-cost").suffix();
+        let origin = settings.origin("bcrypt-cost").message_suffix();
         let default = auth::BCRYPT_COST_DEFAULT;
         warnings.push(format!(
-            "--bcrypt-cost={cost}{from} is not between 4 and 31, so {default} is used instead"
+            "--bcrypt-cost={given_cost}{origin} is not between 4 and 31, so {default} is used instead"
         ));
     }
     let bcrypt_cost = bcrypt_cost.unwrap_or(auth::BCRYPT_COST_DEFAULT);
@@ -231,12 +235,12 @@ fn auto_compaction(
 ) -> Result<AutoCompaction, ConfigFailure> {
     const HOUR: Duration = Duration::from_secs(3600);
     let text = settings.text("auto-compaction-retention");
-    let number = text.parse::<i64>().ok();
+    let plain_number = text.parse::<i64>().ok();
     let invalid = |reason: &str| {
         let text = format!("--auto-compaction-retention {text:?} {reason}");
         Err(ConfigFailure::Invalid(text))
     };
-    let mut off = |reason: &str| {
+    let mut turn_off_with_warning = |reason: &str| {
         settings.warn_of_value(
             "auto-compaction-retention",
             &format!("compacts nothing: {reason}"),
@@ -244,23 +248,26 @@ fn auto_compaction(
         );
         Ok(AutoCompaction::Off)
     };
-    match (settings.text("auto-compaction-mode"), number) {
+    match (settings.text("auto-compaction-mode"), plain_number) {
         (_, Some(0)) => Ok(AutoCompaction::Off),
         _ if text.is_empty() => Ok(AutoCompaction::Off),
         (_, Some(..0)) => invalid("must not be negative"),
         ("revision", Some(revisions)) => Ok(AutoCompaction::Revision(revisions)),
         (_, Some(hours)) => match u32::try_from(hours) {
             Ok(hours) => Ok(AutoCompaction::Periodic(HOUR * hours)),
-            Err(_) => off("it is too long"),
+            Err(_) => turn_off_with_warning("it is too long"),
         },
+        // The value is not a plain number, so read it as a duration with units, such as `30m`.
         (mode, None) => match settings.read("auto-compaction-retention", values::nanoseconds)? {
             0 => Ok(AutoCompaction::Off),
-            ..0 => off("it is negative"),
+            ..0 => turn_off_with_warning("it is negative"),
             // A duration in revision mode turns compaction off. etcd would read its nanoseconds as a number of revisions.
-            _ if mode == "revision" => {
-                off("write a number of revisions, or set --auto-compaction-mode=periodic")
+            _ if mode == "revision" => turn_off_with_warning(
+                "write a number of revisions, or set --auto-compaction-mode=periodic",
+            ),
+            nanoseconds => {
+                Ok(AutoCompaction::Periodic(Duration::from_nanos(nanoseconds.unsigned_abs())))
             }
-            period => Ok(AutoCompaction::Periodic(Duration::from_nanos(period.unsigned_abs()))),
         },
     }
 }
@@ -270,7 +277,11 @@ fn given_data_dir(settings: &FlagValues) -> Option<PathBuf> {
     if settings.is_set("data-dir") { settings.path("data-dir") } else { None }
 }
 
-fn listen(settings: &FlagValues, name: &'static str) -> Result<Vec<ListenUrl>, ConfigFailure> {
+/// Reads the URLs of the flag `name`. Fails for one that cannot be bound, such as one with a host name other than `localhost`.
+fn read_listen_urls(
+    settings: &FlagValues,
+    name: &'static str,
+) -> Result<Vec<ListenUrl>, ConfigFailure> {
     let urls = settings.read(name, values::urls)?;
     urls.into_iter()
         .map(|url| {
@@ -285,10 +296,10 @@ fn advertise_client_urls(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<Url>, ConfigFailure> {
-    let missing =
+    let is_required_but_unset =
         settings.is_set("listen-client-urls") && !settings.is_set("advertise-client-urls");
     let urls = settings.read("advertise-client-urls", values::urls)?;
-    if !missing {
+    if !is_required_but_unset {
         return Ok(urls);
     }
     let origin = settings.origin("listen-client-urls");
@@ -337,27 +348,42 @@ impl InitialCluster {
     }
 }
 
-fn milliseconds(settings: &FlagValues, name: &'static str) -> Result<Duration, ConfigFailure> {
+fn read_milliseconds(settings: &FlagValues, name: &'static str) -> Result<Duration, ConfigFailure> {
     Ok(Duration::from_millis(settings.read(name, values::milliseconds)?))
 }
 
-fn number<T: TryFrom<u64>>(settings: &FlagValues, name: &'static str) -> Result<T, ConfigFailure> {
+/// Reads the flag `name` as a number without a sign. Fails if it does not fit in `T`.
+fn read_unsigned<T: TryFrom<u64>>(
+    settings: &FlagValues,
+    name: &'static str,
+) -> Result<T, ConfigFailure> {
     settings.read(name, |text| {
         T::try_from(values::unsigned(text)?).map_err(|_| "value out of range".to_owned())
     })
 }
 
-/// Reads `--max-concurrent-streams`; 0 and the default mean "no limit", `u32::MAX`. Warns of other values above Urd's maximum.
-fn streams(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<u32, ConfigFailure> {
-    let streams: u32 = number(settings, "max-concurrent-streams")?;
+/// Reads `--max-concurrent-streams`; 0 and the default mean "no limit", `u32::MAX`. Another value above Urd's maximum gives a
+/// warning, and is returned unchanged: connections apply the maximum themselves.
+fn max_concurrent_streams(
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<u32, ConfigFailure> {
+    let streams: u32 = read_unsigned(settings, "max-concurrent-streams")?;
     let bound = limits::STREAMS_PER_CONNECTION_MAX;
     if streams > bound && streams != u32::MAX {
-        warn_of_bound(settings, "max-concurrent-streams", "above the maximum", bound, warnings);
+        warn_that_bound_is_used(
+            settings,
+            "max-concurrent-streams",
+            "above the maximum",
+            bound,
+            warnings,
+        );
     }
     Ok(if streams == 0 { u32::MAX } else { streams })
 }
 
-fn memory_limit(text: &str) -> Result<u64, String> {
+/// Parses `--memory-limit`, such as `512MiB`, to bytes.
+fn parse_memory_limit(text: &str) -> Result<u64, String> {
     match values::bytes(text)? {
         bytes if bytes >= limits::MEMORY_LIMIT_MIN => Ok(bytes),
         _ => Err(format!("must be at least {}MiB", limits::MEMORY_LIMIT_MIN >> 20)),
@@ -365,7 +391,7 @@ fn memory_limit(text: &str) -> Result<u64, String> {
 }
 
 /// Reads `--io`. `None` for `auto`.
-fn io(settings: &FlagValues) -> Option<Io> {
+fn io_interface(settings: &FlagValues) -> Option<Io> {
     match settings.text("io") {
         "uring" => Some(Io::Uring),
         "epoll" => Some(Io::Epoll),
@@ -373,7 +399,8 @@ fn io(settings: &FlagValues) -> Option<Io> {
     }
 }
 
-fn shards(text: &str) -> Result<NonZeroUsize, String> {
+/// Parses `--shards`. Its maximum is the highest number of CPUs that `--cpus` can name.
+fn parse_shard_count(text: &str) -> Result<NonZeroUsize, String> {
     let shards = usize::try_from(values::unsigned(text)?).unwrap_or(usize::MAX);
     if shards > values::CPUS_MAX {
         return Err(format!("must be at most {}", values::CPUS_MAX));
@@ -381,7 +408,8 @@ fn shards(text: &str) -> Result<NonZeroUsize, String> {
     NonZeroUsize::new(shards).ok_or_else(|| "must be at least 1".to_owned())
 }
 
+/// Reads how many applied entries stay in memory for lagging members. A value out of range becomes the nearest bound.
 fn snapshot_catchup_entries(settings: &FlagValues) -> Result<usize, ConfigFailure> {
-    let entries: usize = number(settings, "snapshot-catchup-entries")?;
+    let entries: usize = read_unsigned(settings, "snapshot-catchup-entries")?;
     Ok(entries.clamp(1, limits::WINDOW_ENTRIES_MAX))
 }

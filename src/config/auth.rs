@@ -100,7 +100,7 @@ impl TokenOptions {
             let pair = part.split_once('=').filter(|(_, value)| !value.contains('='));
             let (name, value) =
                 pair.ok_or_else(|| format!("{part:?} must have the form name=value, with one ="))?;
-            if settings.iter().any(|(known, _)| *known == name) {
+            if settings.iter().any(|(earlier_name, _)| *earlier_name == name) {
                 return Err(format!("{name} is given twice"));
             }
             settings.push((name, value));
@@ -118,11 +118,11 @@ impl JwtOptions {
     /// Reads the `name=value` settings of `--auth-token=jwt,...`. Unknown names are kept for a warning.
     fn parse(settings: &[(&str, &str)]) -> Result<Self, String> {
         // As in etcd, a setting of `--auth-token` with an empty value, such as `ttl=`, counts as missing.
-        let value = |name: &str| {
-            let found = settings.iter().find(|(known, _)| *known == name);
+        let value_of = |name: &str| {
+            let found = settings.iter().find(|(given_name, _)| *given_name == name);
             found.map(|(_, value)| *value).filter(|value| !value.is_empty())
         };
-        let method = value("sign-method").unwrap_or_default();
+        let method = value_of("sign-method").unwrap_or_default();
         let algorithm = Algorithm::ALL.iter().find(|algorithm| algorithm.name() == method);
         let Some(&algorithm) = algorithm else {
             let names: Vec<&str> =
@@ -132,18 +132,18 @@ impl JwtOptions {
                 names.join(", ")
             ));
         };
-        let ttl = match value("ttl") {
+        let ttl = match value_of("ttl") {
             Some(text) => {
                 values::duration(text).map_err(|reason| format!("ttl={text}: {reason}"))?
             }
             None => JWT_TTL_DEFAULT,
         };
-        let known = ["sign-method", "pub-key", "priv-key", "ttl"];
-        let unknown = settings.iter().filter(|(name, _)| !known.contains(name));
+        let known_names = ["sign-method", "pub-key", "priv-key", "ttl"];
+        let unknown = settings.iter().filter(|(name, _)| !known_names.contains(name));
         Ok(Self {
             algorithm,
-            public_key: value("pub-key").map(PathBuf::from),
-            private_key: value("priv-key").map(PathBuf::from),
+            public_key: value_of("pub-key").map(PathBuf::from),
+            private_key: value_of("priv-key").map(PathBuf::from),
             ttl,
             unknown: unknown.map(|(name, _)| (*name).to_owned()).collect(),
         })

@@ -5,18 +5,18 @@ use urd_base::tls;
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;
 
-/// Reads the TLS settings for connecting to another cluster from the flags whose names are in `cert`, `key` and `ca`.
+/// Reads the TLS settings for connecting to another cluster from the three flags with the given names.
 pub(super) fn read(
     settings: &FlagValues,
-    [cert, key, ca]: [&'static str; 3],
+    [cert_flag, key_flag, ca_flag]: [&'static str; 3],
 ) -> Result<tls::Settings, ConfigFailure> {
-    let client_cert_file = settings.path(cert);
-    let client_key_file = settings.path(key);
+    let client_cert_file = settings.path(cert_flag);
+    let client_key_file = settings.path(key_flag);
     if client_cert_file.is_some() != client_key_file.is_some() {
-        let reason = format!("--{cert} and --{key} must both be present or both absent");
+        let reason = format!("--{cert_flag} and --{key_flag} must both be present or both absent");
         return Err(ConfigFailure::Invalid(reason));
     }
-    let trusted_ca_file = settings.path(ca);
+    let trusted_ca_file = settings.path(ca_flag);
     let default = tls::Settings::default();
     Ok(tls::Settings { client_cert_file, client_key_file, trusted_ca_file, ..default })
 }

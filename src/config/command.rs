@@ -20,7 +20,7 @@ and with 2 if the configuration is invalid.";
 /// Describes the flags of `urd` to clap, which generates the manual page and the completion scripts.
 #[must_use]
 pub fn command() -> Command {
-    let flags = FLAGS.iter().enumerate().filter_map(|(order, flag)| argument(flag, order));
+    let flags = FLAGS.iter().enumerate().filter_map(|(order, flag)| clap_argument(flag, order));
     Command::new("urd")
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
@@ -30,27 +30,29 @@ pub fn command() -> Command {
 }
 
 /// The clap argument for `flag`. `None` for a flag without effect.
-fn argument(flag: &'static Flag, order: usize) -> Option<Arg> {
-    let Support::Used { group, help } = flag.support else { return None };
+fn clap_argument(flag: &'static Flag, display_order: usize) -> Option<Arg> {
+    let Support::Used { section, help } = flag.support else { return None };
     let arg = Arg::new(flag.name)
         .long(flag.name)
         .help(help)
-        .help_heading(group.title())
-        .display_order(order)
+        .help_heading(section.title())
+        .display_order(display_order)
         .action(ArgAction::Set)
         .value_name(value_name(flag.kind))
         .value_hint(value_hint(flag.name));
     let arg = match flag.kind {
         FlagKind::Bool => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
-        FlagKind::Choice(words) => {
-            let words = words.iter().filter(|word| !word.is_empty());
-            arg.value_parser(PossibleValuesParser::new(words)).hide_possible_values(true)
+        FlagKind::Choice(choices) => {
+            // Some flags also accept an empty value, which is not offered for completion.
+            let choices = choices.iter().filter(|choice| !choice.is_empty());
+            arg.value_parser(PossibleValuesParser::new(choices)).hide_possible_values(true)
         }
         _ => arg,
     };
     Some(if flag.default.is_empty() { arg } else { arg.default_value(flag.default) })
 }
 
+/// The placeholder for a flag's value in the manual page, such as `NUMBER`.
 fn value_name(kind: FlagKind) -> &'static str {
     match kind {
         FlagKind::Bool => "BOOL",
@@ -65,9 +67,10 @@ fn value_name(kind: FlagKind) -> &'static str {
     }
 }
 
-fn value_hint(flag: &str) -> ValueHint {
-    let ends_with = |endings: &[&str]| endings.iter().any(|ending| flag.ends_with(ending));
-    match flag {
+/// Whether shells should complete a flag's value as a directory or a file, judging by the end of the flag's name.
+fn value_hint(flag_name: &str) -> ValueHint {
+    let ends_with = |endings: &[&str]| endings.iter().any(|ending| flag_name.ends_with(ending));
+    match flag_name {
         _ if ends_with(&["-dir"]) => ValueHint::DirPath,
         _ if ends_with(&["-file", "-cert", "-key", "-cacert"]) => ValueHint::FilePath,
         _ => ValueHint::Other,

@@ -11,21 +11,21 @@ use super::client_tls;
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;
 
-const SRV: &str = "discovery-srv";
-const SRV_NAME: &str = "discovery-srv-name";
-const TOKEN: &str = "discovery-token";
-const ENDPOINTS: &str = "discovery-endpoints";
-const USER: &str = "discovery-user";
-const PASSWORD: &str = "discovery-password";
-const CA: &str = "discovery-cacert";
-const CERT: &str = "discovery-cert";
-const KEY: &str = "discovery-key";
-const INSECURE: &str = "discovery-insecure-transport";
-const SKIP_VERIFY: &str = "discovery-insecure-skip-tls-verify";
-const DIAL_TIMEOUT: &str = "discovery-dial-timeout";
-const REQUEST_TIMEOUT: &str = "discovery-request-timeout";
-const KEEPALIVE_TIME: &str = "discovery-keepalive-time";
-const KEEPALIVE_TIMEOUT: &str = "discovery-keepalive-timeout";
+const SRV_FLAG: &str = "discovery-srv";
+const SRV_NAME_FLAG: &str = "discovery-srv-name";
+const TOKEN_FLAG: &str = "discovery-token";
+const ENDPOINTS_FLAG: &str = "discovery-endpoints";
+const USER_FLAG: &str = "discovery-user";
+const PASSWORD_FLAG: &str = "discovery-password";
+const CA_FLAG: &str = "discovery-cacert";
+const CERT_FLAG: &str = "discovery-cert";
+const KEY_FLAG: &str = "discovery-key";
+const INSECURE_TRANSPORT_FLAG: &str = "discovery-insecure-transport";
+const SKIP_VERIFY_FLAG: &str = "discovery-insecure-skip-tls-verify";
+const DIAL_TIMEOUT_FLAG: &str = "discovery-dial-timeout";
+const REQUEST_TIMEOUT_FLAG: &str = "discovery-request-timeout";
+const KEEPALIVE_TIME_FLAG: &str = "discovery-keepalive-time";
+const KEEPALIVE_TIMEOUT_FLAG: &str = "discovery-keepalive-timeout";
 
 /// Minimum of `--discovery-keepalive-time`, as in gRPC for Go. Servers disconnect clients that ping more often than every 5 s.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
@@ -66,48 +66,69 @@ pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Discovery>, ConfigFailure> {
-    let given = |name: &'static str| settings.is_set(name) && !text(settings, name).is_empty();
+    let is_given =
+        |name: &'static str| settings.is_set(name) && !trimmed_value(settings, name).is_empty();
     let invalid = |reason: &str| Err(ConfigFailure::Invalid(reason.to_owned()));
-    if !given(SRV) {
-        settings.warn_without(SRV_NAME, SRV, warnings);
+    if !is_given(SRV_FLAG) {
+        settings.warn_no_effect_without(SRV_NAME_FLAG, SRV_FLAG, warnings);
     }
-    let endpoints = values::list(settings.text(ENDPOINTS));
-    if given(TOKEN) == endpoints.is_empty() {
+    let endpoints = values::list(settings.text(ENDPOINTS_FLAG));
+    // The token and the endpoints need each other: fail if only one of them is set.
+    if is_given(TOKEN_FLAG) == endpoints.is_empty() {
         return invalid("both --discovery-token and --discovery-endpoints must be set");
     }
-    if ["initial-cluster", SRV, ENDPOINTS].into_iter().filter(|&name| given(name)).count() > 1 {
+    if ["initial-cluster", SRV_FLAG, ENDPOINTS_FLAG]
+        .into_iter()
+        .filter(|&name| is_given(name))
+        .count()
+        > 1
+    {
         return invalid(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
              \"discovery-endpoints\" or \"discovery-srv\"",
         );
     }
-    if given(SRV) {
-        let name = text(settings, SRV);
-        let service = text(settings, SRV_NAME);
+    if is_given(SRV_FLAG) {
+        let name = trimmed_value(settings, SRV_FLAG);
+        let service = trimmed_value(settings, SRV_NAME_FLAG);
         return Ok(Some(Discovery::Dns(Domain { name, service })));
     }
-    if given(TOKEN) {
-        return Ok(Some(Discovery::Registry(Box::new(registry(settings, &endpoints)?))));
+    if is_given(TOKEN_FLAG) {
+        return Ok(Some(Discovery::Registry(Box::new(read_registry(settings, &endpoints)?))));
     }
-    let details = [USER, PASSWORD, CA, CERT, KEY, INSECURE, SKIP_VERIFY, DIAL_TIMEOUT];
-    let details = details.into_iter().chain([REQUEST_TIMEOUT, KEEPALIVE_TIME, KEEPALIVE_TIMEOUT]);
-    details.for_each(|name| settings.warn_without(name, ENDPOINTS, warnings));
+    let discovery_cluster_flags = [
+        USER_FLAG,
+        PASSWORD_FLAG,
+        CA_FLAG,
+        CERT_FLAG,
+        KEY_FLAG,
+        INSECURE_TRANSPORT_FLAG,
+        SKIP_VERIFY_FLAG,
+        DIAL_TIMEOUT_FLAG,
+    ];
+    let discovery_cluster_flags = discovery_cluster_flags.into_iter().chain([
+        REQUEST_TIMEOUT_FLAG,
+        KEEPALIVE_TIME_FLAG,
+        KEEPALIVE_TIMEOUT_FLAG,
+    ]);
+    discovery_cluster_flags
+        .for_each(|name| settings.warn_no_effect_without(name, ENDPOINTS_FLAG, warnings));
     Ok(None)
 }
 
 /// An error if the only flag for finding the members is unusable: `--discovery`, which etcd has removed, or
 /// `--discovery-srv-name` without `--discovery-srv`. If the flag were ignored, each member would create a separate cluster.
 pub(super) fn first_start_error(settings: &FlagValues) -> Option<String> {
-    let given = |name: &'static str| !text(settings, name).is_empty();
-    if ["initial-cluster", SRV, ENDPOINTS].into_iter().any(given) {
+    let is_given = |name: &'static str| !trimmed_value(settings, name).is_empty();
+    if ["initial-cluster", SRV_FLAG, ENDPOINTS_FLAG].into_iter().any(is_given) {
         None
-    } else if given("discovery") {
+    } else if is_given("discovery") {
         Some(format!(
             "--discovery{} cannot be used: etcd has removed discovery by URL; use --discovery-token and \
              --discovery-endpoints, or name all members with --initial-cluster",
-            settings.origin("discovery").suffix()
+            settings.origin("discovery").message_suffix()
         ))
-    } else if given(SRV_NAME) {
+    } else if is_given(SRV_NAME_FLAG) {
         let error =
             "--discovery-srv-name needs --discovery-srv: set it to the domain of the SRV records";
         Some(error.to_owned())
@@ -116,47 +137,49 @@ pub(super) fn first_start_error(settings: &FlagValues) -> Option<String> {
     }
 }
 
-fn text(settings: &FlagValues, name: &'static str) -> String {
+fn trimmed_value(settings: &FlagValues, name: &'static str) -> String {
     settings.text(name).trim().to_owned()
 }
 
 /// Reads the settings for the discovery cluster, a running cluster at which new members register and find each other. An endpoint
 /// without a scheme gets TLS if a TLS flag is set, or with `--discovery-insecure-transport=false`.
-fn registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry, ConfigFailure> {
-    let mut tls = client_tls::read(settings, [CERT, KEY, CA])?;
-    tls.skip_server_verification = settings.read(SKIP_VERIFY, values::boolean)?;
-    let is_encrypted = tls != Default::default() || !settings.read(INSECURE, values::boolean)?;
+fn read_registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry, ConfigFailure> {
+    let mut tls = client_tls::read(settings, [CERT_FLAG, KEY_FLAG, CA_FLAG])?;
+    tls.skip_server_verification = settings.read(SKIP_VERIFY_FLAG, values::boolean)?;
+    let is_encrypted =
+        tls != Default::default() || !settings.read(INSECURE_TRANSPORT_FLAG, values::boolean)?;
     let endpoints = endpoints.iter().map(|endpoint| {
-        let scheme = match endpoint.starts_with("unix") || endpoint.contains("://") {
+        let added_scheme = match endpoint.starts_with("unix") || endpoint.contains("://") {
             true => "",
             false if is_encrypted => "https://",
             false => "http://",
         };
-        Url::parse(&format!("{scheme}{}", endpoint.trim_end_matches('/')))
-            .map_err(|reason| ConfigFailure::Invalid(format!("--{ENDPOINTS}: {reason}")))
+        Url::parse(&format!("{added_scheme}{}", endpoint.trim_end_matches('/')))
+            .map_err(|reason| ConfigFailure::Invalid(format!("--{ENDPOINTS_FLAG}: {reason}")))
     });
-    let duration = |name| settings.read(name, values::duration);
+    let read_duration = |name| settings.read(name, values::duration);
     Ok(Registry {
-        token: text(settings, TOKEN),
+        token: trimmed_value(settings, TOKEN_FLAG),
         cluster: SourceCluster {
             endpoints: endpoints.collect::<Result<_, _>>()?,
             tls,
-            login: login(settings)?,
+            login: read_login(settings)?,
             ca_flag: "--discovery-cacert",
         },
         timing: Timing {
-            dial_timeout: duration(DIAL_TIMEOUT)?,
-            keepalive_interval: duration(KEEPALIVE_TIME)?.max(KEEPALIVE_TIME_MIN),
-            keepalive_timeout: duration(KEEPALIVE_TIMEOUT)?,
+            dial_timeout: read_duration(DIAL_TIMEOUT_FLAG)?,
+            // Do not ping too often: servers disconnect clients that ping more often than every 5 s.
+            keepalive_interval: read_duration(KEEPALIVE_TIME_FLAG)?.max(KEEPALIVE_TIME_MIN),
+            keepalive_timeout: read_duration(KEEPALIVE_TIMEOUT_FLAG)?,
         },
-        request_timeout: duration(REQUEST_TIMEOUT)?,
+        request_timeout: read_duration(REQUEST_TIMEOUT_FLAG)?,
     })
 }
 
 /// Reads the login for the discovery cluster. As in etcd, `--discovery-user` may contain the password after a colon.
-fn login(settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure> {
-    let user = settings.text(USER);
-    let password = settings.text(PASSWORD);
+fn read_login(settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure> {
+    let user = settings.text(USER_FLAG);
+    let password = settings.text(PASSWORD_FLAG);
     let (user, password) = match password {
         "" => user.split_once(':').unwrap_or((user, "")),
         password => (user, password),
@@ -168,7 +191,7 @@ fn login(settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure> {
             password: password.to_owned().into(),
         }),
         _ => Err(ConfigFailure::Invalid(format!(
-            "--{USER} and --{PASSWORD} must both be present or both absent; set the password with the \
+            "--{USER_FLAG} and --{PASSWORD_FLAG} must both be present or both absent; set the password with the \
              variable ETCD_DISCOVERY_PASSWORD to keep it out of the list of processes"
         ))),
     }

@@ -22,7 +22,7 @@ pub enum ConfigFailure {
         nearest: Option<&'static str>,
     },
     /// An argument that is neither a flag nor the value of one.
-    #[error("{word:?} is not a valid flag{}", without_flag(*after, word))]
+    #[error("{word:?} is not a valid flag{}", advice_for_stray_argument(*after, word))]
     NotAFlag {
         word: String,
         /// The boolean flag right before the stray argument, as in `--pre-vote false`. The error then suggests an equals sign.
@@ -35,7 +35,7 @@ pub enum ConfigFailure {
     #[error("flag needs an argument: -{0}")]
     MissingValue(&'static str),
     /// A value with invalid syntax or out of range.
-    #[error("{}", invalid_value(.name, .boolean, .value, .origin, .reason))]
+    #[error("{}", invalid_value_text(.name, .boolean, .value, .origin, .reason))]
     InvalidValue {
         name: &'static str,
         /// Whether the flag is a boolean. Go's flag package has a different error text for booleans.
@@ -62,7 +62,7 @@ pub enum ConfigFailure {
         reason: String,
     },
     /// Flags without an effect in this version. They are errors because ignoring them would cost security or data.
-    #[error("{} cannot be used: {why}", named(flags))]
+    #[error("{} cannot be used: {why}", list_with_origins(flags))]
     Refused {
         /// The flags that are refused for one common reason, and where each was set.
         flags: Vec<(&'static str, FlagOrigin)>,
@@ -80,40 +80,42 @@ pub(super) fn did_you_mean(prefix: &str, nearest: Option<&str>) -> String {
 }
 
 /// Lists `flags` and where they were set, for an error message: `--a, --b (from ETCD_B)`.
-fn named(flags: &[(&str, FlagOrigin)]) -> String {
-    let names = flags.iter().map(|(name, origin)| format!("--{name}{}", origin.suffix()));
+fn list_with_origins(flags: &[(&str, FlagOrigin)]) -> String {
+    let names = flags.iter().map(|(name, origin)| format!("--{name}{}", origin.message_suffix()));
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// Advice for `word`, an argument that belongs to no flag; may be empty. `after` is the boolean flag right before `word`, if any.
-fn without_flag(after: Option<&str>, word: &str) -> String {
-    let Some(flag) = after.and_then(names::find) else {
+/// Advice for an argument that belongs to no flag; may be empty. `preceding_boolean` names the boolean flag right before it, as
+/// in `--pre-vote false`.
+fn advice_for_stray_argument(preceding_boolean: Option<&str>, argument: &str) -> String {
+    let Some(flag) = preceding_boolean.and_then(names::find) else {
         // Recognize a stray `etcd` or `urd`: containers often repeat the program's name after the entry point of the image.
-        let program = word.rsplit('/').next();
+        let program = argument.rsplit('/').next();
         return if matches!(program, Some("etcd" | "urd")) {
             "; leave out the program's name".to_owned()
-        } else if word.contains("://") {
+        } else if argument.contains("://") {
             "; put a list with spaces in quotes, or leave out the spaces".to_owned()
         } else {
             String::new()
         };
     };
     let name = flag.name;
-    let value = flag.kind.check(word).unwrap_or_else(|_| "false".to_owned());
+    // Suggest the argument as the value if it is a boolean, and otherwise `false`.
+    let value = flag.kind.check_syntax(argument).unwrap_or_else(|_| "false".to_owned());
     format!("; a boolean takes its value after an equals sign: --{name}={value}")
 }
 
 /// The error text for an invalid value of the flag `name`, worded for the place where it was set. For the command line it is the
-/// text of Go's flag package, which differs for a `boolean` flag.
-fn invalid_value(
+/// text of Go's flag package, which differs for a boolean flag.
+fn invalid_value_text(
     name: &str,
-    boolean: &bool,
+    is_boolean: &bool,
     value: &str,
     origin: &FlagOrigin,
     reason: &str,
 ) -> String {
     match origin {
-        FlagOrigin::CommandLine if *boolean => {
+        FlagOrigin::CommandLine if *is_boolean => {
             format!("invalid boolean value {value:?} for -{name}: {reason}")
         }
         FlagOrigin::CommandLine | FlagOrigin::Default => {

@@ -9,26 +9,30 @@ use super::gates::{
 use super::settings::FlagValues;
 
 /// The value of `gate` in `--feature-gates`, by name or through `AllAlpha`; `None` if unset. `gate` must have an effect in Urd.
-pub(super) fn value(settings: &FlagValues, gate: &str) -> Result<Option<bool>, ConfigFailure> {
+pub(super) fn gate_value(settings: &FlagValues, gate: &str) -> Result<Option<bool>, ConfigFailure> {
     let gates = settings.read("feature-gates", parse)?;
-    let all = if gate == AUTO_PROMOTE { None } else { gates.get(ALL_ALPHA) };
-    Ok(gates.get(gate).or(all).copied())
+    // `AllAlpha` does not turn on `AutoPromoteLearners`, because etcd 3.7 lacks that gate.
+    let all_alpha = if gate == AUTO_PROMOTE { None } else { gates.get(ALL_ALPHA) };
+    Ok(gates.get(gate).or(all_alpha).copied())
 }
 
 /// Whether `--feature-gates` sets `gate` to true. `gate` must be one that has an effect in Urd.
 pub(super) fn is_on(settings: &FlagValues, gate: &str) -> Result<bool, ConfigFailure> {
-    Ok(value(settings, gate)? == Some(true))
+    Ok(gate_value(settings, gate)? == Some(true))
 }
 
 /// Warns of each feature gate that is set to a value that Urd ignores, because its behaviour is fixed.
-pub(super) fn warn(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<(), ConfigFailure> {
+pub(super) fn warn_of_ignored_gates(
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<(), ConfigFailure> {
     let gates = settings.read("feature-gates", parse)?;
-    let from = settings.origin("feature-gates").suffix();
+    let origin = settings.origin("feature-gates").message_suffix();
     for (gate, _, effect) in GATES {
-        if let (Fixed(fixed, why), Some(value)) = (effect, gates.get(gate))
-            && value != fixed
+        if let (Fixed(fixed_value, why), Some(value)) = (effect, gates.get(gate))
+            && value != fixed_value
         {
-            warnings.push(format!("--feature-gates={gate}={value}{from} has no effect: {why}"));
+            warnings.push(format!("--feature-gates={gate}={value}{origin} has no effect: {why}"));
         }
     }
     Ok(())
@@ -44,6 +48,7 @@ impl Config {
             (COMPACT_HASH_CHECK, _) => !self.compact_hash_check_time.is_zero(),
             (INITIAL_CORRUPT_CHECK, _) => self.initial_corrupt_check,
             (LOCAL_ADDRESS, _) => self.tls.peer.local_address.is_some(),
+            // Not reached: the only other gate with an effect is `AllAlpha`, which is left out above.
             (_, Used(_)) => false,
         };
         features.map(|&(gate, stage, effect)| (gate, stage, is_on(gate, effect))).collect()

@@ -21,7 +21,7 @@ use super::yaml::{self, YamlEntry, YamlNode, YamlValue};
 use super::{encoding, names};
 
 /// Keys of the configuration file, with their sections, that differ from the name of the flag that they set: (key, flag).
-const SECTIONS: &[(&str, &str)] = &[
+const KEYS_TO_FLAGS: &[(&str, &str)] = &[
     ("client-transport-security.cert-file", "cert-file"),
     ("client-transport-security.key-file", "key-file"),
     ("client-transport-security.client-cert-file", "client-cert-file"),
@@ -72,7 +72,7 @@ const SECTIONS: &[(&str, &str)] = &[
 ];
 
 /// Substrings that mark a configuration key as relevant to security. An unknown key with one is an error, not a warning.
-const SECURITY: &[&str] = &["tls", "cert", "auth", "security", "key-file", "ca-file"];
+const SECURITY_WORDS: &[&str] = &["tls", "cert", "auth", "security", "key-file", "ca-file"];
 
 /// Reads the YAML of `--config-file` with `read_file`, and returns the values that it gives to flags.
 pub(super) fn read(
@@ -83,20 +83,20 @@ pub(super) fn read(
     let bytes = read_file(path)
         .map_err(|error| ConfigFailure::FileUnreadable { path: path.to_owned(), error })?;
     let mut reader = Reader { path, settings: FlagValues::default(), warnings };
-    let text = encoding::decode(&bytes).map_err(|(line, reason)| reader.invalid(line, reason))?;
+    let text = encoding::decode(&bytes).map_err(|(line, reason)| reader.error_at(line, reason))?;
     let document = yaml::parse(&text)
-        .map_err(|error| reader.invalid(error.line, with_advice(error.reason, &text)))?;
+        .map_err(|error| reader.error_at(error.line, with_advice(error.reason, &text)))?;
     match document.root.value {
         // An empty file is valid and sets no flags.
         YamlValue::Null => {}
-        YamlValue::Map(entries) => reader.section("", entries)?,
+        YamlValue::Map(entries) => reader.read_section("", entries)?,
         YamlValue::Scalar(_) | YamlValue::List(_) => {
             let reason = "the file has no keys; write \"key: value\" on each line, with a space after the \
                           colon";
-            return Err(reader.invalid(document.root.line, with_advice(reason.to_owned(), &text)));
+            return Err(reader.error_at(document.root.line, with_advice(reason.to_owned(), &text)));
         }
     }
-    if let Some(line) = document.next {
+    if let Some(line) = document.second_document_line {
         reader.warn(line, "another document begins here, which is ignored");
     }
     Ok(reader.settings)
@@ -105,20 +105,23 @@ pub(super) fn read(
 /// Adds advice to a YAML syntax error in the configuration file. The cause is often an invisible character: a tab at the start of
 /// a line, or a no-break space that was copied from a web page.
 fn with_advice(reason: String, text: &str) -> String {
-    const SPECIAL: [&str; 3] = ["unexpected character", "anchor or alias", "mapping values"];
-    let found = text.lines().zip(1..).find_map(|(line, number)| {
+    const ERRORS_OF_SPECIAL_CHARACTERS: [&str; 3] =
+        ["unexpected character", "anchor or alias", "mapping values"];
+    let invisible_character = text.lines().zip(1..).find_map(|(line, line_number)| {
         let indentation = &line[..line.len() - line.trim_start().len()];
         if line.contains('\u{a0}') {
-            Some((number, "has a no-break space"))
+            Some((line_number, "has a no-break space"))
         } else if indentation.contains('\t') {
-            Some((number, "begins with a tab"))
+            Some((line_number, "begins with a tab"))
         } else {
             None
         }
     });
-    match found {
-        Some((number, what)) => format!("{reason}; line {number} {what}: use spaces"),
-        None if SPECIAL.iter().any(|words| reason.contains(words)) => {
+    match invisible_character {
+        Some((line_number, finding)) => {
+            format!("{reason}; line {line_number} {finding}: use spaces")
+        }
+        None if ERRORS_OF_SPECIAL_CHARACTERS.iter().any(|error| reason.contains(error)) => {
             format!("{reason}; put a value with special characters in quotes")
         }
         None => reason,
@@ -132,7 +135,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn invalid(&self, line: usize, reason: impl Into<String>) -> ConfigFailure {
+    fn error_at(&self, line: usize, reason: impl Into<String>) -> ConfigFailure {
         ConfigFailure::FileInvalid { path: self.path.to_owned(), line, reason: reason.into() }
     }
 
@@ -141,43 +144,43 @@ impl Reader<'_> {
         self.warnings.push(format!("configuration file {path}, line {line}: {}", text.as_ref()));
     }
 
-    /// Reads the top level of the file (with an empty prefix) or a section. A key sets the flag that `SECTIONS` names for it, or
-    /// at the top level the flag with the same name. Any other key begins a section, or is unknown.
-    fn section(&mut self, prefix: &str, entries: Vec<YamlEntry>) -> Result<(), ConfigFailure> {
+    /// Reads the top level of the file (with an empty prefix) or a section. A key sets the flag that `KEYS_TO_FLAGS` names for
+    /// it, or at the top level the flag with the same name. Any other key begins a section, or is unknown.
+    fn read_section(&mut self, prefix: &str, entries: Vec<YamlEntry>) -> Result<(), ConfigFailure> {
         let keys: Vec<String> =
             entries.iter().map(|entry| entry.key.to_ascii_lowercase()).collect();
-        for (at, entry) in entries.into_iter().enumerate() {
-            let key = format!("{prefix}{}", keys[at]);
-            if keys[at + 1..].contains(&keys[at]) {
+        for (index, entry) in entries.into_iter().enumerate() {
+            let key = format!("{prefix}{}", keys[index]);
+            if keys[index + 1..].contains(&keys[index]) {
                 self.warn(entry.line, format!("{key} is set again below, and the last one counts"));
                 continue;
             }
-            let name = match SECTIONS.iter().find(|(place, _)| *place == key) {
-                Some((_, name)) => Some(*name),
+            let flag_name = match KEYS_TO_FLAGS.iter().find(|(known_key, _)| *known_key == key) {
+                Some((_, flag_name)) => Some(*flag_name),
                 None if prefix.is_empty() => Some(key.as_str()),
                 None => None,
             };
-            if let Some(flag) = name.and_then(names::find) {
-                self.set(flag, key, entry.line, entry.node)?;
-            } else if SECTIONS.iter().any(|(place, _)| starts_section(place, &key)) {
+            if let Some(flag) = flag_name.and_then(names::find) {
+                self.set_flag(flag, key, entry.line, entry.node)?;
+            } else if KEYS_TO_FLAGS.iter().any(|(known_key, _)| is_in_section(known_key, &key)) {
                 match entry.node.value {
                     YamlValue::Null => {}
-                    YamlValue::Map(entries) => self.section(&format!("{key}."), entries)?,
+                    YamlValue::Map(entries) => self.read_section(&format!("{key}."), entries)?,
                     YamlValue::Scalar(_) | YamlValue::List(_) => {
                         let reason =
                             format!("{key} is a section; write its keys below it, indented");
-                        return Err(self.invalid(entry.line, reason));
+                        return Err(self.error_at(entry.line, reason));
                     }
                 }
             } else {
-                self.unknown(&key, entry.line, &entry.node)?;
+                self.report_unknown_key(&key, entry.line, &entry.node)?;
             }
         }
         Ok(())
     }
 
     /// Sets `flag` to the YAML value of `key`, which is at `line` of the file. As in etcd, an empty value is ignored.
-    fn set(
+    fn set_flag(
         &mut self,
         flag: &'static Flag,
         key: String,
@@ -191,11 +194,11 @@ impl Reader<'_> {
         let value = match node.value {
             YamlValue::Null => return Ok(()),
             YamlValue::Scalar(text) => in_flag_syntax(flag.kind, text),
-            YamlValue::List(items) => join(items).map_err(|line| {
-                self.invalid(line, format!("{key} must be a list of plain values"))
+            YamlValue::List(items) => join_with_commas(items).map_err(|line| {
+                self.error_at(line, format!("{key} must be a list of plain values"))
             })?,
             YamlValue::Map(_) => {
-                return Err(self.invalid(
+                return Err(self.error_at(
                     line,
                     format!("{key} is not a section; write its value after the colon"),
                 ));
@@ -207,28 +210,33 @@ impl Reader<'_> {
         self.settings.set(flag, &value, FlagOrigin::File { path: self.path.to_owned(), key, line })
     }
 
-    /// Fails for an unknown key that looks misspelt or concerns security, and warns of any other. A key without a value only
-    /// gives a warning, because old sample files have many of those.
-    fn unknown(&mut self, key: &str, line: usize, node: &YamlNode) -> Result<(), ConfigFailure> {
-        let nearest = nearest(key);
-        let text = format!("unknown key {key:?}{}", did_you_mean("", nearest));
-        let is_harmful = nearest.is_some_and(|known| names::is_misspelt(key, known))
-            || SECURITY.iter().any(|part| key.contains(part));
-        if has_value(&node.value) && is_harmful {
-            return Err(self.invalid(line, text));
+    /// Fails for an unknown key that looks misspelt or concerns security, and warns of any other. A key whose value is empty or
+    /// false only gives a warning, because old sample files have many of those.
+    fn report_unknown_key(
+        &mut self,
+        key: &str,
+        line: usize,
+        node: &YamlNode,
+    ) -> Result<(), ConfigFailure> {
+        let similar_key = most_similar_key(key);
+        let text = format!("unknown key {key:?}{}", did_you_mean("", similar_key));
+        let is_harmful_to_ignore = similar_key.is_some_and(|known| names::is_misspelt(key, known))
+            || SECURITY_WORDS.iter().any(|word| key.contains(word));
+        if is_effective(&node.value) && is_harmful_to_ignore {
+            return Err(self.error_at(line, text));
         }
         self.warn(line, format!("{text}; it is ignored"));
         Ok(())
     }
 }
 
-/// Whether a YAML value asks for anything: it is neither empty nor false, or contains such a value.
-fn has_value(value: &YamlValue) -> bool {
+/// Whether a YAML value would turn on or set anything: it is neither empty nor false, or contains such a value.
+fn is_effective(value: &YamlValue) -> bool {
     match value {
         YamlValue::Null => false,
         YamlValue::Scalar(text) => !text.is_empty() && yaml_boolean(text) != Some(false),
-        YamlValue::List(items) => items.iter().any(|item| has_value(&item.value)),
-        YamlValue::Map(entries) => entries.iter().any(|entry| has_value(&entry.node.value)),
+        YamlValue::List(items) => items.iter().any(|item| is_effective(&item.value)),
+        YamlValue::Map(entries) => entries.iter().any(|entry| is_effective(&entry.node.value)),
     }
 }
 
@@ -237,9 +245,10 @@ fn in_flag_syntax(kind: FlagKind, text: String) -> String {
     match kind {
         FlagKind::Bool => yaml_boolean(&text).map(|value| value.to_string()),
         FlagKind::Unsigned | FlagKind::Integer | FlagKind::Milliseconds => {
-            whole_number(&text).map(|number| number.to_string())
+            yaml_integer(&text).map(|number| number.to_string())
         }
-        FlagKind::Duration => whole_number(&text).map(|number| format!("{number}ns")),
+        // As in etcd, a plain number in the file means nanoseconds.
+        FlagKind::Duration => yaml_integer(&text).map(|number| format!("{number}ns")),
         _ => None,
     }
     .unwrap_or(text)
@@ -254,30 +263,32 @@ fn yaml_boolean(text: &str) -> Option<bool> {
     }
 }
 
-fn whole_number(text: &str) -> Option<i64> {
-    values::integer(text).ok().or_else(|| hints::whole(&text.replace('_', "")))
+/// Parses a whole number as for a flag, or in one of YAML's further forms, such as `8e9` or `100.0`.
+fn yaml_integer(text: &str) -> Option<i64> {
+    values::integer(text).ok().or_else(|| hints::integer_from_float(&text.replace('_', "")))
 }
 
 /// The known key that is most similar to an unknown one, for "did you mean". A key with a dot is inside a section. Similarity
 /// runs from 0 to 1, and a key below the threshold is not suggested.
-fn nearest(key: &str) -> Option<&'static str> {
+fn most_similar_key(key: &str) -> Option<&'static str> {
     if !key.contains('.') {
-        return names::nearest(key);
+        return names::most_similar(key);
     }
-    SECTIONS
+    KEYS_TO_FLAGS
         .iter()
-        .map(|(place, _)| (strsim::normalized_damerau_levenshtein(place, key), *place))
-        .filter(|(likeness, _)| *likeness > 0.7)
-        .max_by(|a, b| a.0.total_cmp(&b.0))
-        .map(|(_, place)| place)
+        .map(|(known_key, _)| (strsim::normalized_damerau_levenshtein(known_key, key), *known_key))
+        .filter(|(similarity, _)| *similarity > 0.7)
+        .max_by(|(one, _), (other, _)| one.total_cmp(other))
+        .map(|(_, known_key)| known_key)
 }
 
-fn starts_section(place: &str, key: &str) -> bool {
-    place.strip_prefix(key).is_some_and(|rest| rest.starts_with('.'))
+/// Whether `known_key`, such as `socket-options.reuse-port`, is in `section` or in one of its subsections.
+fn is_in_section(known_key: &str, section: &str) -> bool {
+    known_key.strip_prefix(section).is_some_and(|rest| rest.starts_with('.'))
 }
 
 /// Joins a list to a comma-separated text. The error is the line of the first item that is not a plain value.
-fn join(items: Vec<YamlNode>) -> Result<String, usize> {
+fn join_with_commas(items: Vec<YamlNode>) -> Result<String, usize> {
     let mut words = Vec::with_capacity(items.len());
     for item in items {
         match item.value {

@@ -36,7 +36,7 @@ pub(super) enum FlagKind {
 
 impl FlagKind {
     /// Checks the syntax of a flag's value, and returns the value, with a boolean spelled as `true` or `false`.
-    pub(super) fn check(self, value: &str) -> Result<String, String> {
+    pub(super) fn check_syntax(self, value: &str) -> Result<String, String> {
         match self {
             FlagKind::Bool => return values::boolean(value).map(|value| value.to_string()),
             FlagKind::Unsigned => drop(values::unsigned(value)?),
@@ -48,17 +48,20 @@ impl FlagKind {
             FlagKind::Level => drop(value.parse::<Level>()?),
             FlagKind::Gates => drop(gates::parse(value)?),
             FlagKind::Text | FlagKind::List | FlagKind::Ignored => {}
-            FlagKind::Choice(words) => {
-                if !words.contains(&value) {
-                    let words = words.join(", ");
-                    let words = words.trim_end_matches(", ");
-                    return Err(format!("invalid value; must be one of {words}"));
+            FlagKind::Choice(choices) => {
+                if !choices.contains(&value) {
+                    let choices = choices.join(", ");
+                    // The last choice may be empty, which is not listed.
+                    let choices = choices.trim_end_matches(", ");
+                    return Err(format!("invalid value; must be one of {choices}"));
                 }
             }
-            FlagKind::Choices(words) => {
-                if let Some(wrong) = value.split(',').find(|word| !words.contains(word)) {
-                    let known = words.join(", ");
-                    return Err(format!("invalid value {wrong:?}; must be one of {known}"));
+            FlagKind::Choices(choices) => {
+                if let Some(invalid_item) = value.split(',').find(|item| !choices.contains(item)) {
+                    let listed_choices = choices.join(", ");
+                    return Err(format!(
+                        "invalid value {invalid_item:?}; must be one of {listed_choices}"
+                    ));
                 }
             }
         }
@@ -114,11 +117,11 @@ impl HelpSection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Support {
     Used {
-        group: HelpSection,
+        section: HelpSection,
         help: &'static str,
     },
     /// A flag of etcd 3.7 that has no effect in Urd.
-    Idle {
+    NoEffect {
         why: &'static str,
     },
     /// A flag of earlier versions of etcd that has no effect in Urd.
@@ -130,7 +133,7 @@ pub(super) enum Support {
         to: &'static str,
     },
     /// An old flag that a feature gate has replaced. The flag sets the gate.
-    Gate {
+    ReplacedByGate {
         gate: &'static str,
     },
     /// Setting the flag is an error, because ignoring it would cost security or data.
@@ -147,24 +150,24 @@ pub(super) struct Flag {
     pub(super) default: &'static str,
     pub(super) support: Support,
     /// Values of an unsupported flag that give no warning or error, because they describe what Urd does anyway.
-    pub(super) harmless: &'static [&'static str],
+    pub(super) harmless_values: &'static [&'static str],
 }
 
 impl Flag {
     /// The environment variable that sets this flag.
-    pub(super) fn variable(&self) -> String {
+    pub(super) fn variable_name(&self) -> String {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 
     /// Whether only earlier versions of etcd have the flag.
-    pub(super) fn is_former(&self) -> bool {
-        use Support::{Gate, Removed, Renamed};
-        matches!(self.support, Removed { .. } | Renamed { .. } | Gate { .. })
+    pub(super) fn is_removed_from_etcd(&self) -> bool {
+        use Support::{Removed, Renamed, ReplacedByGate};
+        matches!(self.support, Removed { .. } | Renamed { .. } | ReplacedByGate { .. })
     }
 
-    /// Exempts the values in `harmless` from the warning or error of an unsupported flag.
-    pub(super) const fn unless(mut self, harmless: &'static [&'static str]) -> Flag {
-        self.harmless = harmless;
+    /// Exempts the values in `harmless_values` from the warning or error of an unsupported flag.
+    pub(super) const fn unless(mut self, harmless_values: &'static [&'static str]) -> Flag {
+        self.harmless_values = harmless_values;
         self
     }
 }

@@ -53,16 +53,17 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<&'static str, bool>, String> 
         };
         let name = name.trim();
         let value = value.trim();
-        let Some((known, ..)) = GATES.iter().find(|(known, ..)| *known == name) else {
-            let known: Vec<&str> = GATES.iter().map(|(known, ..)| *known).collect();
+        let Some((known_name, ..)) = GATES.iter().find(|(known_name, ..)| *known_name == name)
+        else {
+            let known_names: Vec<&str> = GATES.iter().map(|(known_name, ..)| *known_name).collect();
             return Err(format!(
                 "unrecognized feature gate: {name}; must be one of {}",
-                known.join(", ")
+                known_names.join(", ")
             ));
         };
         let value = values::boolean(value)
             .map_err(|reason| format!("invalid value of {name}={value}, err: {reason}"))?;
-        gates.insert(*known, value);
+        gates.insert(*known_name, value);
     }
     Ok(gates)
 }

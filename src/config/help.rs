@@ -23,7 +23,8 @@ Flags have the form --name=value or --name value. A boolean without a value is t
 Variables set flags too: ETCD_DATA_DIR sets --data-dir. The command line takes precedence.
 ";
 
-/// The text of `--version`. etcd's version comes first, because scripts use the third word of the first line with `Version`.
+/// The text of `--version`. etcd's version comes first, because scripts use the third word of the first line with `Version`. The
+/// last line has the range of cluster versions that this release understands.
 pub(super) fn version() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nurd Version: {}\nCluster: {UNDERSTOOD}\n",
@@ -34,44 +35,52 @@ pub(super) fn version() -> String {
 /// The text of `--help`: the flags that Urd uses, by section, and then etcd's refused, ignored and renamed flags.
 pub(super) fn help() -> String {
     let mut text = USAGE.to_owned();
-    for group in HelpSection::ALL {
-        text.push_str(&format!("\n{}:\n", group.title()));
+    for section in HelpSection::ALL {
+        text.push_str(&format!("\n{}:\n", section.title()));
         for flag in FLAGS {
-            if let Support::Used { group: of, help } = flag.support
-                && of == group
+            if let Support::Used { section: flag_section, help } = flag.support
+                && flag_section == section
             {
                 text.push_str(&format!("  --{}{}\n    {help}\n", flag.name, shown_default(flag)));
             }
         }
     }
-    section(&mut text, "Refused, because ignoring them would cost security or data", |support| {
-        match support {
-            // `why` has the form "reason; advice". `--help` shows only the reason why the flag is refused.
-            Support::Refused { why } => why.split("; ").next(),
+    append_section(
+        &mut text,
+        "Refused, because ignoring them would cost security or data",
+        |support| {
+            match support {
+                // `why` has the form "reason; advice". `--help` shows only the reason why the flag is refused.
+                Support::Refused { why } => why.split("; ").next(),
+                _ => None,
+            }
+        },
+    );
+    append_section(
+        &mut text,
+        "Flags of etcd that have no effect here, except for a warning",
+        |support| match support {
+            Support::NoEffect { why } => Some(why),
             _ => None,
-        }
-    });
-    section(&mut text, "Flags of etcd that have no effect here, except for a warning", |support| {
-        match support {
-            Support::Idle { why } => Some(why),
-            _ => None,
-        }
-    });
+        },
+    );
     text.push_str("\nOld names of flags, which have the same effect as the new ones:\n");
     for flag in FLAGS {
-        let new = match flag.support {
+        let replacement = match flag.support {
             Support::Renamed { to } => to.to_owned(),
-            Support::Gate { gate } => format!("feature-gates={gate}=true"),
+            Support::ReplacedByGate { gate } => format!("feature-gates={gate}=true"),
             _ => continue,
         };
-        text.push_str(&format!("  --{}\n    Now --{new}.\n", flag.name));
+        text.push_str(&format!("  --{}\n    Now --{replacement}.\n", flag.name));
     }
-    section(&mut text, "Flags that etcd has removed and that have no effect here", |support| {
-        match support {
+    append_section(
+        &mut text,
+        "Flags that etcd has removed and that have no effect here",
+        |support| match support {
             Support::Removed { why } => Some(why),
             _ => None,
-        }
-    });
+        },
+    );
     text
 }
 
@@ -86,18 +95,22 @@ fn shown_default(flag: &Flag) -> String {
     }
 }
 
-/// Appends a section of `--help` with the flags for which `why` returns an explanation, grouped by that explanation.
-fn section(text: &mut String, title: &str, why: impl Fn(Support) -> Option<&'static str>) {
-    let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
+/// Appends a section of `--help` with the flags for which `reason_for` returns an explanation, grouped by that explanation.
+fn append_section(
+    text: &mut String,
+    title: &str,
+    reason_for: impl Fn(Support) -> Option<&'static str>,
+) {
+    let mut flags_by_reason: Vec<(&str, Vec<&str>)> = Vec::new();
     for flag in FLAGS {
-        let Some(why) = why(flag.support) else { continue };
-        match reasons.iter_mut().find(|(reason, _)| *reason == why) {
+        let Some(why) = reason_for(flag.support) else { continue };
+        match flags_by_reason.iter_mut().find(|(reason, _)| *reason == why) {
             Some((_, names)) => names.push(flag.name),
-            None => reasons.push((why, vec![flag.name])),
+            None => flags_by_reason.push((why, vec![flag.name])),
         }
     }
     text.push_str(&format!("\n{title}:\n"));
-    for (reason, names) in reasons {
+    for (reason, names) in flags_by_reason {
         for name in names {
             text.push_str(&format!("  --{name}\n"));
         }

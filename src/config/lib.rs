@@ -256,7 +256,8 @@ impl Config {
         self.election_timeout.as_millis() / self.heartbeat_interval.as_millis().max(1)
     }
 
-    /// The least silence after which a follower suspects its leader. An operator's `--election-timeout` is never undercut.
+    /// The shortest time without a message from the leader after which a follower suspects that the leader is lost. If
+    /// `--election-timeout` is set, a follower waits at least that long.
     pub fn silence_min(&self) -> Duration {
         if self.is_election_timeout_given {
             return self.election_timeout;
@@ -287,20 +288,22 @@ impl Config {
 
     /// Computes the ids of this member and its cluster for the first start.
     pub fn identity(&self) -> MemberIdentity {
-        let ids: Vec<_> = self.initial_members().iter().map(|member| MemberId(member.id)).collect();
-        let cluster = &self.initial_cluster.members;
-        let own = cluster.get(&self.name).unwrap_or(&self.initial_advertise_peer_urls);
-        let member = identity::member_id(own, &self.initial_cluster_token);
-        MemberIdentity { member, cluster: identity::cluster_id(&ids) }
+        let member_ids: Vec<_> =
+            self.initial_members().iter().map(|member| MemberId(member.id)).collect();
+        let urls_by_name = &self.initial_cluster.members;
+        let own_peer_urls =
+            urls_by_name.get(&self.name).unwrap_or(&self.initial_advertise_peer_urls);
+        let member = identity::member_id(own_peer_urls, &self.initial_cluster_token);
+        MemberIdentity { member, cluster: identity::cluster_id(&member_ids) }
     }
 
-    /// The rank, by peer port, of this member among the initial members with the same peer host. `None` if it is the only one. By
-    /// this rank, members on one host choose different CPUs.
+    /// The position of this member, in the order of peer ports, among the initial members with the same peer host. `None` if it
+    /// is the only one. By this position, members on one host choose different CPUs.
     pub fn index_on_host(&self) -> Option<usize> {
         let (_, own_host, own_port) =
             self.initial_cluster.members.get(&self.name)?.first()?.normalized();
-        let firsts = self.initial_cluster.members.values().filter_map(|urls| urls.first());
-        let mut ports: Vec<u16> = firsts
+        let first_peer_urls = self.initial_cluster.members.values().filter_map(|urls| urls.first());
+        let mut ports: Vec<u16> = first_peer_urls
             .map(Url::normalized)
             .filter(|(_, host, _)| *host == own_host)
             .map(|(_, _, port)| port)

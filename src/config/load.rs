@@ -38,29 +38,33 @@ impl Config {
         environment: impl IntoIterator<Item = (OsString, OsString)>,
         read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
     ) -> Result<LoadedCommand, ConfigFailure> {
-        Self::load_some(arguments, environment, read_file, |_| true)
+        Self::load_selected_flags(arguments, environment, read_file, |_| true)
     }
 
-    /// Reads only the flags that a member needs to run etcd as its child process, and to report why Urd refuses the others. That
-    /// etcd may accept them. `None` if even these flags are invalid.
+    /// Loads a reduced configuration after Urd has refused the full one. It has only the flags that a member needs to run etcd,
+    /// which may accept all flags, as its child process, and to report the refusal. `None` if even these flags are invalid.
     pub fn load_essential(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Option<Box<Config>> {
-        match Self::load_some(arguments, environment, |path| fs::read(path), takeover::is_essential)
-        {
+        match Self::load_selected_flags(
+            arguments,
+            environment,
+            |path| fs::read(path),
+            takeover::is_essential,
+        ) {
             Ok(LoadedCommand::Run { config, .. }) => Some(config),
             _ => None,
         }
     }
 
-    /// Loads the configuration from the flags whose names `is_read` accepts; the others keep their defaults. As in etcd, a
+    /// Loads the configuration from the flags whose names `is_selected` accepts; the others keep their defaults. As in etcd, a
     /// configuration file replaces the command line and the environment.
-    fn load_some(
+    fn load_selected_flags(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
         read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
-        is_read: fn(&str) -> bool,
+        is_selected: fn(&str) -> bool,
     ) -> Result<LoadedCommand, ConfigFailure> {
         let mut settings = match parse::command_line(arguments)? {
             Command::Help => return Ok(LoadedCommand::Help(help::help())),
@@ -69,20 +73,21 @@ impl Config {
         };
         let mut environment = Environment::read(environment)?;
         let mut warnings = Vec::new();
-        if let Some(path) = &config_file(&settings, &mut environment) {
-            warnings.extend(ignored(path, &settings, &environment));
+        if let Some(path) = &config_file_path(&settings, &mut environment) {
+            warnings.extend(warning_of_overridden_flags(path, &settings, &environment));
             settings = file::read(path, read_file, &mut warnings)?;
         } else {
             environment.apply(&mut settings, &mut warnings)?;
         }
-        settings.retain(is_read);
-        let config = Self::checked(&mut settings, &mut warnings)
+        settings.retain(is_selected);
+        let config = Self::assemble_and_check(&mut settings, &mut warnings)
+            // An error that names flags also gets the variables or the lines of the file that set them.
             .map_err(|failure| settings.with_origins(failure))?;
         Ok(LoadedCommand::Run { config: Box::new(config), warnings })
     }
 
     /// Builds the configuration from the values of the flags, and runs all checks on it.
-    fn checked(
+    fn assemble_and_check(
         settings: &mut FlagValues,
         warnings: &mut Vec<String>,
     ) -> Result<Config, ConfigFailure> {
@@ -105,7 +110,7 @@ impl Default for Config {
 
 /// The path of `--config-file`, or else of its variable. The variable is taken out of `environment` in both cases, so that it is
 /// not reported as ignored.
-fn config_file(settings: &FlagValues, environment: &mut Environment) -> Option<PathBuf> {
+fn config_file_path(settings: &FlagValues, environment: &mut Environment) -> Option<PathBuf> {
     let flag = names::find("config-file").expect("invariant: the table has config-file");
     let variable = environment.take(flag);
     if settings.is_set("config-file") {
@@ -115,13 +120,17 @@ fn config_file(settings: &FlagValues, environment: &mut Environment) -> Option<P
 }
 
 /// A warning that lists the flags and variables which the configuration file overrides, as in etcd. `None` if none is set.
-fn ignored(path: &Path, settings: &FlagValues, environment: &Environment) -> Option<String> {
+fn warning_of_overridden_flags(
+    path: &Path,
+    settings: &FlagValues,
+    environment: &Environment,
+) -> Option<String> {
     let flags = settings.names().filter(|name| *name != "config-file");
-    let mut ignored: Vec<String> = flags.map(|name| format!("--{name}")).collect();
-    ignored.extend(environment.names().map(str::to_owned));
-    if ignored.is_empty() {
+    let mut overridden: Vec<String> = flags.map(|name| format!("--{name}")).collect();
+    overridden.extend(environment.names().map(str::to_owned));
+    if overridden.is_empty() {
         return None;
     }
     let path = path.display();
-    Some(format!("ignoring {} because of the configuration file {path}", ignored.join(", ")))
+    Some(format!("ignoring {} because of the configuration file {path}", overridden.join(", ")))
 }

@@ -30,6 +30,7 @@ pub enum Level {
 impl FromStr for Level {
     type Err = String;
 
+    /// Parses `--log-level`. Levels above `error` are read as `error`, so that the log has the reason why a process ended.
     fn from_str(text: &str) -> Result<Level, String> {
         match text.to_ascii_lowercase().as_str() {
             "debug" => Ok(Level::Debug),
@@ -85,6 +86,7 @@ pub enum Output {
 }
 
 impl From<&str> for Output {
+    /// Parses an item of `--log-outputs`. `systemd/journal` means standard error, which systemd adds to its journal.
     fn from(text: &str) -> Output {
         match text {
             "default" | "stderr" | "systemd/journal" => Output::Stderr,

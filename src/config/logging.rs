@@ -9,8 +9,8 @@ use super::failure::ConfigFailure;
 use super::settings::FlagValues;
 use crate::log::{Options, Output, Rotation};
 
-const ENABLE_ROTATION: &str = "enable-log-rotation";
-const ROTATION: &str = "log-rotation-config-json";
+const ENABLE_ROTATION_FLAG: &str = "enable-log-rotation";
+const ROTATION_CONFIG_FLAG: &str = "log-rotation-config-json";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Reads the flags of the process's log: level, format, outputs and rotation.
@@ -29,39 +29,39 @@ pub(super) fn build(
         ),
         other => return invalid(format!("unknown logger option {other:?}")),
     }
-    let mut words = values::list(settings.text("log-outputs"));
-    if words.is_empty() {
-        words.push("default".to_owned());
+    let mut output_names = values::list(settings.text("log-outputs"));
+    if output_names.is_empty() {
+        output_names.push("default".to_owned());
     }
-    if words.len() > 1 && words.iter().any(|word| word == "default") {
+    if output_names.len() > 1 && output_names.iter().any(|name| name == "default") {
         return invalid("multi logoutput for \"default\" is not supported yet".to_owned());
     }
-    if words.iter().any(|word| word == "systemd/journal") {
+    if output_names.iter().any(|name| name == "systemd/journal") {
         let text =
             "--log-outputs=systemd/journal writes to stderr, which systemd adds to its journal";
         warnings.push(text.to_owned());
     }
-    let outputs: Vec<_> = words.iter().map(|word| Output::from(word.as_str())).collect();
+    let outputs: Vec<_> = output_names.iter().map(|name| Output::from(name.as_str())).collect();
     Ok(Options {
         level: settings.read("log-level", str::parse)?,
         format: settings.read("log-format", str::parse)?,
-        rotation: rotation(settings, &outputs, warnings)?,
+        rotation: read_rotation(settings, &outputs, warnings)?,
         outputs,
     })
 }
 
 /// Reads the flags for log rotation. `None` if the outputs are not rotated.
-fn rotation(
+fn read_rotation(
     settings: &FlagValues,
     outputs: &[Output],
     warnings: &mut Vec<String>,
 ) -> Result<Option<Rotation>, ConfigFailure> {
-    if !settings.read(ENABLE_ROTATION, values::boolean)? {
+    if !settings.read(ENABLE_ROTATION_FLAG, values::boolean)? {
         // Warn of unused rotation settings only if they differ from etcd's default, which many unit files contain.
-        if parse_rotation(settings.text(ROTATION)).ok() != Some(Rotation::default()) {
+        if parse_rotation(settings.text(ROTATION_CONFIG_FLAG)).ok() != Some(Rotation::default()) {
             settings.warn(
-                ROTATION,
-                &format!("has no effect without --{ENABLE_ROTATION}"),
+                ROTATION_CONFIG_FLAG,
+                &format!("has no effect without --{ENABLE_ROTATION_FLAG}"),
                 warnings,
             );
         }
@@ -69,11 +69,16 @@ fn rotation(
     }
     // etcd rejects rotation without a log file. Urd only warns, because its earlier versions accepted that.
     let has_file = outputs.iter().any(|output| matches!(output, Output::File(_)));
+    // The audit log is rotated too, so it counts as a log file.
     if !has_file && settings.path("audit-log").is_none() {
-        settings.warn(ENABLE_ROTATION, "has no effect without a file in --log-outputs", warnings);
+        settings.warn(
+            ENABLE_ROTATION_FLAG,
+            "has no effect without a file in --log-outputs",
+            warnings,
+        );
         return Ok(None);
     }
-    settings.read(ROTATION, parse_rotation).map(Some)
+    settings.read(ROTATION_CONFIG_FLAG, parse_rotation).map(Some)
 }
 
 /// Parses the JSON settings of log rotation as etcd does: keys are case-insensitive, unknown keys are ignored, and `null` and
@@ -89,23 +94,24 @@ fn parse_rotation(text: &str) -> Result<Rotation, String> {
     let mut rotation = Rotation::default();
     for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
         let name = name.to_ascii_lowercase();
-        let number = || positive(&name, value);
+        let positive_number = || positive_rotation_setting(&name, value);
         match &*name {
             "maxsize" => {
-                if let Some(megabytes) = number()? {
+                if let Some(megabytes) = positive_number()? {
                     rotation.file_bytes_max = megabytes.saturating_mul(1 << 20);
                 }
             }
             "maxage" => {
-                let days = number()?.map(|days| u32::try_from(days).unwrap_or(u32::MAX));
+                let days = positive_number()?.map(|days| u32::try_from(days).unwrap_or(u32::MAX));
                 rotation.age_max = days.map(|days| DAY * days);
             }
             "maxbackups" => {
-                let files = number()?.map(|files| usize::try_from(files).unwrap_or(usize::MAX));
+                let files =
+                    positive_number()?.map(|files| usize::try_from(files).unwrap_or(usize::MAX));
                 rotation.old_files_max = files;
             }
-            "localtime" => rotation.is_local_time = boolean(&name, value)?,
-            "compress" => rotation.compresses = boolean(&name, value)?,
+            "localtime" => rotation.is_local_time = boolean_rotation_setting(&name, value)?,
+            "compress" => rotation.compresses = boolean_rotation_setting(&name, value)?,
             _ => {}
         }
     }
@@ -113,14 +119,14 @@ fn parse_rotation(text: &str) -> Result<Rotation, String> {
 }
 
 /// Reads a number of the log rotation's settings. `None` for zero or less, which means the default.
-fn positive(name: &str, value: &Value) -> Result<Option<u64>, String> {
+fn positive_rotation_setting(name: &str, value: &Value) -> Result<Option<u64>, String> {
     match value.as_i64() {
         Some(number) => Ok(u64::try_from(number).ok().filter(|number| *number > 0)),
         None => Err(format!("invalid log rotation config: {name} must be a whole number")),
     }
 }
 
-fn boolean(name: &str, value: &Value) -> Result<bool, String> {
+fn boolean_rotation_setting(name: &str, value: &Value) -> Result<bool, String> {
     value
         .as_bool()
         .ok_or_else(|| format!("invalid log rotation config: {name} must be true or false"))

@@ -16,7 +16,10 @@ pub(super) struct LoginFlagNames {
 
 impl LoginFlagNames {
     /// Fails if the password is on the command line.
-    pub(super) fn check(&self, settings: &FlagValues) -> Result<(), ConfigFailure> {
+    pub(super) fn refuse_password_on_command_line(
+        &self,
+        settings: &FlagValues,
+    ) -> Result<(), ConfigFailure> {
         if settings.origin(self.password) != FlagOrigin::CommandLine {
             return Ok(());
         }
@@ -24,16 +27,16 @@ impl LoginFlagNames {
             "--{} would show the password in the list of processes: set the variable {}, or put the password in a file and set \
              --{}",
             self.password,
-            self.variable(),
+            self.password_variable(),
             self.password_file
         )))
     }
 
-    /// Reads the user and the password. Fails unless the flags give both or neither.
+    /// Reads the user and the password from the flags that `self` names. Fails unless they give both or neither.
     pub(super) fn read(&self, settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure> {
-        self.check(settings)?;
+        self.refuse_password_on_command_line(settings)?;
         let Self { user: user_flag, password_file: file_flag, .. } = self;
-        let variable = self.variable();
+        let variable = self.password_variable();
         let user = settings.text(self.user).to_owned();
         let invalid = |reason| Err(ConfigFailure::Invalid(reason));
         match (settings.text(self.password), settings.path(self.password_file)) {
@@ -54,7 +57,8 @@ impl LoginFlagNames {
         }
     }
 
-    fn variable(&self) -> String {
-        names::find(self.password).expect("invariant: the table has the flag").variable()
+    /// The name of the environment variable that sets the password.
+    fn password_variable(&self) -> String {
+        names::find(self.password).expect("invariant: the table has the flag").variable_name()
     }
 }

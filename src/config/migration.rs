@@ -8,44 +8,48 @@ use super::failure::ConfigFailure;
 use super::settings::FlagValues;
 use super::{client_tls, login};
 
-const FROM: &str = "migrate-from";
-const USER: &str = "migrate-from-user";
-const PASSWORD: &str = "migrate-from-password";
-const PASSWORD_FILE: &str = "migrate-from-password-file";
-const CA: &str = "migrate-from-cacert";
-const CERT: &str = "migrate-from-cert";
-const KEY: &str = "migrate-from-key";
-const LOGIN: login::LoginFlagNames =
-    login::LoginFlagNames { user: USER, password: PASSWORD, password_file: PASSWORD_FILE };
+const MIGRATE_FROM_FLAG: &str = "migrate-from";
+const USER_FLAG: &str = "migrate-from-user";
+const PASSWORD_FLAG: &str = "migrate-from-password";
+const PASSWORD_FILE_FLAG: &str = "migrate-from-password-file";
+const CA_FLAG: &str = "migrate-from-cacert";
+const CERT_FLAG: &str = "migrate-from-cert";
+const KEY_FLAG: &str = "migrate-from-key";
+const LOGIN_FLAGS: login::LoginFlagNames = login::LoginFlagNames {
+    user: USER_FLAG,
+    password: PASSWORD_FLAG,
+    password_file: PASSWORD_FILE_FLAG,
+};
 
-/// Returns the etcd to migrate from, or `None` without `--migrate-from`. `own` has the client URLs of this member.
+/// Returns the etcd to migrate from, or `None` without `--migrate-from`.
 pub(super) fn build(
     settings: &FlagValues,
-    own: &[Url],
+    own_client_urls: &[Url],
     warnings: &mut Vec<String>,
 ) -> Result<Option<SourceCluster>, ConfigFailure> {
     let invalid = |text: String| Err(ConfigFailure::Invalid(text));
-    LOGIN.check(settings)?;
-    let endpoints = settings.read(FROM, values::urls)?;
+    LOGIN_FLAGS.refuse_password_on_command_line(settings)?;
+    let endpoints = settings.read(MIGRATE_FROM_FLAG, values::urls)?;
     if endpoints.is_empty() {
-        for name in [USER, PASSWORD, PASSWORD_FILE, CA, CERT, KEY] {
-            settings.warn_without(name, FROM, warnings);
+        for name in [USER_FLAG, PASSWORD_FLAG, PASSWORD_FILE_FLAG, CA_FLAG, CERT_FLAG, KEY_FLAG] {
+            settings.warn_no_effect_without(name, MIGRATE_FROM_FLAG, warnings);
         }
         return Ok(None);
     }
-    if let Some(url) =
-        endpoints.iter().find(|url| own.iter().any(|own| own.normalized() == url.normalized()))
+    if let Some(url) = endpoints
+        .iter()
+        .find(|url| own_client_urls.iter().any(|own| own.normalized() == url.normalized()))
     {
         return invalid(format!(
-            "--{FROM} has {url}, which is an address of this member: set it to the client URLs of \
+            "--{MIGRATE_FROM_FLAG} has {url}, which is an address of this member: set it to the client URLs of \
              the etcd to migrate from"
         ));
     }
-    let tls = client_tls::read(settings, [CERT, KEY, CA])?;
+    let tls = client_tls::read(settings, [CERT_FLAG, KEY_FLAG, CA_FLAG])?;
     Ok(Some(SourceCluster {
         endpoints,
         tls,
-        login: LOGIN.read(settings)?,
+        login: LOGIN_FLAGS.read(settings)?,
         ca_flag: "--migrate-from-cacert",
     }))
 }

@@ -26,16 +26,17 @@ pub struct Monitoring {
     pub traces: Option<traces::Options>,
 }
 
+/// Reads the flags for profiles, the web console, warnings about slow requests, the audit log and traces.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Monitoring, ConfigFailure> {
-    const REQUEST: &str = "warning-unary-request-duration";
+    const SLOW_REQUEST_FLAG: &str = "warning-unary-request-duration";
     Ok(Monitoring {
         serves_profiles: settings.read("enable-pprof", values::boolean)?,
         console: settings.read("enable-console", values::boolean)?,
         slow_apply: settings.read("warning-apply-duration", values::duration_or_off)?,
-        slow_request: settings.read_nonzero(REQUEST, values::duration_or_off)?,
+        slow_request: settings.read_zero_as_default(SLOW_REQUEST_FLAG, values::duration_or_off)?,
         audit_log: settings.path("audit-log"),
         traces: traces::build(settings, warnings)?,
     })

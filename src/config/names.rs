@@ -14,13 +14,13 @@ pub(super) fn is_misspelt(name: &str, known: &str) -> bool {
 }
 
 /// Returns the flag that is most similar to `name`, unless none is similar. Never suggests a flag that etcd has removed.
-pub(super) fn nearest(name: &str) -> Option<&'static str> {
+pub(super) fn most_similar(name: &str) -> Option<&'static str> {
     FLAGS
         .iter()
-        .filter(|flag| !flag.is_former())
+        .filter(|flag| !flag.is_removed_from_etcd())
         .map(|flag| (strsim::jaro_winkler(flag.name, name), flag.name))
         // Jaro-Winkler similarity runs from 0 to 1, where 1 means equal.
-        .filter(|(likeness, _)| *likeness > 0.8)
-        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .filter(|(similarity, _)| *similarity > 0.8)
+        .max_by(|(one, _), (other, _)| one.total_cmp(other))
         .map(|(_, name)| name)
 }

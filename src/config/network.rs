@@ -39,6 +39,7 @@ pub(super) fn build(settings: &FlagValues) -> Result<NetworkConfig, ConfigFailur
             read: timeout("raft-read-timeout")?,
             write: timeout("raft-write-timeout")?,
         },
+        // An empty list allows all hosts.
         allowed_hosts: if hosts.iter().any(|host| host == "*") { Vec::new() } else { hosts },
     })
 }

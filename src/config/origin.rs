@@ -23,7 +23,7 @@ pub enum FlagOrigin {
 impl FlagOrigin {
     /// Returns a text to append to the name of the flag, such as ` (from ETCD_NAME)`. Empty for the command line and
     /// defaults.
-    pub(super) fn suffix(&self) -> String {
+    pub(super) fn message_suffix(&self) -> String {
         match self {
             FlagOrigin::Default | FlagOrigin::CommandLine => String::new(),
             FlagOrigin::Environment(variable) => format!(" (from {variable})"),

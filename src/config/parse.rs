@@ -18,7 +18,7 @@ use super::table::FLAGS;
 
 /// Variables that begin with `ETCD_` but set no flag. Container images of etcd set the first, and etcd reads the second on
 /// untested architectures.
-const OTHER_VARIABLES: [&str; 2] = ["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH"];
+const VARIABLES_WITHOUT_FLAG: [&str; 2] = ["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH"];
 
 #[derive(Debug)]
 pub(super) enum Command {
@@ -31,37 +31,40 @@ pub(super) enum Command {
 pub(super) fn command_line(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<Command, ConfigFailure> {
-    let mut arguments = arguments.into_iter().map(unicode);
+    let mut arguments = arguments.into_iter().map(require_utf8);
     let mut settings = FlagValues::default();
-    let mut version = false;
-    let mut bare_boolean = None;
+    let mut wants_version = false;
+    // The previous argument, if it was a boolean flag without `=`. The error for `--pre-vote false` names it.
+    let mut preceding_boolean = None;
     while let Some(argument) = arguments.next() {
         let argument = argument?;
+        // `--` ends the flags, and a member takes no other arguments.
         if argument == "--" {
             let Some(word) = arguments.next() else { break };
             return Err(ConfigFailure::NotAFlag { word: word?, after: None });
         }
-        let Some((name, value)) = split(&argument)? else {
-            return Err(ConfigFailure::NotAFlag { word: argument, after: bare_boolean });
+        let Some((name, value)) = split_flag(&argument)? else {
+            return Err(ConfigFailure::NotAFlag { word: argument, after: preceding_boolean });
         };
-        bare_boolean = None;
+        preceding_boolean = None;
         match name {
             "help" | "h" => return Ok(Command::Help),
             "version" => {
-                version =
-                    value.is_none_or(|value| FlagKind::Bool.check(value).as_deref() == Ok("true"));
+                wants_version = value.is_none_or(|value| {
+                    FlagKind::Bool.check_syntax(value).as_deref() == Ok("true")
+                });
                 continue;
             }
             _ => {}
         }
         let Some(flag) = names::find(name) else {
-            let nearest = names::nearest(name);
+            let nearest = names::most_similar(name);
             return Err(ConfigFailure::UnknownFlag { name: name.to_owned(), nearest });
         };
         match (value, flag.kind) {
             (Some(value), _) => settings.set(flag, value, FlagOrigin::CommandLine)?,
             (None, kind) if kind.needs_equals_sign() => {
-                bare_boolean = Some(flag.name);
+                preceding_boolean = Some(flag.name);
                 settings.set(flag, "true", FlagOrigin::CommandLine)?;
             }
             (None, _) => {
@@ -70,11 +73,11 @@ pub(super) fn command_line(
             }
         }
     }
-    Ok(if version { Command::Version } else { Command::Run(settings) })
+    Ok(if wants_version { Command::Version } else { Command::Run(settings) })
 }
 
 /// Splits a flag into its name without dashes and the value after the equals sign. Returns `None` if it is not a flag.
-pub(super) fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, ConfigFailure> {
+pub(super) fn split_flag(argument: &str) -> Result<Option<(&str, Option<&str>)>, ConfigFailure> {
     let Some(name) = argument.strip_prefix('-').filter(|name| !name.is_empty()) else {
         return Ok(None);
     };
@@ -88,7 +91,7 @@ pub(super) fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, Conf
     }))
 }
 
-fn unicode(argument: OsString) -> Result<String, ConfigFailure> {
+fn require_utf8(argument: OsString) -> Result<String, ConfigFailure> {
     argument
         .into_string()
         .map_err(|argument| ConfigFailure::NotUnicode(format!("the argument {argument:?}")))
@@ -101,16 +104,17 @@ pub(super) struct Environment {
 }
 
 impl Environment {
+    /// Collects the variables that begin with `ETCD_`. Fails if the value for a flag is not UTF-8.
     pub(super) fn read(
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Environment, ConfigFailure> {
-        let mut ours = BTreeMap::new();
+        let mut etcd_variables = BTreeMap::new();
         for (name, value) in variables {
             let Some(name) = name.to_str().filter(|name| name.starts_with("ETCD_")) else {
                 continue;
             };
             // An `ETCD_` environment variable that matches no flag need not be UTF-8, since its value is not used.
-            let is_flag = FLAGS.iter().any(|flag| flag.variable() == name);
+            let is_flag = FLAGS.iter().any(|flag| flag.variable_name() == name);
             let value = match value.into_string() {
                 Ok(value) => value,
                 Err(_) if is_flag => {
@@ -118,17 +122,18 @@ impl Environment {
                 }
                 Err(_) => String::new(),
             };
-            ours.insert(name.to_owned(), value);
+            etcd_variables.insert(name.to_owned(), value);
         }
-        for name in OTHER_VARIABLES {
-            ours.remove(name);
+        // Drop variables such as `ETCD_VERSION` of etcd's container images, so that they are not reported as unknown.
+        for name in VARIABLES_WITHOUT_FLAG {
+            etcd_variables.remove(name);
         }
-        Ok(Environment { variables: ours })
+        Ok(Environment { variables: etcd_variables })
     }
 
     /// Takes the name and value of `flag`'s `ETCD_` variable out of this copy of the environment. `None` if it is unset or empty.
     pub(super) fn take(&mut self, flag: &Flag) -> Option<(String, String)> {
-        self.variables.remove_entry(&flag.variable()).filter(|(_, value)| !value.is_empty())
+        self.variables.remove_entry(&flag.variable_name()).filter(|(_, value)| !value.is_empty())
     }
 
     /// The names of the `ETCD_` variables that `take` has not removed.
@@ -161,12 +166,14 @@ impl Environment {
                 settings.set(flag, &value, FlagOrigin::Environment(variable))?;
             }
         }
-        // Warn of each unknown `ETCD_` environment variable by its name only: its value may be a secret.
+        // `take` has removed the variables of all flags, so the remaining ones are unknown. Warn of each by its name only: its
+        // value may be a secret.
         for name in self.names() {
-            let flag = name["ETCD_".len()..].to_ascii_lowercase().replace('_', "-");
-            let nearest = names::nearest(&flag).filter(|known| names::is_misspelt(&flag, known));
-            let nearest = nearest.and_then(names::find).map(Flag::variable);
-            let hint = did_you_mean("", nearest.as_deref());
+            let flag_name = name["ETCD_".len()..].to_ascii_lowercase().replace('_', "-");
+            let similar = names::most_similar(&flag_name)
+                .filter(|known| names::is_misspelt(&flag_name, known));
+            let similar = similar.and_then(names::find).map(Flag::variable_name);
+            let hint = did_you_mean("", similar.as_deref());
             warnings.push(format!("unrecognized environment variable {name}{hint}"));
         }
         Ok(())
@@ -174,7 +181,7 @@ impl Environment {
 }
 
 fn is_quoted(value: &str) -> bool {
-    let within =
+    let is_enclosed_in =
         |quote: char| value.len() > 1 && value.starts_with(quote) && value.ends_with(quote);
-    within('"') || within('\'')
+    is_enclosed_in('"') || is_enclosed_in('\'')
 }

@@ -32,11 +32,13 @@ impl FlagValues {
         value: &str,
         origin: FlagOrigin,
     ) -> Result<(), ConfigFailure> {
-        let value = match flag.kind.check(value) {
+        let value = match flag.kind.check_syntax(value) {
             Ok(value) => value,
             // As in etcd, an invalid value of a removed flag is an error only on the command line, not in a variable or a file.
-            Err(_) if flag.is_former() && origin != FlagOrigin::CommandLine => value.to_owned(),
-            Err(reason) => return Err(invalid(flag, value, origin, reason)),
+            Err(_) if flag.is_removed_from_etcd() && origin != FlagOrigin::CommandLine => {
+                value.to_owned()
+            }
+            Err(reason) => return Err(invalid_value_error(flag, value, origin, reason)),
         };
         self.values.insert(flag.name, Setting { value, origin });
         Ok(())
@@ -59,7 +61,7 @@ impl FlagValues {
     /// The value of flag `name`, or its default if it is not set. As in etcd, an empty list of URLs means the default too:
     /// systemd units may contain a variable that is not set.
     pub(super) fn text(&self, name: &'static str) -> &str {
-        let flag = known(name);
+        let flag = flag_by_name(name);
         match self.values.get(name) {
             Some(setting) if flag.kind != FlagKind::Urls || !setting.value.is_empty() => {
                 &setting.value
@@ -77,48 +79,58 @@ impl FlagValues {
         self.values.get(name).map_or(FlagOrigin::Default, |setting| setting.origin.clone())
     }
 
-    /// Parses the value of flag `name` with `read`. An error names the flag, the value and where it was set.
+    /// Parses the value of flag `name` with `parse`. An error names the flag, the value and where it was set.
     pub(super) fn read<T, E: fmt::Display>(
         &self,
         name: &'static str,
-        read: impl FnOnce(&str) -> Result<T, E>,
+        parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Result<T, ConfigFailure> {
         let value = self.text(name);
-        read(value)
-            .map_err(|reason| invalid(known(name), value, self.origin(name), reason.to_string()))
+        parse(value).map_err(|reason| {
+            invalid_value_error(flag_by_name(name), value, self.origin(name), reason.to_string())
+        })
     }
 
-    /// Parses the value of flag `name` with `read`. As in etcd, zero means the flag's default.
-    pub(super) fn read_nonzero<T: Default + PartialEq>(
+    /// Parses the value of flag `name` with `parse`. As in etcd, zero means the flag's default.
+    pub(super) fn read_zero_as_default<T: Default + PartialEq>(
         &self,
         name: &'static str,
-        read: fn(&str) -> Result<T, String>,
+        parse: fn(&str) -> Result<T, String>,
     ) -> Result<T, ConfigFailure> {
-        let value = self.read(name, read)?;
-        if value == T::default() { FlagValues::default().read(name, read) } else { Ok(value) }
+        let value = self.read(name, parse)?;
+        if value == T::default() { FlagValues::default().read(name, parse) } else { Ok(value) }
     }
 
-    /// Parses the value of flag `name` with `read`. `None` if the value is empty.
+    /// Parses the value of flag `name` with `parse`. `None` if the value is empty.
     pub(super) fn read_optional<T>(
         &self,
         name: &'static str,
-        read: impl FnOnce(&str) -> Result<T, String>,
+        parse: impl FnOnce(&str) -> Result<T, String>,
     ) -> Result<Option<T>, ConfigFailure> {
-        self.read(name, |text| if text.is_empty() { Ok(None) } else { read(text).map(Some) })
+        self.read(name, |text| if text.is_empty() { Ok(None) } else { parse(text).map(Some) })
     }
 
     /// Adds a warning that names the flag `name` and where it was set, followed by `text`.
     pub(super) fn warn(&self, name: &'static str, text: &str, warnings: &mut Vec<String>) {
-        warnings.push(format!("--{name}{} {text}", self.origin(name).suffix()));
+        warnings.push(format!("--{name}{} {text}", self.origin(name).message_suffix()));
     }
 
     /// Adds a warning that names the flag `name`, its value and where it was set, followed by `text`.
     pub(super) fn warn_of_value(&self, name: &'static str, text: &str, warnings: &mut Vec<String>) {
-        warnings.push(format!("--{name}={}{} {text}", self.text(name), self.origin(name).suffix()));
+        warnings.push(format!(
+            "--{name}={}{} {text}",
+            self.text(name),
+            self.origin(name).message_suffix()
+        ));
     }
 
     /// Warns that flag `name`, if it is set, has no effect without flag `other`. Call it only if `other` is not set.
-    pub(super) fn warn_without(&self, name: &'static str, other: &str, warnings: &mut Vec<String>) {
+    pub(super) fn warn_no_effect_without(
+        &self,
+        name: &'static str,
+        other: &str,
+        warnings: &mut Vec<String>,
+    ) {
         if !self.text(name).is_empty() && self.is_set(name) {
             self.warn(name, &format!("has no effect without --{other}"), warnings);
         }
@@ -132,7 +144,7 @@ impl FlagValues {
         for flag in FLAGS {
             match flag.support {
                 Support::Renamed { to } => self.move_to_flag(flag, to, warnings)?,
-                Support::Gate { gate } => self.move_to_gate(flag, gate, warnings)?,
+                Support::ReplacedByGate { gate } => self.move_to_gate(flag, gate, warnings)?,
                 _ => {}
             }
         }
@@ -146,14 +158,16 @@ impl FlagValues {
         to: &'static str,
         warnings: &mut Vec<String>,
     ) -> Result<(), ConfigFailure> {
-        let Some(setting) = self.take_old(old, self.is_set(to), warnings) else { return Ok(()) };
+        let Some(setting) = self.take_value_of_old_flag(old, self.is_set(to), warnings) else {
+            return Ok(());
+        };
         let name = old.name;
         if self.is_set(to) {
             return Err(ConfigFailure::Invalid(format!(
                 "cannot set --{name} and --{to} at the same time, please use --{to} only"
             )));
         }
-        warnings.push(format!("--{name}{} is now called --{to}", setting.origin.suffix()));
+        warnings.push(format!("--{name}{} is now called --{to}", setting.origin.message_suffix()));
         self.values.insert(to, setting);
         Ok(())
     }
@@ -165,41 +179,49 @@ impl FlagValues {
         gate: &str,
         warnings: &mut Vec<String>,
     ) -> Result<(), ConfigFailure> {
-        let Some(Setting { value, origin }) = self.take_old(old, self.has_gate(gate), warnings)
+        let Some(Setting { value, origin }) =
+            self.take_value_of_old_flag(old, self.has_gate(gate), warnings)
         else {
             return Ok(());
         };
         let name = old.name;
         let gates = self.text("feature-gates");
-        let new = format!("{gate}={value}");
+        let gate_setting = format!("{gate}={value}");
         if self.has_gate(gate) {
             return Err(ConfigFailure::Invalid(format!(
                 "cannot specify both flags: --{name} and --feature-gates={gates} at the same time, please just use \
-                 --feature-gates={new}"
+                 --feature-gates={gate_setting}"
             )));
         }
-        warnings.push(format!("--{name}{} is now called --feature-gates={new}", origin.suffix()));
-        let value = [gates, &new].join(",");
+        warnings.push(format!(
+            "--{name}{} is now called --feature-gates={gate_setting}",
+            origin.message_suffix()
+        ));
+        let value = [gates, &gate_setting].join(",");
         self.values.insert("feature-gates", Setting { value, origin });
         Ok(())
     }
 
     /// Removes and returns the value of the flag `old`. A value from a variable or a file is dropped with a warning if it is
     /// invalid or the new name is set: etcd 3.7 ignores old names there altogether.
-    fn take_old(
+    fn take_value_of_old_flag(
         &mut self,
         old: &Flag,
         is_new_name_set: bool,
         warnings: &mut Vec<String>,
     ) -> Option<Setting> {
         let setting = self.values.remove(old.name)?;
-        let why = match old.kind.check(&setting.value) {
+        let why = match old.kind.check_syntax(&setting.value) {
             _ if setting.origin == FlagOrigin::CommandLine => return Some(setting),
             Err(reason) => reason,
             Ok(_) if is_new_name_set => "its new name is set too".to_owned(),
             Ok(_) => return Some(setting),
         };
-        warnings.push(format!("--{}{} is ignored: {why}", old.name, setting.origin.suffix()));
+        warnings.push(format!(
+            "--{}{} is ignored: {why}",
+            old.name,
+            setting.origin.message_suffix()
+        ));
         None
     }
 
@@ -209,60 +231,67 @@ impl FlagValues {
 
     /// Why ignoring the refused flag `name` does not reduce security, so that a warning is enough. `None` if it might. Only
     /// etcd's removed `--ca-file` and `--peer-ca-file` can have such a reason.
-    fn why_needless(&self, name: &str) -> Option<String> {
-        let (trusted, certificate, auto) = match name {
+    fn why_safe_to_ignore(&self, name: &str) -> Option<String> {
+        let (trusted_ca_flag, cert_flag, auto_tls_flag) = match name {
             "ca-file" => ("trusted-ca-file", "cert-file", "auto-tls"),
             "peer-ca-file" => ("peer-trusted-ca-file", "peer-cert-file", "peer-auto-tls"),
             _ => return None,
         };
-        if self.path(trusted).is_some() {
-            return Some(format!("--{trusted} replaces it"));
+        if self.path(trusted_ca_flag).is_some() {
+            return Some(format!("--{trusted_ca_flag} replaces it"));
         }
         // Without TLS, ignore the removed flag `ca-file` in a variable or a file, as etcd does. Refuse it on the command line.
-        let is_flag = self.values.get(name)?.origin == FlagOrigin::CommandLine;
-        let has_tls = self.path(certificate).is_some() || self.text(auto) == "true";
-        if is_flag || has_tls {
+        let is_on_command_line = self.values.get(name)?.origin == FlagOrigin::CommandLine;
+        let has_tls = self.path(cert_flag).is_some() || self.text(auto_tls_flag) == "true";
+        if is_on_command_line || has_tls {
             return None;
         }
-        Some(format!("there is no TLS without --{certificate}"))
+        Some(format!("there is no TLS without --{cert_flag}"))
     }
 
     /// Appends to the text of `failure` where each flag that it names was set, such as in an environment variable.
     pub(super) fn with_origins(&self, failure: ConfigFailure) -> ConfigFailure {
         let ConfigFailure::Invalid(text) = failure else { return failure };
         // Match whole names only: `--discovery` is not named by `--discovery-srv`.
-        let is_named = |name: &str| {
+        let is_in_text = |name: &str| {
             text.split("--").skip(1).any(|rest| {
-                let after = rest.strip_prefix(name).map(|rest| rest.chars().next());
-                after.is_some_and(|next| next.is_none_or(|c| c != '-' && !c.is_alphanumeric()))
+                let char_after_name = rest.strip_prefix(name).map(|rest| rest.chars().next());
+                char_after_name
+                    .is_some_and(|next| next.is_none_or(|c| c != '-' && !c.is_alphanumeric()))
             })
         };
-        let named = self.values.iter().filter(|(name, _)| is_named(name));
-        let origins: String = named.map(|(_, setting)| setting.origin.suffix()).collect();
+        let flags_in_text = self.values.iter().filter(|(name, _)| is_in_text(name));
+        let origins: String =
+            flags_in_text.map(|(_, setting)| setting.origin.message_suffix()).collect();
         ConfigFailure::Invalid(text + &origins)
     }
 
-    /// Warns of flags without effect. Fails if a flag is refused.
+    /// Warns of flags without effect. Fails if a flag is refused, because ignoring it would cost security or data.
     pub(super) fn check_support(&self, warnings: &mut Vec<String>) -> Result<(), ConfigFailure> {
         let mut refused: Option<(Vec<(&'static str, FlagOrigin)>, &'static str)> = None;
         for (&name, setting) in &self.values {
-            let flag = known(name);
-            if flag.harmless.contains(&setting.value.as_str()) {
+            let flag = flag_by_name(name);
+            // Some values, such as `--unsafe-no-fsync=false`, describe what Urd does anyway.
+            if flag.harmless_values.contains(&setting.value.as_str()) {
                 continue;
             }
-            let removed = |why: &str| format!("was removed from etcd and has no effect: {why}");
-            let text = match (flag.support, self.why_needless(name)) {
+            let removal_warning =
+                |why: &str| format!("was removed from etcd and has no effect: {why}");
+            let text = match (flag.support, self.why_safe_to_ignore(name)) {
                 // Supported flags need no warning, and `apply_renames` has already replaced the old names.
-                (Support::Used { .. } | Support::Renamed { .. } | Support::Gate { .. }, _) => {
+                (
+                    Support::Used { .. } | Support::Renamed { .. } | Support::ReplacedByGate { .. },
+                    _,
+                ) => {
                     continue;
                 }
-                (Support::Idle { why }, _) => format!("has no effect: {why}"),
-                (Support::Removed { why }, _) => removed(why),
-                (Support::Refused { .. }, Some(why)) => removed(&why),
+                (Support::NoEffect { why }, _) => format!("has no effect: {why}"),
+                (Support::Removed { why }, _) => removal_warning(why),
+                (Support::Refused { .. }, Some(why)) => removal_warning(&why),
                 (Support::Refused { why }, None) => {
-                    let (flags, first) = refused.get_or_insert_with(|| (Vec::new(), why));
+                    let (flags, first_reason) = refused.get_or_insert_with(|| (Vec::new(), why));
                     // The error has one reason, so it lists only the flags that share the first one.
-                    if *first == why {
+                    if *first_reason == why {
                         flags.push((name, setting.origin.clone()));
                     }
                     continue;
@@ -274,15 +303,20 @@ impl FlagValues {
     }
 }
 
-fn known(name: &str) -> &'static Flag {
+fn flag_by_name(name: &str) -> &'static Flag {
     names::find(name).expect("invariant: the table has every flag that the code reads")
 }
 
-fn invalid(flag: &Flag, value: &str, origin: FlagOrigin, reason: String) -> ConfigFailure {
-    let boolean = flag.kind == FlagKind::Bool;
+fn invalid_value_error(
+    flag: &Flag,
+    value: &str,
+    origin: FlagOrigin,
+    reason: String,
+) -> ConfigFailure {
+    let is_boolean = flag.kind == FlagKind::Bool;
     ConfigFailure::InvalidValue {
         name: flag.name,
-        boolean,
+        boolean: is_boolean,
         value: value.to_owned(),
         origin,
         reason,

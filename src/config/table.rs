@@ -12,30 +12,37 @@ use super::flag::HelpSection::{
 use super::flag::{Flag, HelpSection, Support};
 use super::gates::COMPACT_HASH_CHECK;
 
+/// A row of the table for a flag that has an effect in Urd. `--help` lists it in `section`.
 const fn used(
-    group: HelpSection,
+    section: HelpSection,
     name: &'static str,
     kind: FlagKind,
     default: &'static str,
     help: &'static str,
 ) -> Flag {
-    Flag { name, kind, default, support: Support::Used { group, help }, harmless: &[] }
+    Flag { name, kind, default, support: Support::Used { section, help }, harmless_values: &[] }
 }
 
-const fn idle(name: &'static str, kind: FlagKind, why: &'static str) -> Flag {
-    Flag { name, kind, default: "", support: Support::Idle { why }, harmless: &[] }
+const fn no_effect(name: &'static str, kind: FlagKind, why: &'static str) -> Flag {
+    Flag { name, kind, default: "", support: Support::NoEffect { why }, harmless_values: &[] }
 }
 
 const fn removed(name: &'static str, kind: FlagKind, why: &'static str) -> Flag {
-    Flag { name, kind, default: "", support: Support::Removed { why }, harmless: &[] }
+    Flag { name, kind, default: "", support: Support::Removed { why }, harmless_values: &[] }
 }
 
 const fn renamed(name: &'static str, kind: FlagKind, to: &'static str) -> Flag {
-    Flag { name, kind, default: "", support: Support::Renamed { to }, harmless: &[] }
+    Flag { name, kind, default: "", support: Support::Renamed { to }, harmless_values: &[] }
 }
 
 const fn gate(name: &'static str, gate: &'static str) -> Flag {
-    Flag { name, kind: Bool, default: "", support: Support::Gate { gate }, harmless: &[] }
+    Flag {
+        name,
+        kind: Bool,
+        default: "",
+        support: Support::ReplacedByGate { gate },
+        harmless_values: &[],
+    }
 }
 
 /// A flag that etcd 3.7 accepts with any value and ignores.
@@ -45,12 +52,12 @@ const fn ignored(name: &'static str) -> Flag {
 
 /// A flag that is refused unless it is empty or false.
 const fn refused(name: &'static str, kind: FlagKind, why: &'static str) -> Flag {
-    let harmless: &[&str] = if matches!(kind, Bool) { &["false"] } else { &[""] };
-    Flag { name, kind, default: "", support: Support::Refused { why }, harmless }
+    let harmless_values: &[&str] = if matches!(kind, Bool) { &["false"] } else { &[""] };
+    Flag { name, kind, default: "", support: Support::Refused { why }, harmless_values }
 }
 
 /// The names of the flags that no etcd has.
-pub(super) const OURS: &str = "
+pub(super) const URD_ONLY_FLAGS: &str = "
     arbiter archive-dir archive-interval archive-recipient archive-retention archive-url audit-log auto-disarm auto-rejoin
     carried-etcd client-cert-allowed-cn client-skip-client-san-verification compress-values cpus enable-console
     initial-root-password-file io leader-priority learner-serves-clients memory-limit migrate-from migrate-from-cacert
@@ -345,26 +352,26 @@ pub(super) const FLAGS: &[Flag] = &[
     refused("peer-ca-file", Text, NO_CA_FILE),
 
     // Flags of etcd's removed discovery by URL. `discovery::first_start_error` refuses a first start that needs them.
-    idle("discovery", Text, V2_DISCOVERY).unless(&[""]),
-    idle("discovery-fallback", Choice(&["exit", "proxy"]), V2_DISCOVERY_DETAIL).unless(&["exit"]),
-    idle("discovery-proxy", Text, V2_DISCOVERY_DETAIL),
+    no_effect("discovery", Text, V2_DISCOVERY).unless(&[""]),
+    no_effect("discovery-fallback", Choice(&["exit", "proxy"]), V2_DISCOVERY_DETAIL).unless(&["exit"]),
+    no_effect("discovery-proxy", Text, V2_DISCOVERY_DETAIL),
 
     // etcd's flags for storage that have no effect in Urd.
-    idle("unsafe-no-fsync", Bool, "acknowledged writes are always durable").unless(&["false"]),
-    idle("max-snapshots", Unsigned, "only the newest checkpoint is kept"),
-    idle("max-wals", Unsigned, "log segments are reused"),
-    idle("backend-bbolt-freelist-type", Text, BACKEND),
-    idle("backend-batch-interval", Duration, BACKEND),
-    idle("backend-batch-limit", Integer, BACKEND),
-    idle("bootstrap-defrag-threshold-megabytes", Unsigned, BACKEND),
-    idle("memory-mlock", Bool, "memory is not locked").unless(&["false"]),
-    idle("compaction-batch-limit", Integer, COMPACTION),
-    idle("compaction-sleep-interval", Duration, COMPACTION),
+    no_effect("unsafe-no-fsync", Bool, "acknowledged writes are always durable").unless(&["false"]),
+    no_effect("max-snapshots", Unsigned, "only the newest checkpoint is kept"),
+    no_effect("max-wals", Unsigned, "log segments are reused"),
+    no_effect("backend-bbolt-freelist-type", Text, BACKEND),
+    no_effect("backend-batch-interval", Duration, BACKEND),
+    no_effect("backend-batch-limit", Integer, BACKEND),
+    no_effect("bootstrap-defrag-threshold-megabytes", Unsigned, BACKEND),
+    no_effect("memory-mlock", Bool, "memory is not locked").unless(&["false"]),
+    no_effect("compaction-batch-limit", Integer, COMPACTION),
+    no_effect("compaction-sleep-interval", Duration, COMPACTION),
 
     // etcd's flags for the v2 API, elections and downgrades that have no effect in Urd.
-    idle("v2-deprecation", Choices(V2_DEPRECATION), "etcd 3.7 ignores it too; --enable-v2=false turns the v2 API off"),
-    idle("initial-election-tick-advance", Bool, "a single member elects itself at once, others wait for --election-timeout"),
-    idle("downgrade-check-time", Duration, NO_DOWNGRADE_CHECK),
+    no_effect("v2-deprecation", Choices(V2_DEPRECATION), "etcd 3.7 ignores it too; --enable-v2=false turns the v2 API off"),
+    no_effect("initial-election-tick-advance", Bool, "a single member elects itself at once, others wait for --election-timeout"),
+    no_effect("downgrade-check-time", Duration, NO_DOWNGRADE_CHECK),
 
     // Flags that etcd has removed or renamed, and that old unit files still contain.
     removed("experimental-enable-v2v3", Text, "the v2 API has its own keys, as in etcd 3.4"),

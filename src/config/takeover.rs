@@ -10,11 +10,11 @@ use urd_base::values;
 use super::failure::ConfigFailure;
 use super::flag::Flag;
 use super::settings::FlagValues;
-use super::table::OURS;
+use super::table::URD_ONLY_FLAGS;
 use super::{client_tls, login, names, parse};
 
 /// The flags without which a member cannot find etcd's data and report to its cluster. Those of TLS count, too.
-const ESSENTIAL: [&str; 9] = [
+const ESSENTIAL_FLAGS: [&str; 9] = [
     "name",
     "data-dir",
     "wal-dir",
@@ -26,7 +26,7 @@ const ESSENTIAL: [&str; 9] = [
     "peer-auto-tls",
 ];
 /// Flags of Urd that restrict access. etcd gets them and fails, instead of admitting more clients.
-const RESTRICTING: [&str; 1] = ["client-cert-allowed-cn"];
+const ACCESS_RESTRICTING_FLAGS: [&str; 1] = ["client-cert-allowed-cn"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Takeover {
@@ -41,7 +41,7 @@ pub struct Takeover {
 
 /// Reads the flags of a member that carries etcd: it runs etcd as a child process, until all members take over its data at once.
 pub(super) fn build(settings: &FlagValues) -> Result<Takeover, ConfigFailure> {
-    let flags = login::LoginFlagNames {
+    let login_flags = login::LoginFlagNames {
         user: "takeover-user",
         password: "takeover-password",
         password_file: "takeover-password-file",
@@ -50,19 +50,21 @@ pub(super) fn build(settings: &FlagValues) -> Result<Takeover, ConfigFailure> {
         etcd: settings.path("carried-etcd"),
         after: settings.read_optional("takeover-after", values::duration)?,
         tls: client_tls::read(settings, ["takeover-cert", "takeover-key", "takeover-cacert"])?,
-        login: flags.read(settings)?,
+        login: login_flags.read(settings)?,
     })
 }
 
-pub(super) fn is_essential(name: &str) -> bool {
-    let is_of_tls =
-        ["cert-file", "key-file", "trusted-ca-file"].iter().any(|it| name.ends_with(it));
-    ESSENTIAL.contains(&name) || name.starts_with("takeover-") || is_of_tls
+/// Whether a member that runs etcd as its child process needs this flag to find etcd's data and to report to its cluster.
+pub(super) fn is_essential(flag_name: &str) -> bool {
+    let is_tls_file = ["cert-file", "key-file", "trusted-ca-file"]
+        .iter()
+        .any(|ending| flag_name.ends_with(ending));
+    ESSENTIAL_FLAGS.contains(&flag_name) || flag_name.starts_with("takeover-") || is_tls_file
 }
 
 /// The names of the variables that set Urd's own flags. etcd would log their values.
 pub fn own_variables() -> impl Iterator<Item = String> {
-    OURS.split_whitespace().filter_map(names::find).map(Flag::variable)
+    URD_ONLY_FLAGS.split_whitespace().filter_map(names::find).map(Flag::variable_name)
 }
 
 /// Removes Urd's own flags from a valid command line, for the etcd that this member runs as a child process. Flags that restrict
@@ -71,16 +73,18 @@ pub fn arguments_of_etcd(arguments: impl IntoIterator<Item = OsString>) -> Vec<O
     let mut arguments = arguments.into_iter();
     let mut kept = Vec::new();
     while let Some(argument) = arguments.next() {
-        let parts = argument.to_str().and_then(|text| parse::split(text).ok().flatten());
-        let flag = parts.and_then(|(name, _)| names::find(name));
-        let has_value = parts.is_some_and(|(_, value)| value.is_some());
-        let takes_next = !has_value && flag.is_some_and(|flag| !flag.kind.needs_equals_sign());
-        let value = if takes_next { arguments.next() } else { None };
-        let is_ours = flag.is_some_and(|flag| {
-            OURS.split_whitespace().any(|name| name == flag.name)
-                && !RESTRICTING.contains(&flag.name)
+        let name_and_value =
+            argument.to_str().and_then(|text| parse::split_flag(text).ok().flatten());
+        let flag = name_and_value.and_then(|(name, _)| names::find(name));
+        let has_inline_value = name_and_value.is_some_and(|(_, value)| value.is_some());
+        let is_value_in_next_argument =
+            !has_inline_value && flag.is_some_and(|flag| !flag.kind.needs_equals_sign());
+        let value = if is_value_in_next_argument { arguments.next() } else { None };
+        let is_removed = flag.is_some_and(|flag| {
+            URD_ONLY_FLAGS.split_whitespace().any(|name| name == flag.name)
+                && !ACCESS_RESTRICTING_FLAGS.contains(&flag.name)
         });
-        if !is_ours {
+        if !is_removed {
             kept.push(argument);
             kept.extend(value);
         }

@@ -25,7 +25,7 @@ pub struct Tls {
 }
 
 /// The names of one set of TLS flags: those for clients (`cert-file`, ...) or those for peers (`peer-cert-file`, ...).
-struct Flags {
+struct TlsFlagNames {
     cert_file: &'static str,
     key_file: &'static str,
     client_cert_file: &'static str,
@@ -36,10 +36,10 @@ struct Flags {
     allowed_common_names: &'static str,
     allowed_hostnames: &'static str,
     skip_client_san_verification: &'static str,
-    auto: &'static str,
+    auto_tls: &'static str,
 }
 
-const CLIENT: Flags = Flags {
+const CLIENT_FLAGS: TlsFlagNames = TlsFlagNames {
     cert_file: "cert-file",
     key_file: "key-file",
     client_cert_file: "client-cert-file",
@@ -50,10 +50,10 @@ const CLIENT: Flags = Flags {
     allowed_common_names: "client-cert-allowed-cn",
     allowed_hostnames: "client-cert-allowed-hostname",
     skip_client_san_verification: "client-skip-client-san-verification",
-    auto: "auto-tls",
+    auto_tls: "auto-tls",
 };
 
-const PEER: Flags = Flags {
+const PEER_FLAGS: TlsFlagNames = TlsFlagNames {
     cert_file: "peer-cert-file",
     key_file: "peer-key-file",
     client_cert_file: "peer-client-cert-file",
@@ -64,7 +64,7 @@ const PEER: Flags = Flags {
     allowed_common_names: "peer-cert-allowed-cn",
     allowed_hostnames: "peer-cert-allowed-hostname",
     skip_client_san_verification: "peer-skip-client-san-verification",
-    auto: "peer-auto-tls",
+    auto_tls: "peer-auto-tls",
 };
 
 /// Reads the TLS flags for clients and for peers.
@@ -72,9 +72,9 @@ pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Tls, ConfigFailure> {
-    let common = common(settings, warnings)?;
-    let (client, client_auto) = CLIENT.read(settings, &common, warnings)?;
-    let (peer, peer_auto) = PEER.read(settings, &common, warnings)?;
+    let common = versions_and_cipher_suites(settings, warnings)?;
+    let (client, client_auto) = CLIENT_FLAGS.read(settings, &common, warnings)?;
+    let (peer, peer_auto) = PEER_FLAGS.read(settings, &common, warnings)?;
     Ok(Tls {
         client,
         peer: tls::Settings { local_address: local_address(settings, warnings)?, ..peer },
@@ -102,6 +102,7 @@ fn local_address(
     let urls = settings.read("initial-advertise-peer-urls", values::urls)?;
     let mut addresses = urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
     let address = addresses.find(|address| !address.is_loopback() && !address.is_unspecified());
+    // Warn only if the gate is set by its name, and not through `AllAlpha`.
     if address.is_none() && settings.text("feature-gates").contains(gates::LOCAL_ADDRESS) {
         let text = "SetMemberLocalAddr has no effect: --initial-advertise-peer-urls has only names or loopback addresses";
         warnings.push(text.to_owned());
@@ -110,38 +111,38 @@ fn local_address(
 }
 
 /// Reads the settings that clients and peers share: versions and cipher suites.
-fn common(
+fn versions_and_cipher_suites(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<tls::Settings, ConfigFailure> {
     let invalid = |text: String| Err(ConfigFailure::Invalid(text));
     let default = tls::Settings::default();
-    let version = |name, default| {
+    let read_version = |name, default| {
         settings
             .read(name, |text| if text.is_empty() { Ok(default) } else { TlsVersion::parse(text) })
     };
-    let mut min_version = version("tls-min-version", default.min_version)?;
-    let max_version = version("tls-max-version", default.max_version)?;
+    let mut min_version = read_version("tls-min-version", default.min_version)?;
+    let max_version = read_version("tls-max-version", default.max_version)?;
     if min_version > max_version {
         return invalid(format!(
             "min version ({min_version}) is greater than max version ({max_version}): raise \
              --tls-max-version or lower --tls-min-version"
         ));
     }
-    let given: Vec<CipherSuite> = settings.read("cipher-suites", |text| {
+    let listed_suites: Vec<CipherSuite> = settings.read("cipher-suites", |text| {
         values::list(text).iter().map(|name| CipherSuite::parse(name)).collect::<Result<_, _>>()
     })?;
-    if min_version == TlsVersion::Tls13 && !given.is_empty() {
+    if min_version == TlsVersion::Tls13 && !listed_suites.is_empty() {
         return invalid(
             "cipher suites cannot be configured when only TLS1.3 is enabled: remove \
              --cipher-suites"
                 .to_owned(),
         );
     }
-    let (supported, lacking): (Vec<_>, Vec<_>) =
-        given.into_iter().partition(|suite| suite.is_supported());
-    if !lacking.is_empty() {
-        let names: Vec<&str> = lacking.iter().map(|suite| suite.name()).collect();
+    let (supported, unsupported): (Vec<_>, Vec<_>) =
+        listed_suites.into_iter().partition(|suite| suite.is_supported());
+    if !unsupported.is_empty() {
+        let names: Vec<&str> = unsupported.iter().map(|suite| suite.name()).collect();
         let names = names.join(",");
         if supported.is_empty() && max_version == TlsVersion::Tls13 {
             // No listed cipher suite is supported, so turn TLS 1.2 off: an empty list of suites would allow all of them.
@@ -160,11 +161,12 @@ fn common(
     Ok(tls::Settings { cipher_suites: supported, min_version, max_version, ..default })
 }
 
-impl Flags {
-    /// Reads the TLS flags for clients or for peers, and returns also whether auto TLS is set. As in etcd:
+impl TlsFlagNames {
+    /// Reads the TLS flags that `self` names: those for clients or those for peers. `common` has the TLS versions and cipher
+    /// suites. Also returns whether auto TLS is set. As in etcd:
     ///
-    /// - With certificate files all flags count. The start prefers the files to auto TLS.
-    /// - With neither, the flags stay unless they contradict each other, which gives a warning.
+    /// - With certificate files all flags count. The member then uses the files, even if auto TLS is set.
+    /// - Without certificate files and auto TLS, the flags stay unless they contradict each other, which gives a warning.
     /// - With auto TLS alone, the flags that verify the other side are dropped, with a warning.
     fn read(
         &self,
@@ -174,7 +176,7 @@ impl Flags {
     ) -> Result<(tls::Settings, bool), ConfigFailure> {
         let file = |name| settings.path(name);
         let list = |name| values::list(settings.text(name));
-        let is_auto = settings.read(self.auto, values::boolean)?;
+        let is_auto = settings.read(self.auto_tls, values::boolean)?;
         let given = tls::Settings {
             cert_file: file(self.cert_file),
             key_file: file(self.key_file),
@@ -193,15 +195,16 @@ impl Flags {
             return Ok((given, is_auto));
         }
         if !is_auto {
-            return Ok((self.without_certificate(given, common, warnings), false));
+            return Ok((self.settings_without_certificate(given, common, warnings), false));
         }
         warnings.extend(self.ignored_by_auto_tls(&given));
         Ok((common.clone(), true))
     }
 
-    /// The settings for a side that has no certificate. Contradictory flags then give only a warning, because etcd does not check
-    /// them. In that case only the CA, the revocation list and `client_cert_auth` stay, which contradict nothing.
-    fn without_certificate(
+    /// The TLS settings of clients or peers if they have no certificate. Contradictory flags then give only a warning, because
+    /// etcd does not check them. In that case only the CA, the revocation list and `client_cert_auth` stay, which contradict
+    /// nothing.
+    fn settings_without_certificate(
         &self,
         given: tls::Settings,
         common: &tls::Settings,
@@ -215,15 +218,18 @@ impl Flags {
 
     /// A warning that lists the given flags for verifying certificates, which auto TLS ignores. `None` if none is set.
     fn ignored_by_auto_tls(&self, given: &tls::Settings) -> Option<String> {
-        let rules = [
+        let verifying_flags = [
             (self.client_cert_auth, given.client_cert_auth),
             (self.trusted_ca_file, given.trusted_ca_file.is_some()),
             (self.crl_file, given.crl_file.is_some()),
             (self.allowed_common_names, !given.allowed_common_names.is_empty()),
             (self.allowed_hostnames, !given.allowed_hostnames.is_empty()),
         ];
-        let ignored: Vec<String> =
-            rules.iter().filter(|rule| rule.1).map(|(name, _)| format!("--{name}")).collect();
+        let ignored: Vec<String> = verifying_flags
+            .iter()
+            .filter(|(_, is_set)| *is_set)
+            .map(|(name, _)| format!("--{name}"))
+            .collect();
         if ignored.is_empty() {
             return None;
         }
@@ -231,7 +237,7 @@ impl Flags {
             "ignoring {} because of --{}: certificates of the other side are not verified, so any process can \
              connect; set --{} and --{} to verify them",
             ignored.join(" "),
-            self.auto,
+            self.auto_tls,
             self.cert_file,
             self.key_file
         ))
@@ -239,7 +245,7 @@ impl Flags {
 
     /// Checks that a client certificate comes with its key, and that allowed common names and host names are not both set.
     fn validate(&self, settings: &tls::Settings) -> Result<(), String> {
-        let Flags { client_cert_file, client_key_file, .. } = self;
+        let TlsFlagNames { client_cert_file, client_key_file, .. } = self;
         if settings.client_cert_file.is_some() != settings.client_key_file.is_some() {
             return Err(format!(
                 "--{client_cert_file} and --{client_key_file} must both be present or both absent"
@@ -255,7 +261,12 @@ impl Flags {
     }
 
     /// Warns, as etcd does, of certificates that have no effect at URLs without TLS.
-    fn warn(&self, urls: &[ListenUrl], settings: &tls::Settings, warnings: &mut Vec<String>) {
+    fn warn_of_unencrypted_urls(
+        &self,
+        urls: &[ListenUrl],
+        settings: &tls::Settings,
+        warnings: &mut Vec<String>,
+    ) {
         for url in urls.iter().filter(|url| !url.is_encrypted()) {
             if settings.has_certificate() {
                 warnings.push(format!(
@@ -284,32 +295,36 @@ impl Config {
     /// Checks the TLS flags against each other and the URLs.
     pub(super) fn validate_tls(&self) -> Result<(), ConfigFailure> {
         let Tls { client, peer, client_auto, peer_auto, self_signed_years } = &self.tls;
+        // Contradictory client flags are an error only if a URL uses them.
         if self.has_encrypted_clients() {
-            CLIENT.validate(client).map_err(ConfigFailure::Invalid)?;
+            CLIENT_FLAGS.validate(client).map_err(ConfigFailure::Invalid)?;
         }
-        PEER.validate(peer).map_err(ConfigFailure::Invalid)?;
+        PEER_FLAGS.validate(peer).map_err(ConfigFailure::Invalid)?;
         if *self_signed_years == 0 && (*client_auto || *peer_auto) {
-            let text = "selfSignedCertValidity is invalid,it should be greater than 0: set \
-                        --self-signed-cert-validity to a number of years";
-            return Err(ConfigFailure::Invalid(text.to_owned()));
+            let error = "selfSignedCertValidity is invalid,it should be greater than 0: set \
+                         --self-signed-cert-validity to a number of years";
+            return Err(ConfigFailure::Invalid(error.to_owned()));
         }
-        let has_client = client.has_certificate() || *client_auto;
-        let has_peer = peer.has_certificate() || *peer_auto;
-        let encrypted = |urls: &[ListenUrl]| urls.iter().find(|url| url.is_encrypted()).cloned();
-        let text = if !has_client
-            && let Some(url) = encrypted(&self.listen_client_urls)
-                .or_else(|| encrypted(&self.listen_client_http_urls))
+        let has_client_certificate = client.has_certificate() || *client_auto;
+        let has_peer_certificate = peer.has_certificate() || *peer_auto;
+        let first_tls_url =
+            |urls: &[ListenUrl]| urls.iter().find(|url| url.is_encrypted()).cloned();
+        let error = if !has_client_certificate
+            && let Some(url) = first_tls_url(&self.listen_client_urls)
+                .or_else(|| first_tls_url(&self.listen_client_http_urls))
         {
             format!(
                 "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with \
                  HTTPS scheme"
             )
-        } else if !has_client && let Some(url) = encrypted(&self.listen_metrics_urls) {
+        } else if !has_client_certificate
+            && let Some(url) = first_tls_url(&self.listen_metrics_urls)
+        {
             format!(
                 "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure \
                  url {url}"
             )
-        } else if !has_peer && let Some(url) = encrypted(&self.listen_peer_urls) {
+        } else if !has_peer_certificate && let Some(url) = first_tls_url(&self.listen_peer_urls) {
             format!(
                 "cannot listen on TLS for {url}: KeyFile and CertFile are not presented; set \
                  --peer-cert-file and --peer-key-file"
@@ -317,20 +332,20 @@ impl Config {
         } else {
             return Ok(());
         };
-        Err(ConfigFailure::Invalid(text))
+        Err(ConfigFailure::Invalid(error))
     }
 
     /// Warns of TLS flags without effect.
     pub(super) fn warn_of_tls(&self, warnings: &mut Vec<String>) {
         let Tls { client, peer, client_auto, peer_auto, .. } = &self.tls;
-        let clients = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
-        CLIENT.warn(&clients, client, warnings);
-        PEER.warn(&self.listen_peer_urls, peer, warnings);
-        for (purpose, settings, is_auto) in
+        let client_urls = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
+        CLIENT_FLAGS.warn_of_unencrypted_urls(&client_urls, client, warnings);
+        PEER_FLAGS.warn_of_unencrypted_urls(&self.listen_peer_urls, peer, warnings);
+        for (side, settings, is_auto) in
             [("client", client, client_auto), ("peer", peer, peer_auto)]
         {
             if *is_auto && settings.has_certificate() {
-                warnings.push(format!("ignoring {purpose} auto TLS since certs given"));
+                warnings.push(format!("ignoring {side} auto TLS since certs given"));
             }
         }
     }

@@ -5,11 +5,11 @@ use urd_base::values;
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;
 
-const ENABLE: &str = "enable-distributed-tracing";
-const ADDRESS: &str = "distributed-tracing-address";
-const SERVICE: &str = "distributed-tracing-service-name";
-const INSTANCE: &str = "distributed-tracing-instance-id";
-const RATE: &str = "distributed-tracing-sampling-rate";
+const ENABLE_FLAG: &str = "enable-distributed-tracing";
+const ADDRESS_FLAG: &str = "distributed-tracing-address";
+const SERVICE_NAME_FLAG: &str = "distributed-tracing-service-name";
+const INSTANCE_ID_FLAG: &str = "distributed-tracing-instance-id";
+const SAMPLING_RATE_FLAG: &str = "distributed-tracing-sampling-rate";
 
 /// The denominator of sampling rates.
 pub const MILLION: u32 = 1_000_000;
@@ -32,22 +32,23 @@ pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Options>, ConfigFailure> {
-    if !settings.read(ENABLE, values::boolean)? {
-        for name in [ADDRESS, SERVICE, INSTANCE, RATE] {
-            settings.warn_without(name, ENABLE, warnings);
+    if !settings.read(ENABLE_FLAG, values::boolean)? {
+        for name in [ADDRESS_FLAG, SERVICE_NAME_FLAG, INSTANCE_ID_FLAG, SAMPLING_RATE_FLAG] {
+            settings.warn_no_effect_without(name, ENABLE_FLAG, warnings);
         }
         return Ok(None);
     }
     // As in etcd, an invalid collector address does not prevent the start: it turns tracing off with a warning.
-    let collector = settings.read(ADDRESS, collector);
+    let collector = settings.read(ADDRESS_FLAG, parse_collector_address);
     let collector =
         collector.inspect_err(|error| warnings.push(format!("no traces are sent: {error}")));
     let Ok(collector) = collector else { return Ok(None) };
     Ok(Some(Options {
         collector,
-        service: settings.text(SERVICE).to_owned(),
-        instance: Some(settings.text(INSTANCE).to_owned()).filter(|id| !id.is_empty()),
-        rate: settings.read(RATE, |text| {
+        service: settings.text(SERVICE_NAME_FLAG).to_owned(),
+        instance: Some(settings.text(INSTANCE_ID_FLAG).to_owned()).filter(|id| !id.is_empty()),
+        // The rate is the number of traced calls per million.
+        rate: settings.read(SAMPLING_RATE_FLAG, |text| {
             let rate = u32::try_from(values::integer(text)?).ok().filter(|rate| *rate <= MILLION);
             rate.ok_or_else(|| format!("must be from 0 to {MILLION}"))
         })?,
@@ -55,7 +56,7 @@ pub(super) fn build(
 }
 
 /// Parses the collector's address: `host:port`, with or without `http://`.
-fn collector(text: &str) -> Result<String, String> {
+fn parse_collector_address(text: &str) -> Result<String, String> {
     let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     match port {
@@ -73,13 +74,13 @@ mod tests {
     #[test]
     fn a_collector_has_a_host_and_a_port() {
         for text in ["localhost:4317", "http://localhost:4317", "http://localhost:4317/"] {
-            assert_eq!(collector(text), Ok("localhost:4317".to_owned()), "{text}");
+            assert_eq!(parse_collector_address(text), Ok("localhost:4317".to_owned()), "{text}");
         }
-        assert_eq!(collector("[::1]:4317"), Ok("[::1]:4317".to_owned()));
+        assert_eq!(parse_collector_address("[::1]:4317"), Ok("[::1]:4317".to_owned()));
         for text in
             ["", "localhost", "localhost:0", "localhost:x", "https://localhost:4317", "a:1/b"]
         {
-            assert!(collector(text).is_err(), "{text}");
+            assert!(parse_collector_address(text).is_err(), "{text}");
         }
     }
 }

@@ -17,12 +17,14 @@ pub struct Unattended {
     pub requires_empty_archive: bool,
 }
 
+/// Reads the flags with which a supervisor, such as Kubernetes, recovers members without an operator.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Unattended, ConfigFailure> {
     Ok(Unattended {
         resets_when_removed: resets_when_removed(settings, warnings)?,
+        // The file may name the member that forces a new cluster.
         survivor_file: settings.path("survivor-file"),
         requires_empty_archive: requires_empty_archive(settings)?,
     })
@@ -34,9 +36,9 @@ fn resets_when_removed(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<bool, ConfigFailure> {
-    let rejoins = settings.read("auto-rejoin", values::boolean)?;
+    let has_auto_rejoin = settings.read("auto-rejoin", values::boolean)?;
     let resets = settings.read("reset-when-removed", |text| match values::boolean(text)? {
-        true if !rejoins => {
+        true if !has_auto_rejoin => {
             Err("it needs --auto-rejoin, so that the empty member begins no cluster".to_owned())
         }
         resets => Ok(resets),

@@ -31,6 +31,7 @@ impl Config {
         &self,
         are_same: impl FnOnce(&[Url], &[Url]) -> Result<bool, String>,
     ) -> Result<(), ConfigFailure> {
+        // Errors of the discovery flags and of `--initial-cluster` were kept until now: a member with data does not need them.
         if let Some(error) = &self.first_start_error {
             return invalid(error);
         }
@@ -38,7 +39,7 @@ impl Config {
         if let Some(reason) = &cluster.malformed {
             return invalid(format!("error setting up initial cluster: {reason}"));
         }
-        let Some(listed) = cluster.members.get(&self.name) else {
+        let Some(listed_urls) = cluster.members.get(&self.name) else {
             return invalid(format!(
                 "couldn't find local name {:?} in the initial cluster configuration; --name must be one \
                  of the names in --initial-cluster={cluster}",
@@ -47,14 +48,14 @@ impl Config {
         };
         // Compare peer URLs only for a new cluster: an existing one knows a joining member by the URLs it was added with.
         if self.initial_cluster_state == ClusterState::New {
-            let (is_same, reason) = match are_same(listed, &self.initial_advertise_peer_urls) {
+            let (is_same, reason) = match are_same(listed_urls, &self.initial_advertise_peer_urls) {
                 Ok(is_same) => (is_same, String::new()),
                 Err(reason) => (false, format!(" ({reason})")),
             };
             if !is_same {
                 return invalid(format!(
                     "{}{reason}; both flags must have the same URLs for this member",
-                    self.difference(listed)
+                    self.describe_peer_url_mismatch(listed_urls)
                 ));
             }
         }
@@ -67,38 +68,39 @@ impl Config {
     }
 
     /// Describes the difference between this member's URLs in `--initial-cluster` and those that it advertises.
-    fn difference(&self, listed: &[Url]) -> String {
+    fn describe_peer_url_mismatch(&self, listed_urls: &[Url]) -> String {
         let advertised = &self.initial_advertise_peer_urls;
-        let missing = missing(listed, advertised);
+        let missing = urls_not_in(listed_urls, advertised);
         if !missing.is_empty() {
             return format!(
                 "--initial-cluster has {} but missing from --initial-advertise-peer-urls={}",
-                named(&self.name, &missing),
-                joined(advertised)
+                as_initial_cluster(&self.name, &missing),
+                comma_separated(advertised)
             );
         }
         format!(
             "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
-            joined(&self::missing(advertised, listed)),
+            comma_separated(&urls_not_in(advertised, listed_urls)),
             self.initial_cluster
         )
     }
 
+    /// Checks that no two listeners have the same address, and that each advertised URL has a host.
     fn validate_urls(&self) -> Result<(), ConfigFailure> {
-        self.validate_addresses()?;
-        if let Some(url) = hostless(&self.initial_advertise_peer_urls) {
+        self.validate_listen_addresses()?;
+        if let Some(url) = first_without_host(&self.initial_advertise_peer_urls) {
             return invalid(format!(
                 "--initial-advertise-peer-urls {:?} must be \"host:port\" \
                  (unexpected empty host ({url}))",
-                joined(&self.initial_advertise_peer_urls)
+                comma_separated(&self.initial_advertise_peer_urls)
             ));
         }
-        if let Some(url) = hostless(&self.advertise_client_urls) {
+        if let Some(url) = first_without_host(&self.advertise_client_urls) {
             return invalid(format!(
                 "--advertise-client-urls {:?} must be in the format \"host:port\", \
                  \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" \
                  (unexpected empty host ({url}))",
-                joined(&self.advertise_client_urls)
+                comma_separated(&self.advertise_client_urls)
             ));
         }
         Ok(())
@@ -107,7 +109,7 @@ impl Config {
     /// Checks that no two listeners have the same address. Client URLs may have one address with and without TLS.
     ///
     /// Without this check, the error would be that another process uses the address.
-    fn validate_addresses(&self) -> Result<(), ConfigFailure> {
+    fn validate_listen_addresses(&self) -> Result<(), ConfigFailure> {
         let flags = [
             ("listen-client-urls", &self.listen_client_urls),
             ("listen-client-http-urls", &self.listen_client_http_urls),
@@ -115,43 +117,45 @@ impl Config {
             ("listen-peer-urls", &self.listen_peer_urls),
         ];
         let mut seen: Vec<(&str, &ListenUrl)> = Vec::new();
-        for (name, url) in
-            flags.iter().flat_map(|(name, urls)| urls.iter().map(move |url| (*name, url)))
+        for (flag, url) in
+            flags.iter().flat_map(|(flag, urls)| urls.iter().map(move |url| (*flag, url)))
         {
-            let overlaps = |(other_name, other): &&(&str, &ListenUrl)| {
-                let is_shared = name.starts_with("listen-client") && name == *other_name;
-                overlap(url.address(), other.address()) && !(is_shared && url.is_twin(other))
+            let conflicts = |(other_flag, other): &&(&str, &ListenUrl)| {
+                let is_same_client_flag = flag.starts_with("listen-client") && flag == *other_flag;
+                // Twins have the same address, and only one of them uses TLS. A single socket serves both.
+                addresses_conflict(url.address(), other.address())
+                    && !(is_same_client_flag && url.is_twin(other))
             };
-            if let Some((other_name, other)) = seen.iter().find(overlaps) {
+            if let Some((other_flag, other)) = seen.iter().find(conflicts) {
                 return invalid(format!(
-                    "--{other_name} has {other}, and --{name} has {url}, which is the same address: \
+                    "--{other_flag} has {other}, and --{flag} has {url}, which is the same address: \
                      change the port of one of them, or remove one"
                 ));
             }
-            seen.push((name, url));
+            seen.push((flag, url));
         }
         Ok(())
     }
 
     /// Checks the heartbeat interval and the election timeout, with etcd's bounds and error texts.
     fn validate_timing(&self) -> Result<(), ConfigFailure> {
-        let heartbeat = self.heartbeat_interval.as_millis();
-        let election = self.election_timeout.as_millis();
-        if heartbeat == 0 {
+        let heartbeat_ms = self.heartbeat_interval.as_millis();
+        let election_ms = self.election_timeout.as_millis();
+        if heartbeat_ms == 0 {
             return invalid("--heartbeat-interval must be >0 (set to 0ms)");
         }
-        if election == 0 {
+        if election_ms == 0 {
             return invalid("--election-timeout must be >0 (set to 0ms)");
         }
-        if 5 * heartbeat > election {
+        if 5 * heartbeat_ms > election_ms {
             return invalid(format!(
-                "--election-timeout[{election}ms] should be at least as 5 times as \
-                 --heartbeat-interval[{heartbeat}ms]"
+                "--election-timeout[{election_ms}ms] should be at least as 5 times as \
+                 --heartbeat-interval[{heartbeat_ms}ms]"
             ));
         }
-        if election > ELECTION_TIMEOUT_MS_MAX {
+        if election_ms > ELECTION_TIMEOUT_MS_MAX {
             return invalid(format!(
-                "--election-timeout[{election}ms] is too long, and should be set less than \
+                "--election-timeout[{election_ms}ms] is too long, and should be set less than \
                  {ELECTION_TIMEOUT_MS_MAX}ms"
             ));
         }
@@ -173,8 +177,8 @@ impl Config {
                  in the log several times"
             ));
         }
-        let data_dir = super::archive::Destination::Directory(self.data_dir.clone());
-        if self.archive.as_ref().is_some_and(|archive| archive.place == data_dir) {
+        let archive_in_data_dir = super::archive::Destination::Directory(self.data_dir.clone());
+        if self.archive.as_ref().is_some_and(|archive| archive.place == archive_in_data_dir) {
             return invalid(
                 "--archive-dir must not be --data-dir: use a directory on another disk",
             );
@@ -196,26 +200,27 @@ fn invalid(reason: impl Into<String>) -> Result<(), ConfigFailure> {
 }
 
 /// Whether two sockets cannot listen on these addresses at the same time.
-fn overlap(one: &ListenAddress, other: &ListenAddress) -> bool {
+fn addresses_conflict(one: &ListenAddress, other: &ListenAddress) -> bool {
     let (ListenAddress::Tcp(one), ListenAddress::Tcp(other)) = (one, other) else {
         return one == other;
     };
     let one_ip = one.ip();
     let other_ip = other.ip();
-    let is_any = one_ip.is_unspecified() || other_ip.is_unspecified();
-    let meets = one_ip == other_ip || is_any && one_ip.is_ipv4() == other_ip.is_ipv4();
+    let has_wildcard = one_ip.is_unspecified() || other_ip.is_unspecified();
+    let ips_overlap = one_ip == other_ip || has_wildcard && one_ip.is_ipv4() == other_ip.is_ipv4();
     // Port 0 never conflicts, because the kernel chooses a free port.
-    one.port() == other.port() && one.port() != 0 && meets
+    one.port() == other.port() && one.port() != 0 && ips_overlap
 }
 
-fn hostless(urls: &[Url]) -> Option<&Url> {
+fn first_without_host(urls: &[Url]) -> Option<&Url> {
     urls.iter().find(|url| url.host().is_empty())
 }
 
-/// Returns the URLs that are not in `from`.
-fn missing(urls: &[Url], from: &[Url]) -> Vec<Url> {
-    let has = |url: &Url| from.iter().any(|other| other.normalized() == url.normalized());
-    urls.iter().filter(|url| !has(url)).cloned().collect()
+/// Returns those of `urls` that have no equivalent in `others`.
+fn urls_not_in(urls: &[Url], others: &[Url]) -> Vec<Url> {
+    let is_in_others =
+        |url: &Url| others.iter().any(|other| other.normalized() == url.normalized());
+    urls.iter().filter(|url| !is_in_others(url)).cloned().collect()
 }
 
 fn has_duplicate_url(cluster: &InitialCluster) -> bool {
@@ -223,10 +228,11 @@ fn has_duplicate_url(cluster: &InitialCluster) -> bool {
     cluster.members.values().flatten().any(|url| !seen.insert(url))
 }
 
-fn joined(urls: &[Url]) -> String {
+fn comma_separated(urls: &[Url]) -> String {
     texts(urls).join(",")
 }
 
-fn named(name: &str, urls: &[Url]) -> String {
+/// Formats a member's URLs as in `--initial-cluster`: `name=url,name=url`.
+fn as_initial_cluster(name: &str, urls: &[Url]) -> String {
     urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
 }

@@ -39,7 +39,7 @@ pub(super) struct YamlEntry {
 pub(super) struct Document {
     pub(super) root: YamlNode,
     /// Line of the second document, if there is one.
-    pub(super) next: Option<usize>,
+    pub(super) second_document_line: Option<usize>,
 }
 
 /// Invalid YAML, or an unsupported feature.
@@ -51,16 +51,17 @@ pub(super) struct MalformedYaml {
 
 /// Parses the first YAML document in `text`. Its root is `Null` if there is no document.
 pub(super) fn parse(text: &str) -> Result<Document, MalformedYaml> {
-    let mut tree = Tree { events: Parser::new_from_str(text), anchors: BTreeMap::new(), nodes: 0 };
+    let mut parser =
+        TreeParser { events: Parser::new_from_str(text), anchors: BTreeMap::new(), node_count: 0 };
     let root = loop {
-        match tree.next()? {
+        match parser.next_event()? {
             (Event::StreamStart | Event::DocumentStart(..), _) => {}
             (Event::StreamEnd, _) => break YamlNode { line: 1, value: YamlValue::Null },
-            (event, span) => break tree.node(event, span)?,
+            (event, span) => break parser.parse_node(event, span)?,
         }
     };
-    let next = loop {
-        match tree.next() {
+    let second_document_line = loop {
+        match parser.next_event() {
             Ok((Event::DocumentEnd, _)) => {}
             Ok((Event::StreamEnd, _)) => break None,
             Ok((_, span)) => break Some(span.start.line()),
@@ -68,19 +69,20 @@ pub(super) fn parse(text: &str) -> Result<Document, MalformedYaml> {
             Err(malformed) => break Some(malformed.line),
         }
     };
-    Ok(Document { root, next })
+    Ok(Document { root, second_document_line })
 }
 
-struct Tree<'a> {
+struct TreeParser<'a> {
     events: Parser<'a, StrInput<'a>>,
     /// By the id of the anchor: its node, and the number of nodes in it.
     anchors: BTreeMap<usize, (YamlNode, usize)>,
     /// The number of nodes parsed so far. An alias counts with all nodes of its anchor.
-    nodes: usize,
+    node_count: usize,
 }
 
-impl<'a> Tree<'a> {
-    fn next(&mut self) -> Result<(Event<'a>, Span), MalformedYaml> {
+impl<'a> TreeParser<'a> {
+    /// The YAML parser's next event and its position. After the end of the text it is always `StreamEnd`.
+    fn next_event(&mut self) -> Result<(Event<'a>, Span), MalformedYaml> {
         match self.events.next() {
             Some(Ok(next)) => Ok(next),
             Some(Err(error)) => Err(malformed(error.marker().line(), error.info())),
@@ -89,70 +91,75 @@ impl<'a> Tree<'a> {
     }
 
     /// Parses the node that begins with `event`. The parser limits the depth of the recursion.
-    fn node(&mut self, event: Event<'a>, span: Span) -> Result<YamlNode, MalformedYaml> {
+    fn parse_node(&mut self, event: Event<'a>, span: Span) -> Result<YamlNode, MalformedYaml> {
         let line = span.start.line();
-        let begin = self.nodes;
-        self.count(line, 1)?;
-        if let Some(tag) = event.tag().filter(|tag| !is_plain_type(tag)) {
+        let node_count_before = self.node_count;
+        self.count_nodes(line, 1)?;
+        if let Some(tag) = event.tag().filter(|tag| !is_standard_tag(tag)) {
             return Err(malformed(line, format!("the tag {} is not supported", tag.original())));
         }
         let anchor = event.anchor_id();
         let value = match event {
-            Event::Scalar(text, style, _, tag) => scalar(text.into_owned(), style, tag.as_deref()),
-            Event::SequenceStart(..) => YamlValue::List(self.list()?),
-            Event::MappingStart(..) => YamlValue::Map(self.map()?),
-            Event::Alias(id) => return self.alias(id, line),
+            Event::Scalar(text, style, _, tag) => {
+                scalar_value(text.into_owned(), style, tag.as_deref())
+            }
+            Event::SequenceStart(..) => YamlValue::List(self.parse_list()?),
+            Event::MappingStart(..) => YamlValue::Map(self.parse_map()?),
+            Event::Alias(id) => return self.resolve_alias(id, line),
             _ => return Err(malformed(line, "a value is missing".to_owned())),
         };
         let node = YamlNode { line, value };
         if let Some(anchor) = anchor {
-            self.anchors.insert(anchor, (node.clone(), self.nodes - begin));
+            // Keep the node for later aliases, with its number of nodes: each alias counts them against the limit again.
+            self.anchors.insert(anchor, (node.clone(), self.node_count - node_count_before));
         }
         Ok(node)
     }
 
-    /// Counts `nodes` more nodes, and fails beyond the limit. Without it, a few nested aliases could use gigabytes of memory.
-    fn count(&mut self, line: usize, nodes: usize) -> Result<(), MalformedYaml> {
-        self.nodes += nodes;
-        if self.nodes > NODES_MAX {
+    /// Adds to the number of parsed nodes, and fails beyond a limit. Without it, a few nested aliases could use gigabytes of
+    /// memory.
+    fn count_nodes(&mut self, line: usize, added_nodes: usize) -> Result<(), MalformedYaml> {
+        self.node_count += added_nodes;
+        if self.node_count > NODES_MAX {
             return Err(malformed(line, format!("there are more than {NODES_MAX} values")));
         }
         Ok(())
     }
 
-    /// A copy of the node that has the anchor `id`. An anchor is stored only when its node is complete.
-    fn alias(&mut self, id: usize, line: usize) -> Result<YamlNode, MalformedYaml> {
-        let Some((node, nodes)) = self.anchors.get(&id).cloned() else {
+    /// A copy of the node that has the anchor `anchor_id`. An anchor is stored only when its node is complete.
+    fn resolve_alias(&mut self, anchor_id: usize, line: usize) -> Result<YamlNode, MalformedYaml> {
+        let Some((node, nodes_in_anchor)) = self.anchors.get(&anchor_id).cloned() else {
             return Err(malformed(line, "an alias must not be inside its own anchor".to_owned()));
         };
-        self.count(line, nodes)?;
+        self.count_nodes(line, nodes_in_anchor)?;
         Ok(node)
     }
 
-    fn list(&mut self) -> Result<Vec<YamlNode>, MalformedYaml> {
+    /// Parses the items of a YAML list up to its end.
+    fn parse_list(&mut self) -> Result<Vec<YamlNode>, MalformedYaml> {
         let mut items = Vec::new();
         loop {
-            match self.next()? {
+            match self.next_event()? {
                 (Event::SequenceEnd, _) => return Ok(items),
-                (event, span) => items.push(self.node(event, span)?),
+                (event, span) => items.push(self.parse_node(event, span)?),
             }
         }
     }
 
     /// Parses the entries of a YAML map up to its end, and resolves the merge key `<<`.
-    fn map(&mut self) -> Result<Vec<YamlEntry>, MalformedYaml> {
+    fn parse_map(&mut self) -> Result<Vec<YamlEntry>, MalformedYaml> {
         let mut entries = Vec::new();
         let mut merged = Vec::new();
         loop {
-            let (event, span) = self.next()?;
+            let (event, span) = self.next_event()?;
             if event == Event::MappingEnd {
                 break;
             }
-            let key = self.node(event, span)?;
-            let (event, span) = self.next()?;
-            let node = self.node(event, span)?;
+            let key = self.parse_node(event, span)?;
+            let (event, span) = self.next_event()?;
+            let node = self.parse_node(event, span)?;
             match key.value {
-                YamlValue::Scalar(key) if key == "<<" => merge(node, &mut merged)?,
+                YamlValue::Scalar(key) if key == "<<" => merge_maps(node, &mut merged)?,
                 YamlValue::Scalar(text) => {
                     entries.push(YamlEntry { key: text, line: key.line, node })
                 }
@@ -168,25 +175,25 @@ impl<'a> Tree<'a> {
 }
 
 /// Merges the maps of `<<: *one` or `<<: [*one, *other]`. The first map with a key takes precedence.
-fn merge(node: YamlNode, merged: &mut Vec<YamlEntry>) -> Result<(), MalformedYaml> {
+fn merge_maps(node: YamlNode, merged: &mut Vec<YamlEntry>) -> Result<(), MalformedYaml> {
     match node.value {
         YamlValue::Map(entries) => {
             for entry in entries {
-                if merged.iter().all(|known| known.key != entry.key) {
+                if merged.iter().all(|earlier| earlier.key != entry.key) {
                     merged.push(entry);
                 }
             }
             Ok(())
         }
-        YamlValue::List(nodes) => nodes.into_iter().try_for_each(|node| merge(node, merged)),
+        YamlValue::List(nodes) => nodes.into_iter().try_for_each(|node| merge_maps(node, merged)),
         _ => Err(malformed(node.line, "only maps can be merged with <<".to_owned())),
     }
 }
 
 /// The value of a YAML scalar: null if it is spelled so without quotes or a tag, and else its text. The flag decides its type.
-fn scalar(text: String, style: ScalarStyle, tag: Option<&Tag>) -> YamlValue {
-    let plain = style == ScalarStyle::Plain && tag.is_none();
-    if plain && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL") {
+fn scalar_value(text: String, style: ScalarStyle, tag: Option<&Tag>) -> YamlValue {
+    let is_plain = style == ScalarStyle::Plain && tag.is_none();
+    if is_plain && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL") {
         return YamlValue::Null;
     }
     // Trim the final line breaks of a block scalar: they are layout, not part of the value.
@@ -196,7 +203,7 @@ fn scalar(text: String, style: ScalarStyle, tag: Option<&Tag>) -> YamlValue {
 }
 
 /// Whether a tag is one of YAML's standard types.
-fn is_plain_type(tag: &Tag) -> bool {
+fn is_standard_tag(tag: &Tag) -> bool {
     tag.is_yaml_core_schema() || tag.original() == "!"
 }
 

@@ -11,8 +11,8 @@ use urd_wal::disk::make_directory;
 
 use super::error::{FileError, SystemError};
 
-/// A self-signed certificate for `hosts`, and its key, in `directory`. The first start that needs one makes it, valid for
-/// `years`, and a later start replaces an expired one. `purpose` is only for the log.
+/// Loads this server's self-signed certificate for `hosts`, and its key, from `directory`. Generates them, valid for `years`, if
+/// they are missing or expired. `purpose`, such as "client", is only for the log.
 pub fn own_certificate(
     directory: &Path,
     purpose: &str,
@@ -41,14 +41,15 @@ pub fn own_certificate(
             loaded => return Ok(loaded?),
         }
     }
-    let made = self_signed(hosts, years).map_err(|error| tls::Error::Setup(error.to_string()))?;
+    let generated =
+        self_signed(hosts, years).map_err(|error| tls::Error::Setup(error.to_string()))?;
     make_directory(directory)
         .map_err(|source| FileError::new("create the directory", directory, source))?;
     let write = |path: &Path, text: &str| {
         write_private(path, text).map_err(|source| FileError::new("write", path, source))
     };
-    write(&key, &made.key)?;
-    write(&certificate, &made.certificate)?;
+    write(&key, &generated.key)?;
+    write(&certificate, &generated.certificate)?;
     tracing::warn!(purpose, ?certificate, years, "automatically generate certificates");
     Ok(TlsIdentity::load(&settings)?)
 }

@@ -15,28 +15,33 @@ use super::resources::BYTES_PER_SHARD;
 #[error("{0}")]
 pub struct CpuError(String);
 
-/// The CPU of each shard, starting with the log shard. By default each allowed CPU gets a shard; there are fewer shards if the
-/// cgroup's limits are too low. `--shards` overrides the number of shards, and `--cpus` the CPUs.
+/// The CPU of each shard, a thread pinned to one CPU. The first is the log shard, which runs raft. By default each allowed CPU
+/// gets a shard; there are fewer shards if the cgroup's limits are too low. `--shards` overrides the number of shards, and
+/// `--cpus` the CPUs.
 pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
-    let allowed = allowed()?;
-    let places: Vec<_> = config.listen_client_urls.iter().map(ListenUrl::address).collect();
+    let allowed = allowed_cpus()?;
+    let client_addresses: Vec<_> =
+        config.listen_client_urls.iter().map(ListenUrl::address).collect();
     // Members on one host start at different CPUs: by the order of their peer ports, or else by a hash.
-    let first = config.index_on_host().map_or_else(|| hash(&(&config.name, places)), |n| n as u64);
-    let Some(chosen) = &config.cpus else {
-        let limited = || within_memory(quota()?, memory_limit::of(config.memory_limit));
-        return Ok(assign(config.shards.or_else(limited), &allowed, first));
+    let first_cpu_index = config
+        .index_on_host()
+        .map_or_else(|| stable_hash(&(&config.name, client_addresses)), |index| index as u64);
+    let Some(chosen_cpus) = &config.cpus else {
+        let default_shard_count =
+            || shards_within_memory(usable_cpu_count()?, memory_limit::of(config.memory_limit));
+        return Ok(assign(config.shards.or_else(default_shard_count), &allowed, first_cpu_index));
     };
-    if let Some(other) = chosen.iter().find(|cpu| !allowed.contains(cpu)) {
+    if let Some(forbidden) = chosen_cpus.iter().find(|cpu| !allowed.contains(cpu)) {
         return Err(CpuError(format!(
-            "--cpus names CPU {other}, but this process may use only {allowed:?}"
+            "--cpus names CPU {forbidden}, but this process may use only {allowed:?}"
         )));
     }
-    Ok(assign(config.shards, chosen, first))
+    Ok(assign(config.shards, chosen_cpus, first_cpu_index))
 }
 
 /// Chooses the CPU of a server with one shard. Servers with different `salt` tend to get different CPUs.
 pub fn one(salt: &impl Hash) -> Result<usize, CpuError> {
-    let cpus = assign(NonZeroUsize::new(1), &allowed()?, hash(salt));
+    let cpus = assign(NonZeroUsize::new(1), &allowed_cpus()?, stable_hash(salt));
     cpus.first().copied().ok_or_else(none)
 }
 
@@ -46,35 +51,35 @@ pub fn none() -> CpuError {
 
 /// How many CPUs the affinity mask and the cgroups' quotas (`cpu.max`, `cpu.cfs_quota_us`) let this process keep busy: rounded
 /// down, but at least one. `None` if unknown.
-fn quota() -> Option<NonZeroUsize> {
+fn usable_cpu_count() -> Option<NonZeroUsize> {
     std::thread::available_parallelism().ok()
 }
 
 /// Reduces `shards` until they need at most a third of `memory` bytes, but not below one. The rest stays for data and requests.
 /// Never returns `None`.
-fn within_memory(shards: NonZeroUsize, memory: u64) -> Option<NonZeroUsize> {
+fn shards_within_memory(shards: NonZeroUsize, memory: u64) -> Option<NonZeroUsize> {
     let fitting = memory / (3 * BYTES_PER_SHARD);
     NonZeroUsize::new(usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, shards.get()))
 }
 
-/// Assigns `cpus` to the shards round robin, from index `first` on. Servers on one machine differ in `first`, so that their log
-/// shards, which are the busiest, get different CPUs.
-fn assign(shards: Option<NonZeroUsize>, cpus: &[usize], first: u64) -> Vec<usize> {
-    let count = shards.map_or(cpus.len(), NonZeroUsize::get);
-    let first = first % (cpus.len().max(1) as u64);
-    let first = usize::try_from(first).expect("invariant: below a usize");
-    cpus.iter().copied().cycle().skip(first).take(count).collect()
+/// Assigns `cpus` to the shards round robin; without `shards`, each CPU gets one. Servers on one machine differ in
+/// `first_cpu_index`, so that their first shards, which run raft and are the busiest, get different CPUs.
+fn assign(shards: Option<NonZeroUsize>, cpus: &[usize], first_cpu_index: u64) -> Vec<usize> {
+    let shard_count = shards.map_or(cpus.len(), NonZeroUsize::get);
+    let first_cpu_index = first_cpu_index % (cpus.len().max(1) as u64);
+    let first_cpu_index = usize::try_from(first_cpu_index).expect("invariant: below a usize");
+    cpus.iter().copied().cycle().skip(first_cpu_index).take(shard_count).collect()
 }
 
 /// The CPUs that this thread may use, ascending.
-fn allowed() -> Result<Vec<usize>, CpuError> {
-    let set =
+fn allowed_cpus() -> Result<Vec<usize>, CpuError> {
+    let affinity =
         sched_getaffinity(None).map_err(|error| CpuError(format!("find out the CPUs: {error}")))?;
-    Ok((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())
+    Ok((0..CpuSet::MAX_CPU).filter(|cpu| affinity.is_set(*cpu)).collect())
 }
 
 /// An FNV-1a hash for choosing CPUs. Unlike the standard library's hasher, it gives the same result at every start.
-fn hash(value: &impl Hash) -> u64 {
+fn stable_hash(value: &impl Hash) -> u64 {
     let hash = FnvBuildHasher::default().hash_one(value);
     // Fold the high bits into the low bits: the low bits choose the CPU, and FNV distributes them badly.
     hash ^ (hash >> 32)
@@ -95,7 +100,7 @@ mod tests {
     fn a_small_container_on_a_large_machine_has_few_shards() {
         let shards = |cpus, mebibytes: Option<u64>| {
             let cpus = NonZeroUsize::new(cpus).unwrap();
-            within_memory(cpus, mebibytes.map_or(u64::MAX, |count| count << 20))
+            shards_within_memory(cpus, mebibytes.map_or(u64::MAX, |count| count << 20))
                 .map(NonZeroUsize::get)
         };
         assert_eq!(shards(64, None), Some(64));
@@ -106,7 +111,7 @@ mod tests {
 
     #[test]
     fn log_shards_of_several_servers_use_different_cpus() {
-        let first = |server: u32| assign(None, &[0, 1], hash(&format!("infra{server}")))[0];
+        let first = |server: u32| assign(None, &[0, 1], stable_hash(&format!("infra{server}")))[0];
         let on_first = (0..64).filter(|server| first(*server) == 0).count();
         assert!((16..=48).contains(&on_first), "{on_first} of 64 on one of two CPUs");
     }

@@ -45,10 +45,10 @@ impl FileError {
     pub fn new(context: &'static str, path: &Path, source: io::Error) -> Self {
         if matches!(source.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory)
         // Look for a file where a directory should be: at `path` itself, or at its nearest parent that exists.
-        && let Some(other) = path.ancestors().find(|part| fs::symlink_metadata(part).is_ok())
-        && !other.is_dir()
+        && let Some(existing) = path.ancestors().find(|ancestor| fs::symlink_metadata(ancestor).is_ok())
+        && !existing.is_dir()
         {
-            return Self::NotADirectory(other.to_owned());
+            return Self::NotADirectory(existing.to_owned());
         }
         Self::Io { context, path: path.to_owned(), source }
     }

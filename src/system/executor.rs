@@ -10,9 +10,9 @@ use urd_runtime::{self as runtime, Executor};
 use super::error::SystemError;
 
 /// The number in the name of the next executor's thread.
-static NUMBER: AtomicUsize = AtomicUsize::new(1);
+static NEXT_THREAD_NUMBER: AtomicUsize = AtomicUsize::new(1);
 
-/// Starts an executor on a new thread, which runs `body`.
+/// Starts a thread that is pinned to `cpu` and runs `body` on a new async executor. Returns once the executor exists.
 ///
 /// # Errors
 /// The system refuses the thread or its executor.
@@ -21,24 +21,24 @@ where
     F: FnOnce() -> T + Send + 'static,
     T: Future<Output = ()> + 'static,
 {
-    let failed =
+    let start_error =
         |error: io::Error| SystemError::Executor { what: format!("start {name}: {error}") };
-    let (failure, reported) = mpsc::channel();
-    let run = move || {
+    let (error_sender, error_receiver) = mpsc::channel();
+    let thread_main = move || {
         if let Err(error) = runtime::set_affinity(&[cpu]) {
             tracing::warn!(%error, cpu, "cannot bind a shard to its CPU");
         }
         let executor = match Executor::new() {
             Ok(executor) => executor,
-            Err(error) => return drop(failure.send(error)),
+            Err(error) => return drop(error_sender.send(error)),
         };
-        drop(failure);
+        drop(error_sender);
         executor.run(async move { runtime::spawn_local(body()).await });
     };
-    let thread_name = format!("{name}-{}", NUMBER.fetch_add(1, Ordering::Relaxed));
-    let thread = urd_base::thread::spawn(&thread_name, run).map_err(failed)?;
+    let thread_name = format!("{name}-{}", NEXT_THREAD_NUMBER.fetch_add(1, Ordering::Relaxed));
+    let thread = urd_base::thread::spawn(&thread_name, thread_main).map_err(start_error)?;
     // The channel closes without a message once the executor exists.
-    reported.recv().map_or(Ok(thread), |error| Err(failed(error)))
+    error_receiver.recv().map_or(Ok(thread), |error| Err(start_error(error)))
 }
 
 /// Waits for the end of an executor's thread.

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 /// The smallest of `--memory-limit`, the limits of the cgroups, and what the machine has, in bytes.
 pub fn of(given: Option<u64>) -> u64 {
-    let limits = [given, of_this_process(), of_this_machine()];
+    let limits = [given, of_this_process(), machine_memory_bytes()];
     limits.into_iter().flatten().min().unwrap_or(u64::MAX)
 }
 
-fn of_this_machine() -> Option<u64> {
+fn machine_memory_bytes() -> Option<u64> {
     let info = fs::read_to_string("/proc/meminfo").ok()?;
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;
@@ -19,17 +19,20 @@ fn of_this_machine() -> Option<u64> {
 /// The smallest limit of this process's cgroups and of those above them, in bytes. `None` if there is none.
 pub fn of_this_process() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    smallest(&groups, |file| fs::read_to_string(file).ok())
+    smallest_cgroup_limit(&groups, |file| fs::read_to_string(file).ok())
 }
 
-/// The smallest memory limit of the cgroups in `groups` and their ancestors. `groups` is the text of a `/proc/PID/cgroup`: lines
-/// of a number, the controllers (none in version 2) and the cgroup's path.
-fn smallest(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+/// The smallest memory limit of `cgroups` and their ancestors, in bytes. `cgroups` is the text of a `/proc/PID/cgroup`: lines of
+/// a number, the controllers (none in version 2) and the cgroup's path.
+fn smallest_cgroup_limit(
+    cgroups: &str,
+    read_file: impl Fn(&Path) -> Option<String>,
+) -> Option<u64> {
     let mut files: Vec<PathBuf> = Vec::new();
-    for line in groups.lines() {
+    for line in cgroups.lines() {
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
-        let (root, names): (_, &[_]) = if controllers.is_empty() {
+        let (root, limit_files): (_, &[_]) = if controllers.is_empty() {
             // `memory.high` counts as a limit, because above it the kernel throttles a process until it hardly runs.
             ("/sys/fs/cgroup", &["memory.max", "memory.high"])
         } else if controllers.split(',').any(|controller| controller == "memory") {
@@ -39,13 +42,13 @@ fn smallest(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64>
         };
         // Try the cgroup and all its ancestors. In a container, `path` may exist only on the host: the container's own cgroup is
         // mounted as the root.
-        let above = Path::new(path.trim_start_matches('/')).ancestors();
-        for group in above {
-            files.extend(names.iter().map(|name| Path::new(root).join(group).join(name)));
+        let cgroup_and_ancestors = Path::new(path.trim_start_matches('/')).ancestors();
+        for cgroup in cgroup_and_ancestors {
+            files.extend(limit_files.iter().map(|name| Path::new(root).join(cgroup).join(name)));
         }
     }
     // The limit file of an unlimited cgroup contains either `max`, which does not parse and is skipped, or a huge number.
-    files.iter().filter_map(|file| read(file)?.trim().parse().ok()).min()
+    files.iter().filter_map(|file| read_file(file)?.trim().parse().ok()).min()
 }
 
 #[cfg(test)]
@@ -61,7 +64,7 @@ mod tests {
     #[test]
     fn the_smallest_limit_of_all_groups_counts() {
         let limit = |groups: &str, files: &[(&str, &str)]| {
-            smallest(groups, |file| {
+            smallest_cgroup_limit(groups, |file| {
                 let found = files.iter().find(|(name, _)| Path::new(name) == file);
                 found.map(|(_, text)| format!("{text}\n"))
             })

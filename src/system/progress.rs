@@ -7,46 +7,53 @@ use std::time::{Duration, Instant};
 pub struct ShardProgress {
     start: Instant,
     /// When each shard last ran, in milliseconds since `start`.
-    shards: Vec<AtomicU64>,
+    shard_last_run_ms: Vec<AtomicU64>,
     /// When the oldest incomplete write to the log began, in milliseconds since `start`; [`u64::MAX`] if there is none.
-    write: AtomicU64,
+    pending_write_begin_ms: AtomicU64,
 }
 
 impl ShardProgress {
     /// Starts as if each shard had just run, with no log write pending.
     pub fn new(shards: usize) -> Self {
-        let shards = (0..shards).map(|_| AtomicU64::new(0)).collect();
-        Self { start: Instant::now(), shards, write: AtomicU64::new(u64::MAX) }
+        let shard_last_run_ms = (0..shards).map(|_| AtomicU64::new(0)).collect();
+        Self {
+            start: Instant::now(),
+            shard_last_run_ms,
+            pending_write_begin_ms: AtomicU64::new(u64::MAX),
+        }
     }
 
-    /// Records that a shard was running at `now`.
+    /// Records that the thread of `shard` was running at `now`. The watchdog is pinged only while all shards keep running.
     pub fn record_shard(&self, shard: usize, now: Instant) {
-        if let Some(time) = self.shards.get(shard) {
-            time.store(self.milliseconds(now), Ordering::Relaxed);
+        if let Some(time) = self.shard_last_run_ms.get(shard) {
+            time.store(self.millis_since_start(now), Ordering::Relaxed);
         }
     }
 
     /// Records when the oldest incomplete write to the log began, if there is one.
     pub fn record_write(&self, begun: Option<Instant>) {
-        let begun = begun.map_or(u64::MAX, |begun| self.milliseconds(begun));
-        self.write.store(begun, Ordering::Relaxed);
+        let begun = begun.map_or(u64::MAX, |begun| self.millis_since_start(begun));
+        self.pending_write_begin_ms.store(begun, Ordering::Relaxed);
     }
 
     /// Whether each shard ran within the last `period`, and no write to the log has been pending for longer than `period`.
     pub fn is_steady(&self, now: Instant, period: Duration) -> bool {
-        let times = self.shards.iter().chain([&self.write]);
+        // Without a pending write, its time is `u64::MAX`, which is never the oldest.
+        let times = self.shard_last_run_ms.iter().chain([&self.pending_write_begin_ms]);
         let oldest = times.map(|time| time.load(Ordering::Relaxed)).min();
-        let age = self.milliseconds(now).saturating_sub(oldest.unwrap_or_default());
-        u128::from(age) <= period.as_millis()
+        let age_ms = self.millis_since_start(now).saturating_sub(oldest.unwrap_or_default());
+        u128::from(age_ms) <= period.as_millis()
     }
 
     /// The longest time for which a shard has not run.
     pub fn longest_stop(&self, now: Instant) -> Duration {
-        let oldest = self.shards.iter().map(|time| time.load(Ordering::Relaxed)).min();
-        Duration::from_millis(self.milliseconds(now).saturating_sub(oldest.unwrap_or_default()))
+        let oldest = self.shard_last_run_ms.iter().map(|time| time.load(Ordering::Relaxed)).min();
+        Duration::from_millis(
+            self.millis_since_start(now).saturating_sub(oldest.unwrap_or_default()),
+        )
     }
 
-    fn milliseconds(&self, time: Instant) -> u64 {
+    fn millis_since_start(&self, time: Instant) -> u64 {
         u64::try_from(time.saturating_duration_since(self.start).as_millis()).unwrap_or(u64::MAX)
     }
 }

@@ -15,17 +15,17 @@ use super::memory_limit;
 /// File descriptors of an executor: its rings or its epoll instance, and those that wake it.
 const DESCRIPTORS_PER_SHARD: u64 = 8;
 /// File descriptors needed besides those of the executors: for the data files, the listeners and the first connections.
-const OTHER_DESCRIPTORS: u64 = 64;
+const DESCRIPTORS_BESIDES_SHARDS: u64 = 64;
 /// Threads of an executor: the one that runs it, and one for its blocking calls.
 const THREADS_PER_SHARD: usize = 2;
 /// Threads that write checkpoints and log lines, and the kernel's workers.
-const OTHER_THREADS: usize = 7;
+const THREADS_BESIDES_SHARDS: usize = 7;
 /// Memory of an executor, mostly buffers for sockets and files.
 pub const BYTES_PER_SHARD: u64 = 12 << 20;
 /// Memory that a member without data needs besides its executors.
-const OTHER_BYTES: u64 = 1 << 20;
+const BYTES_BESIDES_SHARDS: u64 = 1 << 20;
 /// Virtual address space for the allocator, the stacks of threads and a small checkpoint file.
-const ADDRESSES_MIN: u64 = 4 << 30;
+const ADDRESS_SPACE_BYTES_MIN: u64 = 4 << 30;
 
 /// A system resource of which there is too little to start a member. The message says how to provide more.
 #[derive(Debug, Error)]
@@ -71,18 +71,18 @@ pub fn raise_limits() {
 
 /// Checks that the limits on descriptors, address space, memory and threads allow `shards` shards.
 pub fn check(shards: usize) -> Result<(), MissingResource> {
-    let needed = OTHER_DESCRIPTORS + DESCRIPTORS_PER_SHARD * shards as u64;
+    let needed = DESCRIPTORS_BESIDES_SHARDS + DESCRIPTORS_PER_SHARD * shards as u64;
     if let Some(allowed) = getrlimit(Resource::Nofile).current
         && allowed < needed
     {
         return Err(MissingResource::Descriptors { allowed, needed, shards });
     }
     if let Some(allowed) = getrlimit(Resource::As).current
-        && allowed < ADDRESSES_MIN
+        && allowed < ADDRESS_SPACE_BYTES_MIN
     {
         return Err(MissingResource::Addresses { allowed });
     }
-    let needed = OTHER_BYTES + BYTES_PER_SHARD * shards as u64;
+    let needed = BYTES_BESIDES_SHARDS + BYTES_PER_SHARD * shards as u64;
     if let Some(allowed) = memory_limit::of_this_process()
         && allowed < needed
     {
@@ -93,27 +93,27 @@ pub fn check(shards: usize) -> Result<(), MissingResource> {
 
 /// Checks that enough threads can be started by starting them: the limits alone do not tell, since other processes count too.
 fn check_threads(shards: usize) -> Result<(), MissingResource> {
-    let needed = OTHER_THREADS + THREADS_PER_SHARD * shards;
-    let (hold, held) = mpsc::channel::<()>();
-    let held = Arc::new(Mutex::new(held));
+    let needed = THREADS_BESIDES_SHARDS + THREADS_PER_SHARD * shards;
+    let (sender, receiver) = mpsc::channel::<()>();
+    let receiver = Arc::new(Mutex::new(receiver));
     let mut threads = Vec::new();
-    let mut refused = None;
-    while threads.len() < needed && refused.is_none() {
-        let held = Arc::clone(&held);
-        // To probe the thread limit, all threads must exist at once, so each blocks until `hold` is dropped.
-        let wait = move || drop(held.lock().map(|held| held.recv()));
-        match thread::Builder::new().spawn(wait) {
+    let mut spawn_error = None;
+    while threads.len() < needed && spawn_error.is_none() {
+        let receiver = Arc::clone(&receiver);
+        // To probe the thread limit, all threads must exist at once, so each blocks until `sender` is dropped.
+        let wait_for_disconnect = move || drop(receiver.lock().map(|receiver| receiver.recv()));
+        match thread::Builder::new().spawn(wait_for_disconnect) {
             Ok(thread) => threads.push(thread),
-            Err(source) => refused = Some(source),
+            Err(source) => spawn_error = Some(source),
         }
     }
-    drop(hold);
+    drop(sender);
     let started = threads.len();
     for thread in threads {
         // Joining cannot fail: the threads that probe the thread limit only wait, and never panic.
         thread.join().ok();
     }
-    refused
+    spawn_error
         .map_or(Ok(()), |source| Err(MissingResource::Threads { started, needed, shards, source }))
 }
 

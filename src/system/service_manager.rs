@@ -1,7 +1,7 @@
 //! Notifies the service manager that started this process, as `sd_notify(3)` describes: when the member is ready, when it
 //! stops, and for a watchdog that it makes progress.
 //!
-//! A start that takes longer than [`SILENCE_MAX`] also sends what it waits for, so that `systemctl status` shows it.
+//! A start that takes longer than [`SLOW_START`] also sends what it waits for, so that `systemctl status` shows it.
 
 use std::cell::{Cell, RefCell};
 use std::env;
@@ -13,7 +13,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::{Duration, Instant};
 
 /// A member that is not ready after this time reports to the service manager what it waits for.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const SLOW_START: Duration = Duration::from_secs(10);
 
 /// The service manager's socket, and the notifications that were sent.
 pub struct ServiceManager {
@@ -22,7 +22,7 @@ pub struct ServiceManager {
     started: Instant,
     is_ready: Cell<bool>,
     is_stopping: Cell<bool>,
-    status: RefCell<String>,
+    last_status: RefCell<String>,
 }
 
 impl ServiceManager {
@@ -34,7 +34,7 @@ impl ServiceManager {
     /// Reads systemd's settings through `variable`, which looks up an environment variable. The watchdog counts only if there is
     /// a socket to ping it at, and `WATCHDOG_PID` names no other process.
     fn new(variable: impl Fn(&str) -> Option<OsString>) -> Self {
-        let socket = variable("NOTIFY_SOCKET").and_then(|name| match address(&name) {
+        let socket = variable("NOTIFY_SOCKET").and_then(|name| match parse_notify_socket(&name) {
             Ok(address) => Some(address),
             Err(error) => {
                 tracing::warn!(%error, ?name, "cannot notify the service manager: unusable NOTIFY_SOCKET");
@@ -42,16 +42,17 @@ impl ServiceManager {
             }
         });
         let number = |name: &str| variable(name)?.to_str()?.parse::<u64>().ok();
-        let is_meant = socket.is_some()
+        let is_watchdog_for_this_process = socket.is_some()
             && number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
-        let watchdog = number("WATCHDOG_USEC").filter(|time| *time > 0 && is_meant);
+        let watchdog = number("WATCHDOG_USEC")
+            .filter(|microseconds| *microseconds > 0 && is_watchdog_for_this_process);
         Self {
             socket,
             watchdog: watchdog.map(Duration::from_micros),
             started: Instant::now(),
             is_ready: Cell::new(false),
             is_stopping: Cell::new(false),
-            status: RefCell::default(),
+            last_status: RefCell::default(),
         }
     }
 
@@ -60,11 +61,12 @@ impl ServiceManager {
         self.watchdog
     }
 
-    /// Sends `STATUS=` with what the starting member waits for, once the start has taken `SILENCE_MAX`.
+    /// Logs what the starting member waits for, and sends it to systemd as `STATUS=`. Does so only once the start has taken
+    /// `SLOW_START`, and only if the text has changed.
     pub fn starting(&self, status: &str) {
-        let is_late = self.started.elapsed() >= SILENCE_MAX;
-        if is_late && !self.is_ready.get() && *self.status.borrow() != status {
-            self.status.replace(status.to_owned());
+        let is_slow = self.started.elapsed() >= SLOW_START;
+        if is_slow && !self.is_ready.get() && *self.last_status.borrow() != status {
+            self.last_status.replace(status.to_owned());
             tracing::warn!("still starting: {status}");
             self.send(&format!("STATUS={status}"));
         }
@@ -93,7 +95,8 @@ impl ServiceManager {
         }
     }
 
-    /// Sends a notification as `sd_notify(3)` does, if there is a service manager. The timeout bounds a shard's wait.
+    /// Sends a notification as `sd_notify(3)` does, if there is a service manager. The call blocks a thread that also serves
+    /// requests, so it has a timeout.
     fn send(&self, state: &str) {
         let Some(address) = &self.socket else { return };
         let sent = UnixDatagram::unbound().and_then(|socket| {
@@ -107,7 +110,7 @@ impl ServiceManager {
 }
 
 /// Parses `NOTIFY_SOCKET`: an absolute path, or `@` and a name in Linux' abstract namespace.
-fn address(name: &OsString) -> io::Result<SocketAddr> {
+fn parse_notify_socket(name: &OsString) -> io::Result<SocketAddr> {
     match name.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
         [b'/', ..] => SocketAddr::from_pathname(name),
@@ -141,7 +144,9 @@ mod tests {
         let path = directory.path().join("notify").display().to_string();
         let abstract_name = format!("@urd-test-{}", std::process::id());
         for name in [path, abstract_name] {
-            let socket = UnixDatagram::bind_addr(&address(&name.clone().into()).unwrap()).unwrap();
+            let socket =
+                UnixDatagram::bind_addr(&parse_notify_socket(&name.clone().into()).unwrap())
+                    .unwrap();
             let manager = manager(&name, &[("WATCHDOG_USEC", "2000000")]);
             manager.starting("too early");
             manager.ready("serving");
@@ -163,7 +168,7 @@ mod tests {
         let path = directory.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
         let mut manager = manager(path.to_str().unwrap(), &[]);
-        manager.started -= SILENCE_MAX;
+        manager.started -= SLOW_START;
         manager.starting("waiting for a leader");
         manager.starting("waiting for a leader");
         manager.starting("reading the log");

@@ -24,7 +24,7 @@ pub const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// Stop signals within this time after the first one do not force an exit. The command `timeout`, for example, sends its signal
 /// twice: to its child, and to the process group.
-const REPEAT_TIME: Duration = Duration::from_secs(1);
+const FORCED_EXIT_DELAY: Duration = Duration::from_secs(1);
 
 /// Flags that all threads share.
 #[derive(Clone, Debug, Default)]
@@ -38,25 +38,26 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Handles SIGTERM and SIGINT. Another signal after [`REPEAT_TIME`] ends the process at once, with exit code 1, in case the
-    /// shutdown hangs.
+    /// Handles SIGTERM and SIGINT. Another signal after [`FORCED_EXIT_DELAY`] ends the process at once, with exit code 1, in case
+    /// the shutdown hangs.
     pub fn on_signals() -> io::Result<Self> {
         let stop = Self::default();
-        let is_overdue = Arc::new(AtomicBool::new(false));
+        let next_signal_exits = Arc::new(AtomicBool::new(false));
         let mut signals = Signals::new([SIGTERM, SIGINT])?;
         for signal in [SIGTERM, SIGINT] {
-            flag::register_conditional_shutdown(signal, 1, Arc::clone(&is_overdue))?;
+            flag::register_conditional_shutdown(signal, 1, Arc::clone(&next_signal_exits))?;
+            // Record both that a signal has arrived and that the process must stop, which it can also request itself.
             flag::register(signal, Arc::clone(&stop.is_signalled))?;
             flag::register(signal, Arc::clone(&stop.is_set))?;
         }
         // After the first signal and a pause, let any further signal end the process.
-        let arm = move || {
+        let enable_forced_exit = move || {
             signals.forever().next();
-            std::thread::sleep(REPEAT_TIME);
-            is_overdue.store(true, Ordering::SeqCst);
+            std::thread::sleep(FORCED_EXIT_DELAY);
+            next_signal_exits.store(true, Ordering::SeqCst);
         };
         // Ignore a failure to spawn this thread: the startup checks resource limits next, and reports which one is exhausted.
-        urd_base::thread::spawn("urd-signals", arm).ok();
+        urd_base::thread::spawn("urd-signals", enable_forced_exit).ok();
         Ok(stop)
     }
 
@@ -87,24 +88,24 @@ impl Stop {
         if self.is_set() { Err(SystemError::Stopped) } else { Ok(()) }
     }
 
-    /// Repeats `attempt` while it fails with an error that `is_temporary`, for `patience` at most. Returns its last result.
+    /// Repeats `attempt` while it fails with an error that `is_temporary`, for `timeout` at most. Returns its last result.
     ///
     /// # Errors
     /// [`SystemError::Stopped`] after a signal or a requested stop.
     pub fn retry<T, E>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         mut attempt: impl FnMut() -> Result<T, E>,
         is_temporary: impl Fn(&E) -> bool,
     ) -> Result<Result<T, E>, SystemError> {
-        let give_up = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         loop {
             self.check()?;
             match attempt() {
-                Err(error) if is_temporary(&error) && Instant::now() < give_up => {
+                Err(error) if is_temporary(&error) && Instant::now() < deadline => {
                     std::thread::sleep(POLL_INTERVAL)
                 }
-                last => return Ok(last),
+                result => return Ok(result),
             }
         }
     }
@@ -118,31 +119,33 @@ impl Stop {
         self.retry(time, never_succeeds, |()| true).map(drop)
     }
 
-    /// Runs `work` on a separate thread and waits for its result. `None` if that takes longer than `patience`.
+    /// Runs `work` on a separate thread and waits for its result. `None` if that takes longer than `timeout`. After a timeout or
+    /// a stop, the thread is left running.
     ///
     /// # Errors
     /// [`SystemError::Stopped`] after a signal or a requested stop; the system's error if the thread cannot be started.
     pub fn run_until_stopped<T: Send + 'static>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<Option<T>, SystemError> {
-        let (work, restore) = urd_base::thread::erase(work);
+        let (work, unbox_result) = urd_base::thread::erase(work);
         let (sender, receiver) = mpsc::channel();
-        let give_up = Instant::now() + patience;
-        let waited_for = move || {
+        let deadline = Instant::now() + timeout;
+        let run_and_send = move || {
             // The result is dropped if the caller has stopped waiting.
             sender.send(work()).ok();
         };
-        urd_base::thread::spawn("urd-start", waited_for)
+        urd_base::thread::spawn("urd-start", run_and_send)
             .map_err(|error| SystemError::Executor { what: error.to_string() })?;
         loop {
             match receiver.recv_timeout(POLL_INTERVAL) {
-                Ok(done) => return Ok(Some(restore(done))),
+                Ok(boxed_result) => return Ok(Some(unbox_result(boxed_result))),
+                // The thread has ended without a result: `work` has panicked.
                 Err(RecvTimeoutError::Disconnected) => return Ok(None),
                 Err(RecvTimeoutError::Timeout) => self.check()?,
             }
-            if Instant::now() >= give_up {
+            if Instant::now() >= deadline {
                 return Ok(None);
             }
         }

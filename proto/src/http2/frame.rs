@@ -65,10 +65,12 @@ impl FrameHeader {
             length: u32::from_be_bytes([0, l0, l1, l2]) as usize,
             kind,
             flags,
+            // The highest bit is reserved, and is ignored.
             stream: u32::from_be_bytes([s0, s1, s2, s3]) & STREAM_ID_MAX,
         })
     }
 
+    /// Encodes the header in big-endian: 3 bytes of payload length, the type, the flags, and 4 bytes of stream id.
     #[inline]
     pub fn to_bytes(self) -> [u8; HEAD_BYTES] {
         let [_, l0, l1, l2] = (self.length as u32).to_be_bytes();

@@ -106,7 +106,7 @@ pub struct HeaderFields {
     /// The names and values of all header fields, concatenated.
     bytes: Vec<u8>,
     /// For each header field, the offsets in `bytes` at which its name and its value end.
-    ends: Vec<(usize, usize)>,
+    name_and_value_ends: Vec<(usize, usize)>,
     list_bytes: usize,
     list_bytes_max: usize,
 }
@@ -115,7 +115,7 @@ impl HeaderFields {
     /// Creates an empty header list, limited to `list_bytes_max` bytes of names and values plus [`ENTRY_OVERHEAD_BYTES`] a field.
     #[must_use]
     pub fn new(list_bytes_max: usize) -> Self {
-        Self { bytes: Vec::new(), ends: Vec::new(), list_bytes: 0, list_bytes_max }
+        Self { bytes: Vec::new(), name_and_value_ends: Vec::new(), list_bytes: 0, list_bytes_max }
     }
 
     /// Size of the decoded header list, as `SETTINGS_MAX_HEADER_LIST_SIZE` counts it.
@@ -132,28 +132,32 @@ impl HeaderFields {
 
     /// Whether the header list is over twice its size limit. Decoding then stops, to bound its work: each further byte of the
     /// header block could expand to a large entry of the dynamic table.
-    fn overflowed_far(&self) -> bool {
+    fn is_over_twice_the_limit(&self) -> bool {
         self.list_bytes / 2 > self.list_bytes_max
     }
 
+    /// Yields the name and value of each header field. They are stored one after the other, so a field begins where the previous
+    /// value ends.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let begins = std::iter::once(0).chain(self.ends.iter().map(|(_, value)| *value));
-        begins.zip(&self.ends).map(|(begin, &(name, value))| {
+        let field_begins = std::iter::once(0)
+            .chain(self.name_and_value_ends.iter().map(|(_, value_end)| *value_end));
+        field_begins.zip(&self.name_and_value_ends).map(|(begin, &(name_end, value_end))| {
             let get = |range: std::ops::Range<usize>| self.bytes.get(range).unwrap_or_default();
-            (get(begin..name), get(name..value))
+            (get(begin..name_end), get(name_end..value_end))
         })
     }
 
     fn clear(&mut self) {
         self.bytes.clear();
-        self.ends.clear();
+        self.name_and_value_ends.clear();
         self.list_bytes = 0;
     }
 
-    fn begin(&self) -> usize {
-        self.ends.last().map_or(0, |(_, value)| *value)
+    fn next_field_offset(&self) -> usize {
+        self.name_and_value_ends.last().map_or(0, |(_, value_end)| *value_end)
     }
 
+    /// Appends a header field, unless the list is then over its size limit.
     fn push(&mut self, name: &[u8], value: &[u8]) {
         self.bytes.extend_from_slice(name);
         let name_end = self.bytes.len();
@@ -163,12 +167,13 @@ impl HeaderFields {
 
     /// Ends the field whose name and value were just appended to `bytes`. Drops it if the header list is over its size limit.
     fn end_field(&mut self, name_end: usize) {
-        let begin = self.begin();
-        self.list_bytes += self.bytes.len() - begin + ENTRY_OVERHEAD_BYTES;
+        let field_begin = self.next_field_offset();
+        // HTTP/2 counts a fixed overhead for each field against the limit.
+        self.list_bytes += self.bytes.len() - field_begin + ENTRY_OVERHEAD_BYTES;
         if self.overflowed() {
-            self.bytes.truncate(begin);
+            self.bytes.truncate(field_begin);
         } else {
-            self.ends.push((name_end, self.bytes.len()));
+            self.name_and_value_ends.push((name_end, self.bytes.len()));
         }
     }
 }
@@ -184,7 +189,7 @@ impl Entry {
         self.bytes.split_at_checked(self.name_bytes).unwrap_or_default()
     }
 
-    fn cost(&self) -> usize {
+    fn size_in_table(&self) -> usize {
         self.bytes.len() + ENTRY_OVERHEAD_BYTES
     }
 }
@@ -198,7 +203,7 @@ pub struct HeaderDecoder {
     /// The size limit of the dynamic table that the peer has chosen.
     table_bytes_max: usize,
     /// The size limit of the dynamic table that this side has advertised.
-    table_bytes_allowed: usize,
+    table_bytes_advertised: usize,
 }
 
 impl HeaderDecoder {
@@ -209,7 +214,7 @@ impl HeaderDecoder {
             entries: VecDeque::new(),
             table_bytes: 0,
             table_bytes_max: table_bytes,
-            table_bytes_allowed: table_bytes,
+            table_bytes_advertised: table_bytes,
         }
     }
 
@@ -220,18 +225,21 @@ impl HeaderDecoder {
         fields: &mut HeaderFields,
     ) -> Result<(), HeaderError> {
         fields.clear();
-        while let Some(&first) = block.first() {
+        while let Some(&first_byte) = block.first() {
             // The first byte's leading zeros select an indexed field, a literal or a table size update (RFC 7541, section 6).
-            match first.leading_zeros() {
+            match first_byte.leading_zeros() {
                 0 => {
-                    let (name, value) = self.entry(take_integer(&mut block, 7)?)?;
+                    let (name, value) = self.look_up(take_integer(&mut block, 7)?)?;
                     fields.push(name, value);
                 }
+                // A literal with incremental indexing, which enters the dynamic table.
                 1 => self.take_literal(&mut block, 6, true, fields)?,
-                2 => self.resize(take_integer(&mut block, 5)?)?,
+                2 => self.resize_table(take_integer(&mut block, 5)?)?,
+                // A literal without indexing, or one that is never indexed.
                 _ => self.take_literal(&mut block, 4, false, fields)?,
             }
-            if fields.overflowed_far() {
+            // Bound the work: each further byte of the block could expand to a large entry of the dynamic table.
+            if fields.is_over_twice_the_limit() {
                 return Err(HeaderError::ListTooLarge);
             }
         }
@@ -239,61 +247,65 @@ impl HeaderDecoder {
     }
 
     /// The name and value at an HPACK index. Indexes begin at 1 with the static table, and go on with the dynamic one.
-    fn entry(&self, index: usize) -> Result<(&[u8], &[u8]), HeaderError> {
-        let nth = index.checked_sub(1).ok_or(HeaderError::NoSuchEntry)?;
-        if let Some((name, value)) = STATIC_TABLE.get(nth) {
+    fn look_up(&self, index: usize) -> Result<(&[u8], &[u8]), HeaderError> {
+        let position = index.checked_sub(1).ok_or(HeaderError::NoSuchEntry)?;
+        if let Some((name, value)) = STATIC_TABLE.get(position) {
             return Ok((name.as_bytes(), value.as_bytes()));
         }
-        let entry = self.entries.get(nth - STATIC_ENTRIES).ok_or(HeaderError::NoSuchEntry)?;
+        let entry = self.entries.get(position - STATIC_ENTRIES).ok_or(HeaderError::NoSuchEntry)?;
         Ok(entry.name_and_value())
     }
 
-    /// Decodes a literal field into `fields`. Its name is a table index of `prefix_bits` bits, or follows as a string if that is
-    /// 0. `enters`: the field is added to the dynamic table.
+    /// Decodes a literal field from `block` into `fields`. Its name is a table index of `prefix_bits` bits, or follows as a
+    /// string if that index is 0.
     fn take_literal(
         &mut self,
         block: &mut &[u8],
         prefix_bits: u32,
-        enters: bool,
+        adds_to_table: bool,
         fields: &mut HeaderFields,
     ) -> Result<(), HeaderError> {
-        let begin = fields.begin();
+        let field_begin = fields.next_field_offset();
         match take_integer(block, prefix_bits)? {
             0 => take_string(block, &mut fields.bytes)?,
-            index => fields.bytes.extend_from_slice(self.entry(index)?.0),
+            // Take only the name from the table entry.
+            index => fields.bytes.extend_from_slice(self.look_up(index)?.0),
         }
         let name_end = fields.bytes.len();
         take_string(block, &mut fields.bytes)?;
-        if enters {
-            let bytes = fields.bytes.get(begin..).unwrap_or_default().into();
-            self.enter(Entry { bytes, name_bytes: name_end - begin });
+        if adds_to_table {
+            let bytes = fields.bytes.get(field_begin..).unwrap_or_default().into();
+            self.add_to_table(Entry { bytes, name_bytes: name_end - field_begin });
         }
         fields.end_field(name_end);
         Ok(())
     }
 
-    fn enter(&mut self, entry: Entry) {
-        self.evict(self.table_bytes_max.saturating_sub(entry.cost()));
+    /// Adds `entry` to the dynamic table, after evicting the oldest entries to make space for it.
+    fn add_to_table(&mut self, entry: Entry) {
+        self.evict_down_to(self.table_bytes_max.saturating_sub(entry.size_in_table()));
         // An entry that is larger than the table empties it, and is not stored (RFC 7541, section 4.4).
-        if entry.cost() <= self.table_bytes_max {
-            self.table_bytes += entry.cost();
+        if entry.size_in_table() <= self.table_bytes_max {
+            self.table_bytes += entry.size_in_table();
             self.entries.push_front(entry);
         }
     }
 
-    fn resize(&mut self, table_bytes: usize) -> Result<(), HeaderError> {
-        if table_bytes > self.table_bytes_allowed {
+    /// Applies the peer's dynamic table size update. Fails if it exceeds the limit that this side has advertised.
+    fn resize_table(&mut self, new_bytes_max: usize) -> Result<(), HeaderError> {
+        if new_bytes_max > self.table_bytes_advertised {
             return Err(HeaderError::TableResized);
         }
-        self.table_bytes_max = table_bytes;
-        self.evict(table_bytes);
+        self.table_bytes_max = new_bytes_max;
+        self.evict_down_to(new_bytes_max);
         Ok(())
     }
 
-    fn evict(&mut self, table_bytes: usize) {
-        while self.table_bytes > table_bytes {
+    /// Removes the oldest entries of the dynamic table until its size is at most `target_bytes`.
+    fn evict_down_to(&mut self, target_bytes: usize) {
+        while self.table_bytes > target_bytes {
             let Some(oldest) = self.entries.pop_back() else { return };
-            self.table_bytes -= oldest.cost();
+            self.table_bytes -= oldest.size_in_table();
         }
     }
 }
@@ -318,6 +330,7 @@ fn take_integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, HeaderErro
     let &first = block.split_off_first().ok_or(HeaderError::Truncated)?;
     let mask = (1usize << prefix_bits) - 1;
     let mut value = usize::from(first) & mask;
+    // A prefix of all ones means that further bytes follow, each with 7 bits, the lowest first.
     if value < mask {
         return Ok(value);
     }
@@ -331,18 +344,18 @@ fn take_integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, HeaderErro
     Err(HeaderError::IntegerTooLarge)
 }
 
-/// Appends a field as a literal. The first byte has the representation's `bits`, and `prefix_bits` bits for the `index` of the
-/// name in the static table. With index 0 the name follows as a string.
+/// Appends a header field as an HPACK literal. The first byte has `type_bits` in its high bits, and `prefix_bits` bits for the
+/// index of the name in the static table. With index 0 the name follows as a string.
 pub fn put_literal(
     out: &mut Vec<u8>,
-    bits: u8,
+    type_bits: u8,
     prefix_bits: u32,
-    index: usize,
+    name_index: usize,
     name: &[u8],
     value: &[u8],
 ) {
-    put_integer(out, bits, prefix_bits, index);
-    if index == 0 {
+    put_integer(out, type_bits, prefix_bits, name_index);
+    if name_index == 0 {
         put_string(out, name);
     }
     put_string(out, value);
@@ -354,14 +367,14 @@ pub fn put_string(out: &mut Vec<u8>, string: &[u8]) {
     out.extend_from_slice(string);
 }
 
-/// Appends an HPACK integer. Its first byte has `bits` in the high bits, and the integer's prefix in the low `prefix_bits`.
-pub fn put_integer(out: &mut Vec<u8>, bits: u8, prefix_bits: u32, value: usize) {
+/// Appends an HPACK integer. Its first byte has `type_bits` in the high bits, and the integer's prefix in the low `prefix_bits`.
+pub fn put_integer(out: &mut Vec<u8>, type_bits: u8, prefix_bits: u32, value: usize) {
     let mask = (1usize << prefix_bits) - 1;
     if value < mask {
-        out.push(bits | value as u8);
+        out.push(type_bits | value as u8);
         return;
     }
-    out.push(bits | mask as u8);
+    out.push(type_bits | mask as u8);
     // The rest has the same form as a varint of protobuf.
     encode_varint((value - mask) as u64, out);
 }

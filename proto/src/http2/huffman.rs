@@ -5,7 +5,7 @@
 
 /// Code lengths of the 256 byte values, in bits (RFC 7541, appendix B).
 #[rustfmt::skip]
-const LENGTHS: [u8; 256] = [
+const CODE_LENGTHS: [u8; 256] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
     28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 28,
     6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6,
@@ -25,15 +25,15 @@ const LENGTHS: [u8; 256] = [
 ];
 
 /// Length of the longest code words. The last of them is the end-of-string symbol, which no valid string contains.
-const LENGTH_MAX: usize = 30;
+const CODE_LENGTH_MAX: usize = 30;
 /// The most one-bits with which a Huffman-coded string may be padded to whole bytes.
 const PADDING_BITS_MAX: u32 = 7;
 
 /// Decoding tables. For each code length: the first code word, the number of code words, and where their symbols begin.
 struct Tables {
-    first: [u32; LENGTH_MAX + 1],
-    count: [u32; LENGTH_MAX + 1],
-    offset: [usize; LENGTH_MAX + 1],
+    first_code: [u32; CODE_LENGTH_MAX + 1],
+    code_count: [u32; CODE_LENGTH_MAX + 1],
+    symbols_offset: [usize; CODE_LENGTH_MAX + 1],
     symbols: [u8; 256],
 }
 
@@ -42,59 +42,63 @@ const TABLES: Tables = tables();
 /// Computes the decoding tables from the code lengths. HPACK's code is canonical: words of one length ascend with the symbol.
 const fn tables() -> Tables {
     let mut tables = Tables {
-        first: [0; LENGTH_MAX + 1],
-        count: [0; LENGTH_MAX + 1],
-        offset: [0; LENGTH_MAX + 1],
+        first_code: [0; CODE_LENGTH_MAX + 1],
+        code_count: [0; CODE_LENGTH_MAX + 1],
+        symbols_offset: [0; CODE_LENGTH_MAX + 1],
         symbols: [0; 256],
     };
     let mut code = 0;
-    let mut filled = 0;
+    let mut symbol_count = 0;
     let mut length = 1;
-    while length <= LENGTH_MAX {
+    while length <= CODE_LENGTH_MAX {
         code <<= 1;
-        tables.first[length] = code;
-        tables.offset[length] = filled;
+        tables.first_code[length] = code;
+        tables.symbols_offset[length] = symbol_count;
         let mut symbol = 0;
         while symbol < 256 {
-            if LENGTHS[symbol] as usize == length {
-                tables.symbols[filled] = symbol as u8;
-                filled += 1;
+            if CODE_LENGTHS[symbol] as usize == length {
+                tables.symbols[symbol_count] = symbol as u8;
+                symbol_count += 1;
                 code += 1;
             }
             symbol += 1;
         }
-        tables.count[length] = (filled - tables.offset[length]) as u32;
+        tables.code_count[length] = (symbol_count - tables.symbols_offset[length]) as u32;
         length += 1;
     }
     // The code must be complete: the only unassigned code word is the end-of-string symbol, which is all ones.
-    assert!(filled == 256 && code == (1 << LENGTH_MAX) - 1);
+    assert!(symbol_count == 256 && code == (1 << CODE_LENGTH_MAX) - 1);
     tables
 }
 
-/// Appends the decoded `input` to `output`. `None` if it is invalid.
+/// Decodes the Huffman-coded HPACK string `input`, and appends it to `output`. `None` if it is invalid.
 pub(super) fn decode(input: &[u8], output: &mut Vec<u8>) -> Option<()> {
     // The shortest code word has 5 bits.
     output.reserve(input.len() * 8 / 5);
     let mut code = 0;
-    let mut length = 0;
+    let mut code_length = 0;
     for byte in input {
         for shift in (0..8).rev() {
             code = code << 1 | u32::from(byte >> shift & 1);
-            length += 1;
-            if length > LENGTH_MAX {
+            code_length += 1;
+            if code_length > CODE_LENGTH_MAX {
                 return None;
             }
-            let nth = code.wrapping_sub(TABLES.first[length]);
-            if code >= TABLES.first[length] && nth < TABLES.count[length] {
-                output.push(TABLES.symbols[TABLES.offset[length] + nth as usize]);
+            // The code words of one length are consecutive numbers. If the bits so far are one of them, emit its symbol.
+            let code_index = code.wrapping_sub(TABLES.first_code[code_length]);
+            if code >= TABLES.first_code[code_length] && code_index < TABLES.code_count[code_length]
+            {
+                output
+                    .push(TABLES.symbols[TABLES.symbols_offset[code_length] + code_index as usize]);
                 code = 0;
-                length = 0;
+                code_length = 0;
             }
         }
     }
-    let bits = length as u32;
-    let padding_is_ones = code == (1 << bits) - 1;
-    if bits > PADDING_BITS_MAX || !padding_is_ones {
+    // The bits after the last code word are padding, which must be short and all ones.
+    let padding_bits = code_length as u32;
+    let padding_is_ones = code == (1 << padding_bits) - 1;
+    if padding_bits > PADDING_BITS_MAX || !padding_is_ones {
         return None;
     }
     Some(())
@@ -104,10 +108,10 @@ pub(super) fn decode(input: &[u8], output: &mut Vec<u8>) -> Option<()> {
 pub(super) fn encode(input: &[u8]) -> Vec<u8> {
     let mut bits = Vec::new();
     for &byte in input {
-        let length = LENGTHS[byte as usize] as usize;
-        let offset = TABLES.offset[length];
+        let length = CODE_LENGTHS[byte as usize] as usize;
+        let offset = TABLES.symbols_offset[length];
         let nth = TABLES.symbols[offset..].iter().position(|&s| s == byte).unwrap() as u32;
-        let code = TABLES.first[length] + nth;
+        let code = TABLES.first_code[length] + nth;
         bits.extend((0..length).rev().map(|shift| code >> shift & 1));
     }
     while !bits.len().is_multiple_of(8) {

@@ -8,7 +8,7 @@ pub mod hints;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use self::decimal::{sum, times};
+use self::decimal::{multiply_decimal, sum_with_units};
 use crate::url::Url;
 
 /// The error of Go's flag package for an invalid number, duration or boolean.
@@ -28,20 +28,21 @@ pub fn boolean(text: &str) -> Result<bool, String> {
 
 /// Parses a number without a sign. As in Go, it may have a prefix (`0x`, `0o`, `0b` or `0`) and `_` between digits.
 pub fn unsigned(text: &str) -> Result<u64, String> {
-    number(text, text)
+    parse_digits(text, text)
 }
 
 /// Parses a number that may have a sign.
 pub fn integer(text: &str) -> Result<i64, String> {
     let value = match text.strip_prefix('-') {
-        Some(digits) => 0i64.checked_sub_unsigned(number(digits, text)?),
-        None => i64::try_from(number(text.strip_prefix('+').unwrap_or(text), text)?).ok(),
+        Some(digits) => 0i64.checked_sub_unsigned(parse_digits(digits, text)?),
+        None => i64::try_from(parse_digits(text.strip_prefix('+').unwrap_or(text), text)?).ok(),
     };
     value.ok_or_else(|| "value out of range".to_owned())
 }
 
-/// Parses `digits`, which is the text `whole` without its sign. The advice in an error refers to `whole`.
-fn number(digits: &str, whole: &str) -> Result<u64, String> {
+/// Parses `digits`, which is `full_text` without its sign, in Go's syntax: `0x`, `0b`, `0o` or `0` selects the base, and `_` may
+/// separate digits. The advice in an error refers to `full_text`.
+fn parse_digits(digits: &str, full_text: &str) -> Result<u64, String> {
     let lower = digits.to_ascii_lowercase();
     let (digits, radix) = match lower.as_bytes() {
         [b'0', b'x', ..] => (&lower[2..], 16),
@@ -51,19 +52,21 @@ fn number(digits: &str, whole: &str) -> Result<u64, String> {
         _ => (lower.as_str(), 10),
     };
     // As in Go, `_` may follow a base prefix (`0x_ff`), but cannot begin a decimal number (`_1`).
-    let first = if radix == 10 { digits } else { digits.strip_prefix('_').unwrap_or(digits) };
+    let digit_groups =
+        if radix == 10 { digits } else { digits.strip_prefix('_').unwrap_or(digits) };
     let is_number =
         |group: &str| !group.is_empty() && group.chars().all(|digit| digit.is_digit(radix));
-    if !first.split('_').all(is_number) {
-        return Err(format!("{PARSE_ERROR}; {}", hints::for_number(whole)));
+    if !digit_groups.split('_').all(is_number) {
+        return Err(format!("{PARSE_ERROR}; {}", hints::for_number(full_text)));
     }
     // The digits are valid, so this fails only if the number is too large.
-    u64::from_str_radix(&first.replace('_', ""), radix).map_err(|_| "value out of range".to_owned())
+    u64::from_str_radix(&digit_groups.replace('_', ""), radix)
+        .map_err(|_| "value out of range".to_owned())
 }
 
-/// Parses a number of milliseconds.
+/// Parses a plain number of milliseconds. For a duration with a unit, such as `1s`, the error suggests the number.
 pub fn milliseconds(text: &str) -> Result<u64, String> {
-    unsigned(text).map_err(|reason| match hints::in_milliseconds(text) {
+    unsigned(text).map_err(|reason| match hints::guess_milliseconds(text) {
         Some(milliseconds) => format!("{PARSE_ERROR}; write the milliseconds: {milliseconds}"),
         None => reason,
     })
@@ -72,8 +75,8 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
 /// Parses a number of bytes with an optional unit: `512M`, `512MiB` and `536870912` are the same, as for systemd.
 pub fn bytes(text: &str) -> Result<u64, String> {
     let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(digits);
+    let unit_begin = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let (digits, unit) = text.split_at(unit_begin);
     let shift = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 0,
         "k" | "ki" | "kb" | "kib" => 10,
@@ -101,11 +104,12 @@ fn go_nanoseconds(text: &str) -> Option<i64> {
     let total = match rest {
         "" => return None,
         "0" => 0,
-        _ => sum(rest, unit_nanoseconds)?,
+        _ => sum_with_units(rest, unit_nanoseconds)?,
     };
     Some(if text.starts_with('-') { -total } else { total })
 }
 
+/// The length of one of Go's units of time. Microseconds may have the micro sign or the Greek letter mu.
 fn unit_nanoseconds(unit: &str) -> Option<i64> {
     Some(match unit {
         "ns" => 1,
@@ -127,13 +131,14 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 /// Parses a duration that may begin with days: `7d`, `1d12h`, `90s`. It must not be negative.
 pub fn duration_with_days(text: &str) -> Result<Duration, String> {
-    const DAY: i64 = 24 * 3600 * 1_000_000_000;
+    const DAY_NANOSECONDS: i64 = 24 * 3600 * 1_000_000_000;
     let Some((days, rest)) = text.split_once('d') else { return duration(text) };
     let rest = if rest.is_empty() { Duration::ZERO } else { duration(rest)? };
-    let days = times(days, DAY).and_then(|it| u64::try_from(it).ok());
-    let days =
-        days.ok_or_else(|| format!("{text:?} is not a duration; write it like 7d or 36h"))?;
-    Ok(Duration::from_nanos(days).saturating_add(rest))
+    let nanoseconds =
+        multiply_decimal(days, DAY_NANOSECONDS).and_then(|signed| u64::try_from(signed).ok());
+    let nanoseconds = nanoseconds
+        .ok_or_else(|| format!("{text:?} is not a duration; write it like 7d or 36h"))?;
+    Ok(Duration::from_nanos(nanoseconds).saturating_add(rest))
 }
 
 /// Parses a duration. A negative one means zero, which turns a feature off.
@@ -172,7 +177,7 @@ pub fn origins(text: &str) -> Result<Vec<String>, String> {
 
 /// Parses a list of CPUs such as `0-3,5`. Sorts it and removes duplicates.
 pub fn cpus(text: &str) -> Result<Vec<usize>, String> {
-    let number = |text: &str| -> Result<usize, String> {
+    let parse_cpu = |text: &str| -> Result<usize, String> {
         let number = text.trim();
         match number.parse::<usize>() {
             Ok(cpu) if cpu < CPUS_MAX && number.starts_with(|c: char| c.is_ascii_digit()) => {
@@ -186,8 +191,8 @@ pub fn cpus(text: &str) -> Result<Vec<usize>, String> {
     let mut cpus = BTreeSet::new();
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let first = number(first)?;
-        let last = number(last)?;
+        let first = parse_cpu(first)?;
+        let last = parse_cpu(last)?;
         if first > last {
             return Err(format!("the range {} ends before it begins", part.trim()));
         }

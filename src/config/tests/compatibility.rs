@@ -28,10 +28,10 @@ fn table(flags: impl Iterator<Item = &'static Flag>) -> String {
 fn meaning(flag: &Flag) -> String {
     match flag.support {
         Support::Used { help, .. } => help.to_owned(),
-        Support::Idle { why } => format!("*no effect:* {why}"),
+        Support::NoEffect { why } => format!("*no effect:* {why}"),
         Support::Removed { why } => format!("*no effect:* {why}"),
         Support::Renamed { to } => format!("now `--{to}`"),
-        Support::Gate { gate } => format!("now `--feature-gates={gate}=true`"),
+        Support::ReplacedByGate { gate } => format!("now `--feature-gates={gate}=true`"),
         Support::Refused { why } => format!("**refused:** {why}"),
     }
 }
@@ -50,7 +50,7 @@ fn updated(page: &str) -> String {
     let is_former = |flag: &&Flag| {
         let former = matches!(
             flag.support,
-            Support::Removed { .. } | Support::Renamed { .. } | Support::Gate { .. }
+            Support::Removed { .. } | Support::Renamed { .. } | Support::ReplacedByGate { .. }
         );
         !is_etcds(flag) && (former || matches!(flag.support, Support::Refused { .. }))
     };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{LoadedCommand, failure, load, run};
 use crate::flag::{Flag, FlagKind, Support};
 use crate::names::find;
-use crate::table::{FLAGS, OURS};
+use crate::table::{FLAGS, URD_ONLY_FLAGS};
 
 /// The flags in the help of etcd 3.7.1, except `version` and `help`.
 const ETCD_3_7: &str = "
@@ -69,7 +69,7 @@ pub(super) fn etcds_flags() -> impl Iterator<Item = &'static str> {
 fn the_table_has_every_flag_once() {
     let names: BTreeSet<&str> = FLAGS.iter().map(|flag| flag.name).collect();
     assert_eq!(names.len(), FLAGS.len(), "the table has a duplicate name");
-    let known: BTreeSet<&str> = [ETCD_3_7, ETCD_DROPPED, ETCD_IGNORED, OURS]
+    let known: BTreeSet<&str> = [ETCD_3_7, ETCD_DROPPED, ETCD_IGNORED, URD_ONLY_FLAGS]
         .iter()
         .flat_map(|list| list.split_whitespace())
         .collect();
@@ -81,9 +81,10 @@ fn the_table_has_every_flag_once() {
 #[test]
 fn defaults_and_harmless_values_are_valid() {
     for flag in FLAGS {
-        let given = flag.harmless.iter().chain(Some(&flag.default).filter(|text| !text.is_empty()));
+        let given =
+            flag.harmless_values.iter().chain(Some(&flag.default).filter(|text| !text.is_empty()));
         for value in given {
-            let normal = flag.kind.check(value).unwrap_or_else(|reason| {
+            let normal = flag.kind.check_syntax(value).unwrap_or_else(|reason| {
                 panic!("--{} rejects its own value {value:?}: {reason}", flag.name)
             });
             assert_eq!(
@@ -99,7 +100,7 @@ fn defaults_and_harmless_values_are_valid() {
 fn flags_without_effect_give_a_warning_with_the_reason() {
     for flag in FLAGS {
         let (why, words) = match flag.support {
-            Support::Idle { why } => (why, "has no effect"),
+            Support::NoEffect { why } => (why, "has no effect"),
             Support::Removed { why } => (why, "was removed from etcd and has no effect"),
             _ => continue,
         };
@@ -123,7 +124,7 @@ fn old_names_have_the_effect_of_the_new_ones() {
                     format!("cannot set --{name} and --{to} at the same time"),
                 )
             }
-            Support::Gate { gate } => {
+            Support::ReplacedByGate { gate } => {
                 let conflict = format!("cannot specify both flags: --{name} and --feature-gates=");
                 (format!("--feature-gates={gate}={value}"), conflict)
             }
@@ -137,7 +138,7 @@ fn old_names_have_the_effect_of_the_new_ones() {
 
         let both = failure(&format!("{now} --{name}={value}"), &[]).to_string();
         assert!(both.starts_with(&conflict), "{both}");
-        let (config, warnings) = run(&now, &[&format!("{}={value}", flag.variable())]);
+        let (config, warnings) = run(&now, &[&format!("{}={value}", flag.variable_name())]);
         assert_eq!(config, run(&now, &[]).0);
         assert!(warnings[0].ends_with("is ignored: its new name is set too"), "{warnings:?}");
         renamed += 1;
@@ -161,7 +162,7 @@ fn refused_flags_give_an_error_with_the_reason() {
 #[test]
 fn harmless_values_give_no_warning() {
     for flag in FLAGS {
-        for value in flag.harmless {
+        for value in flag.harmless_values {
             let (_, warnings) = run(&format!("--{}={value}", flag.name), &[]);
             assert_eq!(warnings, Vec::<String>::new(), "--{}={value}", flag.name);
         }
@@ -171,12 +172,12 @@ fn harmless_values_give_no_warning() {
 #[test]
 fn every_flag_has_a_variable() {
     for flag in FLAGS.iter().filter(|flag| matches!(flag.support, Support::Removed { .. })) {
-        let variable = format!("{}={}", flag.variable(), sample(flag));
+        let variable = format!("{}={}", flag.variable_name(), sample(flag));
         let (_, warnings) = run("", &[&variable]);
         assert_eq!(warnings.len(), 1, "{variable}: {warnings:?}");
-        assert!(warnings[0].contains(&flag.variable()), "{warnings:?}");
+        assert!(warnings[0].contains(&flag.variable_name()), "{warnings:?}");
     }
-    assert_eq!(find("max-request-bytes").unwrap().variable(), "ETCD_MAX_REQUEST_BYTES");
+    assert_eq!(find("max-request-bytes").unwrap().variable_name(), "ETCD_MAX_REQUEST_BYTES");
 }
 
 #[test]
@@ -214,6 +215,6 @@ fn sample(flag: &Flag) -> String {
         FlagKind::Urls => &["http://127.0.0.1:7"],
         FlagKind::Choice(words) | FlagKind::Choices(words) => words,
     };
-    let value = candidates.iter().find(|value| !flag.harmless.contains(value));
+    let value = candidates.iter().find(|value| !flag.harmless_values.contains(value));
     (*value.unwrap_or_else(|| panic!("--{} has only harmless values", flag.name))).to_owned()
 }

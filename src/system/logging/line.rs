@@ -19,41 +19,43 @@ use super::writer::LogQueue;
 /// The target of an error after which the process ends. Its line has the level `fatal`, which `tracing` lacks.
 pub const FATAL: &str = "urd::fatal";
 
-/// Formats the notice that `lost` log lines are missing. `error` is the write error, or `None` if the outputs were too slow.
-pub(super) fn of_lost_lines(format: Format, lost: u64, error: Option<&io::Error>) -> String {
+/// Formats the notice of how many log lines are missing. `error` is the write error, or `None` if the outputs were too slow.
+pub(super) fn loss_notice(format: Format, lost_lines: u64, error: Option<&io::Error>) -> String {
     let mut fields = Fields::new(format);
     fields.message = match error {
         None => "log lines were lost, because the outputs are too slow",
         Some(_) => "log lines were lost, because they could not be written",
     }
     .to_owned();
-    fields.add("lost", &lost.to_string());
+    fields.add("lost", &lost_lines.to_string());
     if let Some(error) = error {
-        fields.add("error", &quoted(&error.to_string()));
+        fields.add("error", &json_string(&error.to_string()));
     }
-    fields.line("warn", None)
+    fields.format_line("warn", None)
 }
 
 /// Returns the line that reports a panic.
-pub(super) fn of_panic(format: Format, info: &PanicHookInfo<'_>) -> String {
+pub(super) fn panic_notice(format: Format, info: &PanicHookInfo<'_>) -> String {
     let message = info.payload_as_str().unwrap_or("panic").to_owned();
     let fields = Fields { message, ..Fields::new(format) };
-    let caller = info.location().map(|location| caller(location.file(), location.line()));
-    fields.line("panic", caller.as_deref())
+    let caller = info.location().map(|location| format_caller(location.file(), location.line()));
+    fields.format_line("panic", caller.as_deref())
 }
 
 /// A layer of `tracing` that queues a line for each event.
-pub(super) struct Lines {
+pub(super) struct LineLayer {
     pub(super) queue: LogQueue,
     pub(super) format: Format,
 }
 
-impl<S: Subscriber> Layer<S> for Lines {
+impl<S: Subscriber> Layer<S> for LineLayer {
+    /// Formats a `tracing` event as a line of etcd's log, and queues it for the writer thread.
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         let mut fields = Fields::new(self.format);
         event.record(&mut fields);
         let metadata = event.metadata();
         let level = match *metadata.level() {
+            // `tracing` has no level `fatal`, so a special target marks an error that ends the process.
             tracing::Level::ERROR if metadata.target() == FATAL => "fatal",
             tracing::Level::ERROR => "error",
             tracing::Level::WARN => "warn",
@@ -61,10 +63,11 @@ impl<S: Subscriber> Layer<S> for Lines {
             tracing::Level::DEBUG | tracing::Level::TRACE => "debug",
         };
         let caller = match (metadata.file(), metadata.line()) {
-            (Some(file), Some(line)) => Some(caller(file, line)),
+            (Some(file), Some(line)) => Some(format_caller(file, line)),
+            // An event from the `log` crate has no source location here: use the module that logged it.
             _ => fields.log_target.take(),
         };
-        self.queue.push(&fields.line(level, caller.as_deref()));
+        self.queue.push(&fields.format_line(level, caller.as_deref()));
     }
 }
 
@@ -74,7 +77,7 @@ pub fn timestamp(time: SystemTime) -> String {
 }
 
 /// Formats a source location as `directory/file:line`, like the field `caller` in etcd's log.
-fn caller(file: &str, line: u32) -> String {
+fn format_caller(file: &str, line: u32) -> String {
     let path = Path::new(file);
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     match path.parent().and_then(Path::file_name) {
@@ -88,28 +91,29 @@ struct Fields {
     format: Format,
     message: String,
     /// All fields except the message, as the inside of a JSON object.
-    json: String,
+    fields_json: String,
     /// The module that logged an event with the `log` crate instead of `tracing`.
     log_target: Option<String>,
 }
 
 impl Fields {
     fn new(format: Format) -> Self {
-        Self { format, message: String::new(), json: String::new(), log_target: None }
+        Self { format, message: String::new(), fields_json: String::new(), log_target: None }
     }
 
     /// Appends a field with a JSON value. As in etcd's log, only console lines have spaces between fields.
-    fn add(&mut self, name: &str, json: &str) {
+    fn add(&mut self, name: &str, json_value: &str) {
         let (comma, colon) = match self.format {
             Format::Json => (",", ":"),
             Format::Console => (", ", ": "),
         };
-        if !self.json.is_empty() {
-            self.json.push_str(comma);
+        if !self.fields_json.is_empty() {
+            self.fields_json.push_str(comma);
         }
-        self.json.push_str(&quoted(name.strip_prefix("r#").unwrap_or(name)));
-        self.json.push_str(colon);
-        self.json.push_str(json);
+        // A field whose name is a keyword of Rust, such as `r#type`, is logged without the `r#`.
+        self.fields_json.push_str(&json_string(name.strip_prefix("r#").unwrap_or(name)));
+        self.fields_json.push_str(colon);
+        self.fields_json.push_str(json_value);
     }
 
     /// Adds a field of an event as a string. Fields named `log.*` are the metadata of an event from the `log` crate: only the
@@ -119,35 +123,40 @@ impl Fields {
             "message" => self.message = text,
             "log.target" => self.log_target = Some(text),
             name if name.starts_with("log.") => {}
-            name => self.add(name, &quoted(&text)),
+            name => self.add(name, &json_string(&text)),
         }
     }
 
-    /// Adds a value that JSON writes without quotes.
-    fn add_plain(&mut self, field: &Field, value: impl ToString) {
+    /// Adds a number or a boolean. Skips fields named `log.*`, which are the metadata of an event from the `log` crate.
+    fn add_unquoted(&mut self, field: &Field, value: impl ToString) {
         if !field.name().starts_with("log.") {
             self.add(field.name(), &value.to_string());
         }
     }
 
     /// Formats the whole log line as etcd does, with the current time. `caller` is the source location of the event.
-    fn line(&self, level: &str, caller: Option<&str>) -> String {
+    fn format_line(&self, level: &str, caller: Option<&str>) -> String {
         let time = timestamp(SystemTime::now());
-        let json = &self.json;
+        let fields_json = &self.fields_json;
         match self.format {
             Format::Json => {
-                let caller =
-                    caller.map(|it| format!(r#","caller":{}"#, quoted(it))).unwrap_or_default();
-                let message = quoted(&self.message);
-                let comma = if json.is_empty() { "" } else { "," };
+                let caller = caller
+                    .map(|caller| format!(r#","caller":{}"#, json_string(caller)))
+                    .unwrap_or_default();
+                let message = json_string(&self.message);
+                let comma = if fields_json.is_empty() { "" } else { "," };
                 format!(
-                    "{{\"level\":\"{level}\",\"ts\":\"{time}\"{caller},\"msg\":{message}{comma}{json}}}\n"
+                    "{{\"level\":\"{level}\",\"ts\":\"{time}\"{caller},\"msg\":{message}{comma}{fields_json}}}\n"
                 )
             }
             Format::Console => {
                 let caller = caller.map(|caller| format!("\t{caller}")).unwrap_or_default();
-                let fields = if json.is_empty() { String::new() } else { format!("\t{{{json}}}") };
-                format!("{time}\t{level}{caller}\t{}{fields}\n", one_line(&self.message))
+                let fields = if fields_json.is_empty() {
+                    String::new()
+                } else {
+                    format!("\t{{{fields_json}}}")
+                };
+                format!("{time}\t{level}{caller}\t{}{fields}\n", escape_line_breaks(&self.message))
             }
         }
     }
@@ -155,24 +164,24 @@ impl Fields {
 
 impl Visit for Fields {
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.add_plain(field, value);
+        self.add_unquoted(field, value);
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.add_plain(field, value);
+        self.add_unquoted(field, value);
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
         // Log infinity and NaN as strings: JSON has no numbers for them.
         if value.is_finite() {
-            self.add_plain(field, value);
+            self.add_unquoted(field, value);
         } else {
             self.add_text(field, value.to_string());
         }
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.add_plain(field, value);
+        self.add_unquoted(field, value);
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
@@ -189,11 +198,11 @@ impl Visit for Fields {
     }
 }
 
-fn quoted(text: &str) -> String {
+fn json_string(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
 /// Escapes line breaks, so that a message with text of clients cannot forge a second line.
-fn one_line(text: &str) -> String {
+fn escape_line_breaks(text: &str) -> String {
     text.replace('\n', "\\n").replace('\r', "\\r")
 }

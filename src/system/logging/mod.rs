@@ -36,7 +36,7 @@ use urd_base::ownership;
 use urd_config::log::{Format, Level, Options, Output, Rotation};
 
 use self::file::LogFile;
-use self::line::Lines;
+use self::line::LineLayer;
 pub use self::line::{FATAL, timestamp};
 pub use self::sink::Sink;
 use self::writer::LogQueue;
@@ -45,7 +45,7 @@ use self::writer::LogQueue;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The filter of the log, for changes of its level.
-static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
+static FILTER_HANDLE: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// Why the log cannot be set up.
 #[derive(Debug, Error)]
@@ -83,32 +83,33 @@ pub fn init(options: &Options) -> Result<Guard, LogError> {
         // Ignore SIGHUP, which tools such as logrotate send and which would end the process. A moved file is reopened anyway.
         flag::register(SIGHUP, AtomicBool::default().into()).map_err(LogError::Signal)?;
     }
-    let outputs = options.outputs.iter().map(|output| open(output, options.rotation.as_ref()));
+    let outputs =
+        options.outputs.iter().map(|output| open_output(output, options.rotation.as_ref()));
     let outputs = outputs.collect::<Result<Vec<_>, _>>()?;
-    let queue =
-        LogQueue::start(outputs, move |lost, error| line::of_lost_lines(format, lost, error))
-            .map_err(LogError::Thread)?;
-    let (filter, handle) = reload::Layer::new(filter(options.level));
-    let lines = Lines { queue: queue.clone(), format };
+    let queue = LogQueue::start(outputs, move |lost, error| line::loss_notice(format, lost, error))
+        .map_err(LogError::Thread)?;
+    let (filter, handle) = reload::Layer::new(level_filter(options.level));
+    let line_layer = LineLayer { queue: queue.clone(), format };
     tracing_subscriber::registry()
         .with(filter)
-        .with(lines)
+        .with(line_layer)
         .try_init()
         .map_err(|_| LogError::Twice)?;
-    FILTER.set(handle).map_err(|_| LogError::Twice)?;
+    FILTER_HANDLE.set(handle).map_err(|_| LogError::Twice)?;
     log_panics(queue.clone(), format);
     Ok(Guard { queue })
 }
 
 /// Changes the level of the log. Does nothing before [`init`].
 pub fn set_level(level: Level) {
-    if let Some(handle) = FILTER.get() {
+    if let Some(handle) = FILTER_HANDLE.get() {
         // Ignore the result: a reload fails only without the subscriber, which lives as long as the process.
-        handle.reload(filter(level)).ok();
+        handle.reload(level_filter(level)).ok();
     }
 }
 
-fn open(
+/// Opens an output of `--log-outputs`. A new file gets the permissions that the umask allows.
+fn open_output(
     output: &Output,
     rotation: Option<&Rotation>,
 ) -> Result<Box<dyn io::Write + Send>, LogError> {
@@ -116,14 +117,14 @@ fn open(
         Output::Stderr => Box::new(io::stderr()),
         Output::Stdout => Box::new(io::stdout()),
         Output::File(path) => {
-            let file = LogFile::open(path, rotation, file::SHARED);
+            let file = LogFile::open(path, rotation, file::SHARED_MODE);
             Box::new(file.map_err(|error| LogError::Open { path: path.clone(), error })?)
         }
     })
 }
 
 /// Applies `level` to Urd's own modules. Libraries log only warnings and errors, since an HTTP/2 library logs every frame.
-fn filter(level: Level) -> Targets {
+fn level_filter(level: Level) -> Targets {
     let level = LevelFilter::from(level);
     Targets::new()
         .with_target("urd", level)
@@ -132,12 +133,13 @@ fn filter(level: Level) -> Targets {
         .with_default(level.min(LevelFilter::WARN))
 }
 
-/// Logs a panic and writes the queued lines: the process ends without dropping [`Guard`].
+/// Installs a panic hook that logs the panic and waits until the queued lines are written. After a panic the process ends without
+/// dropping the [`Guard`], which would write them.
 fn log_panics(queue: LogQueue, format: Format) {
-    let report = panic::take_hook();
+    let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        queue.push(&line::of_panic(format, info));
+        queue.push(&line::panic_notice(format, info));
         queue.flush(FLUSH_TIMEOUT);
-        report(info);
+        previous_hook(info);
     }));
 }

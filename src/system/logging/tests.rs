@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tracing::{debug, error, info, warn};
 use tracing_subscriber::layer::SubscriberExt;
 
-use super::line::Lines;
+use super::line::LineLayer;
 use super::writer::{LogQueue, QUEUED_BYTES_MAX};
 use super::{Format, Level, Output};
 
@@ -65,7 +65,8 @@ fn queue(outputs: Vec<Box<dyn Write + Send>>) -> LogQueue {
 fn lines(format: Format, log: impl FnOnce()) -> String {
     let kept = Kept::default();
     let queue = queue(vec![Box::new(kept.clone())]);
-    let subscriber = tracing_subscriber::registry().with(Lines { queue: queue.clone(), format });
+    let subscriber =
+        tracing_subscriber::registry().with(LineLayer { queue: queue.clone(), format });
     tracing::subscriber::with_default(subscriber, log);
     assert!(queue.flush(LONG));
     kept.text()

@@ -20,22 +20,23 @@ pub(super) const QUEUED_BYTES_MAX: usize = 1 << 20;
 pub(super) struct LogQueue(Arc<WriterQueue<u8>>);
 
 impl LogQueue {
-    /// Starts the thread that writes log lines to `outputs`. `lost_line` formats the notice of how many lines were lost.
+    /// Starts the thread that writes log lines to `outputs`. `format_notice` formats the notice of how many lines were lost.
     pub(super) fn start(
         outputs: Vec<Box<dyn Write + Send>>,
-        lost_line: impl Fn(u64, Option<&io::Error>) -> String + Send + 'static,
+        format_notice: impl Fn(u64, Option<&io::Error>) -> String + Send + 'static,
     ) -> io::Result<Self> {
         let mut outputs: Vec<_> = outputs.into_iter().map(Sink::new).collect();
         let mut batch = Vec::new();
         let write = move |queue: Arc<WriterQueue<u8>>| loop {
             queue.wait();
-            let lost = queue.take(&mut batch);
+            let dropped_lines = queue.take(&mut batch);
+            // Return the batch's bytes to the queue's capacity, so that new lines fit while it is written.
             queue.release(batch.len());
-            if lost > 0 {
-                batch.extend_from_slice(lost_line(lost, None).as_bytes());
+            if dropped_lines > 0 {
+                batch.extend_from_slice(format_notice(dropped_lines, None).as_bytes());
             }
             for output in &mut outputs {
-                output.write(&batch, &lost_line);
+                output.write(&batch, &format_notice);
             }
             batch.clear();
         };

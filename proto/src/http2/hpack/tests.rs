@@ -187,6 +187,9 @@ fn any_bytes_are_decoded_or_refused() {
         // The result does not matter: there must be no panic, no endless loop and no table above the limit.
         decoder.decode(&block, &mut fields).ok();
         assert!(decoder.table_bytes <= TABLE_BYTES_DEFAULT);
-        assert_eq!(decoder.table_bytes, decoder.entries.iter().map(Entry::cost).sum::<usize>());
+        assert_eq!(
+            decoder.table_bytes,
+            decoder.entries.iter().map(Entry::size_in_table).sum::<usize>()
+        );
     }
 }

@@ -23,7 +23,7 @@ fn files_are_rotated_between_lines() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("new/etcd.log");
     let rotation = Rotation { file_bytes_max: 12, ..Rotation::default() };
-    let mut file = LogFile::open(&path, Some(&rotation), SHARED).unwrap();
+    let mut file = LogFile::open(&path, Some(&rotation), SHARED_MODE).unwrap();
     // The queue writes several lines at once.
     file.write_all(b"line 1\nline 2\n").unwrap();
     file.write_all(b"a line longer than a file\nx\ny\n").unwrap();
@@ -41,7 +41,7 @@ fn files_are_rotated_between_lines() {
     }
 
     // The next process appends to the same file.
-    let mut file = LogFile::open(&path, Some(&rotation), SHARED).unwrap();
+    let mut file = LogFile::open(&path, Some(&rotation), SHARED_MODE).unwrap();
     file.write_all(b"z\n").unwrap();
     assert_eq!(fs::read_to_string(&path).unwrap(), "x\ny\nz\n");
 }
@@ -52,7 +52,7 @@ fn a_private_file_stays_private() {
     let path = directory.path().join("audit.log");
     let mode = || fs::metadata(&path).unwrap().mode() & 0o777;
     let rotation = Rotation { file_bytes_max: 4, ..Rotation::default() };
-    let mut file = LogFile::open(&path, Some(&rotation), PRIVATE).unwrap();
+    let mut file = LogFile::open(&path, Some(&rotation), PRIVATE_MODE).unwrap();
     assert_eq!(mode(), 0o600);
     fs::remove_file(&path).unwrap();
     file.write_all(b"one\n").unwrap();
@@ -69,7 +69,7 @@ fn a_private_file_stays_private() {
 fn a_moved_or_removed_file_is_created_again() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("etcd.log");
-    let mut file = LogFile::open(&path, None, SHARED).unwrap();
+    let mut file = LogFile::open(&path, None, SHARED_MODE).unwrap();
     file.write_all(b"one\n").unwrap();
     fs::rename(&path, directory.path().join("etcd.log.1")).unwrap();
     file.write_all(b"two\n").unwrap();
@@ -86,7 +86,7 @@ fn a_moved_or_removed_file_is_created_again() {
 #[test]
 fn a_full_disk_is_an_error() {
     let mut file =
-        LogFile::open(Path::new("/dev/full"), Some(&Rotation::default()), SHARED).unwrap();
+        LogFile::open(Path::new("/dev/full"), Some(&Rotation::default()), SHARED_MODE).unwrap();
     let error = file.write_all(b"line\n").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
 }
