@@ -20,11 +20,11 @@ use super::v3::requests::is_heavy;
 
 const PERIOD: Duration = Duration::from_secs(5);
 /// After each multiple of this many samples in a [`PERIOD`], a shard doubles the interval between its samples.
-const SAMPLES_MAX: u32 = 2048;
+const SAMPLES_PER_DOUBLING: u32 = 2048;
 /// The most key prefixes, and the most clients, whose calls a shard counts at a time.
 const NAMES_MAX: usize = 64;
 /// The most prefixes, and the most clients, that are reported as the busiest.
-const SHOWN: usize = 8;
+const SHOWN_NAMES_MAX: usize = 8;
 /// Longest key prefix for which calls are counted. Longer prefixes are truncated.
 const PREFIX_BYTES_MAX: usize = 256;
 
@@ -50,32 +50,35 @@ impl Busiest {
         Self((0..shards).map(|_| ArcSwapOption::empty()).collect())
     }
 
+    /// Creates the sampler for the shard with the number `shard`. It publishes its counts here, and samples the first call.
     #[must_use]
     pub fn sampler(self: &Arc<Self>, shard: usize) -> Sampler {
-        let left = Cell::new(0);
-        let open = RefCell::new(Open::new(1));
-        Sampler { busiest: Arc::clone(self), shard, left, open }
+        let calls_until_sample = Cell::new(0);
+        let running_period = RefCell::new(RunningPeriod::new(1));
+        Sampler { busiest: Arc::clone(self), shard, calls_until_sample, running_period }
     }
 }
 
 impl Period {
+    /// The period's length, but at least a millisecond: rates are divided by it.
     fn seconds(&self) -> f64 {
         self.ended.duration_since(self.begun).as_secs_f64().max(0.001)
     }
 }
 
-/// The `SHOWN` names with the most calls a second. Each of `tables` has one shard's counts, and the seconds that they cover.
-fn sum<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
+/// The `SHOWN_NAMES_MAX` names with the most calls a second. Each of `tables` has one shard's counts, and the seconds that they
+/// cover.
+fn highest_rates<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
     let mut rates = BTreeMap::<&[u8], f64>::new();
     for (seconds, counts) in tables {
-        for NameCount { name, count, inherited } in &counts.0 {
+        for NameCount { name, count, inherited_count } in &counts.0 {
             // Leave out the calls that a name has taken over from the name that it replaced in a full table.
-            *rates.entry(name).or_default() += (count - inherited) as f64 / seconds;
+            *rates.entry(name).or_default() += (count - inherited_count) as f64 / seconds;
         }
     }
     let mut rates: Rates = rates.into_iter().map(|(name, rate)| (name.to_vec(), rate)).collect();
-    rates.sort_by(|a, b| b.1.total_cmp(&a.1));
-    rates.truncate(SHOWN);
+    rates.sort_by(|(_, rate), (_, other_rate)| other_rate.total_cmp(rate));
+    rates.truncate(SHOWN_NAMES_MAX);
     rates
 }
 
@@ -89,22 +92,22 @@ struct NameCount {
     name: Vec<u8>,
     count: u64,
     /// The part of `count` that is from the name that this one has replaced.
-    inherited: u64,
+    inherited_count: u64,
 }
 
 impl Counts {
-    /// Counts `amount` calls for `name`. In a full table, a new name replaces the rarest one and inherits its count (the
+    /// Counts `call_count` calls for `name`. In a full table, a new name replaces the rarest one and inherits its count (the
     /// Space-Saving algorithm), so that it is not the next to be replaced.
-    fn add(&mut self, name: &[u8], amount: u64) {
-        if let Some(known) = self.0.iter_mut().find(|known| known.name == name) {
-            known.count += amount;
+    fn add(&mut self, name: &[u8], call_count: u64) {
+        if let Some(entry) = self.0.iter_mut().find(|entry| entry.name == name) {
+            entry.count += call_count;
         } else if self.0.len() < NAMES_MAX {
-            self.0.push(NameCount { name: name.to_vec(), count: amount, inherited: 0 });
-        } else if let Some(rarest) = self.0.iter_mut().min_by_key(|known| known.count) {
+            self.0.push(NameCount { name: name.to_vec(), count: call_count, inherited_count: 0 });
+        } else if let Some(rarest) = self.0.iter_mut().min_by_key(|entry| entry.count) {
             *rarest = NameCount {
                 name: name.to_vec(),
-                count: rarest.count + amount,
-                inherited: rarest.count,
+                count: rarest.count + call_count,
+                inherited_count: rarest.count,
             };
         }
     }
@@ -116,17 +119,17 @@ pub struct Sampler {
     busiest: Arc<Busiest>,
     shard: usize,
     /// Countdown of the shard's calls until the next one is sampled.
-    left: Cell<u32>,
-    open: RefCell<Open>,
+    calls_until_sample: Cell<u32>,
+    running_period: RefCell<RunningPeriod>,
 }
 
 /// The call counts of the sampling period that is still running.
 #[derive(Debug)]
-struct Open {
+struct RunningPeriod {
     begun: Instant,
     /// The sampling interval: one of this many calls is sampled.
-    every: u32,
-    samples: u32,
+    calls_per_sample: u32,
+    sample_count: u32,
     prefixes: Counts,
     clients: Counts,
 }
@@ -134,9 +137,9 @@ struct Open {
 impl Sampler {
     /// Counts a call, and samples it if the interval since the last sample is over.
     pub fn count_call(&self, call: &Call) {
-        match self.left.get() {
+        match self.calls_until_sample.get() {
             0 => self.sample(call, Instant::now()),
-            left => self.left.set(left - 1),
+            calls_left => self.calls_until_sample.set(calls_left - 1),
         }
     }
 
@@ -147,52 +150,57 @@ impl Sampler {
         let periods = self.busiest.0.iter().filter_map(ArcSwapOption::load_full);
         // Skip outdated counts: a shard without calls publishes no new sampling period, so its last one may be old.
         let recent: Vec<_> =
-            periods.filter(|it| now.duration_since(it.ended) < 2 * PERIOD).collect();
+            periods.filter(|period| now.duration_since(period.ended) < 2 * PERIOD).collect();
         (
-            sum(recent.iter().map(|period| (period.seconds(), &period.prefixes))),
-            sum(recent.iter().map(|period| (period.seconds(), &period.clients))),
+            highest_rates(recent.iter().map(|period| (period.seconds(), &period.prefixes))),
+            highest_rates(recent.iter().map(|period| (period.seconds(), &period.clients))),
         )
     }
 
-    /// Counts a call for its key prefix and its client. It represents `every` calls, since only one of that many is sampled.
+    /// Counts a sampled call for its key prefix and its client, with the weight of `calls_per_sample` calls. First publishes the
+    /// counts if the sampling period is over.
     fn sample(&self, call: &Call, now: Instant) {
-        let mut open = self.open.borrow_mut();
-        if now.duration_since(open.begun) >= PERIOD {
-            self.publish(&mut open, now);
+        let mut period = self.running_period.borrow_mut();
+        if now.duration_since(period.begun) >= PERIOD {
+            self.publish_period(&mut period, now);
         }
-        open.samples += 1;
+        period.sample_count += 1;
         // Sample less often as the load grows, to bound the cost.
-        if open.samples.is_multiple_of(SAMPLES_MAX) {
-            open.every = open.every.saturating_mul(2);
+        if period.sample_count.is_multiple_of(SAMPLES_PER_DOUBLING) {
+            period.calls_per_sample = period.calls_per_sample.saturating_mul(2);
         }
-        let calls = u64::from(open.every);
-        if let Some(key) = key(call.method, &call.message) {
-            open.prefixes.add(prefix(&key), calls);
+        let calls = u64::from(period.calls_per_sample);
+        if let Some(key) = first_key(call.method, &call.message) {
+            period.prefixes.add(folder_of(&key), calls);
         }
         let address = call.credentials.client.address;
-        let address = address.map_or_else(|| "unix socket".to_owned(), |it| it.ip().to_string());
-        open.clients.add(address.as_bytes(), calls);
-        self.left.set(open.every - 1);
+        let address =
+            address.map_or_else(|| "unix socket".to_owned(), |address| address.ip().to_string());
+        period.clients.add(address.as_bytes(), calls);
+        self.calls_until_sample.set(period.calls_per_sample - 1);
     }
 
-    /// Ends the sampling period `open`, makes its counts visible to all shards, and begins the next period.
-    fn publish(&self, open: &mut Open, now: Instant) {
+    /// Ends the running sampling `period`, makes its counts visible to all shards, and begins the next period.
+    fn publish_period(&self, period: &mut RunningPeriod, now: Instant) {
         // After a period with few samples, the next period samples calls twice as often.
-        let is_sparse = open.samples < SAMPLES_MAX / 2;
-        let every = if is_sparse { (open.every / 2).max(1) } else { open.every };
-        let Open { begun, prefixes, clients, .. } = std::mem::replace(open, Open::new(every));
-        if let Some(place) = self.busiest.0.get(self.shard) {
-            place.store(Some(Arc::new(Period { begun, ended: now, prefixes, clients })));
+        let is_sparse = period.sample_count < SAMPLES_PER_DOUBLING / 2;
+        let calls_per_sample =
+            if is_sparse { (period.calls_per_sample / 2).max(1) } else { period.calls_per_sample };
+        let RunningPeriod { begun, prefixes, clients, .. } =
+            std::mem::replace(period, RunningPeriod::new(calls_per_sample));
+        if let Some(shard_slot) = self.busiest.0.get(self.shard) {
+            shard_slot.store(Some(Arc::new(Period { begun, ended: now, prefixes, clients })));
         }
     }
 }
 
-impl Open {
-    fn new(every: u32) -> Self {
+impl RunningPeriod {
+    /// Begins a sampling period in which one of `calls_per_sample` calls is sampled.
+    fn new(calls_per_sample: u32) -> Self {
         Self {
             begun: Instant::now(),
-            every,
-            samples: 0,
+            calls_per_sample,
+            sample_count: 0,
             prefixes: Counts::default(),
             clients: Counts::default(),
         }
@@ -200,7 +208,7 @@ impl Open {
 }
 
 /// The first key that a request names. `None` if it has none, is malformed, or is a transaction that is costly to decode.
-fn key(method: Method, message: &Bytes) -> Option<Bytes> {
+fn first_key(method: Method, message: &Bytes) -> Option<Bytes> {
     let message = message.clone();
     match method {
         Method::Range | Method::RangeStream => {
@@ -228,7 +236,7 @@ fn key_of_txn(request: TxnRequest) -> Option<Bytes> {
 }
 
 /// The folder of a key: everything up to and including the last slash, truncated to `PREFIX_BYTES_MAX`.
-fn prefix(key: &[u8]) -> &[u8] {
+fn folder_of(key: &[u8]) -> &[u8] {
     let end = key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
     key.get(..end.min(PREFIX_BYTES_MAX)).unwrap_or_default()
 }
@@ -244,11 +252,11 @@ mod tests {
             counts.add(&number.to_le_bytes(), 1);
             counts.add(if number % 4 == 0 { b"/b/" } else { b"/a/" }, 2);
         }
-        let rates = sum([(10.0, &counts)].into_iter());
+        let rates = highest_rates([(10.0, &counts)].into_iter());
         assert_eq!((&rates[0].0[..], &rates[1].0[..]), (&b"/a/"[..], &b"/b/"[..]));
         assert!((1_400.0..=1_500.0).contains(&rates[0].1), "{rates:?}");
         assert_eq!(counts.0.len(), NAMES_MAX);
-        assert_eq!(rates.len(), SHOWN);
+        assert_eq!(rates.len(), SHOWN_NAMES_MAX);
     }
 
     #[test]
@@ -259,21 +267,21 @@ mod tests {
             ("counter", ""),
             ("", ""),
         ] {
-            assert_eq!(prefix(key.as_bytes()), expected.as_bytes());
+            assert_eq!(folder_of(key.as_bytes()), expected.as_bytes());
         }
-        assert_eq!(prefix(&[b'/'; 1000]).len(), PREFIX_BYTES_MAX);
+        assert_eq!(folder_of(&[b'/'; 1000]).len(), PREFIX_BYTES_MAX);
     }
 
     #[test]
     fn reads_the_key_of_each_request() {
         let put = PutRequest { key: "/a/b".into(), ..PutRequest::default() };
-        assert_eq!(key(Method::Put, &put.encode_to_vec().into()).unwrap(), "/a/b");
+        assert_eq!(first_key(Method::Put, &put.encode_to_vec().into()).unwrap(), "/a/b");
         let operation =
             urd_proto::etcdserverpb::RequestOp { request: Some(Request::RequestPut(put)) };
         let txn = TxnRequest { success: vec![operation], ..TxnRequest::default() };
-        assert_eq!(key(Method::Txn, &txn.encode_to_vec().into()).unwrap(), "/a/b");
-        assert_eq!(key(Method::Txn, &Bytes::new()), None);
-        assert_eq!(key(Method::Put, &Bytes::from_static(&[0xff])), None);
-        assert_eq!(key(Method::Status, &Bytes::new()), None);
+        assert_eq!(first_key(Method::Txn, &txn.encode_to_vec().into()).unwrap(), "/a/b");
+        assert_eq!(first_key(Method::Txn, &Bytes::new()), None);
+        assert_eq!(first_key(Method::Put, &Bytes::from_static(&[0xff])), None);
+        assert_eq!(first_key(Method::Status, &Bytes::new()), None);
     }
 }

@@ -17,26 +17,30 @@ const CONFLICTS_MAX: usize = 16;
 pub struct Conflicts(Mutex<BTreeMap<MemberId, (Instant, String)>>);
 
 impl Conflicts {
+    /// Records that the handshake with `peer` was refused, with the `explanation` for operators. A further peer is ignored while
+    /// `CONFLICTS_MAX` are recorded.
     pub fn report(&self, peer: MemberId, explanation: &str) {
-        let mut current = self.current();
-        if current.len() < CONFLICTS_MAX || current.contains_key(&peer) {
-            current.insert(peer, (Instant::now(), explanation.to_owned()));
+        let mut conflicts = self.lock_unexpired();
+        if conflicts.len() < CONFLICTS_MAX || conflicts.contains_key(&peer) {
+            conflicts.insert(peer, (Instant::now(), explanation.to_owned()));
         }
     }
 
     /// Records that a handshake with `peer` has succeeded.
     pub fn end(&self, peer: MemberId) {
-        self.current().remove(&peer);
+        self.lock_unexpired().remove(&peer);
     }
 
     /// The refused members, each with the explanation.
     pub fn get(&self) -> Vec<(MemberId, String)> {
-        self.current().iter().map(|(peer, (_, text))| (*peer, text.clone())).collect()
+        self.lock_unexpired().iter().map(|(peer, (_, text))| (*peer, text.clone())).collect()
     }
 
-    fn current(&self) -> MutexGuard<'_, BTreeMap<MemberId, (Instant, String)>> {
+    /// Locks the conflicts, and drops those that no handshake has shown for `FORGET_AFTER`. Each has its time and its
+    /// explanation.
+    fn lock_unexpired(&self) -> MutexGuard<'_, BTreeMap<MemberId, (Instant, String)>> {
         let mut conflicts = self.0.lock();
-        conflicts.retain(|_, (seen, _)| seen.elapsed() < FORGET_AFTER);
+        conflicts.retain(|_, (last_refusal, _)| last_refusal.elapsed() < FORGET_AFTER);
         conflicts
     }
 }

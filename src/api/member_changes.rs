@@ -9,7 +9,8 @@ use urd_store::command::{BatchBuilder, Command, MemberAdd};
 
 use crate::node::{LogAccess, Tasks};
 
-/// The change that adds a voter with these sorted peer URLs, under a new id.
+/// The change that adds a voter with these sorted peer URLs. Its id is derived from the URLs and the time. The change carries
+/// `--max-learners` into the log.
 pub(crate) fn new_voter<N: Tasks>(node: &N, peer_urls: Vec<String>) -> MemberAdd {
     MemberAdd {
         id: added_member_id(&peer_urls, node.unix_seconds()).0,
@@ -19,13 +20,13 @@ pub(crate) fn new_voter<N: Tasks>(node: &N, peer_urls: Vec<String>) -> MemberAdd
     }
 }
 
-/// Proposes a change of the members on behalf of the user of `reply`, or sends the error in `checked`.
+/// Proposes a change of the members on behalf of the user of `reply`, or sends the error in `validated_change`.
 pub(crate) fn reconfigure<N: LogAccess>(
     node: &Rc<N>,
-    checked: Result<Command, Status>,
+    validated_change: Result<Command, Status>,
     reply: Box<dyn Respond>,
 ) {
-    match checked {
+    match validated_change {
         Ok(change) => {
             let mut batch = BatchBuilder::default();
             if let Some(caller) = reply.caller() {

@@ -53,6 +53,7 @@ pub trait StateAccess: Sized + 'static {
     fn header(&self, published: &Published) -> ResponseHeader {
         self.header_at(published, published.view.revision())
     }
+    /// The header of a response with `revision`, this member's ids, and the raft term of `published`.
     fn header_at(&self, published: &Published, revision: Revision) -> ResponseHeader {
         let identity = &self.state().identity;
         ResponseHeader {
@@ -69,7 +70,7 @@ pub trait Tasks: StateAccess {
     /// Starts a task on this shard.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
 
-    /// Starts a task on this shard, and gives it its own handle of the node.
+    /// Starts a task on this shard. `task` makes its future from a clone of `self`, which the future may own.
     fn spawn_with<F: Future<Output = ()> + 'static>(
         self: &Rc<Self>,
         task: impl FnOnce(Rc<Self>) -> F,
@@ -81,10 +82,10 @@ pub trait Tasks: StateAccess {
     fn unix_seconds(&self) -> u64 {
         u64::try_from(self.unix_nanoseconds() / 1_000_000_000).unwrap_or_default()
     }
-    /// Whether reads of the store may wait for the disk. If so, [`Tasks::aside`] runs them on another thread.
-    fn reads_aside(&self) -> bool;
-    /// Runs a read on another thread if [`Tasks::reads_aside`], else at once.
-    fn aside<T: Send + 'static>(
+    /// Whether reads of the store may wait for the disk. If so, [`Tasks::run_store_read`] runs them on another thread.
+    fn reads_may_block(&self) -> bool;
+    /// Runs a read on another thread if [`Tasks::reads_may_block`], else at once.
+    fn run_store_read<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static;
@@ -110,8 +111,9 @@ pub trait LogAccess: Tasks {
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response>;
     /// Proposes a change of the members: an encoded batch with one request.
     fn reconfigure(&self, change: Bytes, reply: Box<dyn Respond>);
-    /// Passes `read` to [`resume`](super::v3::resume) once this member has applied all writes acknowledged before this call.
-    fn read(&self, read: WaitingRead);
+    /// Passes `read` to [`resume_read`](super::v3::resume_read) once this member has applied all writes acknowledged before this
+    /// call.
+    fn queue_linearizable_read(&self, read: WaitingRead);
 }
 
 /// The outcome of a change of v2's keys. Errors of the v2 API are in the `Ok` value.
@@ -122,7 +124,7 @@ pub trait LeaderAccess: LogAccess {
     /// Sends a request about a lease to the leader.
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse>;
     /// A random id for a new lease.
-    fn choose_lease(&self) -> LeaseId;
+    fn random_lease_id(&self) -> LeaseId;
     /// Transfers leadership. The response comes when `to` leads, or has not become leader in time.
     fn move_leader(&self, to: MemberId) -> oneshot::Receiver<Result<(), Error>>;
     /// Waits until no leader has been known for three election timeouts.
@@ -138,7 +140,7 @@ pub trait WatchAccess: StateAccess {
     /// Sets whether v2's [`deliver_events`](super::v2::deliver_events) is called after each change of the published state.
     fn set_v2_watching(&self, watching: bool);
     /// Reports that this shard's watchers need no event before `next` any more, so that it may be compacted.
-    fn set_watched(&self, next: Revision);
+    fn allow_compaction_before(&self, next: Revision);
 }
 
 /// The kinds of store reads whose durations are recorded in the metrics.
@@ -243,7 +245,7 @@ pub const DAMAGED: Status = fixed(
 
 /// Reports the damage that `read` has met, if any, and turns it into the client's error.
 #[inline]
-pub fn intact<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, Status> {
+pub fn fail_if_damaged<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, Status> {
     read.map_err(|damage| {
         RarePath::DamageInRead.mark();
         node.report_damage(&damage);
@@ -253,26 +255,28 @@ pub fn intact<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, Status
 
 /// Turns both failures of a read into the client's error: damage in the files, which it also reports, and a rejected request.
 #[inline]
-pub fn accepted<N: StateAccess, T>(
+pub fn fail_if_damaged_or_rejected<N: StateAccess, T>(
     node: &N,
     read: Checked<Result<T, Rejected>>,
 ) -> Result<T, Status> {
-    Ok(intact(node, read)??)
+    Ok(fail_if_damaged(node, read)??)
 }
 
 /// Waits until the fair scheduler lets a large read do its next step. Fails after the request timeout, because a read that builds
-/// its whole response holds memory while it waits.
-pub async fn next_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavailable> {
+/// its whole response holds memory while it waits. `share` names the user and the connection that are charged.
+pub async fn wait_for_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavailable> {
     let state = node.state();
-    let turn = after(state.turns.next(share), Ok(()));
-    with_timeout(node, state.limits.request_timeout(), turn, || Err(Unavailable::TooManyRequests))
-        .await
+    let turn_granted = after(state.turns.next(share), Ok(()));
+    with_timeout(node, state.limits.request_timeout(), turn_granted, || {
+        Err(Unavailable::TooManyRequests)
+    })
+    .await
 }
 
 /// Waits until this member has applied all writes that the cluster acknowledged before this call.
 pub async fn linearizable<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
     let (sender, receiver) = oneshot::channel();
-    node.read(WaitingRead::Wake(sender));
+    node.queue_linearizable_read(WaitingRead::Wake(sender));
     receiver.await.unwrap_or(Err(Unavailable::Stopped))
 }
 
@@ -285,8 +289,8 @@ pub fn ask_leader<N: LeaderAccess>(
     async { response.await.unwrap_or(Err(Unavailable::Stopped)) }
 }
 
-/// Runs the `work` of a stream, which returns the stream's final status, or `None` if the client has gone. Ends with `Stopped`
-/// as soon as `drained` is ready.
+/// Runs the `work` of a stream, which returns the stream's final status, or `None` if the client has gone. Ends with `Stopped` as
+/// soon as `drained` is ready. That future signals the member's shutdown.
 pub fn until_stopped(
     drained: impl Future<Output = ()>,
     work: impl Future<Output = Option<Status>>,
@@ -295,7 +299,10 @@ pub fn until_stopped(
 }
 
 /// Makes a closure that owns `state`, so that it can run on another thread. It calls `work`, and returns `state` and the result.
-pub fn lend<S, T>(mut state: S, work: impl FnOnce(&mut S) -> T) -> impl FnOnce() -> (S, T) {
+pub fn with_owned_state<S, T>(
+    mut state: S,
+    work: impl FnOnce(&mut S) -> T,
+) -> impl FnOnce() -> (S, T) {
     move || {
         let result = work(&mut state);
         (state, result)
@@ -304,37 +311,38 @@ pub fn lend<S, T>(mut state: S, work: impl FnOnce(&mut S) -> T) -> impl FnOnce()
 
 /// Runs one step of a long read, on another thread if reads may wait for the disk. Returns `read` and the step's result. If the
 /// step meets a damaged file, reports that and fails.
-pub async fn step_aside<N: Tasks, S: Send + 'static, T: Send + 'static>(
+pub async fn run_read_step<N: Tasks, S: Send + 'static, T: Send + 'static>(
     node: &N,
     read: S,
     step: impl FnOnce(&mut S) -> Checked<T> + Send + 'static,
 ) -> Result<(S, T), Status> {
-    let (read, result) = node.aside(lend(read, step)).await;
-    Ok((read, intact(node, result)?))
+    let (read, result) = node.run_store_read(with_owned_state(read, step)).await;
+    Ok((read, fail_if_damaged(node, result)?))
 }
 
-/// Runs the store read `read`, and passes its result to `then`. If reads may wait for the disk, `read` runs on another thread.
+/// Runs the store read `read`, and passes its result to `then`: at once, or in a task that runs `read` on another thread if reads
+/// may wait for the disk.
 #[inline]
 pub fn read_then<N: Tasks, T: Send + 'static>(
     node: &Rc<N>,
     read: impl FnOnce() -> T + Send + 'static,
     then: impl FnOnce(&Rc<N>, T) + 'static,
 ) {
-    if !node.reads_aside() {
+    if !node.reads_may_block() {
         return then(node, read());
     }
-    node.spawn_with(|node| async move { then(&node, node.aside(read).await) });
+    node.spawn_with(|node| async move { then(&node, node.run_store_read(read).await) });
 }
 
-/// Runs `work` for at most `timeout`. After that, returns the result of `late`. Work that is ready at once sets no timer.
+/// Runs `work` for at most `timeout`. After that, returns the result of `on_timeout`. Work that is ready at once sets no timer.
 pub fn with_timeout<N: Tasks, T>(
     node: &N,
     timeout: Duration,
     work: impl Future<Output = T>,
-    late: impl FnOnce() -> T,
+    on_timeout: impl FnOnce() -> T,
 ) -> impl Future<Output = T> {
     or(work, async move {
         node.sleep(timeout).await;
-        late()
+        on_timeout()
     })
 }

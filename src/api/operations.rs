@@ -45,6 +45,7 @@ impl Operations {
         }
     }
 
+    /// Counts a transaction, and the operations in its response, for the metrics.
     fn add_txn(&mut self, txn: &TxnResponse) {
         self.txns += 1;
         for response in txn.responses.iter().filter_map(|op| op.response.as_ref()) {
@@ -52,6 +53,7 @@ impl Operations {
         }
     }
 
+    /// Counts one operation by its response, for the metrics. Of a transaction it also counts the inner operations.
     pub fn add_operation(&mut self, response: &response_op::Response) {
         match response {
             response_op::Response::ResponsePut(_) => self.puts += 1,

@@ -5,20 +5,20 @@ use bytes::Bytes;
 use crate::auth::Passwords;
 use crate::node::Tasks;
 
-/// Compares `password` with the bcrypt `hash` of a v2 or v3 user, unless it is among the `known` ones. `None` if the queue for
-/// bcrypt is full.
-pub(crate) async fn verify<N: Tasks>(
+/// Whether `password` matches the bcrypt `hash` of a v2 or v3 user. bcrypt runs on another thread, unless `cache` has verified
+/// the password lately. `None` if the queue for bcrypt is full.
+pub(crate) async fn verify_password<N: Tasks>(
     node: &N,
-    known: &Passwords,
+    cache: &Passwords,
     user: &str,
     hash: &Bytes,
     password: &Bytes,
 ) -> Option<bool> {
-    let given = password.clone();
-    let expected = hash.clone();
+    let password_copy = password.clone();
+    let hash_copy = hash.clone();
     let compare = move || {
-        let expected = std::str::from_utf8(&expected).unwrap_or_default();
-        bcrypt::verify(&given, expected).unwrap_or(false)
+        let hash_copy = std::str::from_utf8(&hash_copy).unwrap_or_default();
+        bcrypt::verify(&password_copy, hash_copy).unwrap_or(false)
     };
-    known.verify(user, hash, password, node.unix_seconds(), || node.compute(compare)).await
+    cache.verify(user, hash, password, node.unix_seconds(), || node.compute(compare)).await
 }

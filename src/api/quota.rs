@@ -27,25 +27,27 @@ use crate::node::{LogAccess, StateAccess};
 const KEY_COST: u64 = 256;
 pub const LEASE_COST: u64 = 64;
 
+/// A put's bytes against the quota.
 pub fn put_cost(request: &PutRequest) -> u64 {
     KEY_COST + (request.key.len() + request.value.len()) as u64
 }
 
+/// A v2 write's bytes against the quota.
 pub fn v2_cost(request: &v2::V2Request) -> u64 {
     KEY_COST + (request.path.len() + request.value.len()) as u64
 }
 
 /// A transaction's bytes against the quota: those of the puts in its more expensive branch.
 pub fn txn_cost(request: &TxnRequest) -> u64 {
-    let cost = |ops: &[RequestOp]| {
-        let of = |op: &RequestOp| match &op.request {
+    let branch_cost = |ops: &[RequestOp]| {
+        let operation_cost = |op: &RequestOp| match &op.request {
             Some(Request::RequestPut(put)) => put_cost(put),
             Some(Request::RequestTxn(txn)) => txn_cost(txn),
             _ => 0,
         };
-        ops.iter().map(of).sum::<u64>()
+        ops.iter().map(operation_cost).sum::<u64>()
     };
-    cost(&request.success).max(cost(&request.failure))
+    branch_cost(&request.success).max(branch_cost(&request.failure))
 }
 
 /// A command's cost in bytes against the quota. 0 for commands that are always allowed.
@@ -87,17 +89,20 @@ pub fn is_exceeded<N: StateAccess>(node: &Rc<N>, cost: u64) -> bool {
         || cost > 0 && node.refuses_growth()
 }
 
-/// The error for a request that [`is_exceeded`] has found.
+/// The error of a request for which the quota or the disks have no space ([`is_exceeded`]).
 pub fn refusal<N: StateAccess>(node: &Rc<N>) -> Unavailable {
     if node.refuses_growth() { Unavailable::DiskFull } else { Unavailable::NoSpace }
 }
 
-/// Rejects a request that [`is_exceeded`] has found. If the quota is the cause, first tries to raise the NOSPACE alarm.
+/// Fails a request for which the quota or the disks have no space ([`is_exceeded`]). If the quota is the cause, first tries to
+/// raise the NOSPACE alarm.
 pub fn refuse<N: LogAccess>(node: &Rc<N>, reply: Box<dyn Respond>) {
+    // The disks of too many voters are full. That raises no alarm.
     if node.refuses_growth() {
         return reply.fail(Unavailable::DiskFull.into());
     }
-    let Some(raise) = alarm_to_raise(&node.published().view, node.state().identity.member) else {
+    let Some(alarm_request) = alarm_to_raise(&node.published().view, node.state().identity.member)
+    else {
         return reply.fail(Unavailable::NoSpace.into());
     };
     tracing::warn!(
@@ -105,8 +110,8 @@ pub fn refuse<N: LogAccess>(node: &Rc<N>, reply: Box<dyn Respond>) {
         in_use = node.bytes_in_use(),
         "the space quota is used up: raising the NOSPACE alarm; delete keys and compact (with --auto-disarm=false, then disarm it)"
     );
-    let refuse = callback(|_| reply.fail(Unavailable::NoSpace.into()));
-    node.propose(CommandKind::Alarm, &raise.encode_to_vec().into(), refuse);
+    let fail_after_alarm = callback(|_| reply.fail(Unavailable::NoSpace.into()));
+    node.propose(CommandKind::Alarm, &alarm_request.encode_to_vec().into(), fail_after_alarm);
 }
 
 #[cfg(test)]

@@ -32,12 +32,12 @@ pub(super) fn is_exempt(method: Method) -> bool {
 }
 
 /// The error of a call to a member that requires authentication, while that is disabled.
-pub(super) fn closed() -> Status {
+pub(super) fn unmet_error() -> Status {
     Status::new(Code::Unavailable, format!("urd: {REASON}"))
 }
 
-/// The error of `AuthDisable`.
-pub(super) fn stays_enabled() -> Status {
+/// The error of `AuthDisable` on a member with `--initial-root-password-file`.
+pub(super) fn cannot_disable_error() -> Status {
     let text = "urd: this member has --initial-root-password-file, so authentication stays enabled: first restart all \
          members without that flag";
     Status::new(Code::FailedPrecondition, text)

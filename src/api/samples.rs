@@ -33,7 +33,7 @@ impl LoadSamples {
     /// Adds the newest sample. If the clock was set back, samples of later times are dropped.
     pub fn push(&self, sample: LoadSample) {
         let mut samples = self.0.lock();
-        samples.retain(|known| known.time < sample.time);
+        samples.retain(|earlier| earlier.time < sample.time);
         if samples.len() == SAMPLES_MAX {
             samples.pop_front();
         }

@@ -10,9 +10,9 @@ pub struct ScrubState {
     pub damage: Option<String>,
     /// Whether the damage found in the member's files is in an index file, whose content is derived from other files.
     pub is_index_damaged: bool,
-    /// Sequence number of the newest scrub that was requested. The fields `begun` and `ended` use the same numbers.
-    requested: u64,
-    begun: u64,
+    /// Sequence number of the newest scrub that was requested. The fields `last_begun` and `ended` use the same numbers.
+    last_requested: u64,
+    last_begun: u64,
     pub ended: u64,
     /// Bytes that the last scrub has read.
     pub bytes: u64,
@@ -24,7 +24,7 @@ pub struct ScrubState {
 
 impl ScrubState {
     pub fn is_scrubbing(&self) -> bool {
-        self.begun > self.ended
+        self.last_begun > self.ended
     }
 }
 
@@ -41,21 +41,23 @@ impl Scrubs {
         change(&mut self.0.lock())
     }
 
-    /// Requests a scrub that begins after this call, and returns its number.
+    /// Requests a scrub (a check of all files for damage) that begins after this call. Returns its sequence number, which
+    /// `ScrubState::ended` reaches when it is over.
     pub fn request(&self) -> u64 {
         let mut state = self.0.lock();
-        state.requested = state.begun + 1;
-        state.requested
+        state.last_requested = state.last_begun + 1;
+        state.last_requested
     }
 
-    /// Records that a scrub begins, and returns its sequence number. `None` if no scrub is due or requested.
+    /// Records that a scrub (a check of all files for damage) begins, and returns its sequence number. `None` if none `is_due` by
+    /// the schedule, and none is requested.
     pub fn begin(&self, is_due: bool) -> Option<u64> {
         let mut state = self.0.lock();
-        let is_requested = state.requested > state.begun;
+        let is_requested = state.last_requested > state.last_begun;
         if !is_due && !is_requested {
             return None;
         }
-        state.begun += 1;
-        Some(state.begun)
+        state.last_begun += 1;
+        Some(state.last_begun)
     }
 }

@@ -15,13 +15,13 @@ use super::{Passwords, SimpleToken, Tokens};
 #[derive(Debug)]
 pub struct Authenticator {
     pub tokens: Arc<Tokens>,
-    simple: RefCell<SimpleTokens>,
-    verified: RefCell<Verified>,
+    simple_tokens: RefCell<SimpleTokens>,
+    verified_jwts: RefCell<Verified>,
     pub passwords: Passwords,
     /// The bcrypt cost of new password hashes, from `--bcrypt-cost`.
     pub bcrypt_cost: u32,
     /// Limits the log lines about rejected requests.
-    pub refusals: LineLimit,
+    pub refusal_log_limit: LineLimit,
 }
 
 /// The user that a request's credentials prove.
@@ -45,7 +45,7 @@ pub struct Now {
     /// The current monotonic time, against which the expiry of a simple token is checked.
     pub instant: Instant,
     /// The current Unix time in seconds, against which the expiry of a JWT is checked.
-    pub unix: u64,
+    pub unix_seconds: u64,
 }
 
 impl Authenticator {
@@ -53,40 +53,42 @@ impl Authenticator {
     pub fn new(tokens: Arc<Tokens>, bcrypt_cost: u32) -> Self {
         let ttl = match &*tokens {
             Tokens::Simple { ttl } => *ttl,
+            // No simple token is ever stored then, so the TTL is not used.
             Tokens::None | Tokens::Jwt(_) => Default::default(),
         };
         Self {
             tokens,
-            simple: RefCell::new(SimpleTokens::new(ttl)),
-            verified: RefCell::default(),
+            simple_tokens: RefCell::new(SimpleTokens::new(ttl)),
+            verified_jwts: RefCell::default(),
             passwords: Passwords::default(),
             bcrypt_cost,
-            refusals: LineLimit::default(),
+            refusal_log_limit: LineLimit::default(),
         }
     }
 
-    /// Adds the simple tokens of applied logins. `has_ended`: all earlier tokens have become invalid, and are removed first.
-    pub fn learn(&self, tokens: &[Arc<SimpleToken>], has_ended: bool) {
-        let mut simple = self.simple.borrow_mut();
-        if has_ended {
-            simple.clear();
+    /// Adds the simple tokens of applied logins. `invalidates_earlier`: all earlier tokens have become invalid, and are removed
+    /// first.
+    pub fn learn(&self, tokens: &[Arc<SimpleToken>], invalidates_earlier: bool) {
+        let mut simple_tokens = self.simple_tokens.borrow_mut();
+        if invalidates_earlier {
+            simple_tokens.clear();
         }
         // A member that is not configured for simple tokens ignores those in the log.
         if matches!(*self.tokens, Tokens::Simple { .. }) {
             let now = Instant::now();
-            tokens.iter().for_each(|token| simple.insert(Arc::clone(token), now));
+            tokens.iter().for_each(|token| simple_tokens.insert(Arc::clone(token), now));
         }
     }
 
     /// Finds the user of a token, or else of a certificate with this common name. `password_hash` returns a user's present bcrypt
-    /// hash. `is_newest`: this shard knows all tokens that were assigned before the request. Otherwise a well-formed simple token
-    /// that it rejects is `Unknown`, not `Invalid`, since its login may not have reached this shard yet.
+    /// hash. `knows_all_tokens`: this shard knows all tokens that were assigned before the request. Otherwise a well-formed
+    /// simple token that it rejects is `Unknown`, not `Invalid`, since its login may not have reached this shard yet.
     pub fn identify<'a>(
         &self,
         token: Option<&[u8]>,
         common_name: Option<&Arc<str>>,
         now: Now,
-        is_newest: bool,
+        knows_all_tokens: bool,
         password_hash: impl FnOnce(&str) -> Option<&'a Bytes>,
     ) -> Proof {
         let Some(token) = token else {
@@ -96,19 +98,21 @@ impl Authenticator {
         match &*self.tokens {
             Tokens::None => Proof::Invalid,
             Tokens::Simple { .. } => {
-                match self.simple.borrow().user(token, now.instant, password_hash) {
+                match self.simple_tokens.borrow().use_token(token, now.instant, password_hash) {
                     Some(user) => Proof::User(user),
-                    None if !is_newest && SimpleToken::is_valid(token) => Proof::Unknown,
+                    None if !knows_all_tokens && SimpleToken::is_well_formed(token) => {
+                        Proof::Unknown
+                    }
                     None => Proof::Invalid,
                 }
             }
             Tokens::Jwt(jwt) => {
-                if let Some(claims) = self.verified.borrow().get(token, now.unix) {
+                if let Some(claims) = self.verified_jwts.borrow().get(token, now.unix_seconds) {
                     return Proof::UserAt(Arc::clone(&claims.user), claims.revision);
                 }
-                let Ok(claims) = jwt.verify(token, now.unix) else { return Proof::Invalid };
+                let Ok(claims) = jwt.verify(token, now.unix_seconds) else { return Proof::Invalid };
                 let proof = Proof::UserAt(Arc::clone(&claims.user), claims.revision);
-                self.verified.borrow_mut().insert(token, claims, now.unix);
+                self.verified_jwts.borrow_mut().insert(token, claims, now.unix_seconds);
                 proof
             }
         }
@@ -126,7 +130,7 @@ mod tests {
     static HASH: Bytes = Bytes::from_static(b"hash");
 
     fn now() -> Now {
-        Now { instant: Instant::now(), unix: 1_700_000_000 }
+        Now { instant: Instant::now(), unix_seconds: 1_700_000_000 }
     }
 
     #[test]

@@ -27,7 +27,7 @@ use urd_config::auth::{Algorithm, JwtOptions};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Signed with the private key and verified with the public key at the start, to detect keys that are not a pair.
-const PROBE: &[u8] = b"urd";
+const KEY_PAIR_PROBE: &[u8] = b"urd";
 /// Most verified tokens that a shard caches, to skip the check of their signatures.
 const VERIFIED_MAX: usize = 16 * 1024;
 
@@ -76,7 +76,7 @@ pub struct Claims {
     /// The auth revision at which the user was authenticated.
     pub revision: u64,
     /// The token is valid before this second of Unix time.
-    pub until: u64,
+    pub expires_at: u64,
 }
 
 /// Signs and verifies JSON Web Tokens with the keys of `--auth-token`.
@@ -111,31 +111,34 @@ impl Jwt {
     /// Reads the key files of `--auth-token`, and checks that the public and the private key are a pair.
     pub fn load(options: &JwtOptions) -> Result<Self, KeyError> {
         let algorithm = options.algorithm;
-        let private = options.private_key.as_deref().map(|path| read("priv-key", path));
-        let private = private.transpose()?;
+        let private_key_file =
+            options.private_key.as_deref().map(|path| read_key_file("priv-key", path));
+        let private_key_file = private_key_file.transpose()?;
         let (verifying, signing) = match hmac_algorithm(algorithm) {
             Some(hmac) => {
-                let missing =
+                let missing_key =
                     KeyError::Missing { algorithm: algorithm.name(), needed: "priv-key=FILE" };
                 // An HMAC key file is not PEM: its raw bytes are the secret.
-                let secret = private.filter(|secret| !secret.is_empty()).ok_or(missing)?;
+                let secret =
+                    private_key_file.filter(|secret| !secret.is_empty()).ok_or(missing_key)?;
                 let key = hmac::Key::new(hmac, &secret);
                 (Verifying::Hmac(key.clone()), Some(Signing::Hmac(key)))
             }
-            None => key_pair(options, private)?,
+            None => load_asymmetric_keys(options, private_key_file)?,
         };
         Ok(Self { algorithm, ttl: options.ttl, verifying, signing })
     }
 
-    /// Signs a token for `user`. `None` without a private key. `now` is in seconds of Unix time.
-    pub fn sign(&self, user: &str, revision: u64, now: u64) -> Option<String> {
-        let signing = self.signing.as_ref()?;
-        let head = json!({ "alg": self.algorithm.name(), "typ": "JWT" });
-        let until = now.saturating_add(self.ttl.as_secs());
-        let claims = json!({ "exp": until, "revision": revision, "username": user });
+    /// Signs a token for `user`, who was authenticated at `auth_revision`. `None` without a private key. `now` is in seconds of
+    /// Unix time.
+    pub fn sign(&self, user: &str, auth_revision: u64, now: u64) -> Option<String> {
+        let signing_key = self.signing.as_ref()?;
+        let header = json!({ "alg": self.algorithm.name(), "typ": "JWT" });
+        let expires_at = now.saturating_add(self.ttl.as_secs());
+        let claims = json!({ "exp": expires_at, "revision": auth_revision, "username": user });
         let mut token =
-            [head, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-        let signature = signing.sign(token.as_bytes())?;
+            [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let signature = signing_key.sign(token.as_bytes())?;
         token.push('.');
         URL_SAFE_NO_PAD.encode_string(signature, &mut token);
         Some(token)
@@ -144,43 +147,46 @@ impl Jwt {
     /// The content of a token, or the reason why it is invalid at `now`, in seconds of Unix time.
     pub fn verify(&self, token: &[u8], now: u64) -> Result<Claims, &'static str> {
         let text = std::str::from_utf8(token).map_err(|_| "it is not a text")?;
-        let (signed, signature) = text.rsplit_once('.').ok_or("it does not have three parts")?;
-        let (head, claims) = signed.split_once('.').ok_or("it does not have three parts")?;
-        let head = parse(head).ok_or("its head cannot be read")?;
-        if head["alg"] != self.algorithm.name() {
+        let (signed_part, signature) =
+            text.rsplit_once('.').ok_or("it does not have three parts")?;
+        let (header, claims) = signed_part.split_once('.').ok_or("it does not have three parts")?;
+        let header = decode_json_part(header).ok_or("its head cannot be read")?;
+        if header["alg"] != self.algorithm.name() {
             return Err("another algorithm signed it");
         }
-        let claims = parse(claims).ok_or("its claims cannot be read")?;
-        let until = second(&claims, "exp", u64::MAX).ok_or("its exp is not a number")?;
-        if now >= until {
+        let claims = decode_json_part(claims).ok_or("its claims cannot be read")?;
+        let expires_at =
+            integer_claim(&claims, "exp", u64::MAX).ok_or("its exp is not a number")?;
+        if now >= expires_at {
             return Err("it has expired");
         }
-        if second(&claims, "nbf", 0).ok_or("its nbf is not a number")? > now {
+        if integer_claim(&claims, "nbf", 0).ok_or("its nbf is not a number")? > now {
             return Err("it is not valid yet");
         }
         let user = claims["username"].as_str().ok_or("it has no username")?;
-        let revision = match second(&claims, "revision", 0) {
+        let revision = match integer_claim(&claims, "revision", 0) {
             Some(revision) if claims["revision"].is_number() => revision,
             _ => return Err("it has no revision"),
         };
         let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| "its signature is wrong")?;
-        let is_right = match &self.verifying {
-            Verifying::Hmac(key) => hmac::verify(key, signed.as_bytes(), &signature).is_ok(),
-            Verifying::Public(key) => key.verify_sig(signed.as_bytes(), &signature).is_ok(),
+        let is_signature_valid = match &self.verifying {
+            Verifying::Hmac(key) => hmac::verify(key, signed_part.as_bytes(), &signature).is_ok(),
+            Verifying::Public(key) => key.verify_sig(signed_part.as_bytes(), &signature).is_ok(),
         };
-        if !is_right {
+        if !is_signature_valid {
             return Err("its signature is wrong");
         }
-        Ok(Claims { user: user.into(), revision, until })
+        Ok(Claims { user: user.into(), revision, expires_at })
     }
 }
 
-fn parse(part: &str) -> Option<Value> {
+/// Decodes the header or the claims of a token: JSON in URL-safe base64.
+fn decode_json_part(part: &str) -> Option<Value> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
 /// A numeric claim without its fraction. `default` if the claim is missing, `None` if it is not a number.
-fn second(claims: &Value, name: &str, default: u64) -> Option<u64> {
+fn integer_claim(claims: &Value, name: &str, default: u64) -> Option<u64> {
     match claims.get(name) {
         None => Some(default),
         // The cast clamps a claim that is negative or too large to the range of `u64`.
@@ -189,6 +195,7 @@ fn second(claims: &Value, name: &str, default: u64) -> Option<u64> {
 }
 
 impl Signing {
+    /// The signature of `message` with this key. `None` if the crypto library fails.
     fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
         let random = SystemRandom::new();
         match self {
@@ -215,6 +222,7 @@ impl Signing {
     }
 }
 
+/// The crypto library's HMAC for a JWT algorithm. `None` if the algorithm is asymmetric.
 fn hmac_algorithm(algorithm: Algorithm) -> Option<hmac::Algorithm> {
     match algorithm {
         Algorithm::Hs256 => Some(hmac::HMAC_SHA256),
@@ -232,7 +240,9 @@ enum Scheme {
 }
 
 /// For an asymmetric JWT algorithm: how to sign, how to verify, and the kind of key that it needs, as a text for errors.
-fn scheme(algorithm: Algorithm) -> (Scheme, &'static dyn VerificationAlgorithm, &'static str) {
+fn asymmetric_scheme(
+    algorithm: Algorithm,
+) -> (Scheme, &'static dyn VerificationAlgorithm, &'static str) {
     const RSA: &str = "an RSA key of at least 2048 bits";
     let rsa = |encoding, verifying: &'static RsaParameters| {
         (Scheme::Rsa(encoding), verifying as &'static dyn VerificationAlgorithm, RSA)
@@ -272,52 +282,57 @@ fn scheme(algorithm: Algorithm) -> (Scheme, &'static dyn VerificationAlgorithm, 
     }
 }
 
-fn read(setting: &'static str, path: &Path) -> Result<Vec<u8>, KeyError> {
+fn read_key_file(setting: &'static str, path: &Path) -> Result<Vec<u8>, KeyError> {
     fs::read(path).map_err(|source| KeyError::Read { setting, path: path.to_owned(), source })
 }
 
-/// Reads the keys that verify and sign JWTs. `private` is the content of `priv-key`; without it there is no signing key.
-fn key_pair(
+/// Reads the keys that verify and sign JWTs. `private_key_file` is the content of `priv-key`; without it there is no signing key.
+fn load_asymmetric_keys(
     options: &JwtOptions,
-    private: Option<Vec<u8>>,
+    private_key_file: Option<Vec<u8>>,
 ) -> Result<(Verifying, Option<Signing>), KeyError> {
-    let (scheme, verifying, expected) = scheme(options.algorithm);
+    let (scheme, verification, expected_key) = asymmetric_scheme(options.algorithm);
     let algorithm = options.algorithm.name();
-    let invalid = |setting, path: &Path| KeyError::Invalid {
+    let invalid_key = |setting, path: &Path| KeyError::Invalid {
         setting,
         path: path.to_owned(),
         algorithm,
-        expected,
+        expected: expected_key,
     };
-    let public = match options.public_key.as_deref() {
+    let configured_public_key = match options.public_key.as_deref() {
         None => None,
         Some(path) => {
-            let key = pem::first_block(&read("pub-key", path)?);
-            let key = key.and_then(|der| public_key(verifying, &der));
-            Some((path, key.ok_or_else(|| invalid("pub-key", path))?))
+            let key = pem::first_block(&read_key_file("pub-key", path)?);
+            let key = key.and_then(|der| parse_public_key(verification, &der));
+            Some((path, key.ok_or_else(|| invalid_key("pub-key", path))?))
         }
     };
-    let Some((path, text)) = options.private_key.as_deref().zip(private) else {
+    let Some((path, private_pem)) = options.private_key.as_deref().zip(private_key_file) else {
         let missing =
             KeyError::Missing { algorithm, needed: "pub-key=FILE, priv-key=FILE or both" };
-        return Ok((Verifying::Public(public.ok_or(missing)?.1), None));
+        return Ok((
+            Verifying::Public(configured_public_key.ok_or(missing).map(|(_path, key)| key)?),
+            None,
+        ));
     };
-    let signing = pem::first_block(&text).and_then(|der| private_key(scheme, &der));
-    let signing = signing.ok_or_else(|| invalid("priv-key", path))?;
-    let own = ParsedPublicKey::new(verifying, signing.public_key());
-    let own = own.map_err(|_| invalid("priv-key", path))?;
+    let signing_key =
+        pem::first_block(&private_pem).and_then(|der| parse_private_key(scheme, &der));
+    let signing_key = signing_key.ok_or_else(|| invalid_key("priv-key", path))?;
+    let derived_public_key = ParsedPublicKey::new(verification, signing_key.public_key());
+    let derived_public_key = derived_public_key.map_err(|_| invalid_key("priv-key", path))?;
     // Sign a sample, so that `pub-key` can be checked against `priv-key`.
-    let signature = signing.sign(PROBE).ok_or_else(|| invalid("priv-key", path))?;
-    match public {
-        Some((public, key)) if key.verify_sig(PROBE, &signature).is_err() => {
-            Err(KeyError::Mismatch { public: public.to_owned(), private: path.to_owned() })
+    let signature =
+        signing_key.sign(KEY_PAIR_PROBE).ok_or_else(|| invalid_key("priv-key", path))?;
+    match configured_public_key {
+        Some((public_path, key)) if key.verify_sig(KEY_PAIR_PROBE, &signature).is_err() => {
+            Err(KeyError::Mismatch { public: public_path.to_owned(), private: path.to_owned() })
         }
-        _ => Ok((Verifying::Public(own), Some(signing))),
+        _ => Ok((Verifying::Public(derived_public_key), Some(signing_key))),
     }
 }
 
 /// Parses a public key, or the public key of a certificate. `None` if `der` has no key for `algorithm`.
-fn public_key(
+fn parse_public_key(
     algorithm: &'static dyn VerificationAlgorithm,
     der: &[u8],
 ) -> Option<ParsedPublicKey> {
@@ -328,7 +343,7 @@ fn public_key(
 }
 
 /// Parses a private key in DER. `None` if it does not suit `scheme`. An RSA key may be in PKCS #8 or PKCS #1.
-fn private_key(scheme: Scheme, der: &[u8]) -> Option<Signing> {
+fn parse_private_key(scheme: Scheme, der: &[u8]) -> Option<Signing> {
     match scheme {
         Scheme::Rsa(encoding) => {
             let key = RsaKeyPair::from_pkcs8(der).or_else(|_| RsaKeyPair::from_der(der)).ok()?;
@@ -348,13 +363,14 @@ pub struct Verified(HashMap<Bytes, Claims>);
 impl Verified {
     /// The claims of a cached token. `None` if it is not cached, or has expired at `now`, in seconds of Unix time.
     pub fn get(&self, token: &[u8], now: u64) -> Option<&Claims> {
-        self.0.get(token).filter(|claims| now < claims.until)
+        self.0.get(token).filter(|claims| now < claims.expires_at)
     }
 
-    /// Caches a token. A full cache first drops its expired tokens, and all tokens if it is still half full after that.
+    /// Caches a token. A full cache first drops its expired tokens, and all tokens if it is still half full after that. `now` is
+    /// in seconds of Unix time.
     pub fn insert(&mut self, token: &[u8], claims: Claims, now: u64) {
         if self.0.len() >= VERIFIED_MAX {
-            self.0.retain(|_, claims| now < claims.until);
+            self.0.retain(|_, claims| now < claims.expires_at);
             if self.0.len() >= VERIFIED_MAX / 2 {
                 self.0.clear();
             }

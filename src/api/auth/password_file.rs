@@ -46,12 +46,15 @@ pub fn read_root_password(path: &Path) -> Result<Secret<String>, PasswordFileErr
     read(path).map_err(|problem| PasswordFileError { path: path.to_owned(), problem })
 }
 
+/// Reads root's password from a file. Reads at most `FILE_BYTES_MAX`, since the path may name a device without an end.
 fn read(path: &Path) -> Result<Secret<String>, Problem> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     parse(&bytes)
 }
 
+/// The password in a file's content: its only line, without the line breaks at its end. Fails if it is empty or too long for
+/// bcrypt.
 fn parse(bytes: &[u8]) -> Result<Secret<String>, Problem> {
     let text = std::str::from_utf8(bytes).map_err(|_| Problem::NotText)?;
     let password = text.trim_end_matches(['\r', '\n']);

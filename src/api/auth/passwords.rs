@@ -14,16 +14,16 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 /// Most passwords that one shard may queue for hashing or comparison on the bcrypt thread.
-const WAITING_MAX: usize = 64;
-const KNOWN_MAX: usize = 1024;
-const KNOWN_SECONDS: u64 = 300;
+const PERMITS_MAX: usize = 64;
+const CACHED_MAX: usize = 1024;
+const CACHED_SECONDS: u64 = 300;
 
 /// A shard's cache of verified passwords, for either v2's or v3's users.
 #[derive(Default)]
 pub struct Passwords {
     /// Random keys for the two 64-bit halves of a password's digest, so that clients cannot find a collision.
     keys: [RandomState; 2],
-    known: RefCell<HashMap<String, Known>>,
+    cache: RefCell<HashMap<String, CachedPassword>>,
     /// The bcrypt comparisons in progress. Concurrent logins with the same user and password share one.
     attempts: RefCell<HashMap<Attempt, Weak<OnceCell<bool>>>>,
     /// Each [`BcryptPermit`] holds a clone, so the reference count gives their number.
@@ -33,16 +33,16 @@ pub struct Passwords {
 /// A user, its bcrypt hash, and the digest of the password that is compared with it.
 type Attempt = (String, Bytes, [u64; 2]);
 
-struct Known {
+struct CachedPassword {
     hash: Bytes,
     digest: [u64; 2],
-    until: u64,
+    expires_at: u64,
 }
 
 /// Keeps the cached password hashes out of debug output.
 impl fmt::Debug for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Passwords").field("waiting", &self.waiting()).finish_non_exhaustive()
+        f.debug_struct("Passwords").field("waiting", &self.permits_in_use()).finish_non_exhaustive()
     }
 }
 
@@ -50,6 +50,7 @@ impl Passwords {
     /// Longest password. bcrypt ignores further bytes, and etcd rejects longer passwords.
     pub const BYTES_MAX: usize = 72;
 
+    /// A fast hash of `password` with this cache's random keys. The cache stores it instead of the password.
     fn digest(&self, password: &[u8]) -> [u64; 2] {
         self.keys.each_ref().map(|key| key.hash_one(password))
     }
@@ -64,61 +65,66 @@ impl Passwords {
         now: u64,
         compare: impl FnOnce() -> F,
     ) -> Option<bool> {
-        if self.knows(user, hash, password, now) {
+        if self.is_cached(user, hash, password, now) {
             return Some(true);
         }
-        let attempt = self.attempt((user.to_owned(), hash.clone(), self.digest(password)));
-        let compared = attempt.get_or_try_init(|| async {
+        let shared_result =
+            self.shared_comparison((user.to_owned(), hash.clone(), self.digest(password)));
+        let compared = shared_result.get_or_try_init(|| async {
             // Hold a slot in the bcrypt thread's queue during the comparison.
-            let _place = self.enter().ok_or(())?;
-            let is_right = compare().await;
-            if is_right {
-                self.learn(user, hash.clone(), password, now);
+            let _permit = self.try_bcrypt_permit().ok_or(())?;
+            let is_match = compare().await;
+            if is_match {
+                self.cache_verified(user, hash.clone(), password, now);
             }
-            Ok::<_, ()>(is_right)
+            Ok::<_, ()>(is_match)
         });
         compared.await.ok().copied()
     }
 
     /// The result cell of the running bcrypt comparison for this user and password, or a new cell if none is running.
-    fn attempt(&self, attempt: Attempt) -> Rc<OnceCell<bool>> {
+    fn shared_comparison(&self, attempt: Attempt) -> Rc<OnceCell<bool>> {
         let mut attempts = self.attempts.borrow_mut();
-        if let Some(found) = attempts.get(&attempt).and_then(Weak::upgrade) {
-            return found;
+        if let Some(running) = attempts.get(&attempt).and_then(Weak::upgrade) {
+            return running;
         }
-        attempts.retain(|_, attempt| attempt.strong_count() > 0);
-        let new = Rc::default();
-        attempts.insert(attempt, Rc::downgrade(&new));
-        new
+        // Forget the comparisons for which no caller waits any more.
+        attempts.retain(|_, cell| cell.strong_count() > 0);
+        let cell = Rc::default();
+        attempts.insert(attempt, Rc::downgrade(&cell));
+        cell
     }
 
-    fn knows(&self, user: &str, hash: &[u8], password: &[u8], now: u64) -> bool {
-        self.known.borrow().get(user).is_some_and(|known| {
-            known.hash == hash && known.digest == self.digest(password) && now < known.until
+    /// Whether bcrypt has verified `password` against the user's `hash`, and the cache's entry has not expired at `now`
+    /// (seconds).
+    fn is_cached(&self, user: &str, hash: &[u8], password: &[u8], now: u64) -> bool {
+        self.cache.borrow().get(user).is_some_and(|entry| {
+            entry.hash == hash && entry.digest == self.digest(password) && now < entry.expires_at
         })
     }
 
     /// Caches the digest of a password that bcrypt has verified against `hash`. A full cache is emptied first.
-    fn learn(&self, user: &str, hash: Bytes, password: &[u8], now: u64) {
-        let mut known = self.known.borrow_mut();
-        if known.len() >= KNOWN_MAX {
-            known.clear();
+    fn cache_verified(&self, user: &str, hash: Bytes, password: &[u8], now: u64) {
+        let mut cache = self.cache.borrow_mut();
+        if cache.len() >= CACHED_MAX {
+            cache.clear();
         }
         let digest = self.digest(password);
-        let until = now + KNOWN_SECONDS;
-        known.insert(user.to_owned(), Known { hash, digest, until });
+        let expires_at = now + CACHED_SECONDS;
+        cache.insert(user.to_owned(), CachedPassword { hash, digest, expires_at });
     }
 
-    /// A permit to use the bcrypt thread. `None` if too many passwords wait.
-    pub fn enter(&self) -> Option<BcryptPermit> {
-        if self.waiting() >= WAITING_MAX {
+    /// A slot in the bounded queue for the bcrypt thread, which is freed when the permit is dropped. `None` if the queue is full.
+    pub fn try_bcrypt_permit(&self) -> Option<BcryptPermit> {
+        if self.permits_in_use() >= PERMITS_MAX {
             return None;
         }
+        // The reference count of `permits` counts the slots in use.
         Some(BcryptPermit { _counted: Rc::clone(&self.permits) })
     }
 
     /// The number of permits in use.
-    fn waiting(&self) -> usize {
+    fn permits_in_use(&self) -> usize {
         Rc::strong_count(&self.permits) - 1
     }
 }
@@ -140,14 +146,15 @@ mod tests {
     #[test]
     fn a_known_password_ends_with_its_hash_and_with_time() {
         let passwords = Passwords::default();
-        let knows = |hash: &[u8], password: &[u8], now| passwords.knows("a", hash, password, now);
+        let knows =
+            |hash: &[u8], password: &[u8], now| passwords.is_cached("a", hash, password, now);
         assert!(!knows(b"h", b"right", 0));
-        passwords.learn("a", Bytes::from_static(b"h"), b"right", 0);
-        assert!(knows(b"h", b"right", KNOWN_SECONDS - 1));
-        assert!(!knows(b"h", b"right", KNOWN_SECONDS));
+        passwords.cache_verified("a", Bytes::from_static(b"h"), b"right", 0);
+        assert!(knows(b"h", b"right", CACHED_SECONDS - 1));
+        assert!(!knows(b"h", b"right", CACHED_SECONDS));
         assert!(!knows(b"h", b"wrong", 0));
         assert!(!knows(b"other", b"right", 0));
-        assert!(!passwords.knows("b", b"h", b"right", 0));
+        assert!(!passwords.is_cached("b", b"h", b"right", 0));
         assert_eq!(format!("{passwords:?}"), "Passwords { waiting: 0, .. }");
     }
 
@@ -165,7 +172,7 @@ mod tests {
         };
         futures_lite::future::block_on(async {
             let mut attempts: Vec<_> =
-                (0..WAITING_MAX * 2).map(|_| Box::pin(attempt("a", b"right"))).collect();
+                (0..PERMITS_MAX * 2).map(|_| Box::pin(attempt("a", b"right"))).collect();
             poll_fn(|context| {
                 attempts.retain_mut(|attempt| {
                     let answer = attempt.as_mut().poll(context);
@@ -184,9 +191,10 @@ mod tests {
     #[test]
     fn the_queue_is_bounded() {
         let passwords = Passwords::default();
-        let places: Vec<_> = (0..WAITING_MAX).map(|_| passwords.enter().unwrap()).collect();
-        assert!(passwords.enter().is_none());
+        let places: Vec<_> =
+            (0..PERMITS_MAX).map(|_| passwords.try_bcrypt_permit().unwrap()).collect();
+        assert!(passwords.try_bcrypt_permit().is_none());
         drop(places);
-        assert!(passwords.enter().is_some());
+        assert!(passwords.try_bcrypt_permit().is_some());
     }
 }

@@ -19,9 +19,9 @@ use urd_rpc::Secret;
 /// Number of random letters in a token, before its dot.
 const LETTERS: usize = 16;
 /// Maximum number of tokens in a shard. Beyond that, the least recently used ones end.
-const KNOWN_MAX: usize = 256 * 1024;
+const TOKENS_MAX: usize = 256 * 1024;
 /// Expired tokens are removed when the map has twice as many tokens as after the last removal, and at least this many.
-const SEARCH_MIN: usize = 1024;
+const SWEEP_LEN_MIN: usize = 1024;
 
 /// Creates an auth token of random letters, a dot and the applied raft `index`. Fails if the system gives no random numbers.
 pub fn new_token(index: u64) -> Result<Secret<String>, aws_lc_rs::error::Unspecified> {
@@ -45,7 +45,7 @@ pub struct SimpleToken {
     password_hash: Bytes,
     assigned: Instant,
     /// Milliseconds from `assigned` to the last use.
-    used: AtomicU64,
+    last_use_ms: AtomicU64,
 }
 
 /// Keeps the secret text of the token out of debug output.
@@ -58,7 +58,13 @@ impl fmt::Debug for SimpleToken {
 impl SimpleToken {
     /// Creates a token that is assigned at `now`. `password_hash` is the user's bcrypt hash.
     pub fn new(text: Secret<String>, user: Arc<str>, password_hash: Bytes, now: Instant) -> Self {
-        Self { text: text.0.into(), user, password_hash, assigned: now, used: AtomicU64::new(0) }
+        Self {
+            text: text.0.into(),
+            user,
+            password_hash,
+            assigned: now,
+            last_use_ms: AtomicU64::new(0),
+        }
     }
 
     pub fn user(&self) -> &str {
@@ -66,69 +72,72 @@ impl SimpleToken {
     }
 
     /// Whether a text has the form of a token: 16 letters, a dot, and a number of at most 20 digits, as a `u64` has.
-    pub fn is_valid(text: &[u8]) -> bool {
+    pub fn is_well_formed(text: &[u8]) -> bool {
         let dot = text.iter().position(|byte| *byte == b'.');
-        let (letters, number) = text.split_at(dot.unwrap_or(text.len()));
+        let (letters, dot_and_number) = text.split_at(dot.unwrap_or(text.len()));
         letters.len() == LETTERS
             && letters.iter().all(u8::is_ascii_alphabetic)
-            && matches!(number, [_, digits @ ..] if (1..=20).contains(&digits.len())
+            && matches!(dot_and_number, [_, digits @ ..] if (1..=20).contains(&digits.len())
                 && digits.iter().all(u8::is_ascii_digit))
     }
 
-    fn unused(&self, now: Instant) -> Duration {
-        let since = now.saturating_duration_since(self.assigned);
-        since.saturating_sub(Duration::from_millis(self.used.load(Relaxed)))
+    /// The time from the token's last use, or from its assignment, until `now`.
+    fn idle_time(&self, now: Instant) -> Duration {
+        let age = now.saturating_duration_since(self.assigned);
+        age.saturating_sub(Duration::from_millis(self.last_use_ms.load(Relaxed)))
     }
 
+    /// Records a use of the token at `now`, from which its TTL counts again.
     fn renew(&self, now: Instant) {
-        let since = now.saturating_duration_since(self.assigned).as_millis();
-        self.used.store(u64::try_from(since).unwrap_or(u64::MAX), Relaxed);
+        let age_ms = now.saturating_duration_since(self.assigned).as_millis();
+        self.last_use_ms.store(u64::try_from(age_ms).unwrap_or(u64::MAX), Relaxed);
     }
 }
 
 /// The simple tokens that a shard knows.
 pub struct SimpleTokens {
     ttl: Duration,
-    known: HashMap<Bytes, Arc<SimpleToken>>,
-    search_at: usize,
+    by_text: HashMap<Bytes, Arc<SimpleToken>>,
+    /// The number of tokens at which the expired ones are removed next.
+    next_sweep_len: usize,
 }
 
 impl fmt::Debug for SimpleTokens {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} tokens", self.known.len())
+        write!(f, "{} tokens", self.by_text.len())
     }
 }
 
 impl SimpleTokens {
     /// Creates an empty set, whose tokens expire when they are not used for `ttl`.
     pub fn new(ttl: Duration) -> Self {
-        Self { ttl, known: HashMap::new(), search_at: SEARCH_MIN }
+        Self { ttl, by_text: HashMap::new(), next_sweep_len: SWEEP_LEN_MIN }
     }
 
     /// Adds a token. Expired tokens are removed only when the map has doubled, which keeps the average cost constant. A map that
     /// is still full then loses its least recently used half.
     pub fn insert(&mut self, token: Arc<SimpleToken>, now: Instant) {
-        if self.known.len() >= self.search_at {
-            self.known.retain(|_, token| token.unused(now) < self.ttl);
-            self.search_at = (2 * self.known.len()).clamp(SEARCH_MIN, KNOWN_MAX);
+        if self.by_text.len() >= self.next_sweep_len {
+            self.by_text.retain(|_, token| token.idle_time(now) < self.ttl);
+            self.next_sweep_len = (2 * self.by_text.len()).clamp(SWEEP_LEN_MIN, TOKENS_MAX);
         }
-        if self.known.len() >= KNOWN_MAX {
+        if self.by_text.len() >= TOKENS_MAX {
             self.forget_half(now);
         }
-        self.known.insert(token.text.clone(), token);
+        self.by_text.insert(token.text.clone(), token);
     }
 
     /// Removes the least recently used half of the tokens.
     fn forget_half(&mut self, now: Instant) {
-        let mut unused: Vec<Duration> =
-            self.known.values().map(|token| token.unused(now)).collect();
-        let middle = unused.len() / 2;
-        let (_, &mut median, _) = unused.select_nth_unstable(middle);
+        let mut idle_times: Vec<Duration> =
+            self.by_text.values().map(|token| token.idle_time(now)).collect();
+        let middle = idle_times.len() / 2;
+        let (_, &mut median, _) = idle_times.select_nth_unstable(middle);
         // Many tokens may have the median's age, so also count those that stay.
-        let mut left = middle;
-        self.known.retain(|_, token| {
-            let stays = token.unused(now) <= median && left > 0;
-            left -= usize::from(stays);
+        let mut survivors_left = middle;
+        self.by_text.retain(|_, token| {
+            let stays = token.idle_time(now) <= median && survivors_left > 0;
+            survivors_left -= usize::from(stays);
             stays
         });
     }
@@ -138,14 +147,14 @@ impl SimpleTokens {
     }
 
     /// Renews a token and returns its user; `None` if unknown or invalid. `password_hash` returns a user's current bcrypt hash.
-    pub fn user<'a>(
+    pub fn use_token<'a>(
         &self,
         token: &[u8],
         now: Instant,
         password_hash: impl FnOnce(&str) -> Option<&'a Bytes>,
     ) -> Option<Arc<str>> {
-        let token = self.known.get(token)?;
-        let is_valid = token.unused(now) < self.ttl
+        let token = self.by_text.get(token)?;
+        let is_valid = token.idle_time(now) < self.ttl
             && password_hash(&token.user) == Some(&token.password_hash);
         if !is_valid {
             return None;
@@ -170,12 +179,15 @@ mod tests {
         let Secret(a) = new_token(17).unwrap();
         let Secret(b) = new_token(17).unwrap();
         assert_ne!(a, b);
-        assert!(SimpleToken::is_valid(a.as_bytes()) && a.ends_with(".17"), "{a}");
+        assert!(SimpleToken::is_well_formed(a.as_bytes()) && a.ends_with(".17"), "{a}");
         let letters = "abcdefghABCDEFGH";
         for wrong in ["", ".", ".x", ".1.2", ".+1", ".123456789012345678901"] {
-            assert!(!SimpleToken::is_valid(format!("{letters}{wrong}").as_bytes()), "{wrong}");
+            assert!(
+                !SimpleToken::is_well_formed(format!("{letters}{wrong}").as_bytes()),
+                "{wrong}"
+            );
         }
-        assert!(!SimpleToken::is_valid(b"abc.1") && !SimpleToken::is_valid(b""));
+        assert!(!SimpleToken::is_well_formed(b"abc.1") && !SimpleToken::is_well_formed(b""));
     }
 
     #[test]
@@ -191,7 +203,7 @@ mod tests {
         }
         let user = |shard: usize, seconds| {
             let hash = |user: &str| if user == "alice" { Some(&HASH) } else { None };
-            shards[shard].user(b"abc.7", at(seconds), hash)
+            shards[shard].use_token(b"abc.7", at(seconds), hash)
         };
         assert_eq!(user(0, 9).as_deref(), Some("alice"));
         assert_eq!(user(1, 18).as_deref(), Some("alice"));
@@ -204,27 +216,27 @@ mod tests {
         let mut tokens = SimpleTokens::new(Duration::from_secs(10));
         tokens.insert(token("abc.7", now), now);
         let other = Bytes::from_static(b"other");
-        assert_eq!(tokens.user(b"abc.7", now, |_| None), None);
-        assert_eq!(tokens.user(b"abc.7", now, |_| Some(&other)), None);
-        assert!(tokens.user(b"abc.7", now, |_| Some(&HASH)).is_some());
+        assert_eq!(tokens.use_token(b"abc.7", now, |_| None), None);
+        assert_eq!(tokens.use_token(b"abc.7", now, |_| Some(&other)), None);
+        assert!(tokens.use_token(b"abc.7", now, |_| Some(&HASH)).is_some());
         tokens.clear();
-        assert_eq!(tokens.user(b"abc.7", now, |_| Some(&HASH)), None);
+        assert_eq!(tokens.use_token(b"abc.7", now, |_| Some(&HASH)), None);
     }
 
     #[test]
     fn removes_expired_tokens_and_limits_their_number() {
         let start = Instant::now();
         let mut tokens = SimpleTokens::new(Duration::from_secs(10));
-        for number in 0..SEARCH_MIN {
+        for number in 0..SWEEP_LEN_MIN {
             tokens.insert(token(&number.to_string(), start), start);
         }
         let later = start + Duration::from_secs(11);
         tokens.insert(token("new", later), later);
-        assert_eq!(tokens.known.len(), 1);
+        assert_eq!(tokens.by_text.len(), 1);
         for number in 0..5 {
             tokens.insert(token(&number.to_string(), later), later);
         }
         tokens.forget_half(later);
-        assert_eq!(tokens.known.len(), 3);
+        assert_eq!(tokens.by_text.len(), 3);
     }
 }

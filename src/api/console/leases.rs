@@ -21,8 +21,8 @@ use urd_rpc::status::Code;
 use urd_store::{Checked, View};
 
 use crate::http::paths::query_number;
-use crate::http::user::{CallerRank, rank_of};
-use crate::node::{LogAccess, intact};
+use crate::http::user::{CallerRank, caller_rank};
+use crate::node::{LogAccess, fail_if_damaged};
 use crate::v3::migration;
 
 const PAGE_LEASES: usize = 50;
@@ -40,63 +40,80 @@ pub(super) async fn serve<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) 
     if !node.state().limits.gateway {
         return responses::not_found();
     }
+    // Refuse while a migration's copy of etcd is incomplete.
     if let Some(reason) = migration::why_incomplete(&**node) {
-        return refuse(StatusCode::SERVICE_UNAVAILABLE, Code::FailedPrecondition, reason);
+        return error_response(StatusCode::SERVICE_UNAVAILABLE, Code::FailedPrecondition, reason);
     }
-    match rank_of(node, request).await {
+    match caller_rank(node, request).await {
         CallerRank::Root => {}
         CallerRank::User => {
-            return refuse(StatusCode::FORBIDDEN, Code::PermissionDenied, "permission denied");
+            return error_response(
+                StatusCode::FORBIDDEN,
+                Code::PermissionDenied,
+                "permission denied",
+            );
         }
         CallerRank::Nobody => {
-            return refuse(StatusCode::UNAUTHORIZED, Code::Unauthenticated, "invalid auth token");
+            return error_response(
+                StatusCode::UNAUTHORIZED,
+                Code::Unauthenticated,
+                "invalid auth token",
+            );
         }
     }
     let id = query_number(request.uri().query(), "id");
     let from = query_number(request.uri().query(), "from");
     let view = node.published().view.clone();
     let read = move || match id {
-        Some(id) => keys(&view, LeaseId(id)).map(|keys| keys.to_string()),
-        None => page(&view, LeaseId(from.unwrap_or(i64::MIN))).map(|page| page.to_string()),
+        Some(id) => lease_keys_json(&view, LeaseId(id)).map(|json| json.to_string()),
+        None => {
+            lease_page_json(&view, LeaseId(from.unwrap_or(i64::MIN))).map(|json| json.to_string())
+        }
     };
-    match intact(&**node, node.compute(read).await) {
+    match fail_if_damaged(&**node, node.compute(read).await) {
         Ok(text) => responses::json(StatusCode::OK, text),
-        Err(_) => refuse(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, "a file is damaged"),
+        Err(_) => {
+            error_response(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, "a file is damaged")
+        }
     }
 }
 
 /// An error response with the same JSON fields as the gRPC gateway's errors.
-fn refuse(status: StatusCode, code: Code, message: &str) -> Response<Bytes> {
+fn error_response(status: StatusCode, code: Code, message: &str) -> Response<Bytes> {
     responses::json(status, json!({"code": code as u8, "message": message}).to_string())
 }
 
 /// One page of leases as JSON. Ids and TTLs are strings, as in the gateway: JavaScript's numbers have 53 bits.
-fn page(view: &View, from: LeaseId) -> Checked<Value> {
+fn lease_page_json(view: &View, from: LeaseId) -> Checked<Value> {
     let mut leases = Vec::new();
     let mut listed = Vec::new();
-    let next = view.for_each_lease(from, PAGE_LEASES, |id, lease| listed.push((id, lease)))?;
+    let next_id = view.for_each_lease(from, PAGE_LEASES, |id, lease| listed.push((id, lease)))?;
     for (id, lease) in listed {
-        let mut first = None;
-        view.for_each_attached(id, &[], 1, |bytes| first = Some(key(bytes)))?;
-        let count = view.count_attached(id, COUNTED_KEYS_MAX + 1)?;
+        let mut first_key = None;
+        // A limit of one byte lists only the lease's first key.
+        view.for_each_attached(id, &[], 1, |bytes| first_key = Some(key_json(bytes)))?;
+        let key_count = view.count_attached(id, COUNTED_KEYS_MAX + 1)?;
         leases.push(json!({
             "id": id.0.to_string(),
             "granted_ttl": lease.ttl.to_string(),
-            "count": count.min(COUNTED_KEYS_MAX),
-            "more": count > COUNTED_KEYS_MAX,
-            "first": first,
+            "count": key_count.min(COUNTED_KEYS_MAX),
+            "more": key_count > COUNTED_KEYS_MAX,
+            "first": first_key,
         }));
     }
-    Ok(json!({"leases": leases, "next": next.map(|id| id.0.to_string())}))
+    Ok(json!({"leases": leases, "next": next_id.map(|id| id.0.to_string())}))
 }
 
-fn keys(view: &View, id: LeaseId) -> Checked<Value> {
+/// The first keys of lease `id` as JSON, up to about `LISTED_BYTES_MAX`, and whether the lease has `more`.
+fn lease_keys_json(view: &View, id: LeaseId) -> Checked<Value> {
     let mut keys = Vec::new();
-    let next = view.for_each_attached(id, &[], LISTED_BYTES_MAX, |bytes| keys.push(key(bytes)))?;
-    Ok(json!({"keys": keys, "more": next.is_some()}))
+    let next_key =
+        view.for_each_attached(id, &[], LISTED_BYTES_MAX, |bytes| keys.push(key_json(bytes)))?;
+    Ok(json!({"keys": keys, "more": next_key.is_some()}))
 }
 
-fn key(bytes: &[u8]) -> Value {
+/// A key as JSON: in base64, and `cut` if it is longer than `KEY_BYTES_MAX`.
+fn key_json(bytes: &[u8]) -> Value {
     let shown = bytes.get(..KEY_BYTES_MAX).unwrap_or(bytes);
     json!({"key": BASE64.encode(shown), "cut": shown.len() < bytes.len()})
 }

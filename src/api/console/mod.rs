@@ -71,7 +71,7 @@ const FILES: &[(&str, &str, &str)] = &[
 ];
 
 /// Whether a path belongs to the console.
-pub(super) fn is_ours(path: &str) -> bool {
+pub(super) fn is_console_path(path: &str) -> bool {
     below(path, PAGE).is_some()
 }
 
@@ -84,15 +84,16 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
         return method_not_allowed("GET");
     }
     let name = match request.uri().path().strip_prefix(PAGE).unwrap_or_default() {
+        // In `FILES`, the HTML page has the empty name.
         "" => "",
-        "/" => return to_page(),
-        "/status" => return secure(status::serve(node, request).await),
-        "/leases" => return secure(leases::serve(node, request).await),
+        "/" => return redirect_to_page(),
+        "/status" => return with_security_headers(status::serve(node, request).await),
+        "/leases" => return with_security_headers(leases::serve(node, request).await),
         name => name.trim_start_matches('/'),
     };
-    let file = FILES.iter().find(|(known, ..)| *known == name);
+    let file = FILES.iter().find(|(file_name, ..)| *file_name == name);
     let Some((_, content_type, text)) = file else { return not_found() };
-    secure(with_type(StatusCode::OK, content_type, *text))
+    with_security_headers(with_type(StatusCode::OK, content_type, *text))
 }
 
 /// Like [`serve`], but without the leases, which are the only data of clients that the console serves itself.
@@ -108,14 +109,14 @@ pub(super) async fn serve_without_data<N: LogAccess + Upkeep>(
 
 /// Redirects `/console/`, where the page's relative links would break, to `/console`. `Location` is relative, since a proxy may
 /// add a path prefix.
-fn to_page() -> Response<Bytes> {
+fn redirect_to_page() -> Response<Bytes> {
     let mut response = with_status(StatusCode::PERMANENT_REDIRECT);
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("../console"));
     response
 }
 
 /// Adds the headers that restrict what a browser may do with a response of the console.
-fn secure(mut response: Response<Bytes>) -> Response<Bytes> {
+fn with_security_headers(mut response: Response<Bytes>) -> Response<Bytes> {
     let fields = [
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -142,7 +143,7 @@ mod tests {
             ("/consoles", false),
             ("/", false),
         ] {
-            assert_eq!(is_ours(path), expected, "{path}");
+            assert_eq!(is_console_path(path), expected, "{path}");
         }
     }
 

@@ -18,7 +18,7 @@ use urd_rpc::responses;
 
 use crate::busiest::Sampler;
 use crate::http::paths::query_number;
-use crate::http::user::{CallerRank, rank_of};
+use crate::http::user::{CallerRank, caller_rank};
 use crate::member_report::{MemberReport, UpkeepReport};
 use crate::node::{LogAccess, StateAccess, Upkeep};
 use crate::samples::LoadSample;
@@ -32,13 +32,13 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
-    let rank = rank_of(node, request).await;
+    let rank = caller_rank(node, request).await;
     let samples = query_number(request.uri().query(), "samples")
         .map(|after| node.upkeep().samples(after))
         .unwrap_or_default();
     // Without a leader, do not check whether this member can catch up with a migration's source: that needs a linearizable read.
     // The console reports a missing leader separately.
-    let refusal = match node.is_leaderless() {
+    let migration_obstacle = match node.is_leaderless() {
         true => migration::why_incomplete(&**node),
         false => migration::find_obstacle(node).await,
     };
@@ -49,22 +49,22 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
         "gateway": node.state().limits.gateway,
         "authentication": node.is_auth_enabled(),
         "v2_open": v2::is_open_to_guests(&node.state().limits, &node.published().view),
-        "refusal": refusal,
+        "refusal": migration_obstacle,
         "user": rank >= CallerRank::User,
         "root": rank == CallerRank::Root,
-        "members": if rank >= CallerRank::User { members(&**node) } else { Value::Null },
-        "alarms": if rank >= CallerRank::User { alarms(&**node) } else { Value::Null },
-        "busiest": if rank == CallerRank::Root { busiest(&**node) } else { Value::Null },
-        "majority": majority(&**node),
-        "conflicts": conflicts(&**node),
-        "samples": samples.iter().map(|it| sample(it, rank)).collect::<Value>(),
-        "metrics": brief(&node.upkeep().metrics(node.state())),
+        "members": if rank >= CallerRank::User { members_json(&**node) } else { Value::Null },
+        "alarms": if rank >= CallerRank::User { alarms_json(&**node) } else { Value::Null },
+        "busiest": if rank == CallerRank::Root { busiest_json(&**node) } else { Value::Null },
+        "majority": majority_json(&**node),
+        "conflicts": conflicts_json(&**node),
+        "samples": samples.iter().map(|load_sample| sample_json(load_sample, rank)).collect::<Value>(),
+        "metrics": shorten_metrics(&node.upkeep().metrics(node.state())),
     });
     responses::json(StatusCode::OK, status.to_string())
 }
 
 /// Whether a leader is known, and how many voters are connected. Everybody may see this, since the metrics show it as well.
-fn majority<N: Upkeep>(node: &N) -> Value {
+fn majority_json<N: Upkeep>(node: &N) -> Value {
     let published = node.published();
     let traffic = node.upkeep().peer_traffic();
     let voters = || published.view.members().voter_ids();
@@ -79,31 +79,33 @@ fn majority<N: Upkeep>(node: &N) -> Value {
     })
 }
 
-/// The members that this one refuses for their history or their disk. Everybody may see them: without a leader nobody can log in.
-fn conflicts<N: Upkeep>(node: &N) -> Value {
+/// The peers that this member refuses in handshakes, because they have another cluster history or another disk, as JSON.
+/// Everybody may see them: without a leader nobody can log in.
+fn conflicts_json<N: Upkeep>(node: &N) -> Value {
     let entry =
         |(member, text): (MemberId, String)| json!({"member": member.to_string(), "text": text});
     node.upkeep().conflicts().into_iter().map(entry).collect()
 }
 
-/// One measurement of the cluster's load as a JSON array: time, rates of calls and writes, and put latencies in microseconds. An
-/// anonymous caller gets only this member's rate of calls.
-fn sample(sample: &LoadSample, rank: CallerRank) -> Value {
+/// One measurement of the cluster's load as a JSON array: time, calls and writes a second, and for each stage of a put its median
+/// and 99th percentile in microseconds. An anonymous caller gets only this member's rate of calls.
+fn sample_json(sample: &LoadSample, rank: CallerRank) -> Value {
     let calls = if rank >= CallerRank::User { sample.calls } else { sample.own_calls };
     let rounded = |value: f32| (f64::from(value) * 10.0).round() / 10.0;
-    let microseconds = |both: [f32; 2]| both.map(|seconds| rounded(seconds * 1e6));
+    let microseconds =
+        |median_and_p99: [f32; 2]| median_and_p99.map(|seconds| rounded(seconds * 1e6));
     let stages = sample.stages.map(|stage| stage.map(microseconds));
     json!([sample.time, rounded(calls), rounded(sample.writes), stages])
 }
 
 /// The members as JSON for the console, each with its newest report about itself, and with this member's connection to it.
-fn members<N: Upkeep>(node: &N) -> Value {
+fn members_json<N: Upkeep>(node: &N) -> Value {
     let published = node.published();
     let reports = node.upkeep().member_reports();
     let traffic = node.upkeep().peer_traffic();
     let entry = |member: &Member| {
         let id = MemberId(member.id);
-        let reported = reports.iter().find(|reported| reported.member == id);
+        let member_report = reports.iter().find(|member_report| member_report.member == id);
         let peer = traffic.iter().find(|peer| peer.member == id);
         json!({
             "id": id.to_string(),
@@ -111,8 +113,8 @@ fn members<N: Upkeep>(node: &N) -> Value {
             "client_urls": member.client_ur_ls,
             "learner": member.is_learner,
             "leader": published.leader == Some(id),
-            "report": reported.and_then(|reported| reported.report.as_ref().ok()).map(report),
-            "error": reported.and_then(|reported| reported.report.as_ref().err()),
+            "report": member_report.and_then(|member_report| member_report.report.as_ref().ok()).map(report_json),
+            "error": member_report.and_then(|member_report| member_report.report.as_ref().err()),
             // The network round-trip time from this member to the listed one; `null` for this member itself.
             "round_trip_seconds": peer.map(|peer| peer.round_trips.last.as_secs_f64()),
             "connected": peer.map(|peer| peer.is_active),
@@ -122,7 +124,7 @@ fn members<N: Upkeep>(node: &N) -> Value {
 }
 
 /// A member's report about itself, as JSON for the console. `time` and `started` become seconds of Unix time.
-fn report(report: &MemberReport) -> Value {
+fn report_json(report: &MemberReport) -> Value {
     json!({
         "committed": report.committed,
         "applied": report.applied,
@@ -138,13 +140,13 @@ fn report(report: &MemberReport) -> Value {
         "disk_full": report.is_disk_full,
         "has_leader": report.leader != 0,
         "damaged": !report.damage.is_empty(),
-        "upkeep": report.upkeep.as_ref().map(upkeep),
+        "upkeep": report.upkeep.as_ref().map(upkeep_json),
     })
 }
 
 /// The state of a member's background work, as JSON for the console: scrubs (checks of its files for damage), repairs, the backup
 /// archive, and the time up to which a migration has `caught_up` with etcd.
-fn upkeep(report: &UpkeepReport) -> Value {
+fn upkeep_json(report: &UpkeepReport) -> Value {
     json!({
         "scrubbing": report.is_scrubbing,
         "scrubbed": report.scrubbed,
@@ -157,7 +159,8 @@ fn upkeep(report: &UpkeepReport) -> Value {
     })
 }
 
-fn alarms<N: StateAccess>(node: &N) -> Value {
+/// All raised alarms as JSON for the console, each with its member. `AlarmType::None` selects every kind.
+fn alarms_json<N: StateAccess>(node: &N) -> Value {
     let alarms = node.published().view.alarms(AlarmType::None);
     let entry = |alarm: &AlarmMember| {
         let member = MemberId(alarm.member_id).to_string();
@@ -167,7 +170,7 @@ fn alarms<N: StateAccess>(node: &N) -> Value {
 }
 
 /// The key prefixes and clients with the highest request rates, as JSON. Prefixes are in base64, since they may have any bytes.
-fn busiest<N: StateAccess>(node: &N) -> Value {
+fn busiest_json<N: StateAccess>(node: &N) -> Value {
     let (prefixes, clients) = node.state().sampler.as_ref().map(Sampler::rates).unwrap_or_default();
     let prefix =
         |(name, rate): &(Vec<u8>, f64)| json!({"prefix": BASE64.encode(name), "rate": rate});
@@ -179,7 +182,7 @@ fn busiest<N: StateAccess>(node: &N) -> Value {
 }
 
 /// The text of `/metrics` without its comments and its `grpc_` series of value 0, which leaves about a tenth.
-fn brief(metrics: &str) -> String {
+fn shorten_metrics(metrics: &str) -> String {
     let is_shown =
         |line: &&str| !(line.starts_with('#') || line.starts_with("grpc_") && line.ends_with(" 0"));
     metrics.lines().filter(is_shown).flat_map(|line| [line, "\n"]).collect()
@@ -192,6 +195,6 @@ mod tests {
     #[test]
     fn leaves_out_comments_and_idle_methods() {
         let metrics = "# HELP a\na 0\ngrpc_x{m=\"Put\"} 0\ngrpc_x{m=\"Range\"} 10\n";
-        assert_eq!(brief(metrics), "a 0\ngrpc_x{m=\"Range\"} 10\n");
+        assert_eq!(shorten_metrics(metrics), "a 0\ngrpc_x{m=\"Range\"} 10\n");
     }
 }

@@ -6,14 +6,14 @@ pub(super) fn arguments() -> Vec<String> {
     hide_passwords(std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()))
 }
 
-/// Replaces the discovery cluster's login in a command line by `***`, for pages that need no authentication.
+/// Replaces the values of the flags with passwords by `***`, for pages that need no authentication.
 fn hide_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
-    let mut is_value_next = false;
+    let mut is_next_secret = false;
     let hide = |argument: String| {
-        if std::mem::take(&mut is_value_next) {
+        if std::mem::take(&mut is_next_secret) {
             return HIDDEN.to_owned();
         }
-        let (flag, has_value) = match argument.split_once('=') {
+        let (flag, has_inline_value) = match argument.split_once('=') {
             Some((flag, _)) => (flag, true),
             None => (&*argument, false),
         };
@@ -22,8 +22,8 @@ fn hide_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
         if !flag.starts_with('-') || !is_secret {
             return argument;
         }
-        is_value_next = !has_value;
-        if has_value { format!("{flag}={HIDDEN}") } else { argument }
+        is_next_secret = !has_inline_value;
+        if has_inline_value { format!("{flag}={HIDDEN}") } else { argument }
     };
     arguments.map(hide).collect()
 }

@@ -8,36 +8,36 @@ use urd_base::mutex::Mutex;
 use urd_base::throttle::Throttle;
 
 /// How long this member reports that a peer still runs etcd, after etcd's last raft request. etcd retries several times a second.
-const SILENCE: Duration = Duration::from_secs(5);
+const REPORTED_FOR: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 const REASON: &str =
     "another member still runs etcd, and only members that run Urd count for a majority";
 
 /// Time of the last raft request from an etcd peer. A process runs only one member.
-static LAST: Mutex<Option<Instant>> = Mutex::new(None);
-static WARNINGS: Mutex<Throttle> = Mutex::new(Throttle::new(WARNING_INTERVAL));
+static LAST_RAFT_REQUEST: Mutex<Option<Instant>> = Mutex::new(None);
+static WARNING_THROTTLE: Mutex<Throttle> = Mutex::new(Throttle::new(WARNING_INTERVAL));
 
 /// Records a request to the peer port, if it is a raft stream of etcd, and warns that its sender still runs etcd. Urd does not
 /// speak that protocol, so the sender does not count for a majority.
-pub(super) fn record(request: &Request<Bytes>) {
+pub(super) fn warn_if_raft_stream(request: &Request<Bytes>) {
     if !request.uri().path().starts_with("/raft") {
         return;
     }
-    let from = request.headers().get("x-server-from").and_then(|id| id.to_str().ok());
-    let from = from.and_then(|id| u64::from_str_radix(id, 16).ok());
-    let Some(from) = from else { return };
-    *LAST.lock() = Some(Instant::now());
-    if WARNINGS.lock().admit() {
-        let member = format!("{from:x}");
+    let sender = request.headers().get("x-server-from").and_then(|id| id.to_str().ok());
+    let sender = sender.and_then(|id| u64::from_str_radix(id, 16).ok());
+    let Some(sender) = sender else { return };
+    *LAST_RAFT_REQUEST.lock() = Some(Instant::now());
+    if WARNING_THROTTLE.lock().admit() {
+        let member = format!("{sender:x}");
         tracing::warn!(member, "{REASON}: stop etcd there, and start Urd on its data directory");
     }
 }
 
 /// A suffix for this member's "not ready" message, saying that a peer still runs etcd. Empty if none has connected lately.
-pub(super) fn hint() -> String {
-    match *LAST.lock() {
-        Some(seen) if seen.elapsed() < SILENCE => format!(": {REASON}"),
+pub(super) fn not_ready_suffix() -> String {
+    match *LAST_RAFT_REQUEST.lock() {
+        Some(last_request) if last_request.elapsed() < REPORTED_FOR => format!(": {REASON}"),
         _ => String::new(),
     }
 }

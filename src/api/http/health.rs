@@ -45,6 +45,7 @@ impl Check {
         Self::SerializableRead,
     ];
 
+    /// The check's name in paths and reports. As in etcd, the liveness check is named `serializable_read`, too.
     const fn name(self) -> &'static str {
         match self {
             Self::DataCorruption => "data_corruption",
@@ -56,24 +57,26 @@ impl Check {
     }
 
     /// Runs one health check. The error is the reason that the probe's response shows. `longest_stop` is the longest time for
-    /// which a shard has not run, and `unless` fails with the given reason, if there is one.
+    /// which one of the member's threads has not run.
     async fn run<N: LogAccess>(self, node: &Rc<N>) -> Result<(), String> {
         let roles = node.state().limits.roles;
         match self {
             Self::DataCorruption => match node.published().view.alarms(AlarmType::Corrupt)[..] {
-                [] => unless(damage(&**node)),
+                [] => fail_if_some(damage_reason(&**node)),
                 _ => Err("alarm activated: CORRUPT".to_owned()),
             },
             Self::DiskSpace if node.published().is_disk_full => {
                 Err("the disk is full: writes are refused, reads go on".to_owned())
             }
-            Self::NonLearner if roles.is_arbiter => unless(Some(ARBITER)),
+            Self::NonLearner if roles.is_arbiter => fail_if_some(Some(ARBITER)),
             Self::NonLearner if node.is_learner() && !roles.learner_serves_clients => {
                 Err("not supported for learner".to_owned())
             }
-            Self::Responsive if node.longest_stop() > STOP_WHILE_ALIVE_MAX => unless(Some(STOPPED)),
+            Self::Responsive if node.longest_stop() > STOP_WHILE_ALIVE_MAX => {
+                fail_if_some(Some(SHARD_STALLED))
+            }
             Self::LinearizableRead if node.longest_stop() > STOP_WHILE_READY_MAX => {
-                unless(Some(STOPPED))
+                fail_if_some(Some(SHARD_STALLED))
             }
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
             // With `--initial-root-password-file`, a member refuses clients while authentication is disabled. A starting member
@@ -81,31 +84,32 @@ impl Check {
             Self::SerializableRead | Self::LinearizableRead
                 if required_auth::is_unmet(&**node) && !node.is_starting() =>
             {
-                unless(Some(required_auth::REASON))
+                fail_if_some(Some(required_auth::REASON))
             }
-            Self::SerializableRead => unless(migration::why_incomplete(&**node)),
+            Self::SerializableRead => fail_if_some(migration::why_incomplete(&**node)),
             Self::LinearizableRead if node.is_starting() => {
-                Err(format!("{}{}", self::STARTING, super::etcd_peers::hint()))
+                Err(format!("{}{}", self::STARTING, super::etcd_peers::not_ready_suffix()))
             }
-            Self::LinearizableRead if node.published().sheds_clients => unless(Some(
+            Self::LinearizableRead if node.published().sheds_clients => fail_if_some(Some(
                 "this member cannot keep up with the cluster, and sends its clients to the others",
             )),
             // Without a leader or a quorum, this check fails when its linearizable read times out.
             Self::LinearizableRead => {
-                unless(migration::why_incomplete(&**node))?;
+                fail_if_some(migration::why_incomplete(&**node))?;
                 linearizable(node).await.map_err(|error| format!("etcdserver: {error}"))?;
-                unless(migration::find_obstacle(node).await)
+                fail_if_some(migration::find_obstacle(node).await)
             }
         }
     }
 }
 
 /// The error text if a scrub has found damage. It names no file, since the endpoint needs no credentials.
-fn damage(node: &impl LogAccess) -> Option<&'static str> {
+fn damage_reason(node: &impl LogAccess) -> Option<&'static str> {
     node.state().scrubs.get().damage.map(|_| "this member's files are damaged")
 }
 
-fn unless(obstacle: Option<&str>) -> Result<(), String> {
+/// Fails a health check with `obstacle` as its reason, if there is one.
+fn fail_if_some(obstacle: Option<&str>) -> Result<(), String> {
     obstacle.map_or(Ok(()), |reason| Err(format!("urd: {reason}")))
 }
 
@@ -114,7 +118,7 @@ pub(super) struct HealthChecks {
     endpoint: &'static str,
     chosen: Vec<Check>,
     /// The request's path names a single check, as in `/readyz/disk_space`.
-    is_one: bool,
+    is_single_check: bool,
 }
 
 impl HealthChecks {
@@ -127,11 +131,11 @@ impl HealthChecks {
                 (None, None) => return None,
             };
         if rest.is_empty() {
-            return Some(Self { endpoint, chosen: checks.to_vec(), is_one: false });
+            return Some(Self { endpoint, chosen: checks.to_vec(), is_single_check: false });
         }
         let name = rest.strip_prefix('/')?;
         let check = checks.iter().find(|check| check.name() == name)?;
-        Some(Self { endpoint, chosen: vec![*check], is_one: true })
+        Some(Self { endpoint, chosen: vec![*check], is_single_check: true })
     }
 
     /// Runs the checks of `/livez` or `/readyz`. The query parameter `exclude` skips checks, unless the path names a single one.
@@ -140,22 +144,22 @@ impl HealthChecks {
         node: &Rc<N>,
         parameters: &HealthQuery<'_>,
     ) -> Response<Bytes> {
-        let Self { endpoint, chosen, is_one } = self;
+        let Self { endpoint, chosen, is_single_check } = self;
         let mut report = String::new();
         let mut healthy = true;
         for check in chosen {
-            if !is_one && parameters.values("exclude").any(|name| name == check.name()) {
+            if !is_single_check && parameters.values("exclude").any(|name| name == check.name()) {
                 continue;
             }
             let outcome = check.run(node).await;
             node.upkeep().count_check(endpoint, check.name(), outcome.is_ok());
             // A member with a full disk still serves reads, so it stays ready. That check fails only its own path.
-            let is_hint = check == Check::DiskSpace && !is_one;
+            let is_only_reported = check == Check::DiskSpace && !is_single_check;
             match outcome {
-                Ok(()) if is_hint => {}
+                Ok(()) if is_only_reported => {}
                 Ok(()) => report += &format!("[+]{} ok\n", check.name()),
                 Err(error) => {
-                    healthy &= is_hint;
+                    healthy &= is_only_reported;
                     report += &format!("[-]{} failed: {error}\n", check.name());
                 }
             }
@@ -163,8 +167,8 @@ impl HealthChecks {
         if !healthy {
             return text(StatusCode::SERVICE_UNAVAILABLE, report + "\n");
         }
-        let shown = if parameters.has("verbose") { report } else { String::new() };
-        text(StatusCode::OK, shown + "ok\n")
+        let details = if parameters.has("verbose") { report } else { String::new() };
+        text(StatusCode::OK, details + "ok\n")
     }
 }
 
@@ -172,6 +176,7 @@ impl HealthChecks {
 pub(super) struct HealthQuery<'a>(pub(super) &'a str);
 
 impl HealthQuery<'_> {
+    /// The values of all query parameters called `name`. They are not unescaped.
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.split('&').filter_map(move |pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -212,7 +217,7 @@ async fn find_fault<N: LogAccess>(node: &Rc<N>, parameters: &HealthQuery<'_>) ->
     }
     let check = match parameters.values("serializable").next() {
         Some("true") => Check::SerializableRead,
-        _ if damage(&**node).is_some() => return "DAMAGED FILES".to_owned(),
+        _ if damage_reason(&**node).is_some() => return "DAMAGED FILES".to_owned(),
         _ if published.leader.is_none() => return "RAFT NO LEADER".to_owned(),
         _ => Check::LinearizableRead,
     };
@@ -224,6 +229,6 @@ async fn find_fault<N: LogAccess>(node: &Rc<N>, parameters: &HealthQuery<'_>) ->
 
 /// The reason in a failed probe of a member that does not accept clients yet.
 pub const STARTING: &str = "the member is starting";
-const STOPPED: &str = "a shard of this member does not run: it may wait for the disk";
+const SHARD_STALLED: &str = "a shard of this member does not run: it may wait for the disk";
 /// The reason why an arbiter is not ready, and refuses the v2 API.
 pub(super) const ARBITER: &str = "an arbiter serves no clients";

@@ -11,7 +11,7 @@ use serde_json::Value;
 use urd_rpc::Status;
 use urd_rpc::responses::{method_not_allowed, text, with_status};
 
-use super::user::{CallerRank, known_rank};
+use super::user::{CallerRank, rank_by_local_state};
 use crate::node::{LogAccess, Upkeep, linearizable};
 use crate::{required_auth, v2, v3};
 
@@ -32,7 +32,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
             return text(StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message));
         }
     }
-    let Some(level) = level(request.body()) else {
+    let Some(level) = requested_level(request.body()) else {
         return text(StatusCode::BAD_REQUEST, "the body must be like {\"Level\":\"DEBUG\"}\n");
     };
     match node.upkeep().set_log_level(&level) {
@@ -47,19 +47,19 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
 /// Whether a request has root's rights: by a v3 token, or by v2's rules if v3's authentication is disabled.
 async fn is_root<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> Result<bool, Status> {
     // Nobody is root while authentication is still to come: from a migration, or from `--initial-root-password-file`.
-    if v3::migration::is_closed(&**node) || required_auth::is_unmet(&**node) {
+    if v3::migration::awaits_etcd_users(&**node) || required_auth::is_unmet(&**node) {
         return Ok(false);
     }
     if !node.is_auth_enabled() {
         return v2::is_root(node, request).await;
     }
-    let is_root = || known_rank(&**node, request) == CallerRank::Root;
+    let is_root = || rank_by_local_state(&**node, request) == CallerRank::Root;
     // A new auth token may not have reached this shard yet, so check again after a linearizable read, which waits for it.
     Ok(is_root() || (linearizable(node).await.is_ok() && is_root()))
 }
 
 /// The field `level` of a JSON body, translated to Urd's names of log levels. `None` if the body has no such string.
-fn level(body: &[u8]) -> Option<String> {
+fn requested_level(body: &[u8]) -> Option<String> {
     urd_rpc::body::check_json_values(body).ok()?;
     let body: Value = serde_json::from_slice(body).ok()?;
     let mut fields = body.as_object()?.iter();
@@ -88,7 +88,7 @@ mod tests {
             ("DEBUG", None),
             ("", None),
         ] {
-            assert_eq!(level(body.as_bytes()).as_deref(), expected, "{body}");
+            assert_eq!(requested_level(body.as_bytes()).as_deref(), expected, "{body}");
         }
     }
 }

@@ -35,12 +35,12 @@ pub async fn serve<N: ApiNode>(
 ) -> Response<Body> {
     match scope {
         Scope::Clients | Scope::Http => serve_clients(node, client, request).await,
-        Scope::Metrics if pages::is_monitoring(&paths::clean(request.uri().path())) => {
+        Scope::Metrics if pages::is_monitoring(&paths::normalize(request.uri().path())) => {
             pages::serve(node, &request).await.map(Body::Whole)
         }
         Scope::Metrics => not_found().map(Body::Whole),
         Scope::Peers => peers::serve(node, &request).await.map(Body::Whole),
-        Scope::Apart => serve_apart(node, &request).await.map(Body::Whole),
+        Scope::Apart => serve_while_not_ready(node, &request).await.map(Body::Whole),
         Scope::Grpc => {
             let body =
                 "only gRPC is served at this address; for HTTP see --listen-client-http-urls\n";
@@ -51,11 +51,14 @@ pub async fn serve<N: ApiNode>(
 
 /// Serves a client address while the member is not ready and may never be. The console, metrics and health checks show an
 /// operator why. None of the member's data are served.
-async fn serve_apart<N: ApiNode>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
+async fn serve_while_not_ready<N: ApiNode>(
+    node: &Rc<N>,
+    request: &Request<Bytes>,
+) -> Response<Bytes> {
     let path = request.uri().path();
-    let mut response = if node.state().limits.console && console::is_ours(path) {
+    let mut response = if node.state().limits.console && console::is_console_path(path) {
         console::serve_without_data(node, request).await
-    } else if pages::is_monitoring(&paths::clean(path)) {
+    } else if pages::is_monitoring(&paths::normalize(path)) {
         pages::serve(node, request).await
     } else {
         text(StatusCode::SERVICE_UNAVAILABLE, format!("{APART}\n"))
@@ -82,17 +85,17 @@ async fn serve_clients<N: ApiNode>(
         // The v2 API is unavailable on an arbiter, which only votes, and while authentication is still to come: from
         // `--initial-root-password-file`, or from a migration's copy of etcd's users.
         if limits.roles.is_arbiter {
-            unavailable(&Status::new(Code::Unavailable, health::ARBITER))
+            v2_unavailable(&Status::new(Code::Unavailable, health::ARBITER))
         } else if required_auth::is_unmet(&**node) {
-            unavailable(&required_auth::closed())
-        } else if v3::migration::is_closed(&**node) {
-            unavailable(&Unavailable::Incomplete.into())
+            v2_unavailable(&required_auth::unmet_error())
+        } else if v3::migration::awaits_etcd_users(&**node) {
+            v2_unavailable(&Unavailable::Incomplete.into())
         } else {
             v2::serve(node, client, &request).await
         }
-    } else if limits.serves_profiles && profiles::is_ours(path) {
+    } else if limits.serves_profiles && profiles::is_pprof_path(path) {
         profiles::serve(&request).await.map(Body::Whole)
-    } else if limits.console && console::is_ours(path) {
+    } else if limits.console && console::is_console_path(path) {
         console::serve(node, &request).await.map(Body::Whole)
     } else if path == log_level::PATH {
         log_level::serve(node, &request).await.map(Body::Whole)
@@ -104,7 +107,7 @@ async fn serve_clients<N: ApiNode>(
 }
 
 /// The v2 API's response of a member that serves no client.
-fn unavailable(status: &Status) -> Response<Body> {
+fn v2_unavailable(status: &Status) -> Response<Body> {
     let body = serde_json::json!({"message": status.message}).to_string();
     responses::json(StatusCode::SERVICE_UNAVAILABLE, body + "\n").map(Body::Whole)
 }

@@ -11,7 +11,7 @@ use urd_rpc::responses::{JSON, method_not_allowed, not_found, with_type};
 
 use super::command_line;
 use super::health::{self, HealthChecks, HealthQuery};
-use super::paths::redirect;
+use super::paths::redirect_if_unclean;
 use crate::node::{LogAccess, StateAccess, Upkeep};
 
 enum Page {
@@ -22,6 +22,7 @@ enum Page {
 }
 
 impl Page {
+    /// The page at a URL's path. `None` if there is none.
     fn parse(path: &str) -> Option<Self> {
         match path {
             "/health" => Some(Self::Health),
@@ -42,7 +43,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
-    if let Some(redirected) = redirect(request) {
+    if let Some(redirected) = redirect_if_unclean(request) {
         return redirected;
     }
     let path = request.uri().path();
@@ -72,9 +73,9 @@ fn version<N: StateAccess>(node: &N) -> Response<Bytes> {
     let published = node.published();
     let members = published.view.members();
     let cluster = members.etcd_version();
-    let own = env!("CARGO_PKG_VERSION");
+    let release = env!("CARGO_PKG_VERSION");
     let body = format!(
-        r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{cluster}","storage":"{cluster}","urd":"{own}","urdcluster":{}}}"#,
+        r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{cluster}","storage":"{cluster}","urd":"{release}","urdcluster":{}}}"#,
         members.version()
     );
     with_type(StatusCode::OK, JSON, body)
@@ -83,12 +84,12 @@ fn version<N: StateAccess>(node: &N) -> Response<Bytes> {
 /// `/debug/vars`: the variables of etcd, without Go's memory statistics.
 fn variables<N: StateAccess>(node: &N) -> Response<Bytes> {
     let published = node.published();
-    let own = node.state().identity.member;
-    let descriptors = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let own_id = node.state().identity.member;
+    let descriptor_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let leader = published.leader.map_or_else(|| "0".to_owned(), |leader| leader.to_string());
-    let state = if published.leader == Some(own) { "StateLeader" } else { "StateFollower" };
+    let state = if published.leader == Some(own_id) { "StateLeader" } else { "StateFollower" };
     let raft = serde_json::json!({
-        "id": own.to_string(),
+        "id": own_id.to_string(),
         "term": published.term.0,
         "commit": published.committed.0,
         "lead": leader,
@@ -97,7 +98,7 @@ fn variables<N: StateAccess>(node: &N) -> Response<Bytes> {
     });
     let variables = [
         ("cmdline", serde_json::json!(command_line::arguments())),
-        ("file_descriptor_limit", serde_json::json!(descriptors)),
+        ("file_descriptor_limit", serde_json::json!(descriptor_limit)),
         ("raft.status", raft),
     ];
     let lines = variables.map(|(name, value)| format!("\"{name}\": {value}"));

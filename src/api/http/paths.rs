@@ -9,7 +9,7 @@ use urd_rpc::responses::{with_status, with_type};
 use urd_store::v2::V2Path;
 
 /// Removes empty segments from a URL's path, and resolves `.` and `..`. A trailing slash stays.
-pub fn clean(path: &str) -> String {
+pub fn normalize(path: &str) -> String {
     let mut clean = V2Path::new(path).to_string();
     if path.ends_with('/') && !clean.ends_with('/') {
         clean.push('/');
@@ -18,27 +18,32 @@ pub fn clean(path: &str) -> String {
 }
 
 /// Redirects a path with empty, `.` or `..` segments, such as `//health`, to its clean form. `None` if it is already clean.
-pub fn redirect(request: &Request<Bytes>) -> Option<Response<Bytes>> {
+pub fn redirect_if_unclean(request: &Request<Bytes>) -> Option<Response<Bytes>> {
     let path = request.uri().path();
-    let clean = clean(path);
-    if clean == path {
+    let clean_path = normalize(path);
+    if clean_path == path {
         return None;
     }
-    Some(redirect_to(request, &clean, StatusCode::TEMPORARY_REDIRECT))
+    Some(redirect_to(request, &clean_path, StatusCode::TEMPORARY_REDIRECT))
 }
 
-/// Redirects a request to the path `clean`, as Go's server does. The caller chooses `status`: Go's versions use 301 or 307.
-pub fn redirect_to(request: &Request<Bytes>, clean: &str, status: StatusCode) -> Response<Bytes> {
-    let mut location = escape(clean);
+/// Redirects a request to the path `clean_path`, as Go's server does. The caller chooses `status`: Go's versions use 301 or 307.
+pub fn redirect_to(
+    request: &Request<Bytes>,
+    clean_path: &str,
+    status: StatusCode,
+) -> Response<Bytes> {
+    let mut location = escape(clean_path);
     if let Some(query) = request.uri().query() {
         location.push('?');
         location.push_str(query);
     }
     let mut response = if [Method::GET, Method::HEAD].contains(request.method()) {
-        let shown = location.replace('&', "&amp;").replace('\'', "&#39;");
-        let shown = shown.replace('<', "&lt;").replace('>', "&gt;").replace('"', "&#34;");
+        let html_location = location.replace('&', "&amp;").replace('\'', "&#39;");
+        let html_location =
+            html_location.replace('<', "&lt;").replace('>', "&gt;").replace('"', "&#34;");
         let reason = status.canonical_reason().unwrap_or_default();
-        let body = format!("<a href=\"{shown}\">{reason}</a>.\n\n");
+        let body = format!("<a href=\"{html_location}\">{reason}</a>.\n\n");
         with_type(status, "text/html; charset=utf-8", body)
     } else {
         with_status(status)
@@ -84,7 +89,7 @@ mod tests {
             ("/v2/../..", "/"),
             ("/", "/"),
         ] {
-            assert_eq!(clean(raw), expected);
+            assert_eq!(normalize(raw), expected);
         }
         assert_eq!(escape("/a b/ü?"), "/a%20b/%C3%BC%3F");
     }

@@ -8,7 +8,7 @@ use urd_formats::etcd::buckets::Member;
 use urd_rpc::responses::{add_cluster, json, method_not_allowed, not_found};
 
 use super::pages;
-use super::paths::redirect;
+use super::paths::redirect_if_unclean;
 use crate::node::{LogAccess, StateAccess, Upkeep};
 
 /// Answers a plain HTTP request at the peer port. Also notices if the sender is a member that still runs etcd.
@@ -16,12 +16,12 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
-    super::etcd_peers::record(request);
+    super::etcd_peers::warn_if_raft_stream(request);
     match request.uri().path() {
         "/members" if request.method() != Method::GET => method_not_allowed("GET"),
         "/members" => members(&**node),
         "/version" | "/health" => pages::serve(node, request).await,
-        _ => redirect(request).unwrap_or_else(not_found),
+        _ => redirect_if_unclean(request).unwrap_or_else(not_found),
     }
 }
 

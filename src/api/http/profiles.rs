@@ -20,7 +20,7 @@ const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool 
                      /debug/pprof/cmdline             command line, its parts separated by zero bytes\n";
 
 /// Whether a path is `/debug/pprof` or below it.
-pub(super) fn is_ours(path: &str) -> bool {
+pub(super) fn is_pprof_path(path: &str) -> bool {
     below(path, ROOT).is_some()
 }
 
@@ -40,7 +40,7 @@ pub(super) async fn serve(request: &Request<Bytes>) -> Response<Bytes> {
 
 /// Records a CPU profile for the `seconds` of the query, and responds with it as a file for `go tool pprof`.
 async fn record(query: &str) -> Response<Bytes> {
-    let seconds = seconds(query);
+    let seconds = requested_seconds(query);
     if seconds > SECONDS_MAX {
         let body = format!("a profile takes at most {SECONDS_MAX} seconds\n");
         return text(StatusCode::BAD_REQUEST, body);
@@ -62,7 +62,7 @@ async fn record(query: &str) -> Response<Bytes> {
 }
 
 /// The duration of a profile that a query asks for. As in Go, anything but a positive number means the default.
-fn seconds(query: &str) -> u64 {
+fn requested_seconds(query: &str) -> u64 {
     query_number(Some(query), "seconds").filter(|seconds| *seconds > 0).unwrap_or(SECONDS_DEFAULT)
 }
 
@@ -80,17 +80,17 @@ mod tests {
             ("seconds=-1", 30),
             ("seconds=x", 30),
         ] {
-            assert_eq!(seconds(query), expected, "{query}");
+            assert_eq!(requested_seconds(query), expected, "{query}");
         }
     }
 
     #[test]
     fn knows_its_paths() {
         for path in ["/debug/pprof", "/debug/pprof/", "/debug/pprof/heap"] {
-            assert!(is_ours(path), "{path}");
+            assert!(is_pprof_path(path), "{path}");
         }
         for path in ["/debug/pprofx", "/debug/vars", "/", "/v2/keys/debug/pprof"] {
-            assert!(!is_ours(path), "{path}");
+            assert!(!is_pprof_path(path), "{path}");
         }
     }
 }

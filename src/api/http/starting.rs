@@ -39,6 +39,7 @@ impl Service for Starting {
         call.reply.fail(Unavailable::NoLeader.into());
     }
 
+    /// Answers probes and `/metrics` while the member has not opened its data yet, at any kind of address.
     async fn http(
         self: &Rc<Self>,
         _: Scope,

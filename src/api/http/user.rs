@@ -22,14 +22,14 @@ pub(crate) async fn identify<N: LogAccess>(
     client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
 ) -> Result<Option<(Arc<str>, Bytes)>, Status> {
-    let proven = |user: &User| (Arc::clone(user.name()), user.password_hash().clone());
+    let name_and_hash = |user: &User| (Arc::clone(user.name()), user.password_hash().clone());
     let authorization = request.headers().get(header::AUTHORIZATION).map(|value| value.as_bytes());
-    if let Some((name, password)) = authorization.and_then(basic) {
+    if let Some((name, password)) = authorization.and_then(parse_basic_auth) {
         let published = node.published();
         let user = published.view.auth().user(&name).filter(|user| !user.has_no_password());
         let Some(user) = user else { return Ok(None) };
-        let is_right = v3::auth::is_password(node, user, &Secret(password.into())).await?;
-        return Ok(if is_right { Some(proven(user)) } else { None });
+        let is_match = v3::auth::password_matches(node, user, &Secret(password.into())).await?;
+        return Ok(if is_match { Some(name_and_hash(user)) } else { None });
     }
     // Ignore the client certificate of a request with `Origin`: a browser presents it for the scripts and forms of any site.
     if authorization.is_none() && request.headers().contains_key(header::ORIGIN) {
@@ -37,7 +37,7 @@ pub(crate) async fn identify<N: LogAccess>(
     }
     let token = authorization.map(|token| Secret(Bytes::copy_from_slice(token)));
     let credentials = Credentials { token, client: Rc::clone(client) };
-    let find = || {
+    let find_user = || {
         let published = node.published();
         let auth = published.view.auth();
         let caller = v3::identify(&**node, auth, &credentials).ok()??;
@@ -45,12 +45,12 @@ pub(crate) async fn identify<N: LogAccess>(
         if caller.revision != auth.revision() {
             return None;
         }
-        auth.user(&caller.user).map(proven)
+        auth.user(&caller.user).map(name_and_hash)
     };
-    let found = find();
+    let user_found = find_user();
     // An unknown auth token may be too new for this shard. Retry after a linearizable read, by which time it has arrived.
-    let may_be_new = found.is_none() && credentials.token.is_some();
-    Ok(if may_be_new && linearizable(node).await.is_ok() { find() } else { found })
+    let may_be_new = user_found.is_none() && credentials.token.is_some();
+    Ok(if may_be_new && linearizable(node).await.is_ok() { find_user() } else { user_found })
 }
 
 /// How much information about the cluster an HTTP caller may see, from least to most.
@@ -66,8 +66,11 @@ pub(crate) enum CallerRank {
 
 /// The access level of the user whose token is in the request's `Authorization` header. Everybody is `Root` while authentication
 /// is disabled, unless it is still to come: from a migration's copy of etcd's users, or from `--initial-root-password-file`.
-pub(crate) async fn rank_of<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> CallerRank {
-    if v3::migration::is_closed(&**node) || required_auth::is_unmet(&**node) {
+pub(crate) async fn caller_rank<N: LogAccess>(
+    node: &Rc<N>,
+    request: &Request<Bytes>,
+) -> CallerRank {
+    if v3::migration::awaits_etcd_users(&**node) || required_auth::is_unmet(&**node) {
         return CallerRank::Nobody;
     }
     if !node.is_auth_enabled() {
@@ -76,18 +79,18 @@ pub(crate) async fn rank_of<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>
     if !request.headers().contains_key(header::AUTHORIZATION) {
         return CallerRank::Nobody;
     }
-    let known = known_rank(&**node, request);
+    let rank = rank_by_local_state(&**node, request);
     // An unknown auth token may be too new for this shard, so catch up by a linearizable read and retry. That needs a leader.
-    let may_be_new = known == CallerRank::Nobody && !node.is_leaderless();
+    let may_be_new = rank == CallerRank::Nobody && !node.is_leaderless();
     if may_be_new && linearizable(node).await.is_ok() {
-        known_rank(&**node, request)
+        rank_by_local_state(&**node, request)
     } else {
-        known
+        rank
     }
 }
 
 /// The access level that a request's token proves, by the tokens and users that this shard knows now.
-pub(super) fn known_rank<N: Tasks>(node: &N, request: &Request<Bytes>) -> CallerRank {
+pub(super) fn rank_by_local_state<N: Tasks>(node: &N, request: &Request<Bytes>) -> CallerRank {
     let token = request.headers().get(header::AUTHORIZATION);
     let token = token.map(|token| Secret(Bytes::copy_from_slice(token.as_bytes())));
     let published = node.published();
@@ -100,7 +103,7 @@ pub(super) fn known_rank<N: Tasks>(node: &N, request: &Request<Bytes>) -> Caller
 }
 
 /// The name and password in the value of an `Authorization: Basic` header. `None` for another scheme or a malformed value.
-pub(crate) fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
+pub(crate) fn parse_basic_auth(value: &[u8]) -> Option<(String, Vec<u8>)> {
     const SCHEME: &[u8] = b"Basic ";
     let (scheme, encoded) = value.split_at_checked(SCHEME.len())?;
     if !scheme.eq_ignore_ascii_case(SCHEME) {

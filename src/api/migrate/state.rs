@@ -23,15 +23,15 @@ pub struct Migration {
     client: Option<Client>,
     is_on: AtomicBool,
     /// Id of etcd's cluster. 0: not known yet.
-    cluster: AtomicU64,
+    source_cluster_id: AtomicU64,
     /// Whether this member has had a complete copy of etcd's data and users at any time since its start.
-    has_copied: AtomicBool,
+    has_copied_data: AtomicBool,
     /// Whether etcd's users have been copied, perhaps without the data.
     has_users: AtomicBool,
     /// This member's last error in copying from etcd, and its time.
     failure: watch::Sender<Option<(Instant, String)>>,
     /// Bytes of the requests that were forwarded to etcd and wait for its response.
-    waiting: AtomicUsize,
+    forwarded_bytes: AtomicUsize,
     progress: watch::Sender<MigrationProgress>,
     is_aborted: watch::Sender<bool>,
 }
@@ -39,13 +39,13 @@ pub struct Migration {
 /// A guard that counts a request against the limit on bytes forwarded to etcd, until the guard is dropped.
 #[derive(Debug)]
 pub struct ForwardedRequest<'a> {
-    all: &'a AtomicUsize,
+    forwarded_bytes: &'a AtomicUsize,
     bytes: usize,
 }
 
 impl Drop for ForwardedRequest<'_> {
     fn drop(&mut self) {
-        let before = self.all.fetch_sub(self.bytes, Relaxed);
+        let before = self.forwarded_bytes.fetch_sub(self.bytes, Relaxed);
         assert!(before >= self.bytes, "invariant: waiting bytes are subtracted once");
     }
 }
@@ -90,18 +90,19 @@ impl Migration {
         self.client.as_ref()
     }
 
-    /// Counts a request of `bytes` that is forwarded to etcd. `None` if too many bytes wait for etcd already.
-    pub fn begin_waiting(&self, bytes: usize) -> Option<ForwardedRequest<'_>> {
+    /// Counts a request of `bytes` against the limit on bytes that wait for etcd, until the result is dropped. `None` if that
+    /// limit is reached.
+    pub fn reserve_forwarding(&self, bytes: usize) -> Option<ForwardedRequest<'_>> {
         let bytes = bytes + FORWARDED_REQUEST_OVERHEAD_BYTES;
-        let before = self.waiting.fetch_add(bytes, Relaxed);
-        let waiting = ForwardedRequest { all: &self.waiting, bytes };
-        // If the request is refused, dropping `waiting` takes its bytes back.
-        if before < FORWARDED_BYTES_MAX { Some(waiting) } else { None }
+        let bytes_before = self.forwarded_bytes.fetch_add(bytes, Relaxed);
+        let forwarded = ForwardedRequest { forwarded_bytes: &self.forwarded_bytes, bytes };
+        // If the request is refused, dropping `forwarded` takes its bytes back.
+        if bytes_before < FORWARDED_BYTES_MAX { Some(forwarded) } else { None }
     }
 
     /// Whether this member has had all of etcd's data at some time since its start, and so can check key and lease permissions.
-    pub fn has_copied(&self) -> bool {
-        self.has_copied.load(Relaxed)
+    pub fn has_copied_data(&self) -> bool {
+        self.has_copied_data.load(Relaxed)
     }
 
     /// Whether this member has etcd's users, and so knows whether authentication is enabled.
@@ -135,47 +136,49 @@ impl Migration {
         condition: impl Fn(&MigrationProgress) -> bool,
     ) -> MigrationProgress {
         let mut progress = self.progress.subscribe();
-        let found = progress.wait_for(condition).await.map(|progress| *progress);
-        found.expect("invariant: the sender is borrowed while callers wait")
+        let matching = progress.wait_for(condition).await.map(|progress| *progress);
+        matching.expect("invariant: the sender is borrowed while callers wait")
     }
 
-    pub async fn aborted(&self) {
+    /// Waits until the migration is aborted.
+    pub async fn wait_until_aborted(&self) {
         let mut is_aborted = self.is_aborted.subscribe();
         is_aborted.wait_for(|it| *it).await.expect("invariant: the sender is borrowed");
     }
 
-    /// Updates the migration's progress from a published view. Only needed if the view has a
-    /// [`Mirror`](urd_store::mirror::Mirror), or while [`Migration::is_on`].
+    /// Updates this member's state of the migration from a published view, and wakes the waiting calls. Only needed if the view
+    /// has a [`Mirror`](urd_store::mirror::Mirror), the replicated progress of a migration, or while [`Migration::is_on`].
     pub fn update_progress(&self, view: &View) {
         // With `--migrate-from`, an empty store counts as copying even before the first entry, so that no client writes to it.
-        let begins = self.client.is_some() && is_empty(view);
-        let copied = view.mirror().map(|mirror| mirror.cluster_id);
+        let is_about_to_begin = self.client.is_some() && is_empty(view);
+        let source_cluster_id = view.mirror().map(|mirror| mirror.cluster_id);
         // After the migration, the hold on etcd's leases still names that cluster, which is asked when they expire.
-        let cluster = copied.or(view.hold().map(|hold| hold.cluster_id));
-        if let (Some(cluster), Some(client)) = (cluster, &self.client)
-            && self.cluster.swap(cluster, Relaxed) != cluster
+        let cluster_id = source_cluster_id.or(view.hold().map(|hold| hold.cluster_id));
+        if let (Some(cluster_id), Some(client)) = (cluster_id, &self.client)
+            && self.source_cluster_id.swap(cluster_id, Relaxed) != cluster_id
         {
             // Accept only the etcd cluster with which the migration began: `--migrate-from` may name another one by now.
-            client.stay_with(cluster);
+            client.stay_with(cluster_id);
         }
         let phase = match view.mirror() {
             Some(mirror) => Some(mirror.phase()),
-            None if begins => Some(Phase::Copying),
+            None if is_about_to_begin => Some(Phase::Copying),
             None => None,
         };
         let is_settled = view.mirror().is_some_and(|mirror| mirror.is_settled);
-        let next = MigrationProgress { phase, revision: view.revision(), is_settled };
+        let new_progress = MigrationProgress { phase, revision: view.revision(), is_settled };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
-            self.has_copied.store(true, Relaxed);
+            self.has_copied_data.store(true, Relaxed);
         }
-        if self.has_copied() || view.mirror().is_some_and(|mirror| mirror.has_users) {
+        if self.has_copied_data() || view.mirror().is_some_and(|mirror| mirror.has_users) {
             self.has_users.store(true, Release);
         }
         if phase == Some(Phase::Aborted) {
-            self.is_aborted.send_if_modified(|it| !std::mem::replace(it, true));
+            self.is_aborted.send_if_modified(|is_aborted| !std::mem::replace(is_aborted, true));
         }
         self.is_on.store(phase.is_some(), Relaxed);
-        self.progress.send_if_modified(|progress| std::mem::replace(progress, next) != next);
+        self.progress
+            .send_if_modified(|progress| std::mem::replace(progress, new_progress) != new_progress);
     }
 }
 
@@ -192,11 +195,11 @@ mod tests {
     #[test]
     fn requests_that_wait_for_etcd_are_bounded() {
         let migration = Migration::new(None);
-        let first = migration.begin_waiting(FORWARDED_BYTES_MAX);
+        let first = migration.reserve_forwarding(FORWARDED_BYTES_MAX);
         assert!(first.is_some(), "a single request is always accepted");
-        assert!(migration.begin_waiting(1).is_none());
+        assert!(migration.reserve_forwarding(1).is_none());
         drop(first);
-        assert!(migration.begin_waiting(1).is_some(), "a refused request does not count");
-        assert_eq!(migration.waiting.load(Relaxed), 0);
+        assert!(migration.reserve_forwarding(1).is_some(), "a refused request does not count");
+        assert_eq!(migration.forwarded_bytes.load(Relaxed), 0);
     }
 }

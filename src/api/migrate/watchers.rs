@@ -9,15 +9,18 @@ const STREAMS: &str = "etcd_debugging_mvcc_watch_stream_total";
 /// Reads the number of watchers from the metrics of each etcd endpoint in `--migrate-from`. Takes up to two seconds.
 pub async fn count(client: &Client) -> Vec<Watchers> {
     let pages = client.get_each("/metrics").await.into_iter();
-    let counts = pages.map(|(endpoint, page)| match page.and_then(|page| parse(&page)) {
-        Ok((watchers, streams)) => Watchers { endpoint, watchers, streams, problem: String::new() },
-        Err(problem) => Watchers { endpoint, problem, ..Watchers::default() },
-    });
+    let counts =
+        pages.map(|(endpoint, page)| match page.and_then(|page| parse_watch_gauges(&page)) {
+            Ok((watchers, streams)) => {
+                Watchers { endpoint, watchers, streams, problem: String::new() }
+            }
+            Err(problem) => Watchers { endpoint, problem, ..Watchers::default() },
+        });
     counts.collect()
 }
 
 /// Reads the numbers of watchers and of watch streams from etcd's `/metrics` page.
-fn parse(page: &[u8]) -> Result<(i64, i64), String> {
+fn parse_watch_gauges(page: &[u8]) -> Result<(i64, i64), String> {
     let page = String::from_utf8_lossy(page);
     let gauge = |name: &str| {
         let text = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -37,7 +40,7 @@ mod tests {
     #[test]
     fn reads_both_gauges() {
         let page = format!("# TYPE {WATCHERS} gauge\n{STREAMS} 3\n{WATCHERS} 1.2e+06\n");
-        assert_eq!(parse(page.as_bytes()), Ok((1_200_000, 3)));
-        assert_eq!(parse(b"other 1\n"), Err(format!("its metrics lack {WATCHERS}")));
+        assert_eq!(parse_watch_gauges(page.as_bytes()), Ok((1_200_000, 3)));
+        assert_eq!(parse_watch_gauges(b"other 1\n"), Err(format!("its metrics lack {WATCHERS}")));
     }
 }

@@ -26,10 +26,10 @@ const FREQUENCY: i32 = 100;
 const PERIOD_NANOSECONDS: i64 = 1_000_000_000 / FREQUENCY as i64;
 
 /// Id of the only memory mapping in a pprof profile. Shared libraries are treated as part of the binary.
-const MAPPING: u64 = 1;
+const MAPPING_ID: u64 = 1;
 
 /// The signal handler that saves the stacks. Its own frames are on top of each stack.
-const HANDLER: &str = "perf_signal_handler";
+const SIGNAL_HANDLER: &str = "perf_signal_handler";
 
 /// Locked while a profile is being recorded.
 static RECORDING: Mutex<()> = Mutex::const_new(());
@@ -49,23 +49,26 @@ pub enum ProfileError {
 
 /// Records a gzip-compressed profile of the whole process for `duration`. Dropping the future ends the recording.
 pub async fn record(duration: Duration) -> Result<Vec<u8>, ProfileError> {
-    let recording = RECORDING.try_lock().map_err(|_| ProfileError::InUse)?;
-    let (finished, profile) = oneshot::channel();
+    let recording_lock = RECORDING.try_lock().map_err(|_| ProfileError::InUse)?;
+    let (profile_sender, profile_receiver) = oneshot::channel();
     // If the caller drops the future, `_caller` is dropped, which makes the recording thread stop early.
     let (_caller, caller_is_gone) = mpsc::channel::<()>();
     let thread = urd_base::thread::spawn("urd-profile", move || {
-        let wait = || caller_is_gone.recv_timeout(duration) == Err(RecvTimeoutError::Timeout);
-        let recorded = record_here(wait);
-        drop(recording);
+        let wait_for_duration =
+            || caller_is_gone.recv_timeout(duration) == Err(RecvTimeoutError::Timeout);
+        let recorded = record_blocking(wait_for_duration);
+        drop(recording_lock);
         // If the caller has dropped the future, nobody needs the profile: ignore the error.
-        finished.send(recorded).ok();
+        profile_sender.send(recorded).ok();
     });
     thread.map_err(|error| ProfileError::Start(error.to_string()))?;
-    profile.await.unwrap_or_else(|_| Err(ProfileError::Read("the thread has ended".to_owned())))
+    profile_receiver
+        .await
+        .unwrap_or_else(|_| Err(ProfileError::Read("the thread has ended".to_owned())))
 }
 
 /// Records a profile of the process until `wait` returns. Returns no bytes if `wait` returns false.
-fn record_here(wait: impl FnOnce() -> bool) -> Result<Vec<u8>, ProfileError> {
+fn record_blocking(wait: impl FnOnce() -> bool) -> Result<Vec<u8>, ProfileError> {
     // Skip samples in libgcc and the vDSO, whose stacks cannot be unwound safely in a signal handler.
     let profiler =
         ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(&["libgcc", "vdso"]).build();
@@ -83,27 +86,34 @@ fn record_here(wait: impl FnOnce() -> bool) -> Result<Vec<u8>, ProfileError> {
 fn encode(report: &UnresolvedReport) -> io::Result<Vec<u8>> {
     let mut tables = Tables::default();
     // The pprof format requires the empty string as the first entry of the string table.
-    tables.string("");
-    let samples = ValueType { r#type: tables.string("samples"), unit: tables.string("count") };
-    let cpu = ValueType { r#type: tables.string("cpu"), unit: tables.string("nanoseconds") };
-    let thread = tables.string("thread");
-    let mut sample = Vec::with_capacity(report.data.len());
+    tables.intern_string("");
+    let count_type =
+        ValueType { r#type: tables.intern_string("samples"), unit: tables.intern_string("count") };
+    let cpu_time_type = ValueType {
+        r#type: tables.intern_string("cpu"),
+        unit: tables.intern_string("nanoseconds"),
+    };
+    let thread_label = tables.intern_string("thread");
+    let mut samples_of_stacks = Vec::with_capacity(report.data.len());
     for (stack, count) in &report.data {
         let name = stack.thread_name.get(..stack.thread_name_length).unwrap_or_default();
         let count = i64::try_from(*count).unwrap_or(i64::MAX);
-        sample.push(Sample {
-            location_id: tables.locations(&stack.frames),
+        samples_of_stacks.push(Sample {
+            location_id: tables.resolve_stack(&stack.frames),
             value: vec![count, count.saturating_mul(PERIOD_NANOSECONDS)],
-            label: vec![Label { key: thread, str: tables.string(&String::from_utf8_lossy(name)) }],
+            label: vec![Label {
+                key: thread_label,
+                str: tables.intern_string(&String::from_utf8_lossy(name)),
+            }],
         });
     }
     let nanoseconds = |duration: Duration| i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
     let started = report.timing.start_time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let program = std::env::current_exe().unwrap_or_default();
+    let binary_path = std::env::current_exe().unwrap_or_default();
     let mapping = Mapping {
-        id: MAPPING,
+        id: MAPPING_ID,
         memory_limit: u64::MAX,
-        filename: tables.string(&program.to_string_lossy()),
+        filename: tables.intern_string(&binary_path.to_string_lossy()),
         has_functions: true,
         has_filenames: true,
         has_line_numbers: true,
@@ -111,15 +121,15 @@ fn encode(report: &UnresolvedReport) -> io::Result<Vec<u8>> {
     };
     let functions = tables.functions.into_iter().zip(1..);
     let profile = Profile {
-        sample_type: vec![samples, cpu],
-        sample,
+        sample_type: vec![count_type, cpu_time_type],
+        sample: samples_of_stacks,
         mapping: vec![mapping],
-        location: tables.location,
+        location: tables.location_table,
         function: functions.map(|((name, filename), id)| Function { id, name, filename }).collect(),
         string_table: tables.strings.into_iter().collect(),
         time_nanos: nanoseconds(started),
         duration_nanos: nanoseconds(report.timing.duration),
-        period_type: Some(cpu),
+        period_type: Some(cpu_time_type),
         period: PERIOD_NANOSECONDS,
     };
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
@@ -145,27 +155,29 @@ struct Tables {
     /// The name and the file of each function, as numbers of strings.
     functions: IndexSet<(i64, i64)>,
     /// The resolved locations, by address.
-    locations: HashMap<usize, Resolved>,
-    location: Vec<Location>,
+    resolved_by_address: HashMap<usize, Resolved>,
+    location_table: Vec<Location>,
 }
 
 impl Tables {
-    fn string(&mut self, text: &str) -> i64 {
+    /// Adds `text` to the profile's string table unless it is there, and returns its index.
+    fn intern_string(&mut self, text: &str) -> i64 {
         self.strings.insert_full(text.to_owned()).0 as i64
     }
 
-    fn function(&mut self, name: &str, file: &str) -> u64 {
-        let name = self.string(name);
-        let filename = self.string(file);
+    /// Adds a function to the profile's table of functions unless it is there, and returns its id. Ids begin at 1.
+    fn intern_function(&mut self, name: &str, file: &str) -> u64 {
+        let name = self.intern_string(name);
+        let filename = self.intern_string(file);
         self.functions.insert_full((name, filename)).0 as u64 + 1
     }
 
     /// Resolves the frames of a sampled stack to pprof location ids, innermost first.
-    fn locations(&mut self, frames: &[backtrace::Frame]) -> Vec<u64> {
+    fn resolve_stack(&mut self, frames: &[backtrace::Frame]) -> Vec<u64> {
         let mut stack = Vec::with_capacity(frames.len());
         let mut frames = frames.iter();
         while let Some(frame) = frames.next() {
-            match self.location(frame) {
+            match self.resolve_frame(frame) {
                 Resolved::Location(id) => stack.push(id),
                 Resolved::Unknown => {}
                 Resolved::Handler => {
@@ -180,42 +192,47 @@ impl Tables {
 
     /// Resolves a frame's address to source lines, several if functions are inlined there, and adds them to the profile's table
     /// of locations. The result is cached by address.
-    fn location(&mut self, frame: &backtrace::Frame) -> Resolved {
+    fn resolve_frame(&mut self, frame: &backtrace::Frame) -> Resolved {
         let address = frame.ip() as usize;
-        if let Some(known) = self.locations.get(&address) {
-            return *known;
+        if let Some(cached) = self.resolved_by_address.get(&address) {
+            return *cached;
         }
-        let mut line = Vec::new();
+        let mut lines = Vec::new();
         let mut is_handler = false;
         backtrace::resolve_frame(frame, |symbol| {
             let name =
                 symbol.name().map_or_else(|| "unknown".to_owned(), |name| format!("{name:#}"));
-            is_handler |= name == HANDLER;
+            is_handler |= name == SIGNAL_HANDLER;
             let file = symbol.filename().map(|file| file.to_string_lossy().into_owned());
             let file = file.unwrap_or_default();
-            line.push(Line {
-                function_id: self.function(&qualified(name, &file), &file),
+            lines.push(Line {
+                function_id: self.intern_function(&qualify_inlined(name, &file), &file),
                 line: symbol.lineno().map_or(0, i64::from),
             });
         });
-        let resolved = match line.is_empty() {
+        let resolved = match lines.is_empty() {
             _ if is_handler => Resolved::Handler,
             true => Resolved::Unknown,
             false => {
-                let id = self.location.len() as u64 + 1;
+                let id = self.location_table.len() as u64 + 1;
                 let address = address as u64;
-                self.location.push(Location { id, mapping_id: MAPPING, address, line });
+                self.location_table.push(Location {
+                    id,
+                    mapping_id: MAPPING_ID,
+                    address,
+                    line: lines,
+                });
                 Resolved::Location(id)
             }
         };
-        self.locations.insert(address, resolved);
+        self.resolved_by_address.insert(address, resolved);
         resolved
     }
 }
 
 /// Adds the file to the name of an inlined function, such as `server/shard.rs:flush`: debug information has only the last
 /// part of its name.
-fn qualified(name: String, file: &str) -> String {
+fn qualify_inlined(name: String, file: &str) -> String {
     let mut parts = file.rsplit('/');
     match (name.contains("::"), parts.next(), parts.next()) {
         (false, Some(file), Some(directory)) if file.ends_with(".rs") => {
@@ -248,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_profile_names_busy_functions() {
-        let profile = record_here(|| {
+        let profile = record_blocking(|| {
             a_busy_function();
             true
         });
@@ -275,6 +292,6 @@ mod tests {
             |sample: &&Sample| names(sample).iter().any(|name| name.ends_with("a_busy_function"));
         let busy: i64 = profile.sample.iter().filter(is_busy).map(|sample| sample.value[0]).sum();
         assert!(busy > 0, "{:?}", profile.string_table);
-        assert!(!profile.sample.iter().flat_map(names).any(|name| name == HANDLER));
+        assert!(!profile.sample.iter().flat_map(names).any(|name| name == SIGNAL_HANDLER));
     }
 }

@@ -10,34 +10,35 @@ use urd_base::ids::MemberId;
 #[derive(Default)]
 pub(super) struct LeaderWatch {
     /// The time since which no leader is known. `None` while there is a leader.
-    lost_at: Cell<Option<Instant>>,
+    leaderless_since: Cell<Option<Instant>>,
     /// Whether no leader has been known for three election timeouts.
     pub(super) is_lost: watch::Sender<bool>,
     /// The current leader, and when this shard learned of it, in nanoseconds of Unix time. `None` without a leader.
-    known: Cell<Option<(MemberId, i64)>>,
+    leader_and_start: Cell<Option<(MemberId, i64)>>,
 }
 
 impl LeaderWatch {
-    /// Records whether there is a leader. After `patience` without one, the leader counts as lost.
-    pub(super) fn record(&self, leader: Option<MemberId>, now: Instant, patience: Duration) {
-        let lost_at = match leader {
+    /// Records whether there is a leader. After `timeout` without one, sets `is_lost`, which ends the streams that require a
+    /// leader.
+    pub(super) fn update_is_lost(&self, leader: Option<MemberId>, now: Instant, timeout: Duration) {
+        let leaderless_since = match leader {
             Some(_) => None,
-            None => Some(self.lost_at.get().unwrap_or(now)),
+            None => Some(self.leaderless_since.get().unwrap_or(now)),
         };
-        self.lost_at.set(lost_at);
-        let is_lost = lost_at.is_some_and(|at| now.duration_since(at) >= patience);
-        self.is_lost.send_if_modified(|it| std::mem::replace(it, is_lost) != is_lost);
+        self.leaderless_since.set(leaderless_since);
+        let is_lost = leaderless_since.is_some_and(|since| now.duration_since(since) >= timeout);
+        self.is_lost.send_if_modified(|was_lost| std::mem::replace(was_lost, is_lost) != is_lost);
     }
 
     /// Records `leader`, and returns it with the Unix time in nanoseconds at which this shard learned of it.
-    pub(super) fn since(
+    pub(super) fn update_leader_since(
         &self,
         leader: Option<MemberId>,
         unix_nanoseconds: impl Fn() -> i64,
     ) -> Option<(MemberId, i64)> {
-        if leader != self.known.get().map(|(leader, _)| leader) {
-            self.known.set(leader.map(|leader| (leader, unix_nanoseconds())));
+        if leader != self.leader_and_start.get().map(|(leader, _)| leader) {
+            self.leader_and_start.set(leader.map(|leader| (leader, unix_nanoseconds())));
         }
-        self.known.get()
+        self.leader_and_start.get()
     }
 }

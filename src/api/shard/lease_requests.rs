@@ -14,7 +14,8 @@ type Waiter = (Instant, Option<oneshot::Sender<LeaseResponse>>);
 
 /// The lease requests of one shard that wait for a response.
 pub(super) struct LeaseRequests {
-    open: RefCell<Vec<(RequestKey, LeaseRequest)>>,
+    /// The requests that are not sent to the log shard yet, each with its key in `waiters`.
+    unsent: RefCell<Vec<(RequestKey, LeaseRequest)>>,
     /// The callers that wait for a response, whether or not their request has been sent to the log shard yet.
     waiters: RefCell<Slab<Waiter>>,
     /// Chooses ids for new leases.
@@ -24,7 +25,7 @@ pub(super) struct LeaseRequests {
 impl LeaseRequests {
     pub(super) fn new(seed: u64) -> Self {
         let ids = RefCell::new(SplitMix64::new(seed));
-        Self { open: RefCell::default(), waiters: RefCell::default(), ids }
+        Self { unsent: RefCell::default(), waiters: RefCell::default(), ids }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -39,16 +40,16 @@ impl LeaseRequests {
         waiter: oneshot::Sender<LeaseResponse>,
     ) {
         let key = self.waiters.borrow_mut().insert((now, Some(waiter)));
-        self.open.borrow_mut().push((key, request));
+        self.unsent.borrow_mut().push((key, request));
     }
 
     /// Takes the requests that were not sent to the log shard yet.
-    pub(super) fn next_batch(&self) -> Vec<(RequestKey, LeaseRequest)> {
-        self.open.take()
+    pub(super) fn take_unsent(&self) -> Vec<(RequestKey, LeaseRequest)> {
+        self.unsent.take()
     }
 
     /// Passes the log shard's responses to their callers. A caller that has timed out has had its error, and is skipped.
-    pub(super) fn settle(&self, responses: Vec<(RequestKey, LeaseResponse)>) {
+    pub(super) fn deliver_responses(&self, responses: Vec<(RequestKey, LeaseResponse)>) {
         let mut waiters = self.waiters.borrow_mut();
         for (key, response) in responses {
             let (_, waiter) =
@@ -60,14 +61,14 @@ impl LeaseRequests {
         }
     }
 
-    /// Sends `response` to each caller whose request has timed out.
+    /// Sends `response` to each caller whose request has timed out. Its entry stays until the log shard responds to the request.
     pub(super) fn end_overdue(
         &self,
         is_overdue: impl Fn(Instant) -> bool,
         response: LeaseResponse,
     ) {
         let mut waiters = self.waiters.borrow_mut();
-        let overdue = waiters.iter_mut().filter(|(_, (at, _))| is_overdue(*at));
+        let overdue = waiters.iter_mut().filter(|(_, (requested_at, _))| is_overdue(*requested_at));
         for waiter in overdue.filter_map(|(_, (_, waiter))| waiter.take()) {
             waiter.send(response).ok();
         }

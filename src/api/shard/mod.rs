@@ -54,30 +54,31 @@ pub struct Shard<H> {
     state: ShardState,
     batches: RefCell<Batches<WriteWaiter, WaitingRead>>,
     /// Reads that must wait until this member has caught up with the etcd that the cluster follows.
-    reads_of_etcd: RefCell<Vec<WaitingRead>>,
-    leases: LeaseRequests,
+    reads_awaiting_etcd: RefCell<Vec<WaitingRead>>,
+    lease_requests: LeaseRequests,
     /// Callers that wait for a transfer of leadership.
-    transfers: RefCell<Slab<oneshot::Sender<Result<(), Error>>>>,
+    leadership_transfers: RefCell<Slab<oneshot::Sender<Result<(), Error>>>>,
     /// Wakes the task that sends the queued requests to the log shard.
-    flush: Signal,
+    send_signal: Signal,
     /// Wakes the task that delivers new events to watchers.
-    news: Signal,
+    events_signal: Signal,
     leader: LeaderWatch,
     draining: watch::Sender<bool>,
 }
 
 impl<H: ShardHost> Shard<H> {
-    /// Creates a shard. Call [`Shard::start`] to start its tasks. `seed` chooses the ids of new leases.
+    /// Creates a shard: the state of one thread that serves clients. Call [`Shard::start`] to start its tasks. `seed` chooses the
+    /// ids of new leases.
     pub fn new(host: H, state: ShardState, seed: u64) -> Rc<Self> {
         Rc::new(Self {
             host,
             state,
             batches: RefCell::default(),
-            reads_of_etcd: RefCell::default(),
-            leases: LeaseRequests::new(seed),
-            transfers: RefCell::default(),
-            flush: Signal::default(),
-            news: Signal::default(),
+            reads_awaiting_etcd: RefCell::default(),
+            lease_requests: LeaseRequests::new(seed),
+            leadership_transfers: RefCell::default(),
+            send_signal: Signal::default(),
+            events_signal: Signal::default(),
             leader: LeaderWatch::default(),
             draining: watch::Sender::new(false),
         })
@@ -92,8 +93,10 @@ impl<H: ShardHost> Shard<H> {
     pub fn start(self: &Rc<Self>) {
         self.spawn_with(|shard| async move {
             loop {
-                shard.news.wait().await;
+                shard.events_signal.wait().await;
+                // Let the log shard send a notification for the next change again.
                 shard.host.watching().is_notified.store(false, SeqCst);
+                // `|` does not short-circuit, so both APIs deliver some events in each step.
                 while v3::watch::deliver_events(&*shard) | v2::deliver_events(&*shard) {
                     shard.host.pause().await;
                 }
@@ -102,16 +105,16 @@ impl<H: ShardHost> Shard<H> {
         self.spawn_with(|shard| async move {
             loop {
                 shard.sleep(shard.state.limits.watch_progress_interval).await;
-                let mut next = Some(0);
-                while let Some(stream) = next {
-                    next = shard.state.watchers.borrow_mut().interval(stream);
+                let mut next_stream = Some(0);
+                while let Some(stream) = next_stream {
+                    next_stream = shard.state.watchers.borrow_mut().send_periodic_progress(stream);
                     shard.host.pause().await;
                 }
             }
         });
         self.spawn_with(|shard| async move {
             loop {
-                shard.flush.wait().await;
+                shard.send_signal.wait().await;
                 // Yield first, so that all runnable tasks can add their requests to the batch.
                 futures_lite::future::yield_now().await;
                 shard.send_requests();
@@ -124,9 +127,9 @@ impl<H: ShardHost> Shard<H> {
                 shard.end_overdue(now);
                 let leader = shard.host.publication().load().leader;
                 // As in etcd, the leader counts as lost after three election timeouts without one.
-                let patience = 3 * shard.state.limits.election_timeout;
-                shard.leader.since(leader, || shard.host.unix_nanoseconds());
-                shard.leader.record(leader, now, patience);
+                let leaderless_timeout = 3 * shard.state.limits.election_timeout;
+                shard.leader.update_leader_since(leader, || shard.host.unix_nanoseconds());
+                shard.leader.update_is_lost(leader, now, leaderless_timeout);
             }
         });
     }
@@ -148,13 +151,13 @@ impl<H: ShardHost> Shard<H> {
     /// Drops the waiting calls without a response. They may hold the shard, so a host that outlives it needs this to free it.
     pub fn abandon(&self) {
         self.batches.take();
-        self.reads_of_etcd.take();
+        self.reads_awaiting_etcd.take();
     }
 
     /// Sends the queued lease requests, reads and writes to the log shard, which runs raft. Writes stay queued while too many
     /// batches are in flight.
     fn send_requests(&self) {
-        let requests = self.leases.next_batch();
+        let requests = self.lease_requests.take_unsent();
         if !requests.is_empty() {
             self.host.post(ShardRequest::Leases(requests));
         }
@@ -168,14 +171,14 @@ impl<H: ShardHost> Shard<H> {
 
     /// During a migration, resumes the waiting linearizable reads once this member has applied all that etcd has.
     fn catch_up_with_etcd(self: &Rc<Self>) {
-        let reads = self.reads_of_etcd.take();
+        let reads = self.reads_awaiting_etcd.take();
         if reads.is_empty() {
             return;
         }
         self.spawn_with(|shard| async move {
             let outcome = v3::migration::catch_up(&shard).await;
             for read in reads {
-                v3::resume(&shard, read, outcome);
+                v3::resume_read(&shard, read, outcome);
             }
         });
     }
@@ -183,45 +186,54 @@ impl<H: ShardHost> Shard<H> {
     /// Completes the calls that wait for a response of the log shard, the shard that runs raft and the store.
     pub fn receive(self: &Rc<Self>, response: ShardResponse) {
         match response {
-            ShardResponse::Applied { key, outcomes, view, stages, slow } => {
-                let requests = outcomes.len();
+            ShardResponse::Applied { key, outcomes, view, stages, slow: slow_entry } => {
+                let request_count = outcomes.len();
                 let is_traced = self.host.is_traced();
                 let published = self.host.publication().load();
                 assert!(
                     published.view.applied() >= view.applied(),
                     "invariant: an entry is published before its responses"
                 );
-                let waiters = self.settle(key);
-                // Not in release builds: the outcomes are those of the entry that the leader has sent.
-                debug_assert_eq!(waiters.len(), requests, "invariant: an outcome for each request");
-                for (place, (waiter, outcome)) in waiters.into_iter().zip(outcomes).enumerate() {
+                let waiters = self.take_write_waiters(key);
+                // Check this only in debug builds: the outcomes are those of the entry that the leader has sent.
+                debug_assert_eq!(
+                    waiters.len(),
+                    request_count,
+                    "invariant: an outcome for each request"
+                );
+                for (request_index, (waiter, outcome)) in
+                    waiters.into_iter().zip(outcomes).enumerate()
+                {
                     if let Some(mut waiter) = waiter {
                         if is_traced && let Some(stages) = &stages {
-                            waiter.written(&api_stages(stages), stages.published);
+                            waiter.trace_stages(&api_stages(stages), stages.published);
                         }
                         let answer = || waiter.answer(self, &published, &view, outcome);
-                        let details = || slow.as_ref().map(|entry| details_of(entry, place));
+                        let details =
+                            || slow_entry.as_ref().map(|entry| details_of(entry, request_index));
+                        // Send the response, and warn with the details if the call was slow.
                         self.state.slow_calls.answer(answer, || details().unwrap_or_default());
                     }
                 }
                 if let Some(stages) = stages {
-                    self.host.record_responses(stages.published, requests);
+                    self.host.record_responses(stages.published, request_count);
                 }
             }
             ShardResponse::Failed { key, unavailable } => {
-                for waiter in self.settle(key).into_iter().flatten() {
+                for waiter in self.take_write_waiters(key).into_iter().flatten() {
                     waiter.fail(unavailable);
                 }
             }
+            // The read index of a round of linearizable reads is applied, or has failed.
             ShardResponse::Readable { key, outcome } => {
                 let reads = self.batches.borrow_mut().settle_reads(key);
                 for read in reads {
-                    v3::resume(self, read, outcome);
+                    v3::resume_read(self, read, outcome);
                 }
             }
-            ShardResponse::Leases(responses) => self.leases.settle(responses),
+            ShardResponse::Leases(responses) => self.lease_requests.deliver_responses(responses),
             ShardResponse::LeaderMoved { key, outcome } => {
-                let caller = self.transfers.borrow_mut().try_remove(key);
+                let caller = self.leadership_transfers.borrow_mut().try_remove(key);
                 let caller = caller.expect("invariant: a transfer of leadership has one response");
                 // Ignore a failed send: the client that requested the leadership transfer has disconnected.
                 caller.send(outcome).ok();
@@ -231,56 +243,66 @@ impl<H: ShardHost> Shard<H> {
 
     /// Wakes the task that sends the events of a newly published view to this shard's watchers.
     pub fn wake_watchers(&self) {
-        self.news.set();
+        self.events_signal.set();
     }
 
-    /// Adds a write of about `bytes` bytes to the next batch for the log shard, or fails it if too many are waiting.
-    fn append(&self, bytes: usize, waiter: WriteWaiter, append: impl FnOnce(&mut BatchBuilder)) {
+    /// Adds a write of about `bytes` bytes to the next batch for the log shard: `encode` appends it, and `waiter` gets its
+    /// outcome. Fails the write if too many are waiting.
+    fn append_write(
+        &self,
+        bytes: usize,
+        waiter: WriteWaiter,
+        encode: impl FnOnce(&mut BatchBuilder),
+    ) {
         let mut batches = self.batches.borrow_mut();
         // A busy shard accepts requests only from connections that have few in progress.
-        let has_many = || waiter.under_way() > REQUESTS_OF_A_BUSY_CONNECTION_MAX;
-        if batches.is_full() || batches.is_busy() && has_many() {
+        let is_connection_busy =
+            || waiter.connection_requests() > REQUESTS_OF_A_BUSY_CONNECTION_MAX;
+        if batches.is_full() || batches.is_busy() && is_connection_busy() {
             drop(batches);
             self.state.turns.memory().count_refused();
             return waiter.fail(Unavailable::TooManyRequests);
         }
-        batches.add_write(|| self.host.now(), bytes, waiter, append);
-        self.flush.set();
+        batches.add_write(|| self.host.now(), bytes, waiter, encode);
+        self.send_signal.set();
     }
 
     /// Takes the callers of the batch of writes `key`, whose outcome has arrived. `None` means one that has timed out.
-    fn settle(&self, key: RequestKey) -> Vec<Option<WriteWaiter>> {
+    fn take_write_waiters(&self, key: RequestKey) -> Vec<Option<WriteWaiter>> {
         let waiters = self.batches.borrow_mut().settle_writes(key);
         // Only a few batches may be in flight, so the next one may have waited for this one.
         if self.batches.borrow().has_open() {
-            self.flush.set();
+            self.send_signal.set();
         }
         waiters
     }
 
     /// Fails the requests that have timed out. A write that has timed out may still be applied.
     pub fn end_overdue(self: &Rc<Self>, now: Instant) {
-        let is_overdue = |timeout| move |at: Instant| now.duration_since(at) > timeout;
+        let is_overdue =
+            |timeout| move |requested_at: Instant| now.duration_since(requested_at) > timeout;
         // The clients of a member that cannot keep up should try another one soon. Renewals of leases need no disk here.
         let timeout = match self.host.publication().load().sheds_clients {
             true => self.state.limits.election_timeout / 2,
             false => self.host.request_timeout(),
         };
         let (waiters, reads) = self.batches.borrow_mut().take_overdue(is_overdue(timeout));
-        let error = timeout_error(!self.is_leaderless());
-        self.leases.end_overdue(is_overdue(self.host.request_timeout()), Err(error));
+        let lease_error = timeout_error(!self.is_leaderless());
+        self.lease_requests.end_overdue(is_overdue(self.host.request_timeout()), Err(lease_error));
         for waiter in waiters {
             waiter.fail(Unavailable::TimedOut);
         }
         for read in reads {
-            v3::resume(self, read, Err(Unavailable::TimedOut));
+            v3::resume_read(self, read, Err(Unavailable::TimedOut));
         }
     }
 }
 
-/// Describes the request with index `place` in a slow raft entry, for the warning about slow requests.
-fn details_of(entry: &SlowEntry, place: usize) -> SlowCallDetails {
-    let Some((command, stages)) = entry.request(place) else { return SlowCallDetails::default() };
+/// Describes the request with index `request_index` in a slow raft entry, for the warning about slow requests.
+fn details_of(entry: &SlowEntry, request_index: usize) -> SlowCallDetails {
+    let Some((command, stages)) = entry.request(request_index) else {
+        return SlowCallDetails::default();
+    };
     SlowCallDetails::of_command(&command, Some(api_stages(&stages)))
 }
 

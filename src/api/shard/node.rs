@@ -81,17 +81,19 @@ impl<H: ShardHost> Tasks for Shard<H> {
         self.host.unix_nanoseconds()
     }
 
-    fn reads_aside(&self) -> bool {
+    fn reads_may_block(&self) -> bool {
         self.host.publication().reads_aside()
     }
 
-    fn aside<T: Send + 'static>(
+    /// Runs a read of the store: on another thread if it may wait for the disk, else at once.
+    fn run_store_read<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
         self.host.aside(read)
     }
 
+    /// Runs a long computation on another thread, so that it does not block the shard.
     fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -104,12 +106,12 @@ impl<H: ShardHost> Tasks for Shard<H> {
     }
 
     fn drained(&self) -> impl Future<Output = ()> + 'static {
-        until_set(&self.draining)
+        wait_until_true(&self.draining)
     }
 }
 
 /// Waits until a flag of the shard is true, or the shard has ended.
-fn until_set(flag: &watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
+fn wait_until_true(flag: &watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
     let mut flag = flag.subscribe();
     async move {
         // Waiting fails only if the shard has ended. That counts as a graceful shutdown, and as a lost leader.
@@ -121,7 +123,7 @@ impl<H: ShardHost> Shard<H> {
     /// Adds a request to the next batch of writes. With authentication its user goes along, for the store's permission check.
     fn append_call(&self, kind: CommandKind, message: &Bytes, waiter: WriteWaiter) {
         let caller = if self.is_auth_enabled() { waiter.caller().cloned() } else { None };
-        self.append(message.len(), waiter, |batch| {
+        self.append_write(message.len(), waiter, |batch| {
             if let Some(caller) = caller {
                 batch.append_caller(&caller);
             }
@@ -139,6 +141,7 @@ impl<H: ShardHost> LogAccess for Shard<H> {
         self.append_call(kind, message, WriteWaiter::Write(reply));
     }
 
+    /// Proposes a change of v2's keys. The request carries `--v2-history`, the number of events that the store keeps.
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response> {
         let (sender, receiver) = oneshot::channel();
         if self.state.migration.is_on() {
@@ -148,10 +151,12 @@ impl<H: ShardHost> LogAccess for Shard<H> {
         }
         let request = v2::V2Request { history: self.state.limits.v2_history, ..request };
         let bytes = request.encoded_len();
-        self.append(bytes, WriteWaiter::V2(sender), |batch| batch.append_v2(&request));
+        self.append_write(bytes, WriteWaiter::V2(sender), |batch| batch.append_v2(&request));
         receiver
     }
 
+    /// Proposes a change of the members. `change` is an encoded batch with one request, and is sent to the log shard at once,
+    /// without other writes.
     fn reconfigure(&self, change: Bytes, reply: Box<dyn Respond>) {
         if self.batches.borrow().is_full() {
             return reply.fail(Unavailable::TooManyRequests.into());
@@ -161,77 +166,85 @@ impl<H: ShardHost> LogAccess for Shard<H> {
         self.host.post(request);
     }
 
-    fn read(&self, read: WaitingRead) {
-        let is_of_keys = matches!(
+    /// Queues a linearizable read. It is resumed once this member has applied all writes that were acknowledged before.
+    fn queue_linearizable_read(&self, read: WaitingRead) {
+        let reads_keys = matches!(
             read,
             WaitingRead::Range(..) | WaitingRead::RangeStream(..) | WaitingRead::Txn(..)
         );
         // During a migration etcd takes the writes, so a read of keys must wait for etcd's newest revision, too.
-        let is_of_etcd = is_of_keys && self.state.migration.is_on();
-        match is_of_etcd {
-            true => self.reads_of_etcd.borrow_mut().push(read),
+        let must_await_etcd = reads_keys && self.state.migration.is_on();
+        match must_await_etcd {
+            true => self.reads_awaiting_etcd.borrow_mut().push(read),
             false => self.batches.borrow_mut().add_read(read),
         }
-        self.flush.set();
+        self.send_signal.set();
     }
 }
 
 impl<H: ShardHost> LeaderAccess for Shard<H> {
+    /// Queues a request to the leader to renew a lease, or to report its remaining TTL. Fails it if too many are waiting.
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse> {
         let (sender, receiver) = oneshot::channel();
-        if self.leases.len() >= limits::LEASE_REQUESTS_PER_SHARD_MAX {
+        if self.lease_requests.len() >= limits::LEASE_REQUESTS_PER_SHARD_MAX {
             sender.send(Err(Unavailable::TooManyRequests)).ok();
         } else {
-            self.leases.add(self.host.now(), request, sender);
-            self.flush.set();
+            self.lease_requests.add(self.host.now(), request, sender);
+            self.send_signal.set();
         }
         receiver
     }
 
-    fn choose_lease(&self) -> LeaseId {
-        let id = self.leases.ids.borrow_mut().draw() & i64::MAX as u64;
+    fn random_lease_id(&self) -> LeaseId {
+        let id = self.lease_requests.ids.borrow_mut().draw() & i64::MAX as u64;
         LeaseId(id.max(1) as i64)
     }
 
+    /// Asks the log shard to transfer leadership to `to`. The response finds the caller by `key`.
     fn move_leader(&self, to: MemberId) -> oneshot::Receiver<Result<(), Error>> {
         let (sender, receiver) = oneshot::channel();
-        let key = self.transfers.borrow_mut().insert(sender);
+        let key = self.leadership_transfers.borrow_mut().insert(sender);
         self.host.post(ShardRequest::MoveLeader { key, to });
         receiver
     }
 
     fn leader_lost(&self) -> impl Future<Output = ()> + 'static {
-        until_set(&self.leader.is_lost)
+        wait_until_true(&self.leader.is_lost)
     }
 
     fn leader_since(&self) -> Option<(MemberId, i64)> {
-        self.leader.since(self.host.publication().load().leader, || self.host.unix_nanoseconds())
+        self.leader.update_leader_since(self.host.publication().load().leader, || {
+            self.host.unix_nanoseconds()
+        })
     }
 }
 
 impl<H: ShardHost> WatchAccess for Shard<H> {
+    /// Sets whether this shard has v3 watchers. While it has, the log shard notifies it of changes, and compaction waits until
+    /// the shard has read their events.
     fn set_watching(&self, watching: bool) {
-        let own = self.host.watching();
-        if watching && !own.has_watchers.load(SeqCst) {
+        let progress = self.host.watching();
+        if watching && !progress.has_watchers.load(SeqCst) {
             // Mark all revisions as still needed by this shard's watchers, until the shard reports how far they have read.
-            own.next.store(0, SeqCst);
+            progress.next.store(0, SeqCst);
         }
-        own.has_watchers.store(watching, SeqCst);
+        progress.has_watchers.store(watching, SeqCst);
         // Wake the task that delivers watch events: it was not notified of views published while `has_watchers` was false.
-        self.news.set();
+        self.events_signal.set();
     }
 
     fn set_v2_watching(&self, watching: bool) {
         self.host.watching().has_v2_watchers.store(watching, SeqCst);
-        self.news.set();
+        self.events_signal.set();
     }
 
-    fn set_watched(&self, next: Revision) {
+    fn allow_compaction_before(&self, next: Revision) {
         self.host.watching().next.store(next.0, SeqCst);
     }
 }
 
 impl<H: ShardHost> Upkeep for Shard<H> {
+    /// Asks the log shard to defragment the store. Returns the number by which the caller polls for the end.
     fn defragment(&self) -> u64 {
         let number = self.host.add_defragmentation();
         self.host.post(ShardRequest::Defragment);

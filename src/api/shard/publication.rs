@@ -37,7 +37,7 @@ impl Publication {
         }
     }
 
-    /// Replaces the published state. Only the log shard calls this.
+    /// Replaces the state that all readers see, and the copies of its most used values. Only the log shard calls this.
     pub fn store(&self, published: Published, is_under_memory_pressure: bool) {
         debug_assert!(
             published.view.applied() >= self.load().view.applied(),
@@ -47,6 +47,7 @@ impl Publication {
         let is_auth_enabled = published.view.auth().is_enabled();
         self.bytes_in_use.store(published.sizes.bytes_in_use, Relaxed);
         self.refuses_growth.store(published.refuses_growth, Relaxed);
+        // In both cases a read may wait for the disk, so it runs on another thread.
         self.reads_aside.store(published.is_disk_stalled || is_under_memory_pressure, Relaxed);
         self.newest.store(Arc::new(published));
         self.is_auth_enabled.store(is_auth_enabled, Relaxed);

@@ -41,16 +41,14 @@ impl WriteWaiter {
                 v3::txn::answer_write(shard, published, view, reply, outcome)
             }
             // The outcome is dropped if the client has disconnected.
-            (Self::V2(waiting), Ok(CommandResponse::V2(outcome))) => {
-                drop(waiting.send(Ok(*outcome)))
-            }
-            (Self::V2(waiting), Err(rejected)) => drop(waiting.send(Err(rejected.into()))),
+            (Self::V2(sender), Ok(CommandResponse::V2(outcome))) => drop(sender.send(Ok(*outcome))),
+            (Self::V2(sender), Err(rejected)) => drop(sender.send(Err(rejected.into()))),
             (Self::V2(_), Ok(_)) => unreachable!("invariant: its request is of v2"),
         }
     }
 
     /// Adds the durations of a write's stages to its call's trace. `published` is when readers first saw the write.
-    pub(super) fn written(&mut self, stages: &WriteStages, published: Instant) {
+    pub(super) fn trace_stages(&mut self, stages: &WriteStages, published: Instant) {
         match self {
             Self::Call(reply) => reply.record(CallEvent::Written(stages, published)),
             Self::Write(reply) => reply.record(CallEvent::Written(stages, published)),
@@ -68,7 +66,7 @@ impl WriteWaiter {
     }
 
     /// The number of requests in progress on this waiter's connection. 0 for the v2 API.
-    pub(super) fn under_way(&self) -> usize {
+    pub(super) fn connection_requests(&self) -> usize {
         match self {
             Self::Call(reply) => reply.under_way(),
             Self::Write(reply) => reply.under_way(),
@@ -81,7 +79,7 @@ impl WriteWaiter {
         match self {
             Self::Call(reply) => reply.fail(unavailable.into()),
             Self::Write(reply) => reply.fail(unavailable.into()),
-            Self::V2(waiting) => drop(waiting.send(Err(unavailable.into()))),
+            Self::V2(sender) => drop(sender.send(Err(unavailable.into()))),
         }
     }
 }

@@ -17,8 +17,8 @@ impl Form {
     pub(super) fn read(request: &Request<Bytes>) -> Result<Self, String> {
         let mut form = Self::default();
         if [Method::PUT, Method::POST, Method::PATCH].contains(request.method())
-            && let Some(kind) = request.headers().get(header::CONTENT_TYPE)
-            && media_type(&String::from_utf8_lossy(kind.as_bytes()))?
+            && let Some(content_type) = request.headers().get(header::CONTENT_TYPE)
+            && media_type(&String::from_utf8_lossy(content_type.as_bytes()))?
                 == "application/x-www-form-urlencoded"
         {
             form.read_fields(request.body())?;
@@ -27,6 +27,7 @@ impl Form {
         Ok(form)
     }
 
+    /// Adds the fields of a query or a form body, which `&` separates. Fails if there are too many, or if one is malformed.
     fn read_fields(&mut self, text: &[u8]) -> Result<(), String> {
         if text.iter().filter(|byte| **byte == b'&').count() >= limits::TEXT_REQUEST_ITEMS_MAX {
             let max = limits::TEXT_REQUEST_ITEMS_MAX;
@@ -56,29 +57,29 @@ impl Form {
 
 /// The type in a `Content-Type`, in lower case. An invalid header gets the error text of Go's `mime` package.
 pub(super) fn media_type(header: &str) -> Result<String, String> {
-    let (kind, parameters) = header.split_once(';').unwrap_or((header, ""));
-    let kind = kind.trim().to_ascii_lowercase();
+    let (media_type, parameters) = header.split_once(';').unwrap_or((header, ""));
+    let media_type = media_type.trim().to_ascii_lowercase();
     if header.is_empty() {
-        return Ok(kind);
+        return Ok(media_type);
     }
-    let validity = checked_type(&kind).and_then(|()| checked_parameters(parameters));
-    validity.map(|()| kind).map_err(|text| format!("mime: {text}"))
+    let validity = check_type(&media_type).and_then(|()| check_parameters(parameters));
+    validity.map(|()| media_type).map_err(|text| format!("mime: {text}"))
 }
 
 /// Checks the syntax of a media type such as `text/plain`; the subtype is optional. Errors have the texts of Go's `mime` package.
-fn checked_type(kind: &str) -> Result<(), &'static str> {
-    if !kind.starts_with(is_token) {
+fn check_type(media_type: &str) -> Result<(), &'static str> {
+    if !media_type.starts_with(is_token_char) {
         return Err("no media type");
     }
-    let rest = kind.trim_start_matches(is_token);
+    let rest = media_type.trim_start_matches(is_token_char);
     if rest.is_empty() {
         return Ok(());
     }
     let subtype = rest.strip_prefix('/').ok_or("expected slash after first token")?;
-    if !subtype.starts_with(is_token) {
+    if !subtype.starts_with(is_token_char) {
         return Err("expected token after slash");
     }
-    if subtype.chars().all(is_token) {
+    if subtype.chars().all(is_token_char) {
         Ok(())
     } else {
         Err("unexpected content after media subtype")
@@ -86,30 +87,31 @@ fn checked_type(kind: &str) -> Result<(), &'static str> {
 }
 
 /// Checks a media type's parameters, such as `name=value; name="value"`. An empty text is valid.
-fn checked_parameters(parameters: &str) -> Result<(), &'static str> {
+fn check_parameters(parameters: &str) -> Result<(), &'static str> {
     const INVALID: &str = "invalid media parameter";
     let mut rest = parameters.trim();
     while !rest.is_empty() {
         let (name, value) = rest.split_once('=').ok_or(INVALID)?;
         let value = value.trim_start();
-        if name.trim().is_empty() || !name.trim().chars().all(is_token) {
+        if name.trim().is_empty() || !name.trim().chars().all(is_token_char) {
             return Err(INVALID);
         }
-        let after = match value.strip_prefix('"') {
-            Some(inner) => inner.split_once('"').ok_or(INVALID)?.1,
-            None if value.starts_with(is_token) => value.trim_start_matches(is_token),
+        let after_value = match value.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"').map(|(_value, rest)| rest).ok_or(INVALID)?,
+            None if value.starts_with(is_token_char) => value.trim_start_matches(is_token_char),
             None => return Err(INVALID),
         };
-        rest = match after.trim_start().strip_prefix(';') {
+        rest = match after_value.trim_start().strip_prefix(';') {
             Some(next) => next.trim_start(),
-            None if after.trim().is_empty() => "",
+            None if after_value.trim().is_empty() => "",
             None => return Err(INVALID),
         };
     }
     Ok(())
 }
 
-fn is_token(character: char) -> bool {
+/// Whether a character may be part of a token in a media type: printable ASCII other than a separator.
+fn is_token_char(character: char) -> bool {
     character.is_ascii_graphic() && !"()<>@,;:\\\"/[]?=".contains(character)
 }
 

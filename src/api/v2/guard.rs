@@ -46,7 +46,7 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Whether the request may still read `view`. False if it now needs root and lacks that role, or the password has changed.
-    pub(super) fn holds(&self, limits: &ServiceLimits, view: &View) -> bool {
+    pub(super) fn permits_access(&self, limits: &ServiceLimits, view: &View) -> bool {
         !is_guarded(limits, view) || self.is_root(view)
     }
 
@@ -89,28 +89,28 @@ pub(super) async fn admit<N: LogAccess>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
-    part: EndpointGroup,
+    endpoint_group: EndpointGroup,
 ) -> Result<Admission, Denied> {
     if node.state().limits.is_v2_open {
         return Ok(Admission::default());
     }
     // Check the user against this member's local state first, so that a denied request costs no linearizable read.
-    let admission = check(node, client, request).await?;
+    let admission = check_locally(node, client, request).await?;
     let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
-    if !is_write && part != EndpointGroup::Auth {
+    if !is_write && endpoint_group != EndpointGroup::Auth {
         return Ok(admission);
     }
     // A write of a key without a user needs no such read if all members know the flag `is_guest`: the store then does the check.
-    let knows_guests = node.published().view.members().version().has(Feature::GuestsOfV2);
-    if part == EndpointGroup::Keys && admission.user.is_none() && knows_guests {
+    let store_checks_guests = node.published().view.members().version().has(Feature::GuestsOfV2);
+    if endpoint_group == EndpointGroup::Keys && admission.user.is_none() && store_checks_guests {
         return Ok(Admission { user: None, is_guest: true });
     }
     linearizable(node).await.map_err(|unavailable| Denied::Unavailable(unavailable.into()))?;
-    check(node, client, request).await
+    check_locally(node, client, request).await
 }
 
 /// Checks that a v2 request has a v3 user with the role `root`, if it needs one. Uses this member's local state, which may lag.
-async fn check<N: LogAccess>(
+async fn check_locally<N: LogAccess>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
@@ -123,9 +123,10 @@ async fn check<N: LogAccess>(
     let admission = Admission { user, is_guest: false };
     let user = admission.user.as_ref().map(|(name, _)| name);
     if let Some(user) = user {
+        // The audit log records the user, also of a denied request.
         access::report_user(request, user);
     }
-    if admission.holds(limits, &node.published().view) {
+    if admission.permits_access(limits, &node.published().view) {
         return Ok(admission);
     }
     log_denial(&**node, client, user.map_or("", |user| user));
@@ -134,13 +135,22 @@ async fn check<N: LogAccess>(
 
 /// Logs a denied v2 request, at a limited rate.
 fn log_denial<N: Tasks>(node: &N, client: &ClientInfo, user: &str) {
-    if let Some(left_out) = node.state().authenticator.refusals.admit(node.unix_seconds()) {
+    if let Some(suppressed_lines) =
+        node.state().authenticator.refusal_log_limit.admit(node.unix_seconds())
+    {
         let address = client.address.map(|address| address.to_string()).unwrap_or_default();
-        tracing::warn!(user, address, reason = NEEDS_ROOT, left_out, "refused a request of v2");
+        tracing::warn!(
+            user,
+            address,
+            reason = NEEDS_ROOT,
+            left_out = suppressed_lines,
+            "refused a request of v2"
+        );
     }
 }
 
 impl From<Denied> for V2Refusal {
+    /// The response to a v2 request that was denied: 401 without root's credentials, 500 if they cannot be checked now.
     fn from(denied: Denied) -> Self {
         match denied {
             Denied::NotRoot => refusal(StatusCode::UNAUTHORIZED, NEEDS_ROOT),

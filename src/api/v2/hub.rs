@@ -30,7 +30,7 @@ pub struct V2WatchHub {
     /// For each watched path: the ids of the watches on it.
     by_path: BTreeMap<String, BTreeSet<usize>>,
     /// The v2 index of the next event to deliver to this shard's watches.
-    next: u64,
+    next_index: u64,
     /// The state of authentication at the last delivery of events. A change wakes all watches.
     checked_auth: V2AuthStamp,
 }
@@ -46,10 +46,10 @@ struct V2AuthStamp {
 struct Watch {
     interest: Interest,
     /// Index of the first event that the watch may get.
-    since: u64,
+    first_index: u64,
     events: VecDeque<(u64, Bytes)>,
     events_max: usize,
-    missed: Option<MissedSince>,
+    missed_since: Option<MissedSince>,
     waker: WakerSlot,
 }
 
@@ -79,39 +79,39 @@ impl V2WatchHub {
         self.watches.len()
     }
 
-    /// Registers a watch for events from index `since` on, and returns its id. The watch has read the history up to `seen`.
-    /// Unless it `is_stream`, it ends with its first event, so its queue holds only one.
-    pub(super) fn enter(
+    /// Registers a watch for events from index `first_index` on, and returns its id. The watch has read the history up to
+    /// `last_read_index`. Unless it `is_stream`, it ends with its first event, so its queue holds only one.
+    pub(super) fn register(
         &mut self,
         interest: Interest,
-        since: u64,
-        seen: u64,
+        first_index: u64,
+        last_read_index: u64,
         is_stream: bool,
     ) -> usize {
         // A hub without watches reads no events, so its position is out of date.
         if self.watches.is_empty() {
-            self.next = seen + 1;
+            self.next_index = last_read_index + 1;
         }
         let path = interest.path.as_str().to_owned();
-        let key = self.watches.insert(Watch {
+        let watch_id = self.watches.insert(Watch {
             interest,
-            since: since.max(seen + 1),
+            first_index: first_index.max(last_read_index + 1),
             events: VecDeque::new(),
             events_max: if is_stream { EVENTS_PER_WATCH_MAX } else { 1 },
-            missed: None,
+            missed_since: None,
             waker: WakerSlot::default(),
         });
-        self.by_path.entry(path).or_default().insert(key);
-        key
+        self.by_path.entry(path).or_default().insert(watch_id);
+        watch_id
     }
 
-    /// Removes the watch with the id `key`, which `enter` has returned.
-    pub(super) fn leave(&mut self, key: usize) {
-        let watch = self.watches.remove(key);
+    /// Removes a watch. `watch_id` is the result of `register`.
+    pub(super) fn unregister(&mut self, watch_id: usize) {
+        let watch = self.watches.remove(watch_id);
         let path = watch.interest.path.as_str();
-        if let Some(here) = self.by_path.get_mut(path) {
-            here.remove(&key);
-            if here.is_empty() {
+        if let Some(ids_on_path) = self.by_path.get_mut(path) {
+            ids_on_path.remove(&watch_id);
+            if ids_on_path.is_empty() {
                 self.by_path.remove(path);
             }
         }
@@ -121,18 +121,18 @@ impl V2WatchHub {
         );
     }
 
-    /// Takes the next queued event of the watch with the id `key`: its v2 index and its JSON. After the queued events,
+    /// Takes the next queued event of a watch: its v2 index and its JSON. After the queued events,
     /// `MissedSince` names the index from which the watch must read the history itself, for example because its queue was full.
     pub(super) fn poll(
         &mut self,
-        key: usize,
+        watch_id: usize,
         context: &mut Context<'_>,
     ) -> Poll<Result<(u64, Bytes), MissedSince>> {
-        let watch = &mut self.watches[key];
+        let watch = &mut self.watches[watch_id];
         if let Some(event) = watch.events.pop_front() {
             return Poll::Ready(Ok(event));
         }
-        if let Some(missed) = watch.missed {
+        if let Some(missed) = watch.missed_since {
             return Poll::Ready(Err(missed));
         }
         watch.waker.register(context.waker());
@@ -149,27 +149,27 @@ impl V2WatchHub {
     /// Queues up to [`EVENTS_PER_SLICE`] new events of `view` for their watches. Returns whether `view` has more events.
     pub(super) fn deliver(&mut self, view: &View) -> Checked<bool> {
         self.wake_if_auth_changed(view);
-        let read = view.v2_for_each_event(self.next, EVENTS_PER_SLICE, |event| {
-            self.queue(&event);
+        let read = view.v2_for_each_event(self.next_index, EVENTS_PER_SLICE, |event| {
+            self.queue_event(&event);
             // If damage ends this read, the watches must continue after the events that they already have.
-            self.next = event.index() + 1;
+            self.next_index = event.index() + 1;
             // Go on with the next event.
             true
         });
         match read {
-            Ok(Ok(next)) => self.next = next,
-            // The history is bounded, and no longer has the event `self.next`.
-            // The watches must learn that index, so it changes afterwards.
+            Ok(Ok(next_index)) => self.next_index = next_index,
+            // The history is bounded, and no longer has the event `self.next_index`. The watches must learn that index first.
+            // Then the hub skips to the present.
             Ok(Err(_evicted)) => {
                 self.send_watches_to_history();
-                self.next = view.v2_index() + 1;
+                self.next_index = view.v2_index() + 1;
             }
             Err(damage) => {
                 self.send_watches_to_history();
                 return Err(damage);
             }
         }
-        Ok(self.next <= view.v2_index())
+        Ok(self.next_index <= view.v2_index())
     }
 
     /// Wakes all watches if authentication has changed since the last call, so that each checks whether it still has access.
@@ -186,43 +186,44 @@ impl V2WatchHub {
     }
 
     /// Encodes an event once, and queues it for all its watches. The refresh of a TTL is not reported.
-    fn queue(&mut self, seen: &FoundEvent<'_>) {
-        if seen.is_refresh() {
+    fn queue_event(&mut self, event: &FoundEvent<'_>) {
+        if event.is_refresh() {
             return;
         }
-        let watches = self.watches_of(seen);
-        if watches.is_empty() {
+        let watch_ids = self.watches_of(event);
+        if watch_ids.is_empty() {
             return;
         }
-        let bytes = Bytes::from(json::event(&seen.event(), false));
-        for key in watches {
-            self.watches[key].add(seen.index(), &bytes);
+        let event_json = Bytes::from(json::event(&event.event(), false));
+        for watch_id in watch_ids {
+            self.watches[watch_id].add(event.index(), &event_json);
         }
     }
 
     /// Ids of the watches that get an event: those on its path, on directories above it, and below it if it removes a directory.
-    fn watches_of(&self, seen: &FoundEvent<'_>) -> Vec<usize> {
-        let path = seen.key();
-        let above = path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end));
+    fn watches_of(&self, event: &FoundEvent<'_>) -> Vec<usize> {
+        let path = event.key();
+        let parent_dirs = path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end));
         let root = if path == "/" { None } else { Some("/") };
-        let at = |path: &str| self.by_path.get(path).into_iter().flatten();
-        let mut found: Vec<usize> =
-            root.into_iter().chain(above).chain([path]).flat_map(at).copied().collect();
-        if seen.has_removed_dir() {
+        let ids_at = |path: &str| self.by_path.get(path).into_iter().flatten();
+        let mut watch_ids: Vec<usize> =
+            root.into_iter().chain(parent_dirs).chain([path]).flat_map(ids_at).copied().collect();
+        if event.has_removed_dir() {
             let prefix = format!("{path}/");
             let below = self.by_path.range(prefix.clone()..);
             let below = below.take_while(|(path, _)| path.starts_with(&prefix));
-            found.extend(below.flat_map(|(_, keys)| keys));
+            watch_ids.extend(below.flat_map(|(_, ids)| ids));
         }
-        found.retain(|key| seen.concerns(&self.watches[*key].interest));
-        found
+        // Keep those whose options match: a watch above the path needs `recursive`, and gets no events of hidden nodes.
+        watch_ids.retain(|watch_id| event.concerns(&self.watches[*watch_id].interest));
+        watch_ids
     }
 
     /// Makes each watch read the history itself, from the first event that the hub has not read. So a watch that needs
     /// this event meets the same damage, or finds that the event is evicted.
     fn send_watches_to_history(&mut self) {
         for (_, watch) in &mut self.watches {
-            watch.missed.get_or_insert(MissedSince(watch.since.max(self.next)));
+            watch.missed_since.get_or_insert(MissedSince(watch.first_index.max(self.next_index)));
             watch.waker.wake();
         }
     }
@@ -230,9 +231,9 @@ impl V2WatchHub {
 
 impl Watch {
     /// Queues the JSON of the event at v2 index `index`, and wakes the watch. A full queue takes no more events: the watch later
-    /// reads them from the history, from `missed` on. So a slow client costs bounded memory.
-    fn add(&mut self, index: u64, bytes: &Bytes) {
-        if index < self.since || self.missed.is_some() {
+    /// reads them from the history, from `missed_since` on. So a slow client costs bounded memory.
+    fn add(&mut self, index: u64, event_json: &Bytes) {
+        if index < self.first_index || self.missed_since.is_some() {
             return;
         }
         debug_assert!(
@@ -240,9 +241,9 @@ impl Watch {
             "invariant: a watch gets each event once, in order"
         );
         if self.events.len() < self.events_max {
-            self.events.push_back((index, bytes.clone()));
+            self.events.push_back((index, event_json.clone()));
         } else {
-            self.missed = Some(MissedSince(index));
+            self.missed_since = Some(MissedSince(index));
         }
         self.waker.wake();
     }
@@ -272,7 +273,7 @@ mod tests {
         fn enter(&mut self, path: &str, recursive: bool, is_stream: bool) -> usize {
             let seen = self.store.view().v2_index();
             let interest = Interest { path: V2Path::new(path), recursive, hidden: false };
-            self.hub.enter(interest, 0, seen, is_stream)
+            self.hub.register(interest, 0, seen, is_stream)
         }
 
         fn happens(&mut self, action: Action, path: &str) {
@@ -344,7 +345,7 @@ mod tests {
             );
         }
         for key in [root, root_alone, dir, dir_alone, below, hidden, like_it] {
-            scene.hub.leave(key);
+            scene.hub.unregister(key);
         }
         assert!(scene.hub.is_empty() && scene.hub.by_path.is_empty());
     }
@@ -383,7 +384,7 @@ mod tests {
         let second = scene.enter("/k", false, true);
         let seen = scene.store.view().v2_index();
         let interest = Interest { path: V2Path::new("/k"), recursive: false, hidden: false };
-        let future = scene.hub.enter(interest, seen + 2, seen, true);
+        let future = scene.hub.register(interest, seen + 2, seen, true);
         scene.happens(Action::Set, "/k");
         scene.happens(Action::Set, "/k");
         scene.deliver();

@@ -6,19 +6,20 @@ use urd_base::go::push_json;
 use urd_base::rfc3339::Rfc3339Time;
 use urd_store::v2::{Error, Node, V2Event};
 
-/// An event as JSON. With `bare`, only its action: `node` and `prevNode` are left out.
-pub(super) fn event(event: &V2Event, bare: bool) -> String {
+/// An event as JSON. With `is_action_only`, only its action: `node` and `prevNode` are left out.
+pub(super) fn event(event: &V2Event, is_action_only: bool) -> String {
     let mut text = format!(r#"{{"action":"{}""#, event.action.name());
-    if !bare {
-        node(field(&mut text, "node"), &event.node);
-        if let Some(before) = &event.prev_node {
-            node(field(&mut text, "prevNode"), before);
+    if !is_action_only {
+        push_node(begin_field(&mut text, "node"), &event.node);
+        if let Some(previous) = &event.prev_node {
+            push_node(begin_field(&mut text, "prevNode"), previous);
         }
     }
     text.push_str("}\n");
     text
 }
 
+/// The JSON body of an error about a v2 key. An empty `cause` is left out.
 pub(super) fn error(error: &Error) -> String {
     let code = error.code.number();
     let message = quoted(error.code.message());
@@ -35,50 +36,53 @@ pub(super) fn message(text: &str) -> String {
     format!(r#"{{"message":{}}}"#, quoted(text))
 }
 
-fn write(text: &mut String, value: impl Display) {
+fn push_display(text: &mut String, value: impl Display) {
     write!(text, "{value}").expect("invariant: a String takes any text");
 }
 
 /// Begins a field of the JSON object that `text` ends in. The caller appends the value to the returned text.
-fn field<'a>(text: &'a mut String, name: &str) -> &'a mut String {
+fn begin_field<'a>(text: &'a mut String, name: &str) -> &'a mut String {
     let opening = if text.ends_with('{') { "\"" } else { ",\"" };
     text.extend([opening, name, "\":"]);
     text
 }
 
 /// Appends a v2 key or directory as JSON, with the nodes below it. As in etcd, empty and zero fields are left out.
-fn node(text: &mut String, node: &Node) {
+fn push_node(text: &mut String, node: &Node) {
     text.push('{');
     // As in etcd, the JSON of the root directory has no field `key`.
     if node.key != "/" {
-        string(field(text, "key"), node.key.as_bytes());
+        push_string(begin_field(text, "key"), node.key.as_bytes());
     }
     if let Some(value) = &node.value {
-        string(field(text, "value"), value);
+        push_string(begin_field(text, "value"), value);
     }
     if node.dir {
-        field(text, "dir").push_str("true");
+        begin_field(text, "dir").push_str("true");
     }
     if let Some(expiration) = node.expiration {
-        write(field(text, "expiration"), format_args!("\"{}\"", Rfc3339Time(expiration)));
+        push_display(
+            begin_field(text, "expiration"),
+            format_args!("\"{}\"", Rfc3339Time(expiration)),
+        );
     }
     if node.ttl != 0 {
-        write(field(text, "ttl"), node.ttl);
+        push_display(begin_field(text, "ttl"), node.ttl);
     }
     if let Some((first, others)) = node.nodes.split_first() {
-        field(text, "nodes").push('[');
-        self::node(text, first);
-        for below in others {
+        begin_field(text, "nodes").push('[');
+        push_node(text, first);
+        for child in others {
             text.push(',');
-            self::node(text, below);
+            push_node(text, child);
         }
         text.push(']');
     }
     if node.modified_index != 0 {
-        write(field(text, "modifiedIndex"), node.modified_index);
+        push_display(begin_field(text, "modifiedIndex"), node.modified_index);
     }
     if node.created_index != 0 {
-        write(field(text, "createdIndex"), node.created_index);
+        push_display(begin_field(text, "createdIndex"), node.created_index);
     }
     text.push('}');
 }
@@ -90,21 +94,21 @@ fn is_plain(byte: &u8) -> bool {
 
 /// Appends a string in quotes. Bytes that are not UTF-8 are replaced one by one. Characters with a meaning in HTML or
 /// JavaScript are escaped.
-fn string(text: &mut String, bytes: &[u8]) {
+fn push_string(text: &mut String, bytes: &[u8]) {
     text.push('"');
     for chunk in bytes.utf8_chunks() {
         let mut rest = chunk.valid();
         while !rest.is_empty() {
             // Copy the run of bytes that need no escape at once: usually it is the whole string.
-            let (plain, odd) = rest.split_at(rest.bytes().take_while(is_plain).count());
+            let (plain, special) = rest.split_at(rest.bytes().take_while(is_plain).count());
             text.push_str(plain);
-            let mut odd = odd.chars();
-            match odd.next() {
+            let mut special = special.chars();
+            match special.next() {
                 Some(char::REPLACEMENT_CHARACTER) => text.push_str("\\ufffd"),
                 Some(character) => push_json(text, character),
                 None => {}
             }
-            rest = odd.as_str();
+            rest = special.as_str();
         }
         for _ in chunk.invalid() {
             text.push_str("\\ufffd");
@@ -113,10 +117,10 @@ fn string(text: &mut String, bytes: &[u8]) {
     text.push('"');
 }
 
-/// A text as a JSON string, with the escapes of [`string`].
+/// A text as a JSON string, with the escapes of [`push_string`].
 pub(super) fn quoted(text: &str) -> String {
     let mut json = String::with_capacity(text.len() + 2);
-    string(&mut json, text.as_bytes());
+    push_string(&mut json, text.as_bytes());
     json
 }
 
@@ -197,7 +201,7 @@ mod tests {
     fn escapes_strings_as_go_does() {
         let mut text = String::new();
         let odd = b"\x00\x08\x0c\x1f\x7f\"\\/'&<>\n\r\t\xe2\x80\xa8\xe2\x80\xa9\xc3\xa9\xc3(\xed\xa0\x80\xff";
-        string(&mut text, odd);
+        push_string(&mut text, odd);
         assert_eq!(
             text,
             "\"\\u0000\\u0008\\u000c\\u001f\x7f\\\"\\\\/'\\u0026\\u003c\\u003e\\n\\r\\t\\u2028\\u2029é\

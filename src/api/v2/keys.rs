@@ -21,61 +21,66 @@ use super::auth::access;
 use super::guard::{Admission, Denied, NEEDS_ROOT};
 use super::json;
 use super::parameters::{KeyParameters, error_of};
-use super::refusal::{INSUFFICIENT, v2_intact};
+use super::refusal::{INSUFFICIENT, v2_fail_if_damaged};
 use super::watch::V2WatchBody;
-use crate::node::{LogAccess, Tasks, WatchAccess, lend, linearizable, next_turn};
+use crate::node::{LogAccess, Tasks, WatchAccess, linearizable, wait_for_turn, with_owned_state};
 use crate::quota;
 
 /// Size above which the JSON of a v2 directory listing is encoded on another thread, so that it does not block the shard.
-const V2_JSON_ASIDE_BYTES: usize = 256 * 1024;
+const JSON_ON_SHARD_BYTES_MAX: usize = 256 * 1024;
 /// v2 nodes that a read lists before its shard does other work.
 const V2_NODES_PER_SLICE: usize = 256;
 const NANOSECONDS: i64 = 1_000_000_000;
 
-/// Answers a request to `/v2/keys`. Permissions are checked against `named`: the key as in the URL, with any trailing slash.
+/// Answers a request to `/v2/keys`. Permissions are checked against `url_key`: the key as in the URL, with any trailing slash.
 /// `admitted` is the result of checking the request's v3 user, which v2 needs while only v3 has authentication.
 pub(super) async fn serve<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
     connection: u64,
     request: &Request<Bytes>,
-    named: &str,
+    url_key: &str,
     admitted: Result<Admission, Denied>,
 ) -> Response<Body> {
     let methods = [Method::HEAD, Method::GET, Method::PUT, Method::POST, Method::DELETE];
     if !methods.contains(request.method()) {
         return responses::method_not_allowed("HEAD,GET,PUT,POST,DELETE").map(Body::Whole);
     }
-    let outcome = respond(node, connection, request, named, admitted).await;
-    let mut response = outcome.unwrap_or_else(|error| refusal(&error).map(Body::Whole));
+    let outcome = respond(node, connection, request, url_key, admitted).await;
+    let mut response = outcome.unwrap_or_else(|error| error_response(&error).map(Body::Whole));
     responses::add_cluster(node.state().identity.cluster, &mut response);
     response
 }
 
-/// Checks a request's parameters and permissions, and then waits, reads or writes. `named` is the key as in the URL. `admitted`
+/// Checks a request's parameters and permissions, and then waits, reads or writes. `url_key` is the key as in the URL. `admitted`
 /// is the result of checking the request's v3 user, which v2 needs while only v3 has authentication.
 async fn respond<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
     connection: u64,
     request: &Request<Bytes>,
-    named: &str,
+    url_key: &str,
     admitted: Result<Admission, Denied>,
 ) -> Result<Response<Body>, Error> {
-    let admission = admitted.map_err(denial)?;
+    let admission = admitted.map_err(denial_error)?;
     let parameters = KeyParameters::read(request)?;
-    let path = V2Path::new(named);
+    let path = V2Path::new(url_key);
     if path.is_too_long() {
         return Err(error_of(ErrorCode::InvalidField, "the key is too long"));
     }
-    if !access::is_permitted(node, request, named, parameters.recursive).await.map_err(internal)? {
+    if !access::is_permitted(node, request, url_key, parameters.recursive)
+        .await
+        .map_err(internal_error)?
+    {
         return Err(error_of(ErrorCode::Unauthorized, INSUFFICIENT));
     }
     let method = request.method();
     match Action::of_method(method.as_str(), parameters.prev_exist, parameters.compares()) {
         Some(action) => write(node, action, &path, &parameters, &admission).await,
-        None if parameters.wait && !parameters.quorum => wait(node, path, &parameters, admission),
+        None if parameters.wait && !parameters.quorum => {
+            start_watch(node, path, &parameters, admission)
+        }
         None => {
             if parameters.quorum && method == Method::GET {
-                linearizable(node).await.map_err(internal)?;
+                linearizable(node).await.map_err(internal_error)?;
             }
             let share = Share { user: None, connection };
             read(node, path, parameters.recursive, &share, &admission).await
@@ -93,55 +98,59 @@ async fn read<N: LogAccess>(
     admission: &Admission,
 ) -> Result<Response<Body>, Error> {
     let published = node.published();
-    if !admission.holds(&node.state().limits, &published.view) {
-        return Err(denial(Denied::NotRoot));
+    if !admission.permits_access(&node.state().limits, &published.view) {
+        return Err(denial_error(Denied::NotRoot));
     }
-    let mut held = HeldMemory::until_the_end(Arc::clone(node.state().turns.memory()));
-    let read = list(node, &published, path, recursive, share, &mut held).await;
+    // The listing counts against the memory budget until this function returns.
+    let mut held_memory = HeldMemory::until_the_end(Arc::clone(node.state().turns.memory()));
+    let read = list(node, &published, path, recursive, share, &mut held_memory).await;
     let tally = &node.state().v2_tally;
-    let count = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
-    count.fetch_add(1, Relaxed);
-    let (read, bytes) = read?;
-    if bytes <= V2_JSON_ASIDE_BYTES {
-        return Ok(event(&published, &read, false));
+    let counter = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
+    counter.fetch_add(1, Relaxed);
+    let (listing, listing_bytes) = read?;
+    if listing_bytes <= JSON_ON_SHARD_BYTES_MAX {
+        return Ok(event_response(&published, &listing, false));
     }
-    let index = read.index;
-    let json = node.compute(move || json::event(&read, false)).await;
+    // Encode a large listing on another thread, so that it does not block the shard.
+    let index = listing.index;
+    let json = node.compute(move || json::event(&listing, false)).await;
     Ok(with_indexes(Body::Whole(json.into()), &published, index))
 }
 
 /// Reads a v2 key or directory in steps, between which the shard does other work. Returns the result and its size in bytes. Each
-/// further step waits for a turn of the connection in `share`, and `held` charges the nodes so far to the memory budget.
+/// further step waits for a turn of the connection in `share`, and `held_memory` charges the nodes so far to the memory budget.
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
     path: V2Path,
     recursive: bool,
     share: &Share,
-    held: &mut HeldMemory,
+    held_memory: &mut HeldMemory,
 ) -> Result<(V2Event, usize), Error> {
     let view = published.view.clone();
     let now = node.unix_nanoseconds();
-    let listing = node.aside(move || V2Listing::new(view, &path, recursive, now)).await;
-    let mut listing = v2_intact(&**node, listing)??;
+    let listing = node.run_store_read(move || V2Listing::new(view, &path, recursive, now)).await;
+    let mut listing = v2_fail_if_damaged(&**node, listing)??;
     loop {
-        let found;
-        (listing, found) = node.aside(lend(listing, |it| it.step(V2_NODES_PER_SLICE))).await;
+        let step_result;
+        (listing, step_result) = node
+            .run_store_read(with_owned_state(listing, |listing| listing.step(V2_NODES_PER_SLICE)))
+            .await;
         if listing.bytes() > limits::RESPONSE_BYTES_MAX {
-            return Err(too_large());
+            return Err(too_large_error());
         }
-        match v2_intact(&**node, found)? {
+        match v2_fail_if_damaged(&**node, step_result)? {
             // The parameter `sorted` needs no work: a listing's nodes are always sorted.
             Some(event) => return Ok((event, listing.bytes())),
-            None if !held.try_set(listing.held_bytes()) => return Err(no_memory()),
-            None => next_turn(&**node, share).await.map_err(internal)?,
+            None if !held_memory.try_set(listing.held_bytes()) => return Err(no_memory_error()),
+            None => wait_for_turn(&**node, share).await.map_err(internal_error)?,
         }
     }
 }
 
 /// Answers `wait=true`: the headers are sent at once, and the body follows with the events. The watch ends if `admission`, the
 /// check of the request's v3 user, no longer holds.
-fn wait<N: Tasks + WatchAccess>(
+fn start_watch<N: Tasks + WatchAccess>(
     node: &Rc<N>,
     path: V2Path,
     parameters: &KeyParameters,
@@ -178,23 +187,23 @@ async fn write<N: LogAccess>(
         ..V2Request::default()
     };
     if change.path.len() + change.value.len() > node.state().limits.request_bytes {
-        return Err(internal(REQUEST_TOO_LARGE));
+        return Err(internal_error(REQUEST_TOO_LARGE));
     }
     if !action.deletes() && quota::is_exceeded(node, quota::v2_cost(&change)) {
         // Wait until the NOSPACE alarm is raised, if it is due. The reply is always an error, and is not needed.
         response_to(|reply| quota::refuse(node, reply)).await.ok();
-        return Err(internal(quota::refusal(node)));
+        return Err(internal_error(quota::refusal(node)));
     }
     let outcome = node.propose_v2(change).await;
     // If the proposal was dropped without an outcome, it may still have been applied. `TimedOut` leaves that open.
     let outcome = outcome.unwrap_or(Err(Unavailable::TimedOut.into()));
-    let done = outcome.map_err(|error| match Status::from(error) {
+    let applied_event = outcome.map_err(|error| match Status::from(error) {
         // The store has rejected a guest's write.
-        status if status == Rejected::UserNameEmpty.into() => denial(Denied::NotRoot),
-        status => internal(status),
+        status if status == Rejected::UserNameEmpty.into() => denial_error(Denied::NotRoot),
+        status => internal_error(status),
     })??;
-    let bare = parameters.no_value_on_success && !action.deletes();
-    Ok(event(&node.published(), &done, bare))
+    let is_action_only = parameters.no_value_on_success && !action.deletes();
+    Ok(event_response(&node.published(), &applied_event, is_action_only))
 }
 
 /// The expiry time `ttl` seconds after `now`, in nanoseconds of Unix time. `None` on overflow: the key then never expires.
@@ -202,10 +211,14 @@ fn expiration(now: i64, ttl: u64) -> Option<i64> {
     now.checked_add(i64::try_from(ttl).ok()?.checked_mul(NANOSECONDS)?)
 }
 
-/// The response with an event as JSON, and status 201 if it has created a node. With `bare`, the JSON has only the action.
-fn event(published: &Published, event: &V2Event, bare: bool) -> Response<Body> {
-    let mut response =
-        with_indexes(Body::Whole(json::event(event, bare).into()), published, event.index);
+/// The response with an event as JSON, and status 201 if it has created a node. With `is_action_only`, the JSON has only the
+/// action.
+fn event_response(published: &Published, event: &V2Event, is_action_only: bool) -> Response<Body> {
+    let mut response = with_indexes(
+        Body::Whole(json::event(event, is_action_only).into()),
+        published,
+        event.index,
+    );
     if event.is_created() {
         *response.status_mut() = StatusCode::CREATED;
     }
@@ -223,7 +236,8 @@ fn with_indexes(body: Body, published: &Published, index: u64) -> Response<Body>
     response
 }
 
-fn refusal(error: &Error) -> Response<Bytes> {
+/// The HTTP response for an error about a v2 key: the status of its code, its JSON, and its v2 index in a header.
+fn error_response(error: &Error) -> Response<Bytes> {
     let status = StatusCode::from_u16(error.code.status());
     let status = status.expect("invariant: the table of errors has statuses");
     let mut response = responses::json(status, json::error(error));
@@ -231,27 +245,29 @@ fn refusal(error: &Error) -> Response<Bytes> {
     response
 }
 
-fn denial(denied: Denied) -> Error {
+/// The error about a v2 key for a request that needs the v3 user `root`, and lacks it or cannot be checked.
+fn denial_error(denied: Denied) -> Error {
     match denied {
         Denied::NotRoot => error_of(ErrorCode::Unauthorized, NEEDS_ROOT),
-        Denied::Unavailable(status) => internal(status),
+        Denied::Unavailable(status) => internal_error(status),
     }
 }
 
 /// The error for a response above `RESPONSE_BYTES_MAX`. etcd has no such limit.
-fn too_large() -> Error {
+fn too_large_error() -> Error {
     let max = limits::RESPONSE_BYTES_MAX;
     error_of(ErrorCode::RaftInternal, format!("etcdserver: the answer is larger than {max} bytes"))
 }
 
-fn no_memory() -> Error {
+/// The error of a v2 listing for which the memory budget has no space.
+fn no_memory_error() -> Error {
     let cause = "urd: the listing needs more memory than --memory-limit leaves now; \
                  list a smaller directory";
     error_of(ErrorCode::RaftInternal, cause)
 }
 
 /// The v2 error for a failure of the server. As in etcd, it is reported as an internal error of raft.
-fn internal(status: impl Into<Status>) -> Error {
+fn internal_error(status: impl Into<Status>) -> Error {
     error_of(ErrorCode::RaftInternal, status.into().message)
 }
 

@@ -7,12 +7,12 @@ use crate::auth::Passwords;
 pub struct Logins {
     pub(super) passwords: Passwords,
     /// bcrypt's cost of new passwords.
-    pub(super) cost: u32,
+    pub(super) bcrypt_cost: u32,
 }
 
 impl Logins {
     #[must_use]
     pub fn with_cost(cost: u32) -> Self {
-        Self { passwords: Passwords::default(), cost }
+        Self { passwords: Passwords::default(), bcrypt_cost: cost }
     }
 }

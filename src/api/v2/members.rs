@@ -19,7 +19,7 @@ use urd_store::command::{Command, CommandKind};
 
 use super::auth::access;
 use super::guard::Admission;
-use super::refusal::{V2Refusal, V2Result, finish, refusal};
+use super::refusal::{V2Refusal, V2Result, into_cluster_response, refusal};
 use super::{form, json};
 use crate::member_changes;
 use crate::node::{LogAccess, StateAccess};
@@ -50,7 +50,7 @@ pub(super) async fn serve<N: LogAccess>(
         Method::DELETE => remove(node, rest, admission).await,
         _ => update(node, request, rest, admission).await,
     };
-    finish(node.state().identity.cluster, outcome)
+    into_cluster_response(node.state().identity.cluster, outcome)
 }
 
 /// `/v2/machines`: the client URLs of all members.
@@ -71,11 +71,11 @@ fn get<N: StateAccess>(node: &N, rest: &str) -> V2Result {
     let published = node.published();
     let text = match rest {
         "" | "/" => {
-            let members = published.view.members().iter().map(member).collect::<Vec<_>>();
+            let members = published.view.members().iter().map(member_json).collect::<Vec<_>>();
             format!("{{\"members\":[{}]}}", members.join(","))
         }
         "/leader" => match published.leader.and_then(|id| published.view.members().get(id)) {
-            Some(leader) => member(leader),
+            Some(leader) => member_json(leader),
             None => return Err(refusal(StatusCode::SERVICE_UNAVAILABLE, "During election")),
         },
         _ => return Err(refusal(StatusCode::NOT_FOUND, "Not found")),
@@ -92,19 +92,19 @@ async fn add<N: LogAccess>(
     let peer_urls = peer_urls(request)?;
     check_permission(&**node, admission)?;
     let change = Command::MemberAdd(member_changes::new_voter(&**node, peer_urls));
-    let added = reconfigure(node, change).await.map_err(|status| failure(&status, ""))?;
+    let added = reconfigure(node, change).await.map_err(|status| change_error(&status, ""))?;
     let added = MemberAddResponse::decode(added).ok().and_then(|added| added.member);
     let added = added.expect("invariant: the response has the new member");
-    Ok(responses::json(StatusCode::CREATED, member(&added) + "\n"))
+    Ok(responses::json(StatusCode::CREATED, member_json(&added) + "\n"))
 }
 
 /// Answers `DELETE /v2/members/ID`. `rest` has the id, and `admission` the request's v3 user, if any.
 async fn remove<N: LogAccess>(node: &Rc<N>, rest: &str, admission: &Admission) -> V2Result {
-    let (id, text) = named(rest)?;
+    let (id, id_text) = parse_member_id(rest)?;
     check_permission(&**node, admission)?;
-    check_known(&**node, id, text)?;
+    check_known(&**node, id, id_text)?;
     let change = Command::MemberRemove(MemberRemoveRequest { id: id.0 });
-    reconfigure(node, change).await.map_err(|status| failure(&status, text))?;
+    reconfigure(node, change).await.map_err(|status| change_error(&status, id_text))?;
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
@@ -115,15 +115,15 @@ async fn update<N: LogAccess>(
     rest: &str,
     admission: &Admission,
 ) -> V2Result {
-    let (id, text) = named(rest)?;
+    let (id, id_text) = parse_member_id(rest)?;
     let peer_ur_ls = peer_urls(request)?;
     check_permission(&**node, admission)?;
-    check_known(&**node, id, text)?;
+    check_known(&**node, id, id_text)?;
     let update = MemberUpdateRequest { id: id.0, peer_ur_ls };
     let message = update.encode_to_vec().into();
     let updated =
         response_to(|reply| node.propose(CommandKind::MemberUpdate, &message, reply)).await;
-    updated.map_err(|status| failure(&status, text))?;
+    updated.map_err(|status| change_error(&status, id_text))?;
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
@@ -133,27 +133,28 @@ fn check_permission<N: StateAccess>(node: &N, admission: &Admission) -> Result<(
     if admission.is_root(&published.view) {
         return Ok(());
     }
-    published.view.auth().check_root(None).map_err(|rejected| failure(&rejected.into(), ""))
+    // An anonymous caller passes this check only while authentication is disabled.
+    published.view.auth().check_root(None).map_err(|rejected| change_error(&rejected.into(), ""))
 }
 
 /// Parses the member id in `rest`, the path after `/v2/members`. Also returns the id's text, for error messages.
-fn named(rest: &str) -> Result<(MemberId, &str), V2Refusal> {
-    let text = rest.strip_prefix('/').unwrap_or(rest);
+fn parse_member_id(rest: &str) -> Result<(MemberId, &str), V2Refusal> {
+    let id_text = rest.strip_prefix('/').unwrap_or(rest);
     // `from_str_radix` alone would also accept a leading plus sign.
-    let is_hexadecimal = text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    match u64::from_str_radix(text, 16) {
-        Ok(id) if is_hexadecimal => Ok((MemberId(id), text)),
-        _ => Err(unknown_member(text)),
+    let is_hexadecimal = id_text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match u64::from_str_radix(id_text, 16) {
+        Ok(id) if is_hexadecimal => Ok((MemberId(id), id_text)),
+        _ => Err(unknown_member(id_text)),
     }
 }
 
-/// Fails with 410 if the member was removed, and with 404 if it is unknown. `text` is its id as the client wrote it.
-fn check_known<N: StateAccess>(node: &N, id: MemberId, text: &str) -> Result<(), V2Refusal> {
+/// Fails with 410 if the member was removed, and with 404 if it is unknown. `id_text` is its id as the client wrote it.
+fn check_known<N: StateAccess>(node: &N, id: MemberId, id_text: &str) -> Result<(), V2Refusal> {
     let published = node.published();
     if published.view.is_removed(id) {
-        return Err(refusal(StatusCode::GONE, format!("Member permanently removed: {text}")));
+        return Err(refusal(StatusCode::GONE, format!("Member permanently removed: {id_text}")));
     }
-    published.view.members().get(id).map(drop).ok_or_else(|| unknown_member(text))
+    published.view.members().get(id).map(drop).ok_or_else(|| unknown_member(id_text))
 }
 
 fn unknown_member(text: &str) -> V2Refusal {
@@ -162,20 +163,22 @@ fn unknown_member(text: &str) -> V2Refusal {
 
 /// The peer URLs in a request's JSON body, sorted. Errors have the same precedence as in etcd.
 fn peer_urls(request: &Request<Bytes>) -> Result<Vec<String>, V2Refusal> {
-    let kind = request.headers().get(header::CONTENT_TYPE);
-    let kind = kind.map_or("".into(), |kind| String::from_utf8_lossy(kind.as_bytes()));
-    if form::media_type(&kind).as_deref() != Ok("application/json") {
-        let text = format!("Bad Content-Type {kind}, accept application/json");
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    let content_type = content_type
+        .map_or("".into(), |content_type| String::from_utf8_lossy(content_type.as_bytes()));
+    if form::media_type(&content_type).as_deref() != Ok("application/json") {
+        let text = format!("Bad Content-Type {content_type}, accept application/json");
         return Err(refusal(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
-    let bad = |text: String| refusal(StatusCode::BAD_REQUEST, text);
-    let mut urls = url::peer_urls(&listed(request.body()).map_err(bad)?).map_err(bad)?;
+    let bad_request = |text: String| refusal(StatusCode::BAD_REQUEST, text);
+    let mut urls = url::peer_urls(&parse_peer_urls_field(request.body()).map_err(bad_request)?)
+        .map_err(bad_request)?;
     urls.sort_unstable();
     Ok(urls)
 }
 
 /// The field `peerURLs` of a body. As in Go, the case of its name does not matter.
-fn listed(body: &[u8]) -> Result<Vec<String>, String> {
+fn parse_peer_urls_field(body: &[u8]) -> Result<Vec<String>, String> {
     use serde_json::Value;
     urd_rpc::body::check_json_values(body)?;
     let body: Value = serde_json::from_slice(body).map_err(|error| match error.is_eof() {
@@ -196,6 +199,7 @@ fn listed(body: &[u8]) -> Result<Vec<String>, String> {
     }
 }
 
+/// Proposes a change of the members, and waits for its outcome. Returns the encoded response of the v3 API.
 async fn reconfigure<N: LogAccess>(node: &Rc<N>, change: Command) -> Result<Bytes, Status> {
     response_to(|reply| member_changes::reconfigure(node, Ok(change), reply))
         .await
@@ -203,14 +207,14 @@ async fn reconfigure<N: LogAccess>(node: &Rc<N>, change: Command) -> Result<Byte
 }
 
 /// The v2 error for a failed membership change: a conflict, an unknown member, a request too large, or else an internal error.
-fn failure(status: &Status, member: &str) -> V2Refusal {
-    let is = |rejected: Rejected| *status == Status::from(rejected);
-    if is(Rejected::PeerUrlExists) {
+fn change_error(status: &Status, id_text: &str) -> V2Refusal {
+    let is_error = |rejected: Rejected| *status == Status::from(rejected);
+    if is_error(Rejected::PeerUrlExists) {
         refusal(StatusCode::CONFLICT, "membership: peerURL exists")
-    } else if is(Rejected::MemberExists) {
+    } else if is_error(Rejected::MemberExists) {
         refusal(StatusCode::CONFLICT, "membership: ID exists")
-    } else if is(Rejected::MemberNotFound) {
-        unknown_member(member)
+    } else if is_error(Rejected::MemberNotFound) {
+        unknown_member(id_text)
     } else if *status == REQUEST_TOO_LARGE {
         refusal(StatusCode::BAD_REQUEST, status.message.clone())
     } else {
@@ -218,7 +222,8 @@ fn failure(status: &Status, member: &str) -> V2Refusal {
     }
 }
 
-fn member(member: &Member) -> String {
+/// A member as JSON of the v2 API.
+fn member_json(member: &Member) -> String {
     format!(
         r#"{{"id":"{:x}","name":{},"peerURLs":{},"clientURLs":{}}}"#,
         member.id,
@@ -249,14 +254,14 @@ mod tests {
             let expected = expected
                 .map(|urls| urls.into_iter().map(str::to_owned).collect::<Vec<_>>())
                 .map_err(str::to_owned);
-            assert_eq!(listed(body.as_bytes()), expected, "{body}");
+            assert_eq!(parse_peer_urls_field(body.as_bytes()), expected, "{body}");
         }
     }
 
     #[test]
     fn reads_hexadecimal_ids() {
         assert_eq!(
-            named("/2e1259d415f2a040").unwrap(),
+            parse_member_id("/2e1259d415f2a040").unwrap(),
             (MemberId(0x2e12_59d4_15f2_a040), "2e1259d415f2a040")
         );
         for (rest, status, body) in [
@@ -264,7 +269,7 @@ mod tests {
             ("/+1", 404, r#"{"message":"No such member: +1"}"#),
             ("/1/", 404, r#"{"message":"No such member: 1/"}"#),
         ] {
-            let response = named(rest).unwrap_err().into_response();
+            let response = parse_member_id(rest).unwrap_err().into_response();
             assert_eq!(
                 (response.status().as_u16(), &response.body()[..]),
                 (status, body.as_bytes())

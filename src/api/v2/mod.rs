@@ -38,7 +38,7 @@ pub use watch::deliver_events;
 
 use self::guard::EndpointGroup;
 use self::refusal::V2Refusal;
-use super::http::paths::{below, clean, redirect_to};
+use super::http::paths::{below, normalize, redirect_to};
 use super::node::ApiNode;
 
 /// Whether a path is `/v2` or below it.
@@ -58,23 +58,23 @@ pub async fn serve<N: ApiNode>(
             responses::with_type(StatusCode::BAD_REQUEST, responses::TEXT, "400 Bad Request");
         return response.map(Body::Whole);
     };
-    let clean = clean(&path);
-    if clean != path {
-        return redirect_to(request, &clean, StatusCode::MOVED_PERMANENTLY).map(Body::Whole);
+    let clean_path = normalize(&path);
+    if clean_path != path {
+        return redirect_to(request, &clean_path, StatusCode::MOVED_PERMANENTLY).map(Body::Whole);
     }
     if let Some(key) = below(&path, "/v2/keys") {
         // While only v3 has authentication, `admit` requires a v3 user with the role `root`.
         let admitted = guard::admit(node, client, request, EndpointGroup::Keys).await;
         return keys::serve(node, client.connection, request, key, admitted).await;
     }
-    let part =
+    let endpoint_group =
         if below(&path, "/v2/auth").is_some() { EndpointGroup::Auth } else { EndpointGroup::Other };
-    let admission = match guard::admit(node, client, request, part).await {
+    let admission = match guard::admit(node, client, request, endpoint_group).await {
         Ok(admission) => admission,
         Err(denied) => return V2Refusal::from(denied).into_response().map(Body::Whole),
     };
-    let response = if let Some(member) = below(&path, "/v2/members") {
-        members::serve(node, request, member, &admission).await
+    let response = if let Some(rest) = below(&path, "/v2/members") {
+        members::serve(node, request, rest, &admission).await
     } else if let Some(rest) = below(&path, "/v2/auth") {
         auth::serve(node, request, rest).await
     } else {
@@ -85,9 +85,9 @@ pub async fn serve<N: ApiNode>(
             {
                 responses::method_not_allowed("GET")
             }
-            "/v2/stats/self" => stats::own(&**node),
-            "/v2/stats/store" => stats::store(&**node),
-            "/v2/stats/leader" => stats::leader(&**node),
+            "/v2/stats/self" => stats::self_stats(&**node),
+            "/v2/stats/store" => stats::store_stats(&**node),
+            "/v2/stats/leader" => stats::leader_stats(&**node),
             _ => responses::not_found(),
         }
     };
@@ -101,9 +101,9 @@ fn unescape(path: &str) -> Option<String> {
         return Some(path.to_owned());
     }
     // In a path, unlike in a query, a plus sign stays a plus sign.
-    let plain = url::unescape(path.as_bytes(), b'+').ok()?;
-    let mut text = String::with_capacity(plain.len());
-    for chunk in plain.utf8_chunks() {
+    let bytes = url::unescape(path.as_bytes(), b'+').ok()?;
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
         text.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
     }

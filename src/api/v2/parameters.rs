@@ -36,9 +36,9 @@ impl KeyParameters {
     /// Reads and checks the fields of a request. An error has index 0, since the store is not involved.
     pub(super) fn read(request: &Request<Bytes>) -> Result<Self, Error> {
         let form = Form::read(request).map_err(|text| error_of(ErrorCode::InvalidForm, text))?;
-        let mut read = Self {
-            prev_index: number(&form, "prevIndex")?,
-            wait_index: number(&form, "waitIndex")?,
+        let mut parameters = Self {
+            prev_index: index_field(&form, "prevIndex")?,
+            wait_index: index_field(&form, "waitIndex")?,
             recursive: flag(&form, "recursive")?,
             sorted: flag(&form, "sorted")?,
             wait: flag(&form, "wait")?,
@@ -47,7 +47,7 @@ impl KeyParameters {
             stream: flag(&form, "stream")?,
             ..Self::default()
         };
-        if read.wait && request.method() != Method::GET {
+        if parameters.wait && request.method() != Method::GET {
             let text = r#""wait" can only be used with GET requests"#;
             return Err(error_of(ErrorCode::InvalidField, text));
         }
@@ -55,22 +55,22 @@ impl KeyParameters {
         if prev_value.is_some_and(<[u8]>::is_empty) {
             return Err(error_of(ErrorCode::PrevValueRequired, r#""prevValue" cannot be empty"#));
         }
-        read.prev_value = bytes(prev_value);
-        read.no_value_on_success = flag(&form, "noValueOnSuccess")?;
-        read.ttl = match form.get("ttl").unwrap_or_default() {
+        parameters.prev_value = copy_or_empty(prev_value);
+        parameters.no_value_on_success = flag(&form, "noValueOnSuccess")?;
+        parameters.ttl = match form.get("ttl").unwrap_or_default() {
             b"" => None,
-            _ => field(&form, "ttl", unsigned, ErrorCode::TtlNaN, "\"ttl\"")?,
+            _ => parse_field(&form, "ttl", parse_unsigned, ErrorCode::TtlNaN, "\"ttl\"")?,
         };
-        read.prev_exist = optional_flag(&form, "prevExist")?;
-        read.refresh = optional_flag(&form, "refresh")?.unwrap_or_default();
-        read.value = bytes(form.get("value"));
-        if read.refresh && !read.value.is_empty() {
+        parameters.prev_exist = optional_flag(&form, "prevExist")?;
+        parameters.refresh = optional_flag(&form, "refresh")?.unwrap_or_default();
+        parameters.value = copy_or_empty(form.get("value"));
+        if parameters.refresh && !parameters.value.is_empty() {
             return Err(error_of(ErrorCode::RefreshValue, "A value was provided on a refresh"));
         }
-        if read.refresh && read.ttl.is_none() {
+        if parameters.refresh && parameters.ttl.is_none() {
             return Err(error_of(ErrorCode::RefreshTtlRequired, "No TTL value set"));
         }
-        Ok(read)
+        Ok(parameters)
     }
 
     /// Whether the request has a `prevValue` or `prevIndex` condition.
@@ -79,7 +79,7 @@ impl KeyParameters {
     }
 }
 
-fn bytes(field: Option<&[u8]>) -> Bytes {
+fn copy_or_empty(field: Option<&[u8]>) -> Bytes {
     Bytes::copy_from_slice(field.unwrap_or_default())
 }
 
@@ -88,24 +88,27 @@ pub(super) fn error_of(code: ErrorCode, cause: impl Into<String>) -> Error {
     Error { code, cause: cause.into(), index: 0 }
 }
 
-/// Reads a field with `parse`; `None` if it is missing. The error has `code`, and names the field as `shown`.
-fn field<T>(
+/// Reads a field with `parse`; `None` if it is missing. The error has `code`, and names the field as `name_in_error`.
+fn parse_field<T>(
     form: &Form,
     name: &str,
     parse: fn(&[u8]) -> Option<T>,
     code: ErrorCode,
-    shown: impl Display,
+    name_in_error: impl Display,
 ) -> Result<Option<T>, Error> {
     let Some(text) = form.get(name) else { return Ok(None) };
-    parse(text).map(Some).ok_or_else(|| error_of(code, format!("invalid value for {shown}")))
+    parse(text)
+        .map(Some)
+        .ok_or_else(|| error_of(code, format!("invalid value for {name_in_error}")))
 }
 
-fn number(form: &Form, name: &str) -> Result<u64, Error> {
-    Ok(field(form, name, unsigned, ErrorCode::IndexNaN, format_args!("{name:?}"))?.unwrap_or(0))
+fn index_field(form: &Form, name: &str) -> Result<u64, Error> {
+    Ok(parse_field(form, name, parse_unsigned, ErrorCode::IndexNaN, format_args!("{name:?}"))?
+        .unwrap_or(0))
 }
 
 /// Parses a decimal `u64`. `None` on overflow or for anything but digits: unlike Rust, Go rejects a plus sign.
-fn unsigned(text: &[u8]) -> Option<u64> {
+fn parse_unsigned(text: &[u8]) -> Option<u64> {
     if !text.iter().all(u8::is_ascii_digit) {
         return None;
     }
@@ -113,17 +116,17 @@ fn unsigned(text: &[u8]) -> Option<u64> {
 }
 
 fn flag(form: &Form, name: &str) -> Result<bool, Error> {
-    Ok(field(form, name, boolean, ErrorCode::InvalidField, format_args!("{name:?}"))?
+    Ok(parse_field(form, name, parse_boolean, ErrorCode::InvalidField, format_args!("{name:?}"))?
         .unwrap_or(false))
 }
 
 /// Reads a boolean field; `None` if it is missing. As in etcd, the error names the field without quotes.
 fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, Error> {
-    field(form, name, boolean, ErrorCode::InvalidField, name)
+    parse_field(form, name, parse_boolean, ErrorCode::InvalidField, name)
 }
 
 /// Parses a boolean as Go's `strconv.ParseBool` does. `None` if the text is invalid.
-fn boolean(text: &[u8]) -> Option<bool> {
+fn parse_boolean(text: &[u8]) -> Option<bool> {
     values::boolean(std::str::from_utf8(text).ok()?).ok()
 }
 

@@ -7,7 +7,7 @@ use urd_rpc::responses;
 use urd_store::{Checked, v2};
 
 use super::json;
-use crate::node::{StateAccess, intact};
+use crate::node::{StateAccess, fail_if_damaged};
 
 pub(super) type V2Result = Result<Response<Bytes>, V2Refusal>;
 
@@ -37,7 +37,7 @@ impl V2Refusal {
 }
 
 /// Turns the outcome of a request into its response, and adds the header with the cluster id.
-pub(super) fn finish(cluster: ClusterId, outcome: V2Result) -> Response<Bytes> {
+pub(super) fn into_cluster_response(cluster: ClusterId, outcome: V2Result) -> Response<Bytes> {
     let mut response = outcome.unwrap_or_else(V2Refusal::into_response);
     responses::add_cluster(cluster, &mut response);
     response
@@ -47,8 +47,11 @@ pub(super) fn finish(cluster: ClusterId, outcome: V2Result) -> Response<Bytes> {
 pub(super) const INSUFFICIENT: &str = "Insufficient credentials";
 
 /// Reports the damage that `read` has met, if any, and turns it into an error of v2's keys with status 500.
-pub(super) fn v2_intact<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, v2::Error> {
-    intact(node, read).map_err(|status| v2::Error {
+pub(super) fn v2_fail_if_damaged<N: StateAccess, T>(
+    node: &N,
+    read: Checked<T>,
+) -> Result<T, v2::Error> {
+    fail_if_damaged(node, read).map_err(|status| v2::Error {
         code: v2::ErrorCode::RaftInternal,
         cause: status.message.into_owned(),
         index: 0,

@@ -19,77 +19,81 @@ use super::json;
 use crate::node::{LeaderAccess, StateAccess, Upkeep};
 
 /// Answers `/v2/stats/self`: this member's raft state, its leader, and its counts of appends.
-pub(super) fn own<N: LeaderAccess + Upkeep>(node: &N) -> Response<Bytes> {
+pub(super) fn self_stats<N: LeaderAccess + Upkeep>(node: &N) -> Response<Bytes> {
     let published = node.published();
-    let own = node.state().identity.member;
-    let name = published.view.members().get(own).map_or("", |member| &member.name);
-    let state = if published.leader == Some(own) { "StateLeader" } else { "StateFollower" };
-    let leader = node.leader_since();
+    let own_id = node.state().identity.member;
+    let name = published.view.members().get(own_id).map_or("", |member| &member.name);
+    let state = if published.leader == Some(own_id) { "StateLeader" } else { "StateFollower" };
+    let leader_since = node.leader_since();
     let now = node.unix_nanoseconds();
-    let uptime = leader.map_or(0, |(_, since)| now.saturating_sub(since));
-    let uptime = Duration::from_nanos(u64::try_from(uptime).unwrap_or(0));
+    let leader_uptime = leader_since.map_or(0, |(_, since)| now.saturating_sub(since));
+    let leader_uptime = Duration::from_nanos(u64::try_from(leader_uptime).unwrap_or(0));
     let traffic = node.upkeep().peer_traffic();
     let received: u64 = traffic.iter().map(|peer| peer.received_appends).sum();
     let sent: u64 = traffic.iter().map(|peer| peer.sent_appends).sum();
     let text = format!(
-        "{{\"name\":{},\"id\":\"{own}\",\"state\":\"{state}\",\"startTime\":\"{}\",\"leaderInfo\":{{\"leader\":\"{}\",\
+        "{{\"name\":{},\"id\":\"{own_id}\",\"state\":\"{state}\",\"startTime\":\"{}\",\"leaderInfo\":{{\"leader\":\"{}\",\
          \"uptime\":\"{}\",\"startTime\":\"{}\"}},\"recvAppendRequestCnt\":{received},\"sendAppendRequestCnt\":{sent}}}",
         json::quoted(name),
         Rfc3339Time(node.state().started),
-        leader.map_or(String::new(), |(id, _)| id.to_string()),
-        GoDuration(uptime),
-        Rfc3339Time(leader.map_or(now, |(_, since)| since)),
+        leader_since.map_or(String::new(), |(id, _)| id.to_string()),
+        GoDuration(leader_uptime),
+        Rfc3339Time(leader_since.map_or(now, |(_, since)| since)),
     );
     responses::json(StatusCode::OK, text)
 }
 
 /// Answers `/v2/stats/store`: the counts of v2 operations and watchers.
-pub(super) fn store<N: StateAccess>(node: &N) -> Response<Bytes> {
+pub(super) fn store_stats<N: StateAccess>(node: &N) -> Response<Bytes> {
     let tally = &node.state().v2_tally;
     let gets = tally.gets.load(Relaxed);
     let gets_failed = tally.gets_failed.load(Relaxed);
-    let counts = node.published().view.v2_statistics();
-    responses::json(StatusCode::OK, counted(gets, gets_failed, counts, tally.waiters.load(Relaxed)))
+    let write_counts = node.published().view.v2_statistics();
+    responses::json(
+        StatusCode::OK,
+        store_stats_json(gets, gets_failed, write_counts, tally.waiters.load(Relaxed)),
+    )
 }
 
-fn counted(gets: u64, gets_failed: u64, mut counts: Counts, watchers: u64) -> String {
+/// The JSON of `/v2/stats/store`, with its fields in etcd's order. `counts` has the numbers of writes by kind and outcome.
+fn store_stats_json(gets: u64, gets_failed: u64, mut counts: Counts, watchers: u64) -> String {
     let writes = counts.by_name().map(|(name, count)| format!("\"{name}\":{count},")).concat();
     format!("{{\"getsSuccess\":{gets},\"getsFail\":{gets_failed},{writes}\"watchers\":{watchers}}}")
 }
 
 /// `/v2/stats/leader`: the followers, as the leader sees them.
-pub(super) fn leader<N: Upkeep>(node: &N) -> Response<Bytes> {
+pub(super) fn leader_stats<N: Upkeep>(node: &N) -> Response<Bytes> {
     let published = node.published();
-    let own = node.state().identity.member;
-    if published.leader != Some(own) {
+    let own_id = node.state().identity.member;
+    if published.leader != Some(own_id) {
         return responses::json(StatusCode::FORBIDDEN, json::message("not current leader"));
     }
     let traffic = node.upkeep().peer_traffic();
-    let others = published.view.members().iter().filter(|member| member.id != own.0);
-    let others: Vec<String> = others
+    let followers = published.view.members().iter().filter(|member| member.id != own_id.0);
+    let followers: Vec<String> = followers
         .map(|member| {
             let traffic = traffic.iter().find(|peer| peer.member.0 == member.id);
-            let (trips, failures) =
+            let (round_trips, failures) =
                 traffic.map_or_else(Default::default, |peer| (peer.round_trips, peer.failures));
-            format!("\"{:x}\":{}", member.id, follower(&trips, failures))
+            format!("\"{:x}\":{}", member.id, follower_json(&round_trips, failures))
         })
         .collect();
-    let text = format!("{{\"leader\":\"{own}\",\"followers\":{{{}}}}}", others.join(","));
+    let text = format!("{{\"leader\":\"{own_id}\",\"followers\":{{{}}}}}", followers.join(","));
     responses::json(StatusCode::OK, text)
 }
 
-/// The statistics of one follower as JSON. Times are in milliseconds.
-fn follower(trips: &RoundTrips, failures: u64) -> String {
+/// The statistics of one follower as JSON: its ping times in milliseconds, and its failed connections.
+fn follower_json(round_trips: &RoundTrips, failures: u64) -> String {
     let milliseconds = |time: Duration| time.as_secs_f64() * 1000.0;
-    let average = milliseconds(trips.total) / trips.count.max(1) as f64;
+    let average = milliseconds(round_trips.total) / round_trips.count.max(1) as f64;
     format!(
         "{{\"latency\":{{\"current\":{},\"average\":{average},\"standardDeviation\":{},\"minimum\":{},\"maximum\":{}}},\
          \"counts\":{{\"fail\":{failures},\"success\":{}}}}}",
-        milliseconds(trips.last),
-        milliseconds(trips.deviation()),
-        milliseconds(trips.shortest),
-        milliseconds(trips.longest),
-        trips.count,
+        milliseconds(round_trips.last),
+        milliseconds(round_trips.deviation()),
+        milliseconds(round_trips.shortest),
+        milliseconds(round_trips.longest),
+        round_trips.count,
     )
 }
 
@@ -108,17 +112,17 @@ mod tests {
             longest: Duration::from_millis(1),
         };
         assert_eq!(
-            follower(&trips, 3),
+            follower_json(&trips, 3),
             "{\"latency\":{\"current\":0.75,\"average\":0.5,\"standardDeviation\":0.25,\
              \"minimum\":0.125,\"maximum\":1},\"counts\":{\"fail\":3,\"success\":4}}"
         );
-        assert!(follower(&RoundTrips::default(), 0).contains("\"average\":0,"));
+        assert!(follower_json(&RoundTrips::default(), 0).contains("\"average\":0,"));
     }
 
     #[test]
     fn prints_counts_in_etcds_order() {
         assert_eq!(
-            counted(1, 5, Counts::default(), 2),
+            store_stats_json(1, 5, Counts::default(), 2),
             "{\"getsSuccess\":1,\"getsFail\":5,\"setsSuccess\":0,\"setsFail\":0,\"deleteSuccess\":0,\
              \"deleteFail\":0,\"updateSuccess\":0,\"updateFail\":0,\"createSuccess\":0,\
              \"createFail\":0,\"compareAndSwapSuccess\":0,\"compareAndSwapFail\":0,\

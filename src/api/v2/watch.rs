@@ -16,8 +16,8 @@ use urd_store::v2::{Error, EventSearch, Interest, V2Path};
 use super::guard::Admission;
 use super::hub::MissedSince;
 use super::json;
-use super::refusal::v2_intact;
-use crate::node::{StateAccess, Tasks, WatchAccess, intact};
+use super::refusal::v2_fail_if_damaged;
+use crate::node::{StateAccess, Tasks, WatchAccess, fail_if_damaged};
 
 /// Most events of the v2 history that a watch searches before it yields to other tasks.
 const EVENTS_PER_SLICE: usize = 1024;
@@ -25,7 +25,7 @@ const EVENTS_PER_SLICE: usize = 1024;
 /// Sends a limited number of new v2 events to this shard's watches. Returns true if events remain for another call.
 pub fn deliver_events<N: StateAccess>(node: &N) -> bool {
     let mut hub = node.state().v2_watchers.borrow_mut();
-    !hub.is_empty() && intact(node, hub.deliver(&node.published().view)) == Ok(true)
+    !hub.is_empty() && fail_if_damaged(node, hub.deliver(&node.published().view)) == Ok(true)
 }
 
 /// The response body of a v2 request with `wait=true`: it waits for the next event, or with `stream=true` sends each event.
@@ -34,15 +34,16 @@ pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
     interest: Interest,
     is_stream: bool,
     /// The v2 index from which this watch looks for its next event.
-    next: u64,
+    next_index: u64,
     /// The watch's id in the shard's `V2WatchHub`, while it is registered there for new events.
-    place: Option<usize>,
+    hub_id: Option<usize>,
     has_ended: bool,
     admission: Admission,
 }
 
 impl<N: Tasks + WatchAccess> V2WatchBody<N> {
-    /// Watches `path` from index `since` on. 0: from now on. The watch ends once `admission`, the check of its v3 user, fails.
+    /// Watches `path` from index `wait_index` on. 0: from now on. The watch ends once `admission`, the check of its v3 user,
+    /// fails.
     ///
     /// # Errors
     /// The history no longer has that index.
@@ -51,39 +52,45 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         path: V2Path,
         recursive: bool,
         is_stream: bool,
-        since: u64,
+        wait_index: u64,
         admission: Admission,
     ) -> Result<Self, Error> {
-        let index = node.published().view.v2_index();
+        let store_index = node.published().view.v2_index();
         let mut watch = Self {
             node: Rc::clone(node),
             interest: Interest { path, recursive, hidden: true },
             is_stream,
-            next: if since == 0 { index + 1 } else { since },
-            place: None,
+            next_index: if wait_index == 0 { store_index + 1 } else { wait_index },
+            hub_id: None,
             has_ended: false,
             admission,
         };
-        if watch.next > index {
-            watch.enter(index);
+        if watch.next_index > store_index {
+            watch.register(store_index);
         } else {
             // Read one event only to learn whether the history reaches back that far, while an error can still be the response.
-            v2_intact(
+            v2_fail_if_damaged(
                 &**node,
-                node.published().view.v2_event_since(&watch.interest, watch.next, 1),
+                node.published().view.v2_event_since(&watch.interest, watch.next_index, 1),
             )??;
         }
         Ok(watch)
     }
 
-    /// Registers the watch for new events, after it has read the history up to index `seen`.
-    fn enter(&mut self, seen: u64) {
+    /// Registers the watch for new events, after it has read the history up to index `last_read_index`.
+    fn register(&mut self, last_read_index: u64) {
         // As in etcd, hidden nodes (names that begin with `_`) below the path match only among past events.
         self.interest.hidden = false;
         let mut hub = self.node.state().v2_watchers.borrow_mut();
-        self.place = Some(hub.enter(self.interest.clone(), self.next, seen, self.is_stream));
+        self.hub_id = Some(hub.register(
+            self.interest.clone(),
+            self.next_index,
+            last_read_index,
+            self.is_stream,
+        ));
         let is_first = hub.len() == 1;
         drop(hub);
+        // For the statistics, `waiters` counts the watches that wait now, and `waits` all since the start.
         self.node.state().v2_tally.waiters.fetch_add(1, Relaxed);
         self.node.state().v2_tally.waits.fetch_add(1, Relaxed);
         // A shard reads new v2 events only while it has watches.
@@ -94,10 +101,10 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
 
     /// Unregisters the watch from the hub, which queues new events for this shard's watches. The shard stops reading new events
     /// when its last watch leaves.
-    fn leave(&mut self) {
-        let Some(place) = self.place.take() else { return };
+    fn unregister(&mut self) {
+        let Some(hub_id) = self.hub_id.take() else { return };
         let mut hub = self.node.state().v2_watchers.borrow_mut();
-        hub.leave(place);
+        hub.unregister(hub_id);
         let was_last = hub.is_empty();
         drop(hub);
         self.node.state().v2_tally.waiters.fetch_sub(1, Relaxed);
@@ -106,27 +113,28 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         }
     }
 
-    /// The index and the JSON of the watch's next event. A watch that has caught up has a `place` in the shard's hub, which
+    /// The index and the JSON of the watch's next event. A watch that has caught up has a `hub_id` in the shard's hub, which
     /// queues new events for it. If it misses some there, it leaves the hub, and searches the history in slices.
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(u64, Bytes), Error>> {
         loop {
-            if let Some(place) = self.place {
-                let polled = self.node.state().v2_watchers.borrow_mut().poll(place, context);
+            if let Some(hub_id) = self.hub_id {
+                let polled = self.node.state().v2_watchers.borrow_mut().poll(hub_id, context);
                 match ready!(polled) {
-                    Ok(found) => return Poll::Ready(Ok(found)),
-                    Err(MissedSince(index)) => self.next = index,
+                    Ok(event) => return Poll::Ready(Ok(event)),
+                    Err(MissedSince(index)) => self.next_index = index,
                 }
-                self.leave();
+                self.unregister();
             }
             let published = self.node.published();
-            let sought = published.view.v2_event_since(&self.interest, self.next, EVENTS_PER_SLICE);
-            match v2_intact(&*self.node, sought)?? {
+            let search =
+                published.view.v2_event_since(&self.interest, self.next_index, EVENTS_PER_SLICE);
+            match v2_fail_if_damaged(&*self.node, search)?? {
                 EventSearch::Found(event) => {
                     return Poll::Ready(Ok((event.index, json::event(&event, false).into())));
                 }
-                EventSearch::NotYet => self.enter(published.view.v2_index()),
-                EventSearch::More(next) => {
-                    self.next = next;
+                EventSearch::NotYet => self.register(published.view.v2_index()),
+                EventSearch::More(next_index) => {
+                    self.next_index = next_index;
                     context.waker().wake_by_ref();
                     return Poll::Pending;
                 }
@@ -134,41 +142,47 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         }
     }
 
-    fn end(&mut self) -> Poll<Option<Bytes>> {
+    /// Ends the response body, and unregisters the watch from the shard's hub.
+    fn end_body(&mut self) -> Poll<Option<Bytes>> {
         self.has_ended = true;
-        self.leave();
+        self.unregister();
         Poll::Ready(None)
     }
 
     /// The JSON of the next event. `None` ends the body: after one event unless the watch is a stream, or when the member stops.
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if self.has_ended || self.node.is_draining() {
-            return self.end();
+            return self.end_body();
         }
         // The v2 history may no longer have the watch's next index. The HTTP status is already sent, so just end the body.
-        let Ok((index, bytes)) = ready!(self.poll_next(context)) else { return self.end() };
-        self.next = index + 1;
+        let Ok((index, event_json)) = ready!(self.poll_next(context)) else {
+            return self.end_body();
+        };
+        self.next_index = index + 1;
         if !self.is_stream {
             self.has_ended = true;
-            self.leave();
+            self.unregister();
         }
-        Poll::Ready(Some(bytes))
+        Poll::Ready(Some(event_json))
     }
 }
 
 impl<N: Tasks + WatchAccess> Pieces for V2WatchBody<N> {
+    /// The next chunk of the response body: one event as JSON. `None` ends the body, also once the request's user has lost
+    /// access.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let event = self.poll_event(context);
         // Check access after reading the event, so that a client gets no event from after the loss of its permission.
-        match self.admission.holds(&self.node.state().limits, &self.node.published().view) {
+        match self.admission.permits_access(&self.node.state().limits, &self.node.published().view)
+        {
             true => event,
-            false => self.end(),
+            false => self.end_body(),
         }
     }
 }
 
 impl<N: Tasks + WatchAccess> Drop for V2WatchBody<N> {
     fn drop(&mut self) {
-        self.leave();
+        self.unregister();
     }
 }

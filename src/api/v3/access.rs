@@ -50,7 +50,7 @@ enum Need {
 }
 
 /// The credentials that a request requires while authentication is enabled, by etcd's rules.
-fn need(method: Method, message: &Bytes) -> Need {
+fn required_credentials(method: Method, message: &Bytes) -> Need {
     match method {
         Method::Authenticate
         | Method::HealthCheck
@@ -120,63 +120,87 @@ fn need(method: Method, message: &Bytes) -> Need {
 
 /// Passes a call to `serve` while authentication is enabled, if its credentials are valid and sufficient for the method.
 pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
-    let need = need(call.method, &call.message);
-    if need == Need::Nobody {
+    let needed = required_credentials(call.method, &call.message);
+    if needed == Need::Nobody {
         return serve(node, call);
     }
-    let proof = prove(&**node, node.published().view.auth(), &call.credentials, false);
+    let proof = check_credentials(
+        &**node,
+        node.published().view.auth(),
+        &call.credentials,
+        /* knows_all_tokens */ false,
+    );
     if proof != Proof::Unknown {
-        return go_on(node, call, need, proof, serve);
+        return serve_if_sufficient(node, call, needed, proof, serve);
     }
     node.spawn_with(|node| async move {
         // An unknown auth token may be too new for this shard. Retry after a linearizable read, by which time it has arrived.
         if let Err(unavailable) = linearizable(&node).await {
             return call.reply.fail(unavailable.into());
         }
-        let proof = prove(&*node, node.published().view.auth(), &call.credentials, true);
-        go_on(&node, call, need, proof, serve);
+        let proof = check_credentials(
+            &*node,
+            node.published().view.auth(),
+            &call.credentials,
+            /* knows_all_tokens */ true,
+        );
+        serve_if_sufficient(&node, call, needed, proof, serve);
     });
 }
 
-/// Passes a call to `serve` if the user that its credentials prove meets the method's `need`, and fails it otherwise. The call's
-/// reply handle then carries the user, for the later checks of permissions.
-fn go_on<N: ApiNode>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve: impl Serve<N>) {
-    if need == Need::AnybodyEachTime {
+/// Passes a call to `serve` if the user that its credentials prove has the rights that are `needed`, and fails it otherwise. The
+/// call's reply handle then carries the user, for the later checks of permissions.
+fn serve_if_sufficient<N: ApiNode>(
+    node: &Rc<N>,
+    mut call: Call,
+    needed: Need,
+    proof: Proof,
+    serve: impl Serve<N>,
+) {
+    // A stream's service checks the credentials again for each request.
+    if needed == Need::AnybodyEachTime {
         return serve(node, call);
     }
     let published = node.published();
     let auth = published.view.auth();
     // A JWT names the auth revision at which it was signed, and is outdated once users or roles change.
-    let is_at_revision = matches!(proof, Proof::UserAt(..));
-    let caller = caller(proof, auth);
+    let is_tied_to_auth_revision = matches!(proof, Proof::UserAt(..));
+    let caller = caller_of(proof, auth);
     if let Ok(Some(caller)) = &caller {
         call.reply.record(CallEvent::Identified(caller));
     }
-    if need == Need::CheckedLater {
+    // A lock or an election is checked in the calls that it makes for the client.
+    if needed == Need::CheckedLater {
         return serve(node, call);
     }
-    let user = caller.clone().unwrap_or_default().map(|caller| Proven { caller, is_at_revision });
+    let user = caller
+        .clone()
+        .unwrap_or_default()
+        .map(|caller| Proven { caller, is_at_revision: is_tied_to_auth_revision });
     let method = call.method;
     let client = Rc::clone(&call.credentials.client);
-    call.reply = Identified { node: Rc::clone(node), method, client, user }.wrap(call.reply);
-    let checked = caller.and_then(|caller| match need {
+    // The wrapper carries the user, and logs the call if it is denied later.
+    call.reply = ReplyWithUser { node: Rc::clone(node), method, client, user }.wrap(call.reply);
+    let verdict = caller.and_then(|caller| match needed {
         Need::User if caller.is_none() => Err(Rejected::UserNameEmpty),
-        Need::Anybody if caller.is_none() && is_costly(&call) => Err(Rejected::UserNameEmpty),
+        Need::Anybody if caller.is_none() && is_costly_write(&call) => Err(Rejected::UserNameEmpty),
         Need::Root => auth.check_root(caller.as_ref()),
         _ => Ok(()),
     });
-    let status = match checked {
+    let status = match verdict {
         // With `--initial-root-password-file`, authentication stays enabled. Only root gets that reason.
         Ok(()) if method == Method::AuthDisable && node.state().limits.requires_auth => {
             let denied = auth.check_root(call.reply.caller()).err();
-            denied.map_or_else(required_auth::stays_enabled, Status::from)
+            denied.map_or_else(required_auth::cannot_disable_error, Status::from)
         }
         Ok(()) => return serve(node, call),
         // As in etcd, a validation error has precedence over invalid credentials, unless the request is costly to decode.
         Err(rejected @ (Rejected::InvalidAuthToken | Rejected::UserNameEmpty))
             if !is_heavy(call.method, &call.message) =>
         {
-            kv::check(&**node, call.method, &call.message).err().unwrap_or_else(|| rejected.into())
+            kv::validate_request(&**node, call.method, &call.message)
+                .err()
+                .unwrap_or_else(|| rejected.into())
         }
         Err(rejected) => rejected.into(),
     };
@@ -185,25 +209,30 @@ fn go_on<N: ApiNode>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, ser
 
 /// Whether a call is a write that is costly to decode or to append to the raft log. If anonymous, it is rejected before that
 /// work, since applying it would fail anyway.
-fn is_costly(call: &Call) -> bool {
+fn is_costly_write(call: &Call) -> bool {
     matches!(call.method, Method::Put | Method::DeleteRange | Method::Txn)
         && (call.message.len() > limits::GUEST_WRITE_BYTES_MAX
             || is_heavy(call.method, &call.message))
 }
 
-/// Finds the user of a token, or else of the client's certificate. `is_newest`: an unknown token is invalid. Without it, the
-/// token may be from a login that has not reached this shard yet, and gives `Proof::Unknown`.
-fn prove<N: Tasks>(node: &N, auth: &Auth, credentials: &Credentials, is_newest: bool) -> Proof {
-    let now = Now { instant: Instant::now(), unix: node.unix_seconds() };
+/// Finds the user of a token, or else of the client's certificate. With `knows_all_tokens`, an unknown token is invalid. Without
+/// it, the token may be from a login that has not reached this shard yet, and gives `Proof::Unknown`.
+fn check_credentials<N: Tasks>(
+    node: &N,
+    auth: &Auth,
+    credentials: &Credentials,
+    knows_all_tokens: bool,
+) -> Proof {
+    let now = Now { instant: Instant::now(), unix_seconds: node.unix_seconds() };
     let Credentials { token, client } = credentials;
-    let hash = |user: &str| auth.user(user).map(|user| user.password_hash());
+    let password_hash_of = |user: &str| auth.user(user).map(|user| user.password_hash());
     let common_name = client.common_name.as_ref();
     let token = token.as_ref().map(|Secret(token)| &token[..]);
-    node.state().authenticator.identify(token, common_name, now, is_newest, hash)
+    node.state().authenticator.identify(token, common_name, now, knows_all_tokens, password_hash_of)
 }
 
 /// The user that `proof` names, with the auth revision at which it was authenticated. `None` without credentials.
-fn caller(proof: Proof, auth: &Auth) -> Result<Option<Caller>, Rejected> {
+fn caller_of(proof: Proof, auth: &Auth) -> Result<Option<Caller>, Rejected> {
     match proof {
         Proof::Nothing => Ok(None),
         Proof::User(user) => Ok(Some(Caller { user, revision: auth.revision() })),
@@ -219,20 +248,21 @@ pub(crate) fn identify<N: Tasks>(
     auth: &Auth,
     credentials: &Credentials,
 ) -> Result<Option<Caller>, Rejected> {
-    caller(prove(node, auth, credentials, true), auth)
+    caller_of(check_credentials(node, auth, credentials, /* knows_all_tokens */ true), auth)
 }
 
 /// Wraps a call's reply handle, so that it carries the authenticated user and logs requests that are denied.
-struct Identified<N> {
+struct ReplyWithUser<N> {
     node: Rc<N>,
     method: Method,
     client: Rc<ClientInfo>,
     user: Option<Proven>,
 }
 
-impl<N: Tasks> Layer for Identified<N> {
+impl<N: Tasks> Layer for ReplyWithUser<N> {
     const FOLLOWS_STREAM: bool = false;
 
+    /// Logs the call if it ends with an error about its user or its credentials.
     fn observe(&mut self, step: CallStep<'_>) {
         if let CallStep::Status(status) = step {
             let user = self.user.as_ref().map(|proven| &*proven.caller.user);
@@ -260,7 +290,9 @@ pub(super) fn log_refusal<N: Tasks>(
     if !is_refusal {
         return;
     }
-    let Some(left_out) = node.state().authenticator.refusals.admit(node.unix_seconds()) else {
+    let Some(suppressed_lines) =
+        node.state().authenticator.refusal_log_limit.admit(node.unix_seconds())
+    else {
         return;
     };
     let user = user.unwrap_or_default();
@@ -268,11 +300,19 @@ pub(super) fn log_refusal<N: Tasks>(
     let (service, method) = method.names();
     let address = client.address.map(|address| address.to_string()).unwrap_or_default();
     let reason = &*status.message;
-    tracing::warn!(user, service, method, address, reason, left_out, "refused a request");
+    tracing::warn!(
+        user,
+        service,
+        method,
+        address,
+        reason,
+        left_out = suppressed_lines,
+        "refused a request"
+    );
 }
 
 /// Logs a stream's request if it was rejected for its credentials or permissions. Returns `rejected` as a gRPC status.
-pub(super) fn refused<N: Tasks>(
+pub(super) fn log_stream_refusal<N: Tasks>(
     node: &N,
     method: Method,
     credentials: &Credentials,
@@ -295,7 +335,7 @@ mod tests {
     fn to_list_alarms_needs_any_user_and_to_change_them_root() {
         let needed = |action: AlarmAction| {
             let request = AlarmRequest { action: action.into(), ..AlarmRequest::default() };
-            need(Method::Alarm, &request.encode_to_vec().into())
+            required_credentials(Method::Alarm, &request.encode_to_vec().into())
         };
         assert_eq!(needed(AlarmAction::Get), Need::User);
         assert_eq!(needed(AlarmAction::Activate), Need::Root);

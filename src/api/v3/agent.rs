@@ -31,15 +31,15 @@ use crate::node::ApiNode;
 /// Most bytes of a large response that a lock or an election takes at a time from a service that it has called.
 const PART_BYTES_MAX: usize = 256 * 1024;
 /// Most attempts to remove the key or the lease that a failed lock or election call has left.
-const REMOVALS_MAX: u32 = 10;
+const REMOVAL_ATTEMPTS_MAX: u32 = 10;
 const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The functions through which the lock and election services call the KV, Lease and Watch services.
 pub(super) struct Routes<N> {
     /// Starts a call with all checks of a client's call.
-    pub(super) dispatch: fn(&Rc<N>, Call),
+    pub(super) with_checks: fn(&Rc<N>, Call),
     /// Starts a call without checking credentials, so that a lock or election can remove its key or lease with an expired token.
-    pub(super) serve: fn(&Rc<N>, Call),
+    pub(super) without_checks: fn(&Rc<N>, Call),
 }
 
 /// Calls the KV, Lease and Watch services on behalf of the client of a lock or an election.
@@ -47,7 +47,7 @@ pub(super) struct QueueAgent<N> {
     pub(super) node: Rc<N>,
     credentials: Credentials,
     routes: Routes<N>,
-    /// The caller's user, kept so that [`QueueAgent::remove`] can clean up even after the caller's token has expired.
+    /// The caller's user, kept so that [`QueueAgent::remove_leftover`] can clean up even after the caller's token has expired.
     user: RefCell<Option<Caller>>,
 }
 
@@ -62,33 +62,35 @@ impl<N: ApiNode> QueueAgent<N> {
         method: Method,
         request: &impl Message,
     ) -> Result<A, Status> {
-        let mut answers = self.start(self.routes.dispatch, method, request, None);
-        let answer = answers.next().await.map_err(without_code)?;
-        // Remember the user while its token is valid, so that `remove` can clean up after the token has expired.
+        let mut responses = self.start_call(self.routes.with_checks, method, request, None);
+        let response = responses.next().await.map_err(with_code_unknown)?;
+        // Remember the user while its token is valid, so that `remove_leftover` can clean up after the token has expired.
         if self.node.is_auth_enabled() && self.user.borrow().is_none() {
             let published = self.node.published();
             let user = access::identify(&*self.node, published.view.auth(), &self.credentials);
             self.user.replace(user.ok().flatten());
         }
-        decode(&answer)
+        decode(&response)
     }
 
     pub(super) fn watch(&self, request: WatchCreateRequest) -> AgentWatch {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
-        AgentWatch(self.start(self.routes.dispatch, Method::Watch, &request, None))
+        AgentWatch(self.start_call(self.routes.with_checks, Method::Watch, &request, None))
     }
 
     /// Removes a key or a lease that a lock or election call has left, even if the client's token has expired. Retries while the
     /// cluster is unavailable, and after changes of users or roles.
-    pub(super) async fn remove(&self, method: Method, request: &impl Message) {
+    pub(super) async fn remove_leftover(&self, method: Method, request: &impl Message) {
         let is_temporary = |status: &Status| {
             status.code == Code::Unavailable || *status == Rejected::AuthOldRevision.into()
         };
-        for _ in 0..REMOVALS_MAX {
-            let revision = self.node.published().view.auth().revision();
-            let user = self.user.borrow().clone().map(|user| Caller { revision, ..user });
-            let mut answers = self.start(self.routes.serve, method, request, user);
-            match answers.next().await {
+        for _ in 0..REMOVAL_ATTEMPTS_MAX {
+            // Act as the remembered user at the present auth revision, so that a change of users does not outdate the call.
+            let auth_revision = self.node.published().view.auth().revision();
+            let user =
+                self.user.borrow().clone().map(|user| Caller { revision: auth_revision, ..user });
+            let mut responses = self.start_call(self.routes.without_checks, method, request, user);
+            match responses.next().await {
                 // Retry the removal of the leftover key or lease after a temporary error, unless the member is stopping.
                 Err(status) if is_temporary(&status) && !self.node.is_draining() => {
                     self.node.sleep(REMOVAL_PAUSE).await;
@@ -100,7 +102,7 @@ impl<N: ApiNode> QueueAgent<N> {
     }
 
     /// Runs `work`, but ends with an error as soon as the client cancels its call or the member stops.
-    pub(super) async fn unless_over<T>(
+    pub(super) async fn unless_cancelled_or_stopped<T>(
         &self,
         reply: &dyn Reply,
         work: impl Future<Output = Result<T, Status>>,
@@ -112,46 +114,47 @@ impl<N: ApiNode> QueueAgent<N> {
 
     /// Starts a call to another service of this member through `route`, and returns the reader of its responses. `caller` is a
     /// user that is already authenticated.
-    fn start(
+    fn start_call(
         &self,
         route: fn(&Rc<N>, Call),
         method: Method,
         request: &impl Message,
         caller: Option<Caller>,
-    ) -> Answers {
+    ) -> ResponseReader {
         let mut message = Bytes::from(request.encode_to_vec());
         let pipe = Rc::new(RefCell::new(Pipe::default()));
-        let reply = Box::new(Answering {
+        let reply = Box::new(ResponseWriter {
             pipe: Rc::clone(&pipe),
             user: caller.map(|caller| Proven { caller, is_at_revision: true }),
             connection: self.credentials.client.connection,
+            // A streaming method reads its request from the stream, not from `Call::message`.
             request: if method.streams_requests() {
                 Some(std::mem::take(&mut message))
             } else {
                 None
             },
-            begun: BytesMut::new(),
-            announced: 0,
+            partial_message: BytesMut::new(),
+            announced_bytes: 0,
         });
         let credentials = self.credentials.clone();
         let call = Call { method, needs_leader: false, credentials, parent: None, message, reply };
         route(&self.node, call);
-        Answers(pipe)
+        ResponseReader(pipe)
     }
 }
 
 /// Sets an error's gRPC code to `Unknown`, as etcd's lock and election services do with errors of the services that they call.
-fn without_code(status: Status) -> Status {
+fn with_code_unknown(status: Status) -> Status {
     Status { code: Code::Unknown, ..status }
 }
 
 /// The responses of a watch. Dropping this value ends the watch.
-pub(super) struct AgentWatch(Answers);
+pub(super) struct AgentWatch(ResponseReader);
 
 impl AgentWatch {
     /// The watch's next response. `None` if the watch was cancelled because its revision is compacted.
     pub(super) async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
-        let response: WatchResponse = decode(&self.0.next().await.map_err(without_code)?)?;
+        let response: WatchResponse = decode(&self.0.next().await.map_err(with_code_unknown)?)?;
         match response {
             WatchResponse { canceled: true, compact_revision: 1.., .. } => Ok(None),
             WatchResponse { canceled: true, cancel_reason, .. } => {
@@ -167,57 +170,58 @@ impl AgentWatch {
 struct Pipe {
     /// Responses of the called service that the calling lock or election has not read yet.
     messages: VecDeque<Bytes>,
-    end: Option<Status>,
+    final_status: Option<Status>,
     /// Whether the lock or election has dropped its reader of responses, which cancels its KV, Lease or Watch call.
-    is_abandoned: bool,
-    reader: WakerSlot,
-    writer: WakerSlot,
+    is_cancelled: bool,
+    reader_waker: WakerSlot,
+    writer_waker: WakerSlot,
 }
 
 impl Pipe {
     fn push(&mut self, message: Bytes) {
         self.messages.push_back(message);
-        self.reader.wake();
+        self.reader_waker.wake();
     }
 
     fn end(&mut self, status: Status) {
-        self.end.get_or_insert(status);
-        self.reader.wake();
+        self.final_status.get_or_insert(status);
+        self.reader_waker.wake();
     }
 }
 
 /// The reader from which a lock or an election takes the responses to its call to the KV, Lease or Watch service.
-struct Answers(Rc<RefCell<Pipe>>);
+struct ResponseReader(Rc<RefCell<Pipe>>);
 
-impl Answers {
+impl ResponseReader {
     /// The next response of the KV, Lease or Watch service, or the status with which that service has ended the call.
     async fn next(&mut self) -> Result<Bytes, Status> {
         poll_fn(|context| {
             let mut pipe = self.0.borrow_mut();
             if let Some(message) = pipe.messages.pop_front() {
-                pipe.writer.wake();
+                pipe.writer_waker.wake();
                 return Poll::Ready(Ok(message));
             }
-            if let Some(status) = &pipe.end {
+            if let Some(status) = &pipe.final_status {
                 return Poll::Ready(Err(status.clone()));
             }
-            pipe.reader.register(context.waker());
+            pipe.reader_waker.register(context.waker());
             Poll::Pending
         })
         .await
     }
 }
 
-impl Drop for Answers {
+impl Drop for ResponseReader {
+    /// Cancels the inner call of a lock or an election, and wakes the service that it has called.
     fn drop(&mut self) {
         let mut pipe = self.0.borrow_mut();
-        pipe.is_abandoned = true;
-        pipe.writer.wake();
+        pipe.is_cancelled = true;
+        pipe.writer_waker.wake();
     }
 }
 
 /// The writer through which the KV, Lease or Watch service responds to a call of a lock or an election.
-struct Answering {
+struct ResponseWriter {
     pipe: Rc<RefCell<Pipe>>,
     /// The already authenticated user for a call that cleans up after a lock or an election. `None` for all other calls.
     user: Option<Proven>,
@@ -225,18 +229,19 @@ struct Answering {
     connection: u64,
     /// The request that creates a watch, until the Watch service reads it. `None` for unary calls.
     request: Option<Bytes>,
-    /// The parts received so far of a large response, which has `announced` bytes in all.
-    begun: BytesMut,
-    announced: usize,
+    /// The parts received so far of a large response, which has `announced_bytes` bytes in all.
+    partial_message: BytesMut,
+    announced_bytes: usize,
 }
 
-impl Drop for Answering {
+impl Drop for ResponseWriter {
     fn drop(&mut self) {
         self.pipe.borrow_mut().end(Unavailable::Stopped.into());
     }
 }
 
-impl Respond for Answering {
+impl Respond for ResponseWriter {
+    /// The number of requests in progress on the caller's connection, by which a busy shard refuses writes.
     fn under_way(&self) -> usize {
         // Report one call in flight: a lock or election makes one at a time. With a higher number, the call that deletes the
         // lock's or candidate's key could be refused for overload.
@@ -258,7 +263,7 @@ impl Respond for Answering {
     fn record(&mut self, _: CallEvent<'_>) {}
 }
 
-impl Reply for Answering {
+impl Reply for ResponseWriter {
     fn connection(&self) -> u64 {
         self.connection
     }
@@ -268,15 +273,15 @@ impl Reply for Answering {
     }
 
     fn cancelled(&self) -> bool {
-        self.pipe.borrow().is_abandoned
+        self.pipe.borrow().is_cancelled
     }
 
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut pipe = self.pipe.borrow_mut();
-        if pipe.is_abandoned {
+        if pipe.is_cancelled {
             return Poll::Ready(());
         }
-        pipe.writer.register(context.waker());
+        pipe.writer_waker.register(context.waker());
         Poll::Pending
     }
 
@@ -285,13 +290,13 @@ impl Reply for Answering {
     }
 }
 
-impl ReplyStream for Answering {
+impl ReplyStream for ResponseWriter {
     /// Ready once the lock or election has read all earlier responses, so that they do not pile up.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
         if !self.cancelled() && self.pipe.borrow().messages.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        // The reader wakes the same waker when it takes a message.
+        // This registers the waker for a cancellation. The reader also wakes it when it takes a message.
         Reply::poll_cancelled(self, context).map(|()| Err(Cancelled))
     }
 
@@ -299,6 +304,7 @@ impl ReplyStream for Answering {
         Reply::poll_cancelled(self, context)
     }
 
+    /// Yields the call's only request. After that the stream of requests stays open, until the lock or election cancels the call.
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         match self.request.take() {
             Some(request) => Poll::Ready(Some(Ok(request))),
@@ -311,18 +317,19 @@ impl ReplyStream for Answering {
     }
 
     fn begin_message(&mut self, bytes: u32) {
-        self.announced = bytes as usize;
-        self.begun.reserve(self.announced);
+        self.announced_bytes = bytes as usize;
+        self.partial_message.reserve(self.announced_bytes);
     }
 
     fn poll_capacity(&mut self, _: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
         Poll::Ready(if self.cancelled() { Err(Cancelled) } else { Ok(PART_BYTES_MAX) })
     }
 
+    /// Collects a part of a large response. Once it has the announced length, the response goes to the calling lock or election.
     fn send_part(&mut self, part: Bytes) {
-        self.begun.extend_from_slice(&part);
-        if self.begun.len() >= self.announced {
-            self.pipe.borrow_mut().push(self.begun.split().freeze());
+        self.partial_message.extend_from_slice(&part);
+        if self.partial_message.len() >= self.announced_bytes {
+            self.pipe.borrow_mut().push(self.partial_message.split().freeze());
         }
     }
 

@@ -20,13 +20,13 @@ pub fn answer<N: StateAccess>(
     reply: Box<dyn Respond>,
     outcome: CommandOutcome,
 ) {
-    let fill = |header: &mut Option<ResponseHeader>| {
+    let complete_header = |header: &mut Option<ResponseHeader>| {
         let revision = Revision(header.map_or(0, |header| header.revision));
         *header = Some(node.header_at(published, revision));
     };
     macro_rules! filled {
         ($response:ident) => {{
-            fill(&mut $response.header);
+            complete_header(&mut $response.header);
             Encoded::new(&$response)
         }};
     }

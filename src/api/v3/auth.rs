@@ -33,7 +33,7 @@ use super::requests::decode;
 use super::waits::await_feature;
 use crate::auth::{Passwords, Tokens, new_token};
 use crate::node::{LogAccess, Tasks, linearizable};
-use crate::password_check::verify;
+use crate::password_check::verify_password;
 
 /// Most attempts of one login. A login starts again if users or roles change meanwhile.
 const LOGIN_ATTEMPTS: usize = 16;
@@ -50,7 +50,7 @@ pub fn call<N: LogAccess>(
         if method == Method::Authenticate {
             return reply.respond(authenticate(&node, &message, &credentials).await);
         }
-        match answer(&node, method, &message, &*reply).await {
+        match read_or_prepare_change(&node, method, &message, &*reply).await {
             Ok(Answer::Message(message)) => reply.unary(message),
             Ok(Answer::Change(change)) => node.propose(CommandKind::Auth, &change, reply),
             Err(status) => reply.fail(status),
@@ -65,7 +65,7 @@ enum Answer {
 }
 
 /// Serves a read of users or roles. For a change, returns the request to propose, with its password hashed.
-async fn answer<N: LogAccess>(
+async fn read_or_prepare_change<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
     message: &Bytes,
@@ -74,10 +74,12 @@ async fn answer<N: LogAccess>(
     let change = match method {
         Method::AuthEnable => AuthRequest::Enable(decode(message)?),
         Method::AuthDisable => AuthRequest::Disable(decode(message)?),
-        Method::AuthUserAdd => AuthRequest::UserAdd(hashed_user(node, decode(message)?).await?),
+        Method::AuthUserAdd => {
+            AuthRequest::UserAdd(hash_new_user_password(node, decode(message)?).await?)
+        }
         Method::AuthUserDelete => AuthRequest::UserDelete(decode(message)?),
         Method::AuthUserChangePassword => {
-            AuthRequest::UserChangePassword(hashed_change(node, decode(message)?).await?)
+            AuthRequest::UserChangePassword(hash_changed_password(node, decode(message)?).await?)
         }
         Method::AuthUserGrantRole => AuthRequest::UserGrantRole(decode(message)?),
         Method::AuthUserRevokeRole => AuthRequest::UserRevokeRole(decode(message)?),
@@ -85,13 +87,13 @@ async fn answer<N: LogAccess>(
         Method::AuthRoleDelete => AuthRequest::RoleDelete(decode(message)?),
         Method::AuthRoleGrantPermission => AuthRequest::RoleGrantPermission(decode(message)?),
         Method::AuthRoleRevokePermission => AuthRequest::RoleRevokePermission(decode(message)?),
-        _ => return read(node, method, message, reply).await.map(Answer::Message),
+        _ => return serve_read(node, method, message, reply).await.map(Answer::Message),
     };
     encode(node, &change).await.map(Answer::Change)
 }
 
 /// Serves the methods of the Auth service that change nothing, after a linearizable read.
-async fn read<N: LogAccess>(
+async fn serve_read<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
     message: &Bytes,
@@ -103,8 +105,8 @@ async fn read<N: LogAccess>(
     let header = Some(node.header(&published));
     let caller = reply.caller();
     Ok(match method {
-        Method::AuthUserGet => user(auth, caller, header, &decode(message)?)?,
-        Method::AuthRoleGet => role(auth, caller, header, &decode(message)?)?,
+        Method::AuthUserGet => get_user(auth, caller, header, &decode(message)?)?,
+        Method::AuthRoleGet => get_role(auth, caller, header, &decode(message)?)?,
         Method::AuthUserList => {
             auth.check_root(caller)?;
             let users = auth.users().map(|user| user.name().to_string()).collect();
@@ -125,33 +127,35 @@ async fn read<N: LogAccess>(
 }
 
 /// Answers `UserGet`. Root may read any user, and other users only themselves.
-fn user(
+fn get_user(
     auth: &Auth,
     caller: Option<&Caller>,
     header: Option<ResponseHeader>,
     request: &AuthUserGetRequest,
 ) -> Result<Encoded, Rejected> {
-    let is_own = caller.map_or("", |caller| &caller.user) == request.name;
-    auth.check_root(caller).or_else(|rejected| if is_own { Ok(()) } else { Err(rejected) })?;
+    let is_caller = caller.map_or("", |caller| &caller.user) == request.name;
+    auth.check_root(caller).or_else(|rejected| if is_caller { Ok(()) } else { Err(rejected) })?;
     let user = auth.user(&request.name).ok_or(Rejected::UserNotFound)?;
     Ok(Encoded::new(&AuthUserGetResponse { header, roles: user.roles().to_vec() }))
 }
 
 /// Answers `RoleGet`. Root may read any role, and other users only their own roles.
-fn role(
+fn get_role(
     auth: &Auth,
     caller: Option<&Caller>,
     header: Option<ResponseHeader>,
     request: &AuthRoleGetRequest,
 ) -> Result<Encoded, Rejected> {
     let user = caller.and_then(|caller| auth.user(&caller.user));
-    let is_own = user.is_some_and(|user| user.has_role(&request.role));
-    auth.check_root(caller).or_else(|rejected| if is_own { Ok(()) } else { Err(rejected) })?;
+    let caller_has_role = user.is_some_and(|user| user.has_role(&request.role));
+    auth.check_root(caller)
+        .or_else(|rejected| if caller_has_role { Ok(()) } else { Err(rejected) })?;
     let role = auth.role(&request.role).ok_or(Rejected::RoleNotFound)?;
     Ok(Encoded::new(&AuthRoleGetResponse { header, perm: role.permissions() }))
 }
 
-/// Encodes a change of users and roles for the log.
+/// Encodes a change of users and roles for the log. First waits briefly for a cluster version that has authentication. Fails
+/// above `--max-request-bytes`.
 pub async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, Status> {
     await_feature(node, Feature::Authentication, "users and roles").await?;
     let mut message = BytesMut::with_capacity(request.encoded_len());
@@ -169,16 +173,17 @@ pub async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, St
         let text = format!("bcrypt: password length exceeds {} bytes", Passwords::BYTES_MAX);
         return Err(Status::new(Code::Unknown, text));
     }
-    // Hold a place in the bounded queue for bcrypt until the hash is done.
-    let _place = authenticator.passwords.enter().ok_or(Unavailable::TooManyRequests)?;
-    let cost = authenticator.bcrypt_cost;
-    let hashed = node.compute(move || bcrypt::hash(password, cost)).await;
+    // Hold a slot in the bounded queue for bcrypt until the hash is done.
+    let _permit =
+        authenticator.passwords.try_bcrypt_permit().ok_or(Unavailable::TooManyRequests)?;
+    let bcrypt_cost = authenticator.bcrypt_cost;
+    let hashed = node.compute(move || bcrypt::hash(password, bcrypt_cost)).await;
     let hash = hashed.map_err(|error| Status::new(Code::Internal, error.to_string()))?;
     Ok(BASE64.encode(hash))
 }
 
 /// Replaces a new user's `password` by its hash. As in etcd, this overwrites a `hashed_password` that the client has sent.
-async fn hashed_user<N: Tasks>(
+async fn hash_new_user_password<N: Tasks>(
     node: &Rc<N>,
     mut request: AuthUserAddRequest,
 ) -> Result<AuthUserAddRequest, Status> {
@@ -190,7 +195,7 @@ async fn hashed_user<N: Tasks>(
 }
 
 /// Replaces the request's `password` by its hash. If it is empty, keeps the `hashed_password` that the client sent, as etcd does.
-async fn hashed_change<N: Tasks>(
+async fn hash_changed_password<N: Tasks>(
     node: &Rc<N>,
     mut request: AuthUserChangePasswordRequest,
 ) -> Result<AuthUserChangePasswordRequest, Status> {
@@ -218,7 +223,7 @@ async fn authenticate<N: LogAccess>(
                 access::log_refusal(&**node, Method::Authenticate, client, Some(&name), &status);
                 return Err(status);
             }
-            Ok(answer) => return Ok(answer),
+            Ok(response) => return Ok(response),
         }
     }
     Err(Rejected::AuthOldRevision.into())
@@ -241,10 +246,10 @@ async fn login<N: LogAccess>(
     if user.has_no_password() {
         return Err(Rejected::NoPasswordUser.into());
     }
-    if !is_password(node, user, password).await? {
+    if !password_matches(node, user, password).await? {
         return Err(Rejected::AuthFailed.into());
     }
-    let revision = auth.revision();
+    let auth_revision = auth.revision();
     match &*node.state().authenticator.tokens {
         // As in etcd, logins fail if no tokens are configured.
         Tokens::None => Err(Rejected::AuthFailed.into()),
@@ -252,12 +257,12 @@ async fn login<N: LogAccess>(
             let jwt = Arc::clone(jwt);
             let user = name.to_owned();
             let now = node.unix_seconds();
-            let signed = node.compute(move || jwt.sign(&user, revision, now)).await;
+            let signed = node.compute(move || jwt.sign(&user, auth_revision, now)).await;
             let token = signed.ok_or_else(|| {
                 let text = "auth: token signing attempted with verify-only key";
                 Status::new(Code::Unknown, text)
             })?;
-            if node.published().view.auth().revision() != revision {
+            if node.published().view.auth().revision() != auth_revision {
                 return Err(Rejected::AuthOldRevision.into());
             }
             let header = Some(node.header(&published));
@@ -268,23 +273,29 @@ async fn login<N: LogAccess>(
             let token = new_token(published.view.applied().0);
             let Secret(token) =
                 token.map_err(|_| Status::new(Code::Internal, "no random numbers"))?;
-            let request = Authenticate { user: name.to_owned(), token: token.clone(), revision };
+            let request = Authenticate {
+                user: name.to_owned(),
+                token: token.clone(),
+                revision: auth_revision,
+            };
             let message = encode(node, &AuthRequest::Authenticate(request)).await?;
-            let assigned = response_to(|reply| node.propose(CommandKind::Auth, &message, reply));
-            let mut answer = assigned.await?;
-            answer.append(&AuthenticateResponse { header: None, token });
-            Ok(answer)
+            let proposal = response_to(|reply| node.propose(CommandKind::Auth, &message, reply));
+            let mut response = proposal.await?;
+            // The outcome of the entry has the header. Append the token to it: protobuf decoders merge the two messages.
+            response.append(&AuthenticateResponse { header: None, token });
+            Ok(response)
         }
     }
 }
 
 /// Whether `password` matches the user's bcrypt hash. Compares on another thread, unless the shard has verified it lately.
-pub(crate) async fn is_password<N: Tasks>(
+pub(crate) async fn password_matches<N: Tasks>(
     node: &Rc<N>,
     user: &User,
     password: &Secret<Bytes>,
 ) -> Result<bool, Status> {
-    let known = &node.state().authenticator.passwords;
-    let verified = verify(&**node, known, user.name(), user.password_hash(), &password.0).await;
+    let cache = &node.state().authenticator.passwords;
+    let verified =
+        verify_password(&**node, cache, user.name(), user.password_hash(), &password.0).await;
     Ok(verified.ok_or(Unavailable::TooManyRequests)?)
 }

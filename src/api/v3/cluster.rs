@@ -29,19 +29,19 @@ use crate::node::{LogAccess, StateAccess};
 use crate::read::WaitingRead;
 
 /// The error for a request that asks for automatic promotion, but adds the member as a voter.
-const NO_LEARNER: Status = Status {
+const AUTO_PROMOTE_NEEDS_LEARNER: Status = Status {
     code: Code::InvalidArgument,
     message: Cow::Borrowed("etcdserver: urdAutoPromote is for learners: set isLearner, too"),
 };
 
 /// `MemberAdd`. A learner that is to be promoted automatically first waits for a cluster version that supports this.
 pub fn member_add<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let checked = decode::<MemberAddRequest>(message).and_then(|request| {
+    let validated = decode::<MemberAddRequest>(message).and_then(|request| {
         check_size(node, message)?;
         let mut peer_urls = checked_urls(&request.peer_ur_ls)?;
         peer_urls.sort_unstable();
         if request.urd_auto_promote && !request.is_learner {
-            return Err(NO_LEARNER);
+            return Err(AUTO_PROMOTE_NEEDS_LEARNER);
         }
         Ok(Command::MemberAdd(MemberAdd {
             is_learner: request.is_learner,
@@ -49,13 +49,14 @@ pub fn member_add<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Re
             ..new_voter(&**node, peer_urls)
         }))
     });
-    if !matches!(&checked, Ok(Command::MemberAdd(add)) if add.auto_promotes) {
-        return reconfigure(node, checked, reply);
+    if !matches!(&validated, Ok(Command::MemberAdd(add)) if add.auto_promotes) {
+        return reconfigure(node, validated, reply);
     }
     node.spawn_with(|node| async move {
         let feature = Feature::AutoPromotion;
-        let awaited = await_feature(&node, feature, "learners that promote themselves").await;
-        reconfigure(&node, awaited.and(checked), reply);
+        let feature_support =
+            await_feature(&node, feature, "learners that promote themselves").await;
+        reconfigure(&node, feature_support.and(validated), reply);
     });
 }
 
@@ -69,11 +70,11 @@ pub fn member_promote<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dy
 
 /// Proposes `MemberUpdate` as an ordinary entry, since it changes no voter or learner. As in etcd, the URLs are not sorted.
 pub fn member_update<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let checked = decode::<MemberUpdateRequest>(message).and_then(|request| {
+    let validated = decode::<MemberUpdateRequest>(message).and_then(|request| {
         check_size(node, message)?;
         checked_update(request, node.published().view.members())
     });
-    match checked {
+    match validated {
         Ok(request) => {
             node.propose(CommandKind::MemberUpdate, &request.encode_to_vec().into(), reply)
         }
@@ -100,15 +101,19 @@ fn checked_urls(peer_urls: &[String]) -> Result<Vec<String>, Status> {
     url::peer_urls(peer_urls).map_err(|_| Rejected::MemberBadUrls.into())
 }
 
+/// `MemberList`: from this member's own state, after a linearizable read if the request asks for one.
 pub fn member_list<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<MemberListRequest>(message) {
-        Ok(request) if request.linearizable => node.read(WaitingRead::MemberList(reply)),
-        Ok(_) => answer(node, reply),
+        Ok(request) if request.linearizable => {
+            node.queue_linearizable_read(WaitingRead::MemberList(reply))
+        }
+        Ok(_) => answer_member_list(node, reply),
         Err(status) => reply.fail(status),
     }
 }
 
-pub fn answer<N: StateAccess>(node: &Rc<N>, reply: Box<dyn Reply>) {
+/// Responds to `MemberList` with the members that this member knows. As in etcd, the header has no revision.
+pub fn answer_member_list<N: StateAccess>(node: &Rc<N>, reply: Box<dyn Reply>) {
     let published = node.published();
     let header = node.header_at(&published, Revision(0));
     let members = published.view.members().to_vec();

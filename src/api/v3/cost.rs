@@ -49,9 +49,10 @@ pub fn admit<N: StateAccess>(node: &N, mut call: Call) -> Option<Call> {
         method if is_heavy(method, &call.message) => Err(Rejected::MemberBadUrls.into()),
         _ => return Some(call),
     };
-    match items.and_then(|items| reserve(state.turns.memory(), items)) {
-        Ok(decoded) => {
-            call.reply = decoded.attach(call.reply);
+    match items.and_then(|items| reserve_for_decoding(state.turns.memory(), items)) {
+        Ok(reservation) => {
+            // The reply handle keeps the memory reserved until the call ends.
+            call.reply = reservation.attach(call.reply);
             Some(call)
         }
         Err(status) => {
@@ -78,20 +79,25 @@ fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
 
 /// Reserves memory for the decoded form of a transaction with `items` operations and compares. Fails with "too many requests" if
 /// the budget is used up for now, and with another error if the transaction can never fit.
-fn reserve(memory: &Arc<MemoryBudget>, items: usize) -> Result<Decoded, Status> {
+fn reserve_for_decoding(memory: &Arc<MemoryBudget>, items: usize) -> Result<Decoded, Status> {
     let items_max = memory.budget() / REQUEST_ITEM_BYTES;
     if items > items_max {
         return Err(too_many_items(items, items_max, "the member's --memory-limit"));
     }
     // Small transactions may exceed the memory budget by half, so that large ones cannot starve them.
-    let spare = if items > LIGHT_REQUEST_ITEMS_MAX { 0 } else { memory.budget() / 2 };
-    Decoded::reserve(memory, items * REQUEST_ITEM_BYTES, memory.budget().saturating_add(spare))
-        .ok_or_else(|| Unavailable::TooManyRequests.into())
+    let extra_bytes = if items > LIGHT_REQUEST_ITEMS_MAX { 0 } else { memory.budget() / 2 };
+    Decoded::reserve(
+        memory,
+        items * REQUEST_ITEM_BYTES,
+        memory.budget().saturating_add(extra_bytes),
+    )
+    .ok_or_else(|| Unavailable::TooManyRequests.into())
 }
 
-fn too_many_items(items: usize, items_max: usize, bound: &str) -> Status {
+/// The error of a transaction with too many operations and compares. `limit_source` names what allows only `items_max`.
+fn too_many_items(items: usize, items_max: usize, limit_source: &str) -> Status {
     let text = format!(
-        "etcdserver: the transaction has {items} operations and compares in all, and {bound} allows {items_max}"
+        "etcdserver: the transaction has {items} operations and compares in all, and {limit_source} allows {items_max}"
     );
     Status::new(Code::ResourceExhausted, text)
 }
@@ -105,7 +111,8 @@ pub fn decode_proxied_txn(message: &Bytes) -> Result<TxnRequest, Status> {
     decode_txn(message)
 }
 
-/// Whether a valid transaction with writes nests more deeply than members at the current cluster version can decode.
+/// Whether a valid transaction with writes nests more deeply than members at the current cluster version can decode. `txn::DEEP`
+/// is the least depth that needs `Feature::DeepTransactions`.
 pub(super) fn is_too_deep_for_cluster<N: StateAccess>(node: &N, message: &Bytes) -> bool {
     // A short message cannot be nested too deeply: each level of transactions takes four bytes or more.
     message.len() >= 4 * txn::DEEP
@@ -190,12 +197,15 @@ mod tests {
     #[test]
     fn heavy_requests_share_the_budget() {
         let memory = Arc::new(MemoryBudget::new(4 * 1000 * REQUEST_ITEM_BYTES as u64));
-        let held = reserve(&memory, 600).unwrap();
-        assert_eq!(reserve(&memory, 600).unwrap_err(), Unavailable::TooManyRequests.into());
-        assert!(reserve(&memory, LIGHT_REQUEST_ITEMS_MAX).is_ok());
+        let held = reserve_for_decoding(&memory, 600).unwrap();
+        assert_eq!(
+            reserve_for_decoding(&memory, 600).unwrap_err(),
+            Unavailable::TooManyRequests.into()
+        );
+        assert!(reserve_for_decoding(&memory, LIGHT_REQUEST_ITEMS_MAX).is_ok());
         assert_eq!(memory.used(), 0, "large reads wait for this to fall");
         drop(held);
-        assert!(reserve(&memory, 600).is_ok());
-        assert!(reserve(&memory, 1001).unwrap_err().message.ends_with("allows 1000"));
+        assert!(reserve_for_decoding(&memory, 600).is_ok());
+        assert!(reserve_for_decoding(&memory, 1001).unwrap_err().message.ends_with("allows 1000"));
     }
 }

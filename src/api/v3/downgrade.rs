@@ -25,11 +25,11 @@ use crate::node::{LogAccess, linearizable};
 pub fn downgrade<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let message = message.clone();
     node.spawn_with(|node| async move {
-        match plan(&node, &message).await {
-            Ok(Next::Propose(change)) => {
+        match plan_downgrade(&node, &message).await {
+            Ok(DowngradePlan::Propose(change)) => {
                 node.propose(CommandKind::Downgrade, &change.encode_to_vec().into(), reply);
             }
-            Ok(Next::Answer(version)) => {
+            Ok(DowngradePlan::Answer(version)) => {
                 let header = Some(node.header(&node.published()));
                 reply.unary(Encoded::new(&DowngradeResponse { header, version }));
             }
@@ -38,46 +38,51 @@ pub fn downgrade<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Rep
     });
 }
 
-enum Next {
+enum DowngradePlan {
     Propose(Downgrade),
     /// Nothing is proposed: the client gets a response with this cluster version at once.
     Answer(String),
 }
 
 /// Checks a request against the cluster's newest version and downgrade, and decides whether it needs an entry.
-async fn plan<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Next, Status> {
+async fn plan_downgrade<N: LogAccess>(
+    node: &Rc<N>,
+    message: &Bytes,
+) -> Result<DowngradePlan, Status> {
     let request: DowngradeRequest = decode(message)?;
     let action = DowngradeAction::try_from(request.action)
         .map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
     let requested = match action {
         DowngradeAction::Cancel => None,
-        _ => Some(parse(&request.version).ok_or(DOWNGRADE_VERSION_FORMAT)?),
+        _ => Some(parse_version(&request.version).ok_or(DOWNGRADE_VERSION_FORMAT)?),
     };
     linearizable(node).await?;
     let published = node.published();
     let members = published.view.members();
-    let (major, minor) = parse(members.etcd_version()).ok_or(DOWNGRADE_VERSION_FORMAT)?;
-    let version = format!("{major}.{minor}");
+    let (major, minor) = parse_version(members.etcd_version()).ok_or(DOWNGRADE_VERSION_FORMAT)?;
+    let cluster_version = format!("{major}.{minor}");
     let previous_minor = minor - 1;
     let is_enabled = members.downgrade().is_some();
     let target = match requested {
         // An entry with an empty target cancels the downgrade.
         None if is_enabled => String::new(),
         // As in etcd, it is no error to cancel while no downgrade is enabled.
-        None => return Ok(Next::Answer(version)),
+        None => return Ok(DowngradePlan::Answer(cluster_version)),
         Some(requested) if requested != (major, previous_minor) => return Err(DOWNGRADE_TARGET),
         Some(_) if is_enabled => return Err(Rejected::DowngradeInProgress.into()),
-        Some(_) if action == DowngradeAction::Validate => return Ok(Next::Answer(version)),
+        Some(_) if action == DowngradeAction::Validate => {
+            return Ok(DowngradePlan::Answer(cluster_version));
+        }
         Some(_) => format!("{major}.{previous_minor}.0"),
     };
     // A view keeps its files, so release it before the wait.
     drop(published);
     await_feature(node, Feature::Downgrade, "downgrades").await?;
-    Ok(Next::Propose(Downgrade { target, version }))
+    Ok(DowngradePlan::Propose(Downgrade { target, version: cluster_version }))
 }
 
 /// The major and the minor number of a version such as `3.6`, `3.6.1` or `3.6.0-rc.1+build`. `None` if it is malformed.
-fn parse(text: &str) -> Option<(i64, i64)> {
+fn parse_version(text: &str) -> Option<(i64, i64)> {
     let (version, metadata) = text.split_once('+').unwrap_or((text, ""));
     let (version, pre_release) = version.split_once('-').unwrap_or((version, ""));
     let is_identifier = |part: &str| {
@@ -103,12 +108,12 @@ mod tests {
     #[test]
     fn reads_versions_as_etcd_does() {
         for text in ["3.6", "3.6.0", "3.6.11", "3.6.0-rc.1", "3.6.0-rc.1+build.5", "3.6.0-"] {
-            assert_eq!(parse(text), Some((3, 6)), "{text}");
+            assert_eq!(parse_version(text), Some((3, 6)), "{text}");
         }
         let others =
             ["", "3", "v3.6", "3.6.", "3.6.0.1", "3.x", "3.6-rc", "3.6.0-a..b", "3.6 ", "+3.6.0"];
         for text in others {
-            assert_eq!(parse(text), None, "{text}");
+            assert_eq!(parse_version(text), None, "{text}");
         }
     }
 }

@@ -29,9 +29,12 @@ use urd_rpc::status::{Code, Status};
 use super::agent::QueueAgent;
 use super::answers::respond_in_task;
 use super::lock::{lock, unlock};
-use super::queue::{QueueKey, QueueLease, deletion, first_in, is_created_at, operation, prefix_of};
+use super::queue::{
+    QueueKey, QueueLease, delete_if_created_at, is_created_at, oldest_key_request, operation,
+    prefix_of,
+};
 use super::requests::decode;
-use super::waits::reason_to_end;
+use super::waits::until_leaderless_or_aborted;
 use crate::node::{ApiNode, until_stopped};
 
 /// Serves the methods of locks, and those of elections except [`observe`].
@@ -52,12 +55,12 @@ pub(super) fn call<N: ApiNode>(
     });
 }
 
-fn failed(message: &'static str) -> Status {
+fn election_error(message: &'static str) -> Status {
     Status::new(Code::Unknown, message)
 }
 
 fn not_leader() -> Status {
-    failed("election: not leader")
+    election_error("election: not leader")
 }
 
 /// `Campaign`. The response comes when the caller is elected.
@@ -67,23 +70,30 @@ async fn campaign<N: ApiNode>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let CampaignRequest { name, lease, value } = decode(message)?;
-    let entry = QueueKey::create(agent, &name, LeaseId(lease), value.clone()).await?;
+    let queue_key = QueueKey::create(agent, &name, LeaseId(lease), value.clone()).await?;
     // As in etcd, a repeated campaign with the same lease updates the candidate's value at once, even before it is elected.
-    if entry.value.as_ref().is_some_and(|former| *former != value)
-        && let Err(status) = put(agent, &entry.key, entry.revision, entry.lease.id, value).await
+    if queue_key.previous_value.as_ref().is_some_and(|previous_value| *previous_value != value)
+        && let Err(status) = put_if_created_at(
+            agent,
+            &queue_key.key,
+            queue_key.create_revision,
+            queue_key.lease.id,
+            value,
+        )
+        .await
     {
-        entry.leave(agent).await;
+        queue_key.leave(agent).await;
         return Err(status);
     }
     // Fail if the candidate's key was deleted while it waited. etcd lacks this check, and may elect two leaders.
-    let entry = entry.wait_until_first(agent, reply).await?.ok_or_else(not_leader)?;
-    let QueueKey { key, lease, revision, entered, .. } = entry;
-    let leader = LeaderKey { name, key, rev: revision.0, lease: lease.id.0 };
-    Ok(Encoded::new(&CampaignResponse { header: entered, leader: Some(leader) }))
+    let queue_key = queue_key.wait_until_first(agent, reply).await?.ok_or_else(not_leader)?;
+    let QueueKey { key, lease, create_revision, entry_header, .. } = queue_key;
+    let leader = LeaderKey { name, key, rev: create_revision.0, lease: lease.id.0 };
+    Ok(Encoded::new(&CampaignResponse { header: entry_header, leader: Some(leader) }))
 }
 
 /// Changes the value of a candidate's key. Fails with "not leader" unless the key was created at `revision`.
-async fn put<N: ApiNode>(
+async fn put_if_created_at<N: ApiNode>(
     agent: &QueueAgent<N>,
     key: &Bytes,
     revision: Revision,
@@ -96,21 +106,21 @@ async fn put<N: ApiNode>(
         success: vec![operation(Request::RequestPut(put))],
         failure: Vec::new(),
     };
-    let answer: TxnResponse = agent.call(Method::Txn, &request).await?;
-    if answer.succeeded { Ok(answer.header) } else { Err(not_leader()) }
+    let response: TxnResponse = agent.call(Method::Txn, &request).await?;
+    if response.succeeded { Ok(response.header) } else { Err(not_leader()) }
 }
 
 /// Unwraps the field `leader` of a `Proclaim` or `Resign` request, which is required.
-fn named(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
-    leader.ok_or_else(|| failed("\"leader\" field must be provided"))
+fn required_leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
+    leader.ok_or_else(|| election_error("\"leader\" field must be provided"))
 }
 
 /// `Proclaim`: changes the value of the leader's key. A lease that was granted only for this call is revoked if that fails.
 async fn proclaim<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let ProclaimRequest { leader, value } = decode(message)?;
-    let leader = named(leader)?;
-    let lease = QueueLease::of(agent, LeaseId(leader.lease)).await?;
-    match put(agent, &leader.key, Revision(leader.rev), lease.id, value).await {
+    let leader = required_leader_key(leader)?;
+    let lease = QueueLease::use_or_grant(agent, LeaseId(leader.lease)).await?;
+    match put_if_created_at(agent, &leader.key, Revision(leader.rev), lease.id, value).await {
         Ok(header) => Ok(Encoded::new(&ProclaimResponse { header })),
         Err(status) => {
             lease.revoke_if_new(agent).await;
@@ -122,16 +132,19 @@ async fn proclaim<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<
 /// `Resign`. It is no error if the caller is not elected any more.
 async fn resign<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let ResignRequest { leader } = decode(message)?;
-    let LeaderKey { key, rev, .. } = named(leader)?;
-    let answer: TxnResponse = agent.call(Method::Txn, &deletion(&key, Revision(rev))).await?;
-    Ok(Encoded::new(&ResignResponse { header: answer.header }))
+    let LeaderKey { key, rev, .. } = required_leader_key(leader)?;
+    let response: TxnResponse =
+        agent.call(Method::Txn, &delete_if_created_at(&key, Revision(rev))).await?;
+    Ok(Encoded::new(&ResignResponse { header: response.header }))
 }
 
+/// `Leader`: the key and value of the election's leader, which has the oldest key under the election's name.
 async fn leader<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let LeaderRequest { name } = decode(message)?;
-    let found: RangeResponse = agent.call(Method::Range, &first_in(&prefix_of(&name))).await?;
-    let kv = found.kvs.into_iter().next().ok_or_else(|| failed("election: no leader"))?;
-    Ok(Encoded::new(&LeaderResponse { header: found.header, kv: Some(kv) }))
+    let oldest: RangeResponse =
+        agent.call(Method::Range, &oldest_key_request(&prefix_of(&name))).await?;
+    let kv = oldest.kvs.into_iter().next().ok_or_else(|| election_error("election: no leader"))?;
+    Ok(Encoded::new(&LeaderResponse { header: oldest.header, kv: Some(kv) }))
 }
 
 /// `Observe`: each new leader, and each of its proclamations.
@@ -148,15 +161,17 @@ pub(super) fn observe<N: ApiNode>(
     };
     let stream = RefCell::new(reply.stream());
     node.spawn_with(|node| async move {
-        let gone = after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);
-        let leaderless = reason_to_end(&*node, needs_leader);
+        let client_gone =
+            after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);
+        let must_end = until_leaderless_or_aborted(&*node, needs_leader);
         let reporting = async {
             // As in etcd, a failed inner read or watch ends the `Observe` stream with OK, without the reason.
-            let Err(end) = report_leaders(&agent, &prefix_of(&name), &stream).await;
-            end.and(Some(Status::OK))
+            let Err(final_status) = report_leaders(&agent, &prefix_of(&name), &stream).await;
+            final_status.and(Some(Status::OK))
         };
-        let end = or(or(gone, leaderless), until_stopped(node.drained(), reporting)).await;
-        if let Some(status) = end {
+        let final_status =
+            or(or(client_gone, must_end), until_stopped(node.drained(), reporting)).await;
+        if let Some(status) = final_status {
             stream.into_inner().finish(status);
         }
     });
@@ -177,13 +192,13 @@ async fn report_leaders<N: ApiNode>(
     };
     loop {
         let Some(leader) = next_leader(agent, prefix).await? else { continue };
-        let mut watching = agent.watch(WatchCreateRequest {
+        let mut leader_watch = agent.watch(WatchCreateRequest {
             key: leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default(),
             start_revision: leader.header.map_or(0, |header| header.revision) + 1,
             ..WatchCreateRequest::default()
         });
         send(leader).await?;
-        'tenure: while let Some(response) = watching.next().await? {
+        'tenure: while let Some(response) = leader_watch.next().await? {
             for event in response.events {
                 if event.r#type() == EventType::Delete {
                     break 'tenure;
@@ -199,21 +214,22 @@ async fn next_leader<N: ApiNode>(
     agent: &QueueAgent<N>,
     prefix: &Bytes,
 ) -> Result<Option<LeaderResponse>, Status> {
-    let found: RangeResponse = agent.call(Method::Range, &first_in(prefix)).await?;
-    if let Some(kv) = found.kvs.into_iter().next() {
-        return Ok(Some(LeaderResponse { header: found.header, kv: Some(kv) }));
+    let oldest: RangeResponse = agent.call(Method::Range, &oldest_key_request(prefix)).await?;
+    if let Some(kv) = oldest.kvs.into_iter().next() {
+        return Ok(Some(LeaderResponse { header: oldest.header, kv: Some(kv) }));
     }
-    let mut watching = agent.watch(WatchCreateRequest {
+    let mut candidate_watch = agent.watch(WatchCreateRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
-        start_revision: found.header.map_or(0, |header| header.revision) + 1,
+        start_revision: oldest.header.map_or(0, |header| header.revision) + 1,
         filters: vec![FilterType::Nodelete.into()],
         ..WatchCreateRequest::default()
     });
-    while let Some(response) = watching.next().await? {
+    while let Some(response) = candidate_watch.next().await? {
         if let Some(kv) = response.events.into_iter().find_map(|event| event.kv) {
-            let header =
-                response.header.map(|it| ResponseHeader { revision: kv.mod_revision, ..it });
+            let header = response
+                .header
+                .map(|header| ResponseHeader { revision: kv.mod_revision, ..header });
             return Ok(Some(LeaderResponse { header, kv: Some(kv) }));
         }
     }

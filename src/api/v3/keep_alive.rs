@@ -26,8 +26,8 @@ use urd_store::View;
 use super::access;
 use super::migration::renewal;
 use super::requests::decode;
-use super::waits::reason_to_end;
-use crate::node::{LeaderAccess, intact, until_stopped};
+use super::waits::until_leaderless_or_aborted;
+use crate::node::{LeaderAccess, fail_if_damaged, until_stopped};
 use crate::required_auth;
 
 /// Keep-alives that a stream handles before other tasks run.
@@ -40,19 +40,19 @@ pub fn keep_alive<N: LeaderAccess>(
     credentials: Credentials,
     reply: Box<dyn Reply>,
 ) {
-    let mut stream = KeepAlives {
+    let mut keep_alives = KeepAlives {
         node: Rc::clone(node),
         credentials,
         stream: reply.stream(),
-        waiting: VecDeque::new(),
-        has_ended: false,
+        pending_responses: VecDeque::new(),
+        is_input_closed: false,
     };
     node.spawn_with(|node| async move {
-        let leaderless = reason_to_end(&*node, needs_leader);
-        let passes = or(leaderless, poll_fn(|context| stream.pass(context)));
-        let end = until_stopped(node.drained(), passes).await;
+        let must_end = until_leaderless_or_aborted(&*node, needs_leader);
+        let serving = or(must_end, poll_fn(|context| keep_alives.poll_serve(context)));
+        let end = until_stopped(node.drained(), serving).await;
         if let Some(status) = end {
-            stream.stream.finish(status);
+            keep_alives.stream.finish(status);
         }
     });
 }
@@ -62,51 +62,56 @@ struct KeepAlives<N> {
     credentials: Credentials,
     stream: Box<dyn ReplyStream>,
     /// Responses in request order, each with the channel that will bring its TTL, or with an error that ends the stream.
-    waiting: VecDeque<(LeaseKeepAliveResponse, Result<oneshot::Receiver<LeaseResponse>, Status>)>,
+    pending_responses:
+        VecDeque<(LeaseKeepAliveResponse, Result<oneshot::Receiver<LeaseResponse>, Status>)>,
     /// The client has closed its sending side.
-    has_ended: bool,
+    is_input_closed: bool,
 }
 
 impl<N: LeaderAccess> KeepAlives<N> {
     /// Answers a batch of keep-alives. Ready when the stream ends: with its status, or with `None` if the client has gone.
-    fn pass(&mut self, context: &mut Context<'_>) -> Poll<Option<Status>> {
+    fn poll_serve(&mut self, context: &mut Context<'_>) -> Poll<Option<Status>> {
         for _ in 0..KEEP_ALIVES_PER_PASS {
-            if let Some(status) = self.read(context) {
+            if let Some(status) = self.read_requests(context) {
                 return Poll::Ready(Some(status));
             }
-            let Some((response, answer)) = self.waiting.front_mut() else {
-                return if self.has_ended { Poll::Ready(Some(Status::OK)) } else { Poll::Pending };
+            let Some((response, pending_ttl)) = self.pending_responses.front_mut() else {
+                return if self.is_input_closed {
+                    Poll::Ready(Some(Status::OK))
+                } else {
+                    Poll::Pending
+                };
             };
             // Wait until the stream can send before polling for the renewed TTL: the poll consumes it, so it must be sent now.
             if ready!(self.stream.poll_ready(context)).is_err() {
                 return Poll::Ready(None);
             }
-            let answer = match answer {
-                Ok(answer) => answer,
+            let pending_ttl = match pending_ttl {
+                Ok(pending_ttl) => pending_ttl,
                 Err(status) => return Poll::Ready(Some(status.clone())),
             };
-            match ready!(Pin::new(answer).poll(context)).unwrap_or(Err(Unavailable::Stopped)) {
+            match ready!(Pin::new(pending_ttl).poll(context)).unwrap_or(Err(Unavailable::Stopped)) {
                 // As in etcd, a lease that does not exist gets TTL 0.
                 Ok(ttl) => response.ttl = ttl.unwrap_or(0),
                 Err(unavailable) => return Poll::Ready(Some(unavailable.into())),
             }
             self.stream.send(Encoded::new(response));
-            self.waiting.pop_front();
+            self.pending_responses.pop_front();
         }
         context.waker().wake_by_ref();
         Poll::Pending
     }
 
     /// Reads keep-alive requests until the stream's queue is full. Returns a status if the stream must end.
-    fn read(&mut self, context: &mut Context<'_>) -> Option<Status> {
-        while !self.has_ended
-            && self.waiting.len() < limits::KEEP_ALIVES_PER_STREAM
+    fn read_requests(&mut self, context: &mut Context<'_>) -> Option<Status> {
+        while !self.is_input_closed
+            && self.pending_responses.len() < limits::KEEP_ALIVES_PER_STREAM
             && let Poll::Ready(request) = self.stream.poll_request(context)
         {
             match request.map(|message| decode::<LeaseKeepAliveRequest>(&message?)) {
                 Some(Ok(request)) => self.renew(LeaseId(request.id)),
                 Some(Err(status)) => return Some(status),
-                None => self.has_ended = true,
+                None => self.is_input_closed = true,
             }
         }
         None
@@ -116,21 +121,21 @@ impl<N: LeaderAccess> KeepAlives<N> {
     /// the responses before it.
     fn renew(&mut self, id: LeaseId) {
         let published = self.node.published();
-        let permitted = self.permit(&published.view, id);
-        let answer = permitted.map(|()| renewal::renew(&self.node, id));
+        let permitted = self.check_permission(&published.view, id);
+        let pending_ttl = permitted.map(|()| renewal::renew(&self.node, id));
         // As in etcd, the response's header has the revision from before the lease is renewed.
         let header = self.node.header(&published);
         let response = LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl: 0 };
-        self.waiting.push_back((response, answer));
+        self.pending_responses.push_back((response, pending_ttl));
     }
 
     /// Checks that the user may renew a lease. As in etcd, that needs write permission for all keys of the lease.
-    fn permit(&self, view: &View, id: LeaseId) -> Result<(), Status> {
+    fn check_permission(&self, view: &View, id: LeaseId) -> Result<(), Status> {
         let auth = view.auth();
         if !auth.is_enabled() {
             if self.node.state().limits.requires_auth {
                 // With `--initial-root-password-file`, the member serves no client while authentication is disabled.
-                return Err(required_auth::closed());
+                return Err(required_auth::unmet_error());
             }
             return Ok(());
         }
@@ -138,13 +143,19 @@ impl<N: LeaderAccess> KeepAlives<N> {
         let credentials = &self.credentials;
         let caller = access::identify(node, auth, credentials);
         let permitted = match &caller {
-            Ok(Some(caller)) => intact(node, view.permit_lease_renewal(Some(caller), id))?,
+            Ok(Some(caller)) => fail_if_damaged(node, view.permit_lease_renewal(Some(caller), id))?,
             Ok(None) => Err(Rejected::UserNameEmpty),
             Err(rejected) => Err(*rejected),
         };
         permitted.map_err(|rejected| {
             let caller = caller.ok().flatten();
-            access::refused(node, Method::LeaseKeepAlive, credentials, caller.as_ref(), rejected)
+            access::log_stream_refusal(
+                node,
+                Method::LeaseKeepAlive,
+                credentials,
+                caller.as_ref(),
+                rejected,
+            )
         })
     }
 }

@@ -33,7 +33,8 @@ use super::answers::answer_later;
 use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
 use crate::node::{
-    DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, accepted, intact, lend, read_then,
+    DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, fail_if_damaged,
+    fail_if_damaged_or_rejected, read_then, with_owned_state,
 };
 use crate::quota;
 use crate::read::WaitingRead;
@@ -42,7 +43,7 @@ use crate::read::WaitingRead;
 const RANGE_FIRST_BYTES: usize = 512;
 
 /// Decodes and validates a KV request. As in etcd, its errors have precedence over invalid credentials.
-pub(super) fn check<N: StateAccess>(
+pub(super) fn validate_request<N: StateAccess>(
     node: &N,
     method: Method,
     message: &Bytes,
@@ -57,6 +58,7 @@ pub(super) fn check<N: StateAccess>(
     }
 }
 
+/// Decodes a transaction, and validates it, also against `--max-txn-ops`.
 #[inline]
 fn decode_valid_txn<N: StateAccess>(node: &N, message: &Bytes) -> Result<TxnRequest, Status> {
     let request = decode_txn(message)?;
@@ -65,7 +67,11 @@ fn decode_valid_txn<N: StateAccess>(node: &N, message: &Bytes) -> Result<TxnRequ
 }
 
 /// Checks that the users and roles of `view` allow the caller to read the requested range.
-fn permit_range(view: &View, reply: &dyn Reply, request: &RangeRequest) -> Result<(), Rejected> {
+fn check_range_permission(
+    view: &View,
+    reply: &dyn Reply,
+    request: &RangeRequest,
+) -> Result<(), Rejected> {
     let auth = view.auth();
     if !auth.is_enabled() {
         return Ok(());
@@ -82,7 +88,7 @@ pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
         Ok(request) if quota::is_exceeded(node, quota::put_cost(&request)) => {
             quota::refuse(node, reply);
         }
-        Ok(request) => match compressed(&**node, message, || compressed::put(&request)) {
+        Ok(request) => match encode_compressed(&**node, message, || compressed::put(&request)) {
             Some(compressed) => node.propose_write(CommandKind::CompressedPut, &compressed, reply),
             None => node.propose_write(CommandKind::Put, message, reply),
         },
@@ -90,6 +96,7 @@ pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     }
 }
 
+/// `DeleteRange`: checks the request and its size, and proposes it. A deletion needs no space, so the quota is not checked.
 pub fn delete_range<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode_valid(message, validate::delete_range).and_then(|_| check_size(node, message)) {
         Ok(()) => node.propose_write(CommandKind::DeleteRange, message, reply),
@@ -105,14 +112,14 @@ pub fn txn<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
             if store::is_serializable(&request) {
                 super::txn::answer_read(node, request, reply);
             } else {
-                node.read(WaitingRead::Txn(request, reply));
+                node.queue_linearizable_read(WaitingRead::Txn(request, reply));
             }
         }
         Ok(request) => match check_size(node, message) {
             Ok(()) if quota::is_exceeded(node, quota::txn_cost(&request)) => {
                 quota::refuse(node, reply);
             }
-            Ok(()) => match compressed(&**node, message, || compressed::txn(&request)) {
+            Ok(()) => match encode_compressed(&**node, message, || compressed::txn(&request)) {
                 Some(compressed) => {
                     node.propose_write(CommandKind::CompressedTxn, &compressed, reply)
                 }
@@ -124,7 +131,7 @@ pub fn txn<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
 }
 
 /// Re-encodes a write request with compressed values. `None` if the original `message` is to be proposed instead.
-fn compressed<N: StateAccess, M: Message>(
+fn encode_compressed<N: StateAccess, M: Message>(
     node: &N,
     message: &Bytes,
     compress: impl FnOnce() -> Option<M>,
@@ -137,36 +144,37 @@ fn compressed<N: StateAccess, M: Message>(
 }
 
 /// How often a physical compaction checks whether the revisions are removed.
-const REMOVAL_INTERVAL: Duration = Duration::from_millis(5);
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `Compact`. A *physical* compaction gets its response after the revisions are removed.
 pub fn compact<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<CompactionRequest>(message) {
         Ok(request) if request.physical => {
-            let working = Rc::clone(node);
-            let removed = callback_for(reply, move |reply, response| {
-                working.spawn_with(|node| async move {
+            let spawner = Rc::clone(node);
+            let respond_after_removal = callback_for(reply, move |reply, response| {
+                spawner.spawn_with(|node| async move {
                     let revision = Revision(request.revision);
                     while response.is_ok()
                         && node.published().view.finished_compaction() < revision
                         && !reply.cancelled()
                     {
-                        node.sleep(REMOVAL_INTERVAL).await;
+                        node.sleep(REMOVAL_POLL_INTERVAL).await;
                     }
                     reply.respond(response);
                 });
             });
-            node.propose(CommandKind::Compaction, message, removed);
+            node.propose(CommandKind::Compaction, message, respond_after_removal);
         }
         Ok(_) => node.propose(CommandKind::Compaction, message, reply),
         Err(status) => reply.fail(status),
     }
 }
 
+/// `Range`: served at once if it is serializable, otherwise after the wait for a read index.
 pub fn range<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode_valid(message, validate::range) {
         Ok(request) if request.serializable => answer_range(node, request, reply),
-        Ok(request) => node.read(WaitingRead::Range(request, reply)),
+        Ok(request) => node.queue_linearizable_read(WaitingRead::Range(request, reply)),
         Err(status) => reply.fail(status),
     }
 }
@@ -174,26 +182,27 @@ pub fn range<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dy
 /// `RangeStream`: a range in pieces of limited size. Only the last one has `header`, `more` and `count`.
 pub fn range_stream<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode_valid(message, validate::range_stream) {
-        Ok(request) if request.serializable => answer_stream(node, request, reply),
-        Ok(request) => node.read(WaitingRead::RangeStream(request, reply)),
+        Ok(request) if request.serializable => answer_range_stream(node, request, reply),
+        Ok(request) => node.queue_linearizable_read(WaitingRead::RangeStream(request, reply)),
         Err(status) => reply.fail(status),
     }
 }
 
 /// Serves a `Range` request from the store's newest published view.
 pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<dyn Reply>) {
+    // Read nothing while the client leaves many responses unread.
     if reply.congested() {
         return answer_later(node, reply, |node, reply| answer_range(node, request, reply));
     }
     node.upkeep().count_range();
     let published = node.published();
-    if let Err(rejected) = permit_range(&published.view, &*reply, &request) {
+    if let Err(rejected) = check_range_permission(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());
     }
-    let start = Instant::now();
-    let begin = move || (begin_range(&published.view, &request), published, request);
-    read_then(node, begin, move |node, (begun, published, request)| {
-        go_on_with_range(node, published, request, begun, start, reply);
+    let started_at = Instant::now();
+    let first_scan = move || (begin_range(&published.view, &request), published, request);
+    read_then(node, first_scan, move |node, (scan_result, published, request)| {
+        finish_or_queue_range(node, published, request, scan_result, started_at, reply);
     });
 }
 
@@ -204,32 +213,33 @@ fn begin_range(
     request: &RangeRequest,
 ) -> Checked<Result<(RangeStart, Encoded), Rejected>> {
     let mut encoded = Encoded::with_capacity(RANGE_FIRST_BYTES);
-    let begun = RangeScan::begin(view, request, limits::RANGE_AT_ONCE_BYTES, encoded.buffer())?;
-    Ok(begun.map(|begun| (begun, encoded)))
+    let start = RangeScan::begin(view, request, limits::RANGE_AT_ONCE_BYTES, encoded.buffer())?;
+    Ok(start.map(|start| (start, encoded)))
 }
 
 /// Sends a range's response if the first scan has completed it, or else queues the rest as a large read.
 #[inline]
-fn go_on_with_range<N: Upkeep>(
+fn finish_or_queue_range<N: Upkeep>(
     node: &Rc<N>,
     published: Arc<Published>,
     request: RangeRequest,
-    begun: Checked<Result<(RangeStart, Encoded), Rejected>>,
-    start: Instant,
+    scan_result: Checked<Result<(RangeStart, Encoded), Rejected>>,
+    started_at: Instant,
     reply: Box<dyn Reply>,
 ) {
-    match accepted(&**node, begun) {
+    match fail_if_damaged_or_rejected(&**node, scan_result) {
         Err(status) => {
-            node.upkeep().measure(MeasuredRead::Range { is_success: false }, start.elapsed());
+            node.upkeep().measure(MeasuredRead::Range { is_success: false }, started_at.elapsed());
             reply.fail(status);
         }
         Ok((RangeStart::Done(tail), encoded)) => {
-            node.upkeep().measure(MeasuredRead::Range { is_success: true }, start.elapsed());
+            node.upkeep().measure(MeasuredRead::Range { is_success: true }, started_at.elapsed());
             finish_range(&**node, &published, &request, &tail, encoded, reply);
         }
         Ok((RangeStart::More(scan), encoded)) => {
-            let reply = LargeRange { node: Rc::clone(node), start }.attach(reply);
-            read_on_in_turn(node, published, request, *scan, encoded, reply);
+            // The wrapper records the duration in the metrics when the call ends.
+            let reply = LargeRangeTimer { node: Rc::clone(node), started_at }.attach(reply);
+            continue_range_in_turn(node, published, request, *scan, encoded, reply);
         }
     }
 }
@@ -245,30 +255,32 @@ fn finish_range<N: StateAccess>(
     reply: Box<dyn Reply>,
 ) {
     encoded.append(&range_tail(node, published, tail));
+    // Send the response, and warn with the details if the call was slow.
     let details = || SlowCallDetails::of_range(request, Some(tail.count));
     node.state().slow_calls.answer(|| reply.unary(encoded), details);
 }
 
 /// Records a large range's duration in the metrics when its call ends. The time includes waits for the client.
-struct LargeRange<N> {
+struct LargeRangeTimer<N> {
     node: Rc<N>,
-    start: Instant,
+    started_at: Instant,
 }
 
-impl<N: Upkeep> CallObserver for LargeRange<N> {
+impl<N: Upkeep> CallObserver for LargeRangeTimer<N> {
+    /// Records the duration and the outcome of a large `Range` in the metrics, when its call ends.
     fn ended(self, end: CallEnding<'_>) {
         let is_success = match end {
             CallEnding::Message(_) => true,
             CallEnding::Status(status) => status.code == Code::Ok,
             CallEnding::Dropped => false,
         };
-        self.node.upkeep().measure(MeasuredRead::Range { is_success }, self.start.elapsed());
+        self.node.upkeep().measure(MeasuredRead::Range { is_success }, self.started_at.elapsed());
     }
 }
 
 /// Scans one more slice of a range, once it has its turn among the shard's large reads. Responds at once if that completes the
 /// range, or else in parts.
-fn read_on_in_turn<N: Tasks>(
+fn continue_range_in_turn<N: Tasks>(
     node: &Rc<N>,
     published: Arc<Published>,
     request: RangeRequest,
@@ -285,37 +297,41 @@ fn read_on_in_turn<N: Tasks>(
     if memory.level() != MemoryPressure::Plenty {
         return read_in_parts(node, &published, request, None, reply);
     }
-    let mut held = HeldMemory::until_the_end(Arc::clone(memory));
-    held.set(encoded.payload_len() + scan.held_bytes());
+    // The encoded key-values count against the memory budget while the read waits for its turn.
+    let mut held_memory = HeldMemory::until_the_end(Arc::clone(memory));
+    held_memory.set(encoded.payload_len() + scan.held_bytes());
     node.spawn_with(|node| async move {
         node.state().turns.next(&share).await;
-        drop(held);
-        let slice = lend((scan, encoded), |(scan, encoded)| {
+        drop(held_memory);
+        let scan_slice = with_owned_state((scan, encoded), |(scan, encoded)| {
             scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer())
         });
-        let ((scan, encoded), step) = node.aside(slice).await;
-        let Ok(step) = intact(&*node, step) else { return reply.fail(DAMAGED) };
+        let ((scan, encoded), step) = node.run_store_read(scan_slice).await;
+        let Ok(step) = fail_if_damaged(&*node, step) else { return reply.fail(DAMAGED) };
         if let RangeStep::Done(tail) = &step {
             return finish_range(&*node, &published, &request, tail, encoded, reply);
         }
         let has_memory = node.state().turns.memory().level() == MemoryPressure::Plenty;
-        let begun = if has_memory { Some((scan, encoded)) } else { None };
-        read_in_parts(&node, &published, request, begun, reply);
+        let partial_scan = if has_memory { Some((scan, encoded)) } else { None };
+        read_in_parts(&node, &published, request, partial_scan, reply);
     });
 }
 
-/// Sends a large `Range` response in parts. `begun` is the scan so far, with the key-values that it has encoded. Pass `None` to
-/// scan from the start, which saves that memory while the request waits for its turn.
+/// Sends a large `Range` response in parts. `partial_scan` is the scan so far, with the key-values that it has encoded. Pass
+/// `None` to scan from the start, which saves that memory while the request waits for its turn.
 fn read_in_parts<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
     request: RangeRequest,
-    begun: Option<(RangeScan, Encoded)>,
+    partial_scan: Option<(RangeScan, Encoded)>,
     reply: Box<dyn Reply>,
 ) {
-    let read = match begun {
+    let read = match partial_scan {
         Some((scan, encoded)) => LargeRead::range(scan, encoded.into_payload()),
-        None => match accepted(&**node, RangeScan::new(published.view.clone(), &request)) {
+        None => match fail_if_damaged_or_rejected(
+            &**node,
+            RangeScan::new(published.view.clone(), &request),
+        ) {
             Ok(scan) => LargeRead::range(scan, Bytes::new()),
             Err(status) => return reply.fail(status),
         },
@@ -326,20 +342,21 @@ fn read_in_parts<N: Tasks>(
 }
 
 /// Serves a `RangeStream` request from the store's newest published view.
-pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<dyn Reply>) {
+pub fn answer_range_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<dyn Reply>) {
     node.upkeep().count_range();
     let published = node.published();
-    if let Err(rejected) = permit_range(&published.view, &*reply, &request) {
+    if let Err(rejected) = check_range_permission(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());
     }
+    // Refuse the call if its user or its connection has too many large reads already.
     let share = reply.share();
     if node.state().turns.refuses(&share) {
         return reply.fail(Unavailable::TooManyRequests.into());
     }
     let view = published.view.clone();
     node.spawn_with(|node| async move {
-        let scan = node.aside(move || RangeScan::new(view, &request)).await;
-        let mut scan = match accepted(&*node, scan) {
+        let scan = node.run_store_read(move || RangeScan::new(view, &request)).await;
+        let mut scan = match fail_if_damaged_or_rejected(&*node, scan) {
             Ok(scan) => scan,
             Err(status) => return reply.fail(status),
         };
@@ -347,11 +364,11 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
         // Large reads take turns on the shard. `credit` is the unused rest of this one's turn.
         let mut credit = Credit::default();
         while poll_fn(|context| stream.poll_ready(context)).await.is_ok() {
-            let slice = limits::RANGE_SLICE_BYTES;
-            node.state().turns.next_part(&share, &mut credit, slice).await;
+            let slice_bytes = limits::RANGE_SLICE_BYTES;
+            node.state().turns.next_part(&share, &mut credit, slice_bytes).await;
             let (mut piece, step);
             (scan, piece, step) = node
-                .aside(move || {
+                .run_store_read(move || {
                     let mut piece = BytesMut::with_capacity(PIECE_BYTES);
                     // Leave space for the tag and the length, which `Encoded::of_field` fills in.
                     piece.put_bytes(0, Encoded::FIELD_HEAD_BYTES);
@@ -359,7 +376,7 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
                     (scan, piece, step)
                 })
                 .await;
-            let Ok(step) = intact(&*node, step) else { return stream.finish(DAMAGED) };
+            let Ok(step) = fail_if_damaged(&*node, step) else { return stream.finish(DAMAGED) };
             if let RangeStep::Done(tail) = &step {
                 let tail = range_tail(&*node, &published, tail);
                 tail.encode(&mut piece).expect("invariant: a BytesMut grows as needed");
@@ -388,6 +405,7 @@ fn range_tail<N: StateAccess>(node: &N, published: &Published, tail: &RangeTail)
     }
 }
 
+/// Fails if a request is larger than `--max-request-bytes`.
 pub(super) fn check_size<N: StateAccess>(node: &Rc<N>, message: &Bytes) -> Result<(), Status> {
     if message.len() > node.state().limits.request_bytes { Err(REQUEST_TOO_LARGE) } else { Ok(()) }
 }

@@ -19,13 +19,13 @@ use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::{LargeMessage, LargeRead};
 
 use super::waits::unless_stalled;
-use crate::node::{DAMAGED, Tasks, intact, lend, step_aside};
+use crate::node::{DAMAGED, Tasks, fail_if_damaged, run_read_step, with_owned_state};
 
 /// Bytes of key-values that one step counts to find a large response's size. Twice an encoding step, because counting is faster.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;
 
 /// A response that holds more bytes than this is freed on another thread: it may consist of millions of allocations.
-const DROPPED_ASIDE_BYTES: usize = 4 << 20;
+const FREED_ON_SHARD_BYTES_MAX: usize = 4 << 20;
 
 /// The kind of request that a response is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,23 +83,23 @@ pub(super) fn answer<N: Tasks>(
     details: impl Fn() -> SlowCallDetails + 'static,
 ) {
     let share = reply.share();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let revision = Revision(header.revision);
-    let mut held = HeldMemory::until_the_end(Arc::clone(node.state().turns.memory()));
-    if !held.try_set(read.held_bytes()) {
+    let mut held_memory = HeldMemory::until_the_end(Arc::clone(node.state().turns.memory()));
+    if !held_memory.try_set(read.held_bytes()) {
         return reply.fail(Unsent::NoMemory.status(origin, revision));
     }
     node.spawn_with(|node| async move {
-        let (read, measured) = measure(&*node, read, &mut held, &*reply, &share).await;
+        let (read, measured) = measure(&*node, read, &mut held_memory, &*reply, &share).await;
         let held_bytes = read.held_bytes();
         if let Err(unsent) = measured {
             // Free the failed read's memory before the error is sent: the client may retry with a smaller request at once.
             discard(&*node, read, held_bytes).await;
-            drop(held);
+            drop(held_memory);
             return reply.fail(unsent.status(origin, revision));
         }
         // Stop timing the call for the slow-call log now: the time to send the response depends on the client.
-        let took = Some(begun.elapsed());
+        let took = Some(started_at.elapsed());
         let mut stream = reply.stream();
         let sent = send(&*node, read.into_message(header), &mut *stream, &share).await;
         let message = match sent {
@@ -116,32 +116,36 @@ pub(super) fn answer<N: Tasks>(
     });
 }
 
+/// Frees a read or a message that is not sent. One that holds many bytes is freed on another thread, since it may consist of
+/// millions of allocations.
 async fn discard<N: Tasks>(node: &N, unsent: impl Send + 'static, held_bytes: usize) {
-    if held_bytes > DROPPED_ASIDE_BYTES {
+    if held_bytes > FREED_ON_SHARD_BYTES_MAX {
         node.compute(move || drop(unsent)).await;
     }
 }
 
 /// Computes the response's size in steps, between which the shard does other work. Returns `read`, which then knows the size.
+/// Each step waits for a turn of `share` among the large reads, and charges the read's memory to `held_memory`.
 async fn measure<N: Tasks>(
     node: &N,
     mut read: LargeRead,
-    held: &mut HeldMemory,
+    held_memory: &mut HeldMemory,
     reply: &dyn Reply,
     share: &Share,
 ) -> (LargeRead, Result<(), Unsent>) {
     loop {
         node.state().turns.next(share).await;
         let is_measured;
-        (read, is_measured) = node.aside(lend(read, |read| read.measure(MEASURE_BYTES))).await;
-        let Ok(is_measured) = intact(node, is_measured) else {
+        (read, is_measured) =
+            node.run_store_read(with_owned_state(read, |read| read.measure(MEASURE_BYTES))).await;
+        let Ok(is_measured) = fail_if_damaged(node, is_measured) else {
             return (read, Err(Unsent::Damaged));
         };
         let measured = if reply.cancelled() {
             Err(Unsent::Cancelled)
         } else if read.bytes() > limits::RESPONSE_BYTES_MAX as u64 {
             Err(Unsent::TooLarge)
-        } else if !held.try_set(read.held_bytes()) {
+        } else if !held_memory.try_set(read.held_bytes()) {
             Err(Unsent::NoMemory)
         } else if is_measured {
             Ok(())
@@ -154,7 +158,7 @@ async fn measure<N: Tasks>(
 
 /// Waits until the client can take a part of the response, and returns the part's best size. `None` if the client has gone, or
 /// has read nothing for [`limits::RESPONSE_STALL_MAX`]: a stalled response keeps obsolete data files on the disk.
-async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize> {
+async fn wait_for_capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize> {
     let capacity = poll_fn(|context| stream.poll_capacity(context));
     unless_stalled(node, "response", limits::RESPONSE_STALL_MAX, capacity).await?.ok()
 }
@@ -166,23 +170,25 @@ async fn send<N: Tasks>(
     stream: &mut dyn ReplyStream,
     share: &Share,
 ) -> Result<LargeMessage, Status> {
-    let bytes =
+    let message_bytes =
         u32::try_from(message.left()).expect("invariant: the size of the response is limited");
-    stream.begin_message(bytes);
+    stream.begin_message(message_bytes);
+    // Large reads take turns on the shard. `credit` has the bytes that are left of this one's turn.
     let mut credit = Credit::default();
-    let mut sent = 0;
+    let mut sent_bytes = 0;
     while message.left() > 0 {
-        let Some(wanted) = capacity(node, stream).await else { break };
-        let granted = node.state().turns.next_part(share, &mut credit, wanted).await;
+        let Some(wanted_bytes) = wait_for_capacity(node, stream).await else { break };
+        let granted_bytes = node.state().turns.next_part(share, &mut credit, wanted_bytes).await;
         // Check the capacity again: while this call was queued, other calls may have filled the connection's send buffer.
-        let Some(capacity) = capacity(node, stream).await else { break };
-        let capacity = capacity.min(granted);
+        let Some(free_bytes) = wait_for_capacity(node, stream).await else { break };
+        let part_bytes = free_bytes.min(granted_bytes);
         let part;
-        (message, part) = step_aside(node, message, move |message| message.part(capacity)).await?;
-        sent += part.len() as u64;
+        (message, part) =
+            run_read_step(node, message, move |message| message.part(part_bytes)).await?;
+        sent_bytes += part.len() as u64;
         assert_eq!(
-            sent + message.left(),
-            u64::from(bytes),
+            sent_bytes + message.left(),
+            u64::from(message_bytes),
             "invariant: a response has the length that was measured"
         );
         if !part.is_empty() {

@@ -25,7 +25,8 @@ use super::answers::respond_in_task;
 use super::migration::hold;
 use super::requests::{decode, decode_valid};
 use crate::node::{
-    LeaderAccess, Tasks, accepted, ask_leader, intact, linearizable, next_turn, step_aside,
+    LeaderAccess, Tasks, ask_leader, fail_if_damaged, fail_if_damaged_or_rejected, linearizable,
+    run_read_step, wait_for_turn,
 };
 use crate::quota;
 
@@ -47,33 +48,38 @@ pub fn grant<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Repl
     }
     request.ttl = request.ttl.max(node.state().limits.lease_ttl_min);
     if LeaseId(request.id) == Lease::NONE {
-        grant_chosen(node, request, reply);
+        grant_with_random_id(node, request, reply);
     } else {
         node.propose(CommandKind::LeaseGrant, &request.encode_to_vec().into(), reply);
     }
 }
 
 /// Grants a lease with a random id. Retries with another id if a lease with that id exists.
-fn grant_chosen<N: LeaderAccess>(node: &Rc<N>, request: LeaseGrantRequest, reply: Box<dyn Reply>) {
-    let request = LeaseGrantRequest { id: node.choose_lease().0, ..request };
+fn grant_with_random_id<N: LeaderAccess>(
+    node: &Rc<N>,
+    request: LeaseGrantRequest,
+    reply: Box<dyn Reply>,
+) {
+    let request = LeaseGrantRequest { id: node.random_lease_id().0, ..request };
     let message = request.encode_to_vec().into();
-    let working = Rc::clone(node);
-    let granted = callback_for(reply, move |reply, response| match response {
+    let retrying_node = Rc::clone(node);
+    let retry_on_conflict = callback_for(reply, move |reply, response| match response {
         Err(status) if status == Rejected::LeaseExists.into() => {
-            grant_chosen(&working, request, reply);
+            grant_with_random_id(&retrying_node, request, reply);
         }
         response => reply.respond(response),
     });
-    node.propose(CommandKind::LeaseGrant, &message, granted);
+    node.propose(CommandKind::LeaseGrant, &message, retry_on_conflict);
 }
 
+/// `LeaseRevoke`: proposes the revocation of a lease, which deletes its keys.
 pub fn revoke<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let id = match decode::<LeaseRevokeRequest>(message) {
         Ok(request) => LeaseId(request.id),
         Err(status) => return reply.fail(status),
     };
     // A held lease was copied from etcd by a migration, and its client may still renew it there.
-    match intact(&**node, node.published().view.is_held(id)) {
+    match fail_if_damaged(&**node, node.published().view.is_held(id)) {
         Ok(true) => hold::revoke(node, id, message.clone(), reply),
         Ok(false) => node.propose(CommandKind::LeaseRevoke, message, reply),
         Err(status) => reply.fail(status),
@@ -86,32 +92,33 @@ pub fn time_to_live<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<d
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
-    let remaining = ask_leader(&**node, LeaseRequest::Remaining(LeaseId(request.id)));
+    let remaining_ttl = ask_leader(&**node, LeaseRequest::Remaining(LeaseId(request.id)));
     respond_in_task(node, reply, async move |node, reply| {
-        describe(node, &request, remaining.await, reply).await
+        time_to_live_response(node, &request, remaining_ttl.await, reply).await
     });
 }
 
-/// The response to `LeaseTimeToLive`. `remaining` is the leader's answer: the seconds that the lease has left.
-async fn describe<N: LeaderAccess>(
+/// The response to `LeaseTimeToLive`. `remaining_ttl` is the leader's answer: the seconds that the lease has left.
+async fn time_to_live_response<N: LeaderAccess>(
     node: &Rc<N>,
     request: &LeaseTimeToLiveRequest,
-    remaining: LeaseResponse,
+    remaining_ttl: LeaseResponse,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let id = LeaseId(request.id);
-    let remaining = remaining?;
+    let remaining_ttl = remaining_ttl?;
     // A follower may not have applied the lease's grant yet, so it makes a linearizable read first.
     if node.published().leader != Some(node.state().identity.member) {
         linearizable(node).await?;
     }
     // A lease that a migration has copied may have more time left at etcd.
-    let remaining = hold::remaining(&**node, id, remaining).await?;
+    let remaining_ttl = hold::remaining_ttl(&**node, id, remaining_ttl).await?;
     let published = node.published();
     // Look the lease up locally: if it has ended since the leader reported its TTL, the response has TTL -1.
     let view = published.view.clone();
-    let found = remaining.zip(intact(&**node, node.aside(move || view.lease(id)).await)?);
-    let (ttl, granted_ttl) = found.map_or((NO_TTL, 0), |(ttl, lease)| (ttl, lease.ttl));
+    let ttl_and_lease = remaining_ttl
+        .zip(fail_if_damaged(&**node, node.run_store_read(move || view.lease(id)).await)?);
+    let (ttl, granted_ttl) = ttl_and_lease.map_or((NO_TTL, 0), |(ttl, lease)| (ttl, lease.ttl));
     let encoded = Encoded::new(&LeaseTimeToLiveResponse {
         header: Some(node.header(&published)),
         id: request.id,
@@ -119,19 +126,22 @@ async fn describe<N: LeaderAccess>(
         granted_ttl,
         keys: Vec::new(),
     });
-    if found.is_none() || !request.keys {
+    if ttl_and_lease.is_none() || !request.keys {
         return Ok(encoded);
     }
-    let reader = reply.reader(published.view.auth().revision());
+    let caller = reply.reader(published.view.auth().revision());
     let view = published.view.clone();
-    accepted(&**node, node.aside(move || view.permit_lease_keys(reader.as_ref(), id)).await)?;
+    fail_if_damaged_or_rejected(
+        &**node,
+        node.run_store_read(move || view.permit_lease_keys(caller.as_ref(), id)).await,
+    )?;
     let view = published.view.clone();
-    let slice = move |from: Vec<u8>, out: &mut Encoded| {
+    let append_keys = move |from: Vec<u8>, out: &mut Encoded| {
         view.for_each_attached(id, &from, limits::RANGE_SLICE_BYTES, |key| {
             prost::encoding::bytes::encode(KEYS_FIELD, &key.to_vec(), out.buffer());
         })
     };
-    in_slices(&**node, reply, encoded, Vec::new(), slice).await
+    build_in_slices(&**node, reply, encoded, Vec::new(), append_keys).await
 }
 
 /// Protobuf's field number of `LeaseTimeToLiveResponse.keys`.
@@ -143,100 +153,107 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
         let LeaseLeasesRequest {} = decode(&message)?;
         let published = node.published();
         let header = node.header(&published);
-        permit_list(&**node, &published.view, reply).await?;
+        check_list_permission(&**node, &published.view, reply).await?;
         let encoded =
             Encoded::new(&LeaseLeasesResponse { header: Some(header), leases: Vec::new() });
         let view = published.view.clone();
-        let slice = move |from, out: &mut Encoded| {
+        let append_leases = move |from, out: &mut Encoded| {
             let mut leases = Vec::new();
-            let next = view.for_each_lease(from, LEASES_PER_SLICE, |id, _| {
+            let next_id = view.for_each_lease(from, LEASES_PER_SLICE, |id, _| {
                 leases.push(LeaseStatus { id: id.0 });
             })?;
             out.append(&LeaseLeasesResponse { header: None, leases });
-            Ok(next)
+            Ok(next_id)
         };
-        in_slices(&**node, reply, encoded, LeaseId(i64::MIN), slice).await
+        build_in_slices(&**node, reply, encoded, LeaseId(i64::MIN), append_leases).await
     });
 }
 
 /// Checks that the caller may list the leases. As in etcd, that needs read permission for all keys of all leases.
-pub(super) async fn permit_list<N: Tasks>(
+pub(super) async fn check_list_permission<N: Tasks>(
     node: &N,
     view: &View,
     reply: &dyn Reply,
 ) -> Result<(), Status> {
     let auth = view.auth();
-    let reader = reply.reader(auth.revision());
-    match auth.check_root(reader.as_ref()) {
+    let caller = reply.reader(auth.revision());
+    match auth.check_root(caller.as_ref()) {
         Ok(()) => return Ok(()),
         Err(Rejected::UserNameEmpty) => return Err(Rejected::UserNameEmpty.into()),
         // Any other user needs the permissions, which are checked lease by lease.
         Err(_) => {}
     }
-    let mut place = Some(LeaseId(i64::MIN));
-    while let Some(from) = place {
+    let mut next_id = Some(LeaseId(i64::MIN));
+    while let Some(from) = next_id {
         let view = view.clone();
-        let reader = reader.clone();
-        let slice = move || {
+        let caller = caller.clone();
+        let check_slice = move || {
+            // The outer error is damage in a file, and the inner one a denied permission.
             let mut permitted = Ok(Ok(()));
-            let next = view.for_each_lease(from, LEASES_PER_CHECK, |id, _| {
+            let resume_id = view.for_each_lease(from, LEASES_PER_CHECK, |id, _| {
                 if permitted == Ok(Ok(())) {
-                    permitted = view.permit_lease_keys(reader.as_ref(), id);
+                    permitted = view.permit_lease_keys(caller.as_ref(), id);
                 }
             })?;
-            Ok(permitted?.map(|()| next))
+            Ok(permitted?.map(|()| resume_id))
         };
-        place = accepted(node, node.aside(slice).await)?;
+        next_id = fail_if_damaged_or_rejected(node, node.run_store_read(check_slice).await)?;
         // Let other work run. A timeout of this wait is ignored, and the permission check goes on.
-        next_turn(node, &reply.share()).await.ok();
+        wait_for_turn(node, &reply.share()).await.ok();
     }
     Ok(())
 }
 
-/// Builds a long list response in slices, with other work between them. `slice` appends one, and returns where the list
+/// Builds a long list response in slices, with other work between them. `append_slice` appends one, and returns where the list
 /// continues, or `None` at its end.
-async fn in_slices<N: Tasks, P: Send + 'static>(
+async fn build_in_slices<N: Tasks, P: Send + 'static>(
     node: &N,
     reply: &dyn Reply,
     mut encoded: Encoded,
-    begin: P,
-    mut slice: impl FnMut(P, &mut Encoded) -> Checked<Option<P>> + Send + 'static,
+    first_position: P,
+    mut append_slice: impl FnMut(P, &mut Encoded) -> Checked<Option<P>> + Send + 'static,
 ) -> Result<Encoded, Status> {
-    let mut next;
-    ((slice, encoded), next) =
-        step_aside(node, (slice, encoded), move |(slice, out)| slice(begin, out)).await?;
-    if next.is_none() {
+    let mut next_position;
+    ((append_slice, encoded), next_position) =
+        run_read_step(node, (append_slice, encoded), move |(append_slice, out)| {
+            append_slice(first_position, out)
+        })
+        .await?;
+    if next_position.is_none() {
         return Ok(encoded);
     }
     // A shard builds only a few large responses at a time, which limits their memory.
-    let large = &node.state().large_responses;
-    while reply.congested() || large.get() >= limits::LARGE_RESPONSES_PER_SHARD_MAX {
+    let listings_in_progress = &node.state().large_responses;
+    while reply.congested() || listings_in_progress.get() >= limits::LARGE_RESPONSES_PER_SHARD_MAX {
         if reply.cancelled() {
             return Err(CANCELLED);
         }
-        node.sleep(LARGE_INTERVAL).await;
+        node.sleep(LISTING_RETRY_INTERVAL).await;
     }
-    large.set(large.get() + 1);
+    listings_in_progress.set(listings_in_progress.get() + 1);
     let share = reply.share();
-    let rest = async {
+    let remaining_slices = async {
         loop {
-            next_turn(node, &share).await?;
-            check_wanted(reply, &encoded)?;
-            let Some(place) = next else { return Ok(encoded) };
-            ((slice, encoded), next) =
-                step_aside(node, (slice, encoded), move |(slice, out)| slice(place, out)).await?;
+            wait_for_turn(node, &share).await?;
+            check_deliverable(reply, &encoded)?;
+            let Some(position) = next_position else { return Ok(encoded) };
+            ((append_slice, encoded), next_position) =
+                run_read_step(node, (append_slice, encoded), move |(append_slice, out)| {
+                    append_slice(position, out)
+                })
+                .await?;
         }
     };
-    let response = rest.await;
-    large.set(large.get() - 1);
+    let response = remaining_slices.await;
+    listings_in_progress.set(listings_in_progress.get() - 1);
     response
 }
 
 /// Pause before building a large response is tried again, if the connection is congested or the shard builds too many.
-const LARGE_INTERVAL: Duration = Duration::from_millis(5);
+const LISTING_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Fails if the client has gone, or would refuse the large response `encoded`.
-fn check_wanted(reply: &dyn Reply, encoded: &Encoded) -> Result<(), Status> {
+fn check_deliverable(reply: &dyn Reply, encoded: &Encoded) -> Result<(), Status> {
     if reply.cancelled() {
         return Err(CANCELLED);
     }

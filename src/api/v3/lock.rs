@@ -21,10 +21,10 @@ pub(super) async fn lock<N: ApiNode>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let LockRequest { name, lease } = decode(message)?;
-    let entry = QueueKey::create(agent, &name, LeaseId(lease), Bytes::new()).await?;
+    let queue_key = QueueKey::create(agent, &name, LeaseId(lease), Bytes::new()).await?;
     let expired = || Status::new(Code::Unknown, "mutex: session is expired");
-    let first = entry.wait_until_first(agent, reply).await?.ok_or_else(expired)?;
-    Ok(Encoded::new(&LockResponse { header: first.header, key: first.key }))
+    let holder = queue_key.wait_until_first(agent, reply).await?.ok_or_else(expired)?;
+    Ok(Encoded::new(&LockResponse { header: holder.header, key: holder.key }))
 }
 
 /// `Unlock`. It is no error if the key does not exist.

@@ -29,14 +29,14 @@ use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{
     ApiNode, LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, linearizable,
-    step_aside,
+    run_read_step,
 };
 use crate::scrubs::ScrubState;
 
 /// Interval at which a call checks whether its defragmentation has ended.
-const DEFRAGMENTED_INTERVAL: Duration = Duration::from_millis(10);
+const DEFRAGMENTATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which a call checks whether its scrub has ended.
-const SCRUBBED_INTERVAL: Duration = Duration::from_millis(20);
+const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader` and `Scrub`, each in a separate task, since they take long.
 pub(super) fn call<N: ApiNode>(
@@ -78,13 +78,13 @@ pub fn status<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Stat
     Ok(Encoded::new(&StatusResponse {
         header: Some(node.header(&published)),
         version: ETCD_VERSION.to_owned(),
-        db_size: signed(published.sizes.bytes),
+        db_size: saturating_i64(published.sizes.bytes),
         leader,
         raft_index: published.committed.0,
         raft_term: published.term.0,
         raft_applied_index: published.view.applied().0,
         errors,
-        db_size_in_use: signed(published.sizes.bytes_in_use),
+        db_size_in_use: saturating_i64(published.sizes.bytes_in_use),
         is_learner: node.is_learner(),
         storage_version: members.etcd_version().to_owned(),
         db_size_quota: node.state().limits.quota_bytes,
@@ -104,7 +104,7 @@ fn describe_alarm(alarm: &AlarmMember) -> String {
     format!("memberID:{} alarm:{}", alarm.member_id, alarm.alarm().as_str_name())
 }
 
-fn signed(bytes: u64) -> i64 {
+fn saturating_i64(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
@@ -133,15 +133,15 @@ async fn defragment<N: Upkeep>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let DefragmentRequest {} = decode(message)?;
-    let number = node.defragment();
+    let defragmentation_number = node.defragment();
     while !reply.cancelled() {
         if node.is_draining() {
             return Err(Unavailable::Stopped.into());
         }
-        match node.upkeep().defragmentation_status(number) {
+        match node.upkeep().defragmentation_status(defragmentation_number) {
             DefragmentationStatus::Done => return Ok(Encoded::new(&DefragmentResponse::default())),
             DefragmentationStatus::DiskFull => return Err(Unavailable::DiskFull.into()),
-            DefragmentationStatus::Running => node.sleep(DEFRAGMENTED_INTERVAL).await,
+            DefragmentationStatus::Running => node.sleep(DEFRAGMENTATION_POLL_INTERVAL).await,
         }
     }
     Err(CANCELLED)
@@ -154,27 +154,33 @@ async fn scrub<N: Tasks + Upkeep>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let ScrubRequest {} = decode(message)?;
-    let number = node.state().scrubs.request();
+    let scrub_number = node.state().scrubs.request();
     while !reply.cancelled() {
-        let ScrubState { ended, bytes, damage, repaired, .. } = node.state().scrubs.get();
-        if ended >= number || damage.is_some() {
+        let ScrubState {
+            ended: last_ended_scrub,
+            bytes: scrubbed_bytes,
+            damage,
+            repaired: last_repair_time,
+            ..
+        } = node.state().scrubs.get();
+        if last_ended_scrub >= scrub_number || damage.is_some() {
             let published = node.published();
             let history = published.view.members().history();
             let now = Duration::from_nanos(node.unix_nanoseconds().unsigned_abs());
             return Ok(Encoded::new(&ScrubResponse {
                 header: Some(node.header(&published)),
-                bytes,
+                bytes: scrubbed_bytes,
                 damage: damage.unwrap_or_default(),
                 origin: history.map_or(0, |history| history.origin.0),
                 timeline: history.map_or(0, |history| history.timeline.0),
                 conflicts: node.upkeep().conflicts().into_iter().map(|(_, text)| text).collect(),
-                milliseconds_since_repair: now.saturating_sub(repaired).as_millis() as u64,
+                milliseconds_since_repair: now.saturating_sub(last_repair_time).as_millis() as u64,
             }));
         }
         if node.is_draining() {
             return Err(Unavailable::Stopped.into());
         }
-        node.sleep(SCRUBBED_INTERVAL).await;
+        node.sleep(SCRUB_POLL_INTERVAL).await;
     }
     Err(CANCELLED)
 }
@@ -187,7 +193,7 @@ async fn hash<N: Upkeep>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result
         let start = Instant::now();
         let mut scan = StoreHash::new(published.view.clone());
         let step = move || scan.step(limits::HASH_SLICE_BYTES);
-        let hash = in_slices(node, &reply.share(), step).await?;
+        let hash = run_in_turns(node, &reply.share(), step).await?;
         node.upkeep().measure(MeasuredRead::Hash, start.elapsed());
         Ok(Encoded::new(&HashResponse { header: Some(node.header(&published)), hash }))
     };
@@ -219,7 +225,7 @@ pub(super) async fn hash_history<N: Upkeep>(
         Some(hash) => hash,
         None => {
             let mut scan = HashScan::new(published.view.clone(), revision)?;
-            in_slices(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await?
+            run_in_turns(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await?
         }
     };
     node.upkeep().measure(MeasuredRead::HashKv, start.elapsed());
@@ -231,15 +237,16 @@ pub(super) async fn hash_history<N: Upkeep>(
     })
 }
 
-/// Calls `step` until it returns a result. The shard does other work between the calls.
-async fn in_slices<N: Tasks, T: Send + 'static>(
+/// Calls `step`, a part of a long read, until it returns a result. Between the calls it waits for a turn of `share` among the
+/// shard's large reads.
+async fn run_in_turns<N: Tasks, T: Send + 'static>(
     node: &N,
     share: &Share,
     mut step: impl FnMut() -> Checked<Option<T>> + Send + 'static,
 ) -> Result<T, Status> {
     loop {
         let result;
-        (step, result) = step_aside(node, step, |step| step()).await?;
+        (step, result) = run_read_step(node, step, |step| step()).await?;
         if let Some(result) = result {
             return Ok(result);
         }

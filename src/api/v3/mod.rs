@@ -60,10 +60,10 @@ pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
     }
     // With `--initial-root-password-file`, the member serves no data while authentication is disabled.
     if required_auth::is_unmet(&**node) && !required_auth::is_exempt(call.method) {
-        return call.reply.fail(required_auth::closed());
+        return call.reply.fail(required_auth::unmet_error());
     }
     // Until a migration has copied etcd's users, only etcd can check the caller.
-    if migration::is_closed(&**node) {
+    if migration::awaits_etcd_users(&**node) {
         return migration::admit(node, call, serve);
     }
     if node.is_auth_enabled() {
@@ -84,7 +84,7 @@ fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
     }
     if migration::is_for_etcd(call.method, &call.message) {
         // If the migration ends before etcd has the call, it comes back here.
-        migration::pass_on(node, call, serve);
+        migration::forward_call(node, call, serve);
     } else if migration::lacks_data(&**node, call.method) {
         call.reply.fail(Unavailable::Incomplete.into());
     } else {
@@ -92,17 +92,19 @@ fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
     }
 }
 
-/// Passes a call to its service.
+/// Passes a call to the service of this member that handles its method.
 fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
     let Call { method, needs_leader, credentials, message, reply, .. } = call;
-    let agent = |credentials| QueueAgent::new(node, credentials, Routes { dispatch, serve });
+    let agent = |credentials| {
+        QueueAgent::new(node, credentials, Routes { with_checks: dispatch, without_checks: serve })
+    };
     match method {
         Method::Range => kv::range(node, &message, reply),
         Method::RangeStream => kv::range_stream(node, &message, reply),
         Method::Put => kv::put(node, &message, reply),
         Method::DeleteRange => kv::delete_range(node, &message, reply),
         Method::Txn if cost::is_too_deep_for_cluster(&**node, &message) => {
-            deep_txn(node, message, reply);
+            serve_deep_txn(node, message, reply);
         }
         Method::Txn => kv::txn(node, &message, reply),
         Method::Compact => kv::compact(node, &message, reply),
@@ -164,10 +166,10 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
 
 /// Serves a deeply nested transaction once the cluster version shows that all members can decode it.
 #[cold]
-fn deep_txn<N: ApiNode>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>) {
+fn serve_deep_txn<N: ApiNode>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>) {
     node.spawn_with(|node| async move {
-        let what = "writes in transactions that nest 50 levels deep";
-        match await_feature(&node, Feature::DeepTransactions, what).await {
+        let feature_name = "writes in transactions that nest 50 levels deep";
+        match await_feature(&node, Feature::DeepTransactions, feature_name).await {
             Ok(()) => kv::txn(&node, &message, reply),
             Err(status) => reply.fail(status),
         }
@@ -206,18 +208,18 @@ fn is_allowed_on_learner(method: Method, message: &bytes::Bytes) -> bool {
 }
 
 /// Serves a linearizable read once its read index is applied, or fails it with the error in `outcome`.
-pub fn resume<N: Upkeep>(node: &Rc<N>, read: WaitingRead, outcome: Result<(), Unavailable>) {
+pub fn resume_read<N: Upkeep>(node: &Rc<N>, read: WaitingRead, outcome: Result<(), Unavailable>) {
     match (read, outcome) {
-        (WaitingRead::Wake(waiting), outcome) => {
+        (WaitingRead::Wake(sender), outcome) => {
             // A send error is ignored: it means that the task that waited for the read has ended.
-            waiting.send(outcome).ok();
+            sender.send(outcome).ok();
         }
         (WaitingRead::Range(request, reply), Ok(())) => kv::answer_range(node, request, reply),
         (WaitingRead::RangeStream(request, reply), Ok(())) => {
-            kv::answer_stream(node, request, reply)
+            kv::answer_range_stream(node, request, reply)
         }
         (WaitingRead::Txn(request, reply), Ok(())) => txn::answer_read(node, request, reply),
-        (WaitingRead::MemberList(reply), Ok(())) => cluster::answer(node, reply),
+        (WaitingRead::MemberList(reply), Ok(())) => cluster::answer_member_list(node, reply),
         (
             WaitingRead::Range(_, reply)
             | WaitingRead::RangeStream(_, reply)

@@ -39,7 +39,10 @@ pub(super) struct QueueLease {
 
 impl QueueLease {
     /// The lease for a lock or election request: the one with `id`, or a newly granted one if `id` is 0.
-    pub(super) async fn of<N: ApiNode>(agent: &QueueAgent<N>, id: LeaseId) -> Result<Self, Status> {
+    pub(super) async fn use_or_grant<N: ApiNode>(
+        agent: &QueueAgent<N>,
+        id: LeaseId,
+    ) -> Result<Self, Status> {
         if id != LeaseId(0) {
             return Ok(Self { id, is_new: false });
         }
@@ -51,7 +54,7 @@ impl QueueLease {
     /// Revokes the lease if the server has granted it for this lock or election call. That also removes its keys.
     pub(super) async fn revoke_if_new<N: ApiNode>(self, agent: &QueueAgent<N>) {
         if self.is_new {
-            agent.remove(Method::LeaseRevoke, &LeaseRevokeRequest { id: self.id.0 }).await;
+            agent.remove_leftover(Method::LeaseRevoke, &LeaseRevokeRequest { id: self.id.0 }).await;
         }
     }
 }
@@ -63,15 +66,15 @@ pub(super) struct QueueKey {
     pub(super) key: Bytes,
     pub(super) lease: QueueLease,
     /// The `create_revision` of the caller's key, which is its position in the lock's or election's queue.
-    pub(super) revision: Revision,
+    pub(super) create_revision: Revision,
     /// Response header of the transaction that created the caller's key for the lock or election, or found that it exists.
-    pub(super) entered: Option<ResponseHeader>,
+    pub(super) entry_header: Option<ResponseHeader>,
     /// The header of the last response that showed the caller's lock or election key to exist.
     pub(super) header: Option<ResponseHeader>,
     /// The value of the caller's key before this lock or election call. `None` if the call has created the key.
-    pub(super) value: Option<Bytes>,
+    pub(super) previous_value: Option<Bytes>,
     /// Whether the caller's key was already the oldest of the lock's or election's queue when this call entered it.
-    is_first: bool,
+    was_first_at_entry: bool,
 }
 
 impl QueueKey {
@@ -82,12 +85,12 @@ impl QueueKey {
         lease: LeaseId,
         value: Bytes,
     ) -> Result<Self, Status> {
-        let lease = QueueLease::of(agent, lease).await?;
-        let entered = Self::enter(agent, name, lease, value).await;
-        if entered.is_err() {
+        let lease = QueueLease::use_or_grant(agent, lease).await?;
+        let queue_key = Self::enter(agent, name, lease, value).await;
+        if queue_key.is_err() {
             lease.revoke_if_new(agent).await;
         }
-        entered
+        queue_key
     }
 
     /// Waits until the caller's key is the oldest in the lock's or election's queue. `None` if the key was deleted meanwhile.
@@ -96,12 +99,13 @@ impl QueueKey {
         agent: &QueueAgent<N>,
         reply: &dyn Reply,
     ) -> Result<Option<Self>, Status> {
-        if !self.is_first {
-            match agent.unless_over(reply, self.wait(agent)).await {
+        if !self.was_first_at_entry {
+            match agent.unless_cancelled_or_stopped(reply, self.wait_for_predecessors(agent)).await
+            {
                 Ok(Some(header)) => self.header = Some(header),
-                waited => {
+                deleted_or_failed => {
                     self.leave(agent).await;
-                    return waited.map(|_| None);
+                    return deleted_or_failed.map(|_| None);
                 }
             }
         }
@@ -109,7 +113,7 @@ impl QueueKey {
             return Ok(Some(self));
         }
         // The call was cancelled: remove its key, unless that key already held the lock or led the election before this call.
-        if !self.is_first || self.value.is_none() {
+        if !self.was_first_at_entry || self.previous_value.is_none() {
             self.leave(agent).await;
         }
         Err(CANCELLED)
@@ -127,54 +131,61 @@ impl QueueKey {
         let put =
             PutRequest { key: key.clone(), value, lease: lease.id.0, ..PutRequest::default() };
         let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let first = || operation(Request::RequestRange(first_in(&prefix)));
+        let read_oldest = || operation(Request::RequestRange(oldest_key_request(&prefix)));
         let request = TxnRequest {
             compare: vec![is_created_at(&key, Revision(0))],
-            success: vec![operation(Request::RequestPut(put)), first()],
-            failure: vec![operation(Request::RequestRange(get)), first()],
+            success: vec![operation(Request::RequestPut(put)), read_oldest()],
+            failure: vec![operation(Request::RequestRange(get)), read_oldest()],
         };
-        let answer: TxnResponse = agent.call(Method::Txn, &request).await?;
-        let mut found = answer.responses.into_iter().map(|response| match response.response {
-            Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
-            _ => None,
-        });
-        let own: Option<KeyValue> = found.next().flatten();
-        let first = found.next().flatten();
-        let new_revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        let revision = Revision(own.as_ref().map_or(new_revision, |own| own.create_revision));
+        let txn_response: TxnResponse = agent.call(Method::Txn, &request).await?;
+        let mut range_results =
+            txn_response.responses.into_iter().map(|response| match response.response {
+                Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
+                _ => None,
+            });
+        // Both branches have two operations: the put or the read of the caller's key, then the read of the oldest key.
+        let existing_key: Option<KeyValue> = range_results.next().flatten();
+        let oldest_key = range_results.next().flatten();
+        let new_revision = txn_response.header.as_ref().map_or(0, |header| header.revision);
+        let create_revision = Revision(
+            existing_key.as_ref().map_or(new_revision, |existing_key| existing_key.create_revision),
+        );
         Ok(Self {
             prefix,
             key,
             lease,
-            revision,
-            entered: answer.header,
-            header: answer.header,
-            value: own.map(|own| own.value),
-            is_first: first.is_none_or(|first| first.create_revision == revision.0),
+            create_revision,
+            entry_header: txn_response.header,
+            header: txn_response.header,
+            previous_value: existing_key.map(|existing_key| existing_key.value),
+            was_first_at_entry: oldest_key
+                .is_none_or(|oldest_key| oldest_key.create_revision == create_revision.0),
         })
     }
 
-    /// Waits until the lock or election has no key older than the caller's. `None` if the caller's key was deleted meanwhile.
-    async fn wait<N: ApiNode>(
+    /// Waits until the lock or election has no key older than the caller's, by watching the next older key. Returns the header of
+    /// a read that has found the caller's key afterwards, or `None` if that key was deleted meanwhile.
+    async fn wait_for_predecessors<N: ApiNode>(
         &self,
         agent: &QueueAgent<N>,
     ) -> Result<Option<ResponseHeader>, Status> {
-        let before = RangeRequest {
+        let get_predecessor = RangeRequest {
             sort_order: SortOrder::Descend.into(),
-            max_create_revision: self.revision.0 - 1,
+            max_create_revision: self.create_revision.0 - 1,
             keys_only: true,
-            ..first_in(&self.prefix)
+            ..oldest_key_request(&self.prefix)
         };
         loop {
-            let answer: RangeResponse = agent.call(Method::Range, &before).await?;
-            let Some(other) = answer.kvs.into_iter().next() else { break };
-            let revision = Revision(answer.header.map_or(0, |header| header.revision));
-            wait_for_deletion(agent, other.key, revision.next()).await?;
+            let response: RangeResponse = agent.call(Method::Range, &get_predecessor).await?;
+            let Some(predecessor) = response.kvs.into_iter().next() else { break };
+            let revision = Revision(response.header.map_or(0, |header| header.revision));
+            wait_for_deletion(agent, predecessor.key, revision.next()).await?;
         }
-        let own = RangeRequest { key: self.key.clone(), ..RangeRequest::default() };
-        let own: RangeResponse = agent.call(Method::Range, &own).await?;
-        let is_there = own.kvs.first().is_some_and(|own| own.create_revision == self.revision.0);
-        if is_there { Ok(own.header) } else { Ok(None) }
+        let get_own_key = RangeRequest { key: self.key.clone(), ..RangeRequest::default() };
+        let response: RangeResponse = agent.call(Method::Range, &get_own_key).await?;
+        let still_exists =
+            response.kvs.first().is_some_and(|kv| kv.create_revision == self.create_revision.0);
+        if still_exists { Ok(response.header) } else { Ok(None) }
     }
 
     /// Removes the caller's key from the queue of the lock or election. If the lease was granted only for this call (`is_new`),
@@ -183,7 +194,12 @@ impl QueueKey {
         if self.lease.is_new {
             self.lease.revoke_if_new(agent).await;
         } else {
-            agent.remove(Method::Txn, &deletion(&self.key, self.revision)).await;
+            agent
+                .remove_leftover(
+                    Method::Txn,
+                    &delete_if_created_at(&self.key, self.create_revision),
+                )
+                .await;
         }
     }
 }
@@ -194,13 +210,13 @@ async fn wait_for_deletion<N: ApiNode>(
     key: Bytes,
     from: Revision,
 ) -> Result<(), Status> {
-    let mut watching = agent.watch(WatchCreateRequest {
+    let mut key_watch = agent.watch(WatchCreateRequest {
         key,
         start_revision: from.0,
         filters: vec![FilterType::Noput.into()],
         ..WatchCreateRequest::default()
     });
-    while let Some(response) = watching.next().await? {
+    while let Some(response) = key_watch.next().await? {
         if !response.events.is_empty() {
             break;
         }
@@ -214,7 +230,7 @@ pub(super) fn prefix_of(name: &[u8]) -> Bytes {
 }
 
 /// A request for the oldest key under `prefix`, which belongs to the lock's holder or the election's leader.
-pub(super) fn first_in(prefix: &Bytes) -> RangeRequest {
+pub(super) fn oldest_key_request(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
@@ -226,7 +242,7 @@ pub(super) fn first_in(prefix: &Bytes) -> RangeRequest {
 }
 
 /// A transaction that deletes a key if it was created at `revision`.
-pub(super) fn deletion(key: &Bytes, revision: Revision) -> TxnRequest {
+pub(super) fn delete_if_created_at(key: &Bytes, revision: Revision) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     TxnRequest {
         compare: vec![is_created_at(key, revision)],

@@ -43,21 +43,21 @@ impl Index {
         let pool = DescriptorPool::decode(urd_proto::FILE_DESCRIPTOR_SET)
             .expect("invariant: the build has written the descriptors");
         let mut symbols = BTreeMap::new();
-        let mut add = |file: FileDescriptor, name: &str| {
+        let mut add_symbol = |file: FileDescriptor, name: &str| {
             symbols.insert(name.to_owned(), file.name().to_owned());
         };
         for service in pool.services() {
-            add(service.parent_file(), service.full_name());
-            service.methods().for_each(|it| add(it.parent_file(), it.full_name()));
+            add_symbol(service.parent_file(), service.full_name());
+            service.methods().for_each(|it| add_symbol(it.parent_file(), it.full_name()));
         }
         for message in pool.all_messages() {
-            add(message.parent_file(), message.full_name());
-            message.fields().for_each(|it| add(it.parent_file(), it.full_name()));
-            message.oneofs().for_each(|it| add(it.parent_file(), it.full_name()));
+            add_symbol(message.parent_file(), message.full_name());
+            message.fields().for_each(|it| add_symbol(it.parent_file(), it.full_name()));
+            message.oneofs().for_each(|it| add_symbol(it.parent_file(), it.full_name()));
         }
-        for choice in pool.all_enums() {
-            add(choice.parent_file(), choice.full_name());
-            choice.values().for_each(|it| add(it.parent_file(), it.full_name()));
+        for enumeration in pool.all_enums() {
+            add_symbol(enumeration.parent_file(), enumeration.full_name());
+            enumeration.values().for_each(|it| add_symbol(it.parent_file(), it.full_name()));
         }
         Self {
             services: pool.services().map(|it| it.full_name().to_owned()).collect(),
@@ -69,7 +69,7 @@ impl Index {
 
     /// Answers a gRPC reflection request. The API's types have no protobuf extensions. The error says what was not found.
     fn find(&self, request: &MessageRequest) -> Result<MessageResponse, String> {
-        let file = |name: &String| {
+        let file_response = |name: &String| {
             let file_descriptor_proto = self.files.get(name)?.clone();
             let response = FileDescriptorResponse { file_descriptor_proto };
             Some(MessageResponse::FileDescriptorResponse(response))
@@ -81,11 +81,13 @@ impl Index {
                 Ok(MessageResponse::ListServicesResponse(ListServiceResponse { service }))
             }
             MessageRequest::FileByFilename(name) => {
-                file(name).ok_or_else(|| format!("file {name}"))
+                file_response(name).ok_or_else(|| format!("file {name}"))
             }
-            MessageRequest::FileContainingSymbol(name) => {
-                self.symbols.get(name).and_then(file).ok_or_else(|| format!("symbol {name}"))
-            }
+            MessageRequest::FileContainingSymbol(name) => self
+                .symbols
+                .get(name)
+                .and_then(file_response)
+                .ok_or_else(|| format!("symbol {name}")),
             MessageRequest::AllExtensionNumbersOfType(name) if self.messages.contains(name) => {
                 Ok(MessageResponse::AllExtensionNumbersResponse(ExtensionNumberResponse {
                     base_type_name: name.clone(),
@@ -93,9 +95,10 @@ impl Index {
                 }))
             }
             MessageRequest::AllExtensionNumbersOfType(name) => Err(format!("message {name}")),
-            MessageRequest::FileContainingExtension(it) => {
-                Err(format!("extension {} of {}", it.extension_number, it.containing_type))
-            }
+            MessageRequest::FileContainingExtension(extension) => Err(format!(
+                "extension {} of {}",
+                extension.extension_number, extension.containing_type
+            )),
         }
     }
 }
@@ -103,26 +106,28 @@ impl Index {
 /// The encoded descriptors of a file, and of all that it imports directly or indirectly.
 fn with_imports(file: FileDescriptor) -> Vec<Bytes> {
     let mut files = vec![file];
-    let mut next = 0;
-    while let Some(file) = files.get(next).cloned() {
-        let new: Vec<_> = file.dependencies().filter(|import| !files.contains(import)).collect();
-        files.extend(new);
-        next += 1;
+    let mut next_index = 0;
+    while let Some(file) = files.get(next_index).cloned() {
+        let new_imports: Vec<_> =
+            file.dependencies().filter(|import| !files.contains(import)).collect();
+        files.extend(new_imports);
+        next_index += 1;
     }
     files.iter().map(|file| file.encode_to_vec().into()).collect()
 }
 
 /// Answers gRPC reflection requests until the client ends the stream, or until `drained` signals that the server is stopping.
 pub async fn serve(mut stream: Box<dyn ReplyStream>, drained: impl Future<Output = ()>) {
-    let end = until_stopped(drained, converse(&mut *stream)).await;
+    let end = until_stopped(drained, answer_requests(&mut *stream)).await;
     if let Some(status) = end {
         stream.finish(status);
     }
 }
 
 /// Answers reflection requests. Returns the status that ends the stream, or `None` if the client has gone.
-async fn converse(stream: &mut dyn ReplyStream) -> Option<Status> {
+async fn answer_requests(stream: &mut dyn ReplyStream) -> Option<Status> {
     loop {
+        // The outer `None` means that the client has gone, and the inner one that it has closed its sending side.
         let request = poll_fn(|context| match stream.poll_cancelled(context).is_ready() {
             true => Poll::Ready(None),
             false => stream.poll_request(context).map(Some),
@@ -145,10 +150,10 @@ fn respond(message: &Bytes) -> Result<ServerReflectionResponse, Status> {
         return Err(Status::new(Code::InvalidArgument, text));
     }
     let request: ServerReflectionRequest = decode(message)?;
-    let Some(wanted) = &request.message_request else {
+    let Some(query) = &request.message_request else {
         return Err(Status::new(Code::InvalidArgument, "the reflection request asks for nothing"));
     };
-    let response = INDEX.find(wanted).unwrap_or_else(|missing| {
+    let response = INDEX.find(query).unwrap_or_else(|missing| {
         let error_code = Code::NotFound as i32;
         let error_message = format!("unknown {missing}");
         MessageResponse::ErrorResponse(ErrorResponse { error_code, error_message })

@@ -24,7 +24,7 @@ use urd_store::mirror::Phase;
 
 use super::requests::decode;
 use super::waits::unless_stalled;
-use crate::node::{Tasks, Upkeep, intact, lend};
+use crate::node::{Tasks, Upkeep, fail_if_damaged, with_owned_state};
 
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does other work between steps.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
@@ -46,9 +46,11 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
         return reply.fail(Status::new(Code::Unavailable, text));
     }
     let plan = ExportPlan::new(view);
-    let under_way = UnderWay { node: Rc::clone(node), number: node.upkeep().snapshot_begun() };
+    // The metrics count the snapshot as under way until the task drops this guard.
+    let metrics_guard =
+        SnapshotInProgress { node: Rc::clone(node), snapshot_id: node.upkeep().snapshot_begun() };
     node.spawn(async move {
-        let node = &*under_way.node;
+        let node = &*metrics_guard.node;
         let export = match measure(node, plan, &*reply).await {
             Ok(export) => export,
             Err(status) => return reply.fail(status),
@@ -65,14 +67,14 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
 }
 
 /// A guard that counts a `Maintenance.Snapshot` call as under way until the guard is dropped.
-struct UnderWay<N: Upkeep> {
+struct SnapshotInProgress<N: Upkeep> {
     node: Rc<N>,
-    number: u64,
+    snapshot_id: u64,
 }
 
-impl<N: Upkeep> Drop for UnderWay<N> {
+impl<N: Upkeep> Drop for SnapshotInProgress<N> {
     fn drop(&mut self) {
-        self.node.upkeep().snapshot_ended(self.number);
+        self.node.upkeep().snapshot_ended(self.snapshot_id);
     }
 }
 
@@ -85,8 +87,8 @@ async fn measure<N: Tasks>(
     loop {
         let is_measured;
         (plan, is_measured) =
-            node.compute(lend(plan, |plan| plan.step(SNAPSHOT_STEP_RECORDS))).await;
-        let is_measured = intact(node, is_measured)?;
+            node.compute(with_owned_state(plan, |plan| plan.step(SNAPSHOT_STEP_RECORDS))).await;
+        let is_measured = fail_if_damaged(node, is_measured)?;
         if reply.cancelled() {
             return Err(CANCELLED);
         }
@@ -106,13 +108,13 @@ async fn send<N: Tasks>(
     stream: &mut dyn ReplyStream,
     share: &Share,
 ) -> Result<(), Option<Status>> {
-    let make_next = |export: EtcdExport| node.compute(lend(export, next_message));
-    let mut next = Box::pin(make_next(export));
+    let encode_next = |export: EtcdExport| node.compute(with_owned_state(export, next_message));
+    let mut next_encoding = Box::pin(encode_next(export));
     loop {
-        let (export, message) = next.await;
-        let Some(message) = intact(node, message)? else { return Ok(()) };
+        let (export, message) = next_encoding.await;
+        let Some(message) = fail_if_damaged(node, message)? else { return Ok(()) };
         // Another thread encodes the next message while this one waits for the client, and for its turn among the large reads.
-        next = Box::pin(make_next(export));
+        next_encoding = Box::pin(encode_next(export));
         wait_for_capacity(node, stream).await?;
         node.state().turns.next(share).await;
         stream.send(message);
@@ -124,9 +126,10 @@ async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
 ) -> Result<(), Option<Status>> {
-    let is_ready = poll_fn(|context| stream.poll_ready(context).map_err(|Cancelled| None));
-    let is_stopping = after(node.drained(), Err(Some(Unavailable::Stopped.into())));
-    let waited = unless_stalled(node, "snapshot", SNAPSHOT_STALL_MAX, is_ready.or(is_stopping));
+    let client_ready = poll_fn(|context| stream.poll_ready(context).map_err(|Cancelled| None));
+    let member_stopping = after(node.drained(), Err(Some(Unavailable::Stopped.into())));
+    let waited =
+        unless_stalled(node, "snapshot", SNAPSHOT_STALL_MAX, client_ready.or(member_stopping));
     waited.await.unwrap_or_else(|| {
         let seconds = SNAPSHOT_STALL_MAX.as_secs();
         let text = format!("etcdserver: the client has taken no data for {seconds} seconds");
@@ -147,10 +150,10 @@ fn next_message(export: &mut EtcdExport) -> Checked<Option<Encoded>> {
     encode_key(BLOB_FIELD, WireType::LengthDelimited, buffer);
     encode_varint(blob_bytes as u64, buffer);
     buffer.reserve(blob_bytes);
-    let begin = buffer.len();
+    let blob_start = buffer.len();
     export.write_next(buffer)?;
     debug_assert_eq!(
-        buffer.len() - begin,
+        buffer.len() - blob_start,
         blob_bytes,
         "invariant: a blob has its announced length"
     );

@@ -19,7 +19,10 @@ use urd_store::{CommandOutcome, CommandResponse, LargeRead, ResponseDraft, TxnRe
 
 use super::answers::{self, answer_later};
 use super::large::{self, ResponseOrigin};
-use crate::node::{DAMAGED, Tasks, Upkeep, accepted, intact, lend, read_then, step_aside};
+use crate::node::{
+    DAMAGED, Tasks, Upkeep, fail_if_damaged, fail_if_damaged_or_rejected, read_then, run_read_step,
+    with_owned_state,
+};
 use crate::operations::Operations;
 
 /// Sends the outcome of a put, a deletion or a transaction. `view` is the view in which the write was published.
@@ -54,27 +57,34 @@ pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn 
     let view = node.published().view.clone();
     if view.auth().is_enabled() {
         let reader = reply.reader(view.auth().revision());
-        if let Err(status) = accepted(&**node, view.permit_txn(reader.as_ref(), &request)) {
+        if let Err(status) =
+            fail_if_damaged_or_rejected(&**node, view.permit_txn(reader.as_ref(), &request))
+        {
             return reply.fail(status);
         }
     }
     let read = TxnRead::new(view, request);
-    read_then(node, lend(read, |read| read.step(RANGE_SLICE_BYTES)), |node, (read, draft)| {
-        let Ok(draft) = intact(&**node, draft) else { return reply.fail(DAMAGED) };
-        // The draft is the response without its key-values. If one step was not enough to make it, a task does the rest.
-        if let Poll::Ready(draft) = draft {
-            return answer_drafted(node, read, draft, reply);
-        }
-        node.spawn_with(|node| async move {
-            match draft_in_turns(&*node, read, &*reply).await {
-                Ok((read, draft)) => answer_drafted(&node, read, draft, reply),
-                Err(status) => reply.fail(status),
+    read_then(
+        node,
+        with_owned_state(read, |read| read.step(RANGE_SLICE_BYTES)),
+        |node, (read, draft)| {
+            let Ok(draft) = fail_if_damaged(&**node, draft) else { return reply.fail(DAMAGED) };
+            // The draft is the response without its key-values. If one step was not enough to make it, a task does the rest.
+            if let Poll::Ready(draft) = draft {
+                return count_ranges_and_answer(node, read, draft, reply);
             }
-        });
-    });
+            node.spawn_with(|node| async move {
+                match draft_in_turns(&*node, read, &*reply).await {
+                    Ok((read, draft)) => count_ranges_and_answer(&node, read, draft, reply),
+                    Err(status) => reply.fail(status),
+                }
+            });
+        },
+    );
 }
 
-/// Continues a read-only transaction with long compares or many operations in slices. The shard does other work between them.
+/// Continues a read-only transaction with long compares or many operations in slices, between which the shard does other work.
+/// Returns its draft: the response without its key-values.
 async fn draft_in_turns<N: Tasks>(
     node: &N,
     mut read: TxnRead,
@@ -82,14 +92,14 @@ async fn draft_in_turns<N: Tasks>(
 ) -> Result<(TxnRead, Result<ResponseDraft, Rejected>), Status> {
     let turns = &node.state().turns;
     let share = reply.share();
-    let mut held = HeldMemory::until_the_end(Arc::clone(turns.memory()));
-    if turns.refuses(&share) || !held.try_set(read.held_bytes()) {
+    let mut held_memory = HeldMemory::until_the_end(Arc::clone(turns.memory()));
+    if turns.refuses(&share) || !held_memory.try_set(read.held_bytes()) {
         return Err(Unavailable::TooManyRequests.into());
     }
     while !reply.cancelled() {
         turns.next(&share).await;
         let draft;
-        (read, draft) = step_aside(node, read, |read| read.step(RANGE_SLICE_BYTES)).await?;
+        (read, draft) = run_read_step(node, read, |read| read.step(RANGE_SLICE_BYTES)).await?;
         if let Poll::Ready(draft) = draft {
             return Ok((read, draft));
         }
@@ -98,7 +108,7 @@ async fn draft_in_turns<N: Tasks>(
 }
 
 /// Counts the ranges of a read-only transaction in the metrics, and responds. `draft` is the response without its key-values.
-fn answer_drafted<N: Upkeep>(
+fn count_ranges_and_answer<N: Upkeep>(
     node: &Rc<N>,
     read: TxnRead,
     draft: Result<ResponseDraft, Rejected>,
@@ -130,10 +140,10 @@ fn answer_draft<N: Tasks>(
     details: impl Fn() -> SlowCallDetails + 'static,
 ) {
     // If the client lags in reading responses, fetch no key-values from the store yet, so that they do not wait in memory.
-    let work = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
-    let complete = move || (draft.complete(&view, work), view);
+    let budget_bytes = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
+    let complete = move || (draft.complete(&view, budget_bytes), view);
     read_then(node, complete, move |node, (response, view)| {
-        let Ok(response) = intact(&**node, response) else { return reply.fail(DAMAGED) };
+        let Ok(response) = fail_if_damaged(&**node, response) else { return reply.fail(DAMAGED) };
         let published = node.published();
         match response {
             Ok(response) => {

@@ -18,7 +18,10 @@ const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const VERSION_CHECKS: u32 = 100;
 
 /// Waits for a reason to end a stream: a lost leader if `needs_leader`, or an aborted migration. Always yields `Some` status.
-pub(super) async fn reason_to_end<N: LeaderAccess>(node: &N, needs_leader: bool) -> Option<Status> {
+pub(super) async fn until_leaderless_or_aborted<N: LeaderAccess>(
+    node: &N,
+    needs_leader: bool,
+) -> Option<Status> {
     let migration = &node.state().migration;
     let leaderless = async {
         if needs_leader {
@@ -30,7 +33,7 @@ pub(super) async fn reason_to_end<N: LeaderAccess>(node: &N, needs_leader: bool)
     };
     let aborted = async {
         if migration.is_on() {
-            migration.aborted().await
+            migration.wait_until_aborted().await
         } else {
             pending().await
         }
@@ -39,19 +42,20 @@ pub(super) async fn reason_to_end<N: LeaderAccess>(node: &N, needs_leader: bool)
     Some(or(leaderless, aborted).await.into())
 }
 
-/// Waits until a client can take more data (`ready`). After `limit`, logs that the `what` ends, and returns `None`.
+/// Waits until a client can take more data (`ready`). After `timeout`, logs that the stream of this `stream_kind` ends, and
+/// returns `None`.
 pub(super) async fn unless_stalled<N: Tasks, T>(
     node: &N,
-    what: &str,
-    limit: Duration,
+    stream_kind: &str,
+    timeout: Duration,
     ready: impl Future<Output = T>,
 ) -> Option<T> {
-    let stalled = || {
-        let seconds = limit.as_secs();
-        tracing::warn!(seconds, "ending a {what}: its client has taken no data for so long");
+    let on_timeout = || {
+        let seconds = timeout.as_secs();
+        tracing::warn!(seconds, "ending a {stream_kind}: its client has taken no data for so long");
         None
     };
-    with_timeout(node, limit, async { Some(ready.await) }, stalled).await
+    with_timeout(node, timeout, async { Some(ready.await) }, on_timeout).await
 }
 
 /// Waits briefly until the cluster version allows `feature`: a new cluster raises its version only after its first election.

@@ -79,7 +79,7 @@ fn each_algorithm_signs_and_verifies() {
         };
         let signer = keys.load(public.clone(), private.clone()).unwrap();
         let token = signer.sign("alice", 3, NOW).unwrap();
-        let claims = Claims { user: "alice".into(), revision: 3, until: NOW + 60 };
+        let claims = Claims { user: "alice".into(), revision: 3, expires_at: NOW + 60 };
         assert_eq!(signer.verify(token.as_bytes(), NOW + 59), Ok(claims.clone()), "{algorithm:?}");
         assert_eq!(signer.verify(token.as_bytes(), NOW + 60), Err("it has expired"));
         let changed = token.replacen('.', ".e", 1);
@@ -105,7 +105,7 @@ fn rejects_tokens_with_invalid_claims_or_another_algorithm() {
     };
     const HEAD: &str = r#"{"alg":"HS256"}"#;
     let claims = verify(HEAD, r#"{"username":"a","revision":2.0}"#).unwrap();
-    assert_eq!(claims, Claims { user: "a".into(), revision: 2, until: u64::MAX });
+    assert_eq!(claims, Claims { user: "a".into(), revision: 2, expires_at: u64::MAX });
     for (head, claims, reason) in [
         (r#"{"alg":"none"}"#, r#"{"username":"a","revision":2}"#, "another algorithm signed it"),
         ("{}", r#"{"username":"a","revision":2}"#, "another algorithm signed it"),
@@ -163,7 +163,7 @@ fn a_certificate_has_a_public_key() {
 #[test]
 fn limits_the_number_of_verified_tokens() {
     let mut verified = Verified::default();
-    let claims = |until| Claims { user: "a".into(), revision: 1, until };
+    let claims = |until| Claims { user: "a".into(), revision: 1, expires_at: until };
     verified.insert(b"short", claims(5), 0);
     assert!(verified.get(b"short", 4).is_some() && verified.get(b"short", 5).is_none());
     for number in 1..VERIFIED_MAX {

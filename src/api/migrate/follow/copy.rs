@@ -21,7 +21,7 @@ use urd_store::watch::{CHANGE_COST_BYTES, for_each_change};
 use super::entries::{ChangeEntries, lease_steps};
 use super::{Follower, Interruption, MigratingMember, Proposals};
 
-const FILE: &str = "etcd-snapshot.part";
+const DOWNLOAD_FILE: &str = "etcd-snapshot.part";
 /// Approximate number of copied changes that one raft entry deletes when the copy starts again.
 const CLEARED_PER_ENTRY: usize = 10_000;
 
@@ -43,39 +43,39 @@ impl Drop for Temporary {
 impl<M: MigratingMember> Follower<M> {
     /// Removes the downloaded snapshot that a killed process may have left.
     pub(super) fn remove_leftover(&self) {
-        drop(Temporary(self.directory.join(FILE)));
+        drop(Temporary(self.directory.join(DOWNLOAD_FILE)));
     }
 
     /// Downloads and checks a snapshot of etcd.
-    pub(super) async fn download(&self) -> Result<Download, Interruption> {
-        let path = self.directory.join(FILE);
-        let failed = |error| Interruption::File { path: path.clone(), error };
-        let temporary = Temporary(path.clone());
-        let mut file = create_private(&path).map_err(failed)?;
+    pub(super) async fn download_snapshot(&self) -> Result<Download, Interruption> {
+        let path = self.directory.join(DOWNLOAD_FILE);
+        let file_error = |error| Interruption::File { path: path.clone(), error };
+        let removed_on_drop = Temporary(path.clone());
+        let mut file = create_private(&path).map_err(file_error)?;
         let request = pb::SnapshotRequest {};
         let mut responses = self.client.server_streaming(Method::Snapshot.path(), request).await?;
         while let Some(response) = responses.next().await {
             let response: pb::SnapshotResponse = response?;
-            file.write_all(&response.blob).map_err(failed)?;
+            file.write_all(&response.blob).map_err(file_error)?;
             if !self.member.leads() {
                 return Err(Interruption::NotLeading);
             }
         }
         drop(file);
-        // The source may have been replaced since the last check.
-        self.update_history().await?;
+        // Check again that the source continues the copied data: it may have been restored or replaced since the last check.
+        self.check_and_record_source_history().await?;
         // Verify the snapshot on another thread: hashing gigabytes must not delay the copying of new changes.
-        let checked = tokio::task::spawn_blocking(move || {
+        let verification = tokio::task::spawn_blocking(move || {
             let database = Database::open(&path)?;
             snapshot::verify(&database).map(|()| database)
         });
         let database =
-            checked.await.map_err(|error| Interruption::Refused(error.to_string()))??;
-        Ok(Download { database, _file: temporary })
+            verification.await.map_err(|error| Interruption::Refused(error.to_string()))??;
+        Ok(Download { database, _file: removed_on_drop })
     }
 
     /// Copies the users, leases and keys of a downloaded etcd snapshot into this cluster, by proposing them to raft.
-    pub(super) async fn copy(&self, download: &Download) -> Result<(), Interruption> {
+    pub(super) async fn copy_snapshot(&self, download: &Download) -> Result<(), Interruption> {
         let begun = Instant::now();
         let database = &download.database;
         let position = restore::position(database, 0)?;
@@ -91,31 +91,33 @@ impl<M: MigratingMember> Follower<M> {
         );
         // Copy the users before the data, which their permissions protect.
         self.copy_users(database).await?;
+        // Start over if etcd has compacted changes that an earlier attempt has not copied yet.
         if !self.mirror()?.can_continue_from(snapshot) {
-            self.clear().await?;
+            self.clear_copied_data().await?;
         }
-        let after = self.mirror()?.revision;
+        let copied_revision = self.mirror()?.revision;
         let mut proposals = Proposals::new(&self.member);
-        // `Snapshot` and `Copied` mark the beginning and the end of the copy. Changes up to `after` are here already.
+        // `Snapshot` and `Copied` mark the beginning and the end of the copy. Changes up to `copied_revision` are here already.
         proposals.add(Step::Snapshot(snapshot)).await?;
-        let leases = leases(database)?;
+        let leases = read_leases(database)?;
         proposals.add_all(lease_steps(&leases, &[])).await?;
         if let Some(changes) = database.bucket(buckets::KEY.as_bytes())? {
-            let mut entries = ChangeEntries::new(Revision(after));
+            let mut entries = ChangeEntries::new(Revision(copied_revision));
             entries.raise_source_revision(position.revision);
-            let mut first = Vec::new();
-            ChangeKey { main: Revision(after + 1), sub: 0, is_deletion: false }.encode(&mut first);
-            for record in changes.entries_from(&first) {
+            let mut first_key = Vec::new();
+            ChangeKey { main: Revision(copied_revision + 1), sub: 0, is_deletion: false }
+                .encode(&mut first_key);
+            for record in changes.entries_from(&first_key) {
                 let (key, value) = record?;
-                let Some(change) = change(key, value)? else { continue };
+                let Some(change) = decode_change(key, value)? else { continue };
                 entries.add(change);
                 proposals.add_all(entries.by_ref().map(Step::Changes)).await?;
             }
-            entries.end();
+            entries.flush();
             proposals.add_all(entries.by_ref().map(Step::Changes)).await?;
         }
         proposals.add(Step::Copied(Copied {})).await?;
-        proposals.end().await?;
+        proposals.wait_for_all().await?;
         tracing::info!(revision = snapshot.revision, took = ?begun.elapsed(), "copied etcd's data");
         Ok(())
     }
@@ -135,32 +137,36 @@ impl<M: MigratingMember> Follower<M> {
         self.propose_all([Step::Users(users)]).await
     }
 
+    /// The replicated progress of the migration. Fails if there is no migration.
     fn mirror(&self) -> Result<Mirror, Interruption> {
         self.member.view().mirror().copied().ok_or(Interruption::Phase)
     }
 
     /// Removes the data that this cluster has copied from etcd. The work is spread over several raft entries.
-    pub(super) async fn clear(&self) -> Result<(), Interruption> {
+    pub(super) async fn clear_copied_data(&self) -> Result<(), Interruption> {
         let view = self.member.view();
         let mut proposals = Proposals::new(&self.member);
-        let mut next = Revision(1);
-        while next <= view.revision() {
-            // The walk only finds `up_to`, which members of earlier releases need: they clear the data in several steps.
-            let budget = CLEARED_PER_ENTRY * CHANGE_COST_BYTES;
-            next =
-                self.intact(for_each_change(&view, next..view.revision().next(), budget, |_| {
-                    Ok(0)
-                }))?;
-            let clear = Clear { up_to: next.0 - 1, is_last: false };
+        let mut next_revision = Revision(1);
+        while next_revision <= view.revision() {
+            // Walk over about `CLEARED_PER_ENTRY` changes, only to find the revision `up_to` of the next entry. Members of
+            // earlier releases need it: they clear the data in several steps.
+            let budget_bytes = CLEARED_PER_ENTRY * CHANGE_COST_BYTES;
+            next_revision = self.fail_if_damaged(for_each_change(
+                &view,
+                next_revision..view.revision().next(),
+                budget_bytes,
+                |_| Ok(0),
+            ))?;
+            let clear = Clear { up_to: next_revision.0 - 1, is_last: false };
             proposals.add(Step::Clear(clear)).await?;
         }
         proposals.add(Step::Clear(Clear { up_to: 0, is_last: true })).await?;
-        proposals.end().await
+        proposals.wait_for_all().await
     }
 }
 
 /// Decodes a record of etcd's bucket `key` as a put or a deletion. `None` if the record has no user key.
-fn change(key: &[u8], value: &[u8]) -> Result<Option<Change>, Error> {
+fn decode_change(key: &[u8], value: &[u8]) -> Result<Option<Change>, Error> {
     let Some(change) = restore::change(key, value)? else { return Ok(None) };
     let Revision(revision) = change.revision;
     let sub = u32::try_from(change.sub)
@@ -175,8 +181,9 @@ fn change(key: &[u8], value: &[u8]) -> Result<Option<Change>, Error> {
 }
 
 /// The leases in a snapshot of etcd, each with its whole TTL left (`remaining` is 0). The store rejects a TTL below 1.
-fn leases(database: &Database) -> Result<Vec<Lease>, Error> {
+fn read_leases(database: &Database) -> Result<Vec<Lease>, Error> {
     let leases = restore::messages::<buckets::Lease>(database, buckets::LEASE)?;
-    let copy = |lease: buckets::Lease| Lease { id: lease.id, ttl: lease.ttl.max(1), remaining: 0 };
-    Ok(leases.into_iter().map(copy).collect())
+    let to_copied_lease =
+        |lease: buckets::Lease| Lease { id: lease.id, ttl: lease.ttl.max(1), remaining: 0 };
+    Ok(leases.into_iter().map(to_copied_lease).collect())
 }

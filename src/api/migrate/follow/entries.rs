@@ -12,33 +12,39 @@ use urd_store::mirror::{Change, Changes, Lease, Leases, Step};
 /// Most bytes of copied changes in one raft entry, unless a single revision is larger.
 const ENTRY_BYTES: usize = 1 << 20;
 /// Approximate size of each raft entry when the copied changes of one etcd revision are split over several.
-const PART_BYTES: usize = 8 << 20;
+const SPLIT_ENTRY_BYTES: usize = 8 << 20;
 /// Largest encoded size of a change, without key and value.
-const CHANGE_BYTES: usize = 48;
+const CHANGE_OVERHEAD_BYTES: usize = 48;
 /// A copied key change above this size is split over raft entries. 256 bytes are left for the other fields of [`Changes`].
 const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
 const LEASES_PER_ENTRY: usize = 10_000;
 
 #[derive(Debug, Default)]
 pub struct ChangeEntries {
-    after: Revision,
+    /// The last revision that the finished entries have completely.
+    finished_revision: Revision,
     /// etcd's revision of the newest key change that was added for copying.
-    last: Revision,
+    last_revision: Revision,
     /// The newest revision that etcd has reported.
     source_revision: Revision,
     changes: Vec<Change>,
-    bytes: usize,
+    buffered_bytes: usize,
     /// Number and bytes of the buffered key changes, without those of the newest revision, which may be incomplete.
-    whole: (usize, usize),
+    whole_count_and_bytes: (usize, usize),
     /// Number of raft entries made so far for a revision that is being split.
-    part: u32,
-    ready: VecDeque<Changes>,
+    split_entries: u32,
+    finished_entries: VecDeque<Changes>,
 }
 
 impl ChangeEntries {
     /// Creates an empty buffer that groups etcd's key changes after revision `after` into raft entries.
     pub fn new(after: Revision) -> Self {
-        Self { after, last: after, source_revision: after, ..Self::default() }
+        Self {
+            finished_revision: after,
+            last_revision: after,
+            source_revision: after,
+            ..Self::default()
+        }
     }
 
     /// Records `revision` as etcd's newest, unless a later one is known.
@@ -48,92 +54,98 @@ impl ChangeEntries {
 
     /// Buffers a key change copied from etcd, and finishes raft entries as they fill up. Changes must come in revision order.
     pub fn add(&mut self, change: Change) {
-        let bytes = change.key.len() + change.value.len() + CHANGE_BYTES;
+        let change_bytes = change.key.len() + change.value.len() + CHANGE_OVERHEAD_BYTES;
         let revision = Revision(change.revision);
-        if self.last != revision {
-            if self.part > 0 || bytes > CHANGE_BYTES_MAX {
+        if self.last_revision != revision {
+            if self.split_entries > 0 || change_bytes > CHANGE_BYTES_MAX {
                 // End the entry: a revision that is split must not share an entry with another revision.
-                self.end();
+                self.flush();
             }
-            self.whole = (self.changes.len(), self.bytes);
+            // A new revision begins, so all buffered changes belong to whole revisions.
+            self.whole_count_and_bytes = (self.changes.len(), self.buffered_bytes);
         }
         // If the entry is full, end it after its last whole revision. The changes of the newest revision begin the next one.
-        let (whole, whole_bytes) = self.whole;
-        if self.bytes + bytes > ENTRY_BYTES && whole > 0 {
-            let rest = self.changes.split_off(whole);
-            let rest_bytes = self.bytes - whole_bytes;
-            self.make(false);
+        let (whole_count, whole_bytes) = self.whole_count_and_bytes;
+        if self.buffered_bytes + change_bytes > ENTRY_BYTES && whole_count > 0 {
+            let rest = self.changes.split_off(whole_count);
+            let rest_bytes = self.buffered_bytes - whole_bytes;
+            self.finish_entry(false);
             self.changes = rest;
-            self.bytes = rest_bytes;
+            self.buffered_bytes = rest_bytes;
         }
         // A revision that is too large by itself continues in another entry.
-        if self.bytes + bytes > PART_BYTES && !self.changes.is_empty() {
-            self.make(true);
+        if self.buffered_bytes + change_bytes > SPLIT_ENTRY_BYTES && !self.changes.is_empty() {
+            self.finish_entry(true);
         }
-        self.last = revision;
-        if bytes > CHANGE_BYTES_MAX {
+        self.last_revision = revision;
+        if change_bytes > CHANGE_BYTES_MAX {
             return self.add_pieces(change);
         }
-        self.bytes += bytes;
+        self.buffered_bytes += change_bytes;
         self.changes.push(change);
     }
 
     /// Encodes a change that is too large for one raft entry, and spreads the bytes over several. The store joins them again.
     fn add_pieces(&mut self, change: Change) {
-        let whole = Changes { changes: vec![change], ..Changes::default() };
-        let mut rest = Bytes::from(whole.encode_to_vec());
+        let message = Changes { changes: vec![change], ..Changes::default() };
+        let mut rest = Bytes::from(message.encode_to_vec());
         while !rest.is_empty() {
-            let piece = rest.split_to(rest.len().min(PART_BYTES));
-            self.make(true);
-            if let Some(entry) = self.ready.back_mut() {
+            let piece = rest.split_to(rest.len().min(SPLIT_ENTRY_BYTES));
+            // Add an entry without changes whose revision continues in the next one, and put the piece into it.
+            self.finish_entry(true);
+            if let Some(entry) = self.finished_entries.back_mut() {
                 entry.piece = piece;
             }
         }
     }
 
-    /// Flushes the buffered key changes into a raft entry. Call it only between two revisions.
-    pub fn end(&mut self) {
-        if !self.changes.is_empty() || self.part > 0 {
-            self.make(false);
+    /// Flushes the buffered key changes into a raft entry, which also closes a revision that is being split. Call it only between
+    /// two revisions.
+    pub fn flush(&mut self) {
+        if !self.changes.is_empty() || self.split_entries > 0 {
+            self.finish_entry(false);
         }
     }
 
     /// Moves the buffered changes into a finished raft entry. With `has_more`, their revision continues in the next entry.
-    fn make(&mut self, has_more: bool) {
+    fn finish_entry(&mut self, has_more: bool) {
         let changes = std::mem::take(&mut self.changes);
-        self.bytes = 0;
-        self.whole = (0, 0);
-        let last = changes.last().map_or(self.last, |change| Revision(change.revision));
-        let after = self.after.0;
-        let part = self.part;
+        self.buffered_bytes = 0;
+        self.whole_count_and_bytes = (0, 0);
+        let last_revision =
+            changes.last().map_or(self.last_revision, |change| Revision(change.revision));
+        let after = self.finished_revision.0;
+        let part = self.split_entries;
         let source_revision = self.source_revision.0;
         let entry =
             Changes { after, changes, source_revision, part, has_more, piece: Bytes::new() };
-        self.ready.push_back(entry);
+        self.finished_entries.push_back(entry);
         if has_more {
-            self.part += 1;
+            self.split_entries += 1;
         } else {
-            self.after = last;
-            self.part = 0;
+            self.finished_revision = last_revision;
+            self.split_entries = 0;
         }
     }
 }
 
-/// Takes the finished entries, the oldest first. More may follow after [`ChangeEntries::add`] or [`ChangeEntries::end`].
+/// Takes the finished entries, the oldest first. More may follow after [`ChangeEntries::add`] or [`ChangeEntries::flush`].
 impl Iterator for ChangeEntries {
     type Item = Changes;
 
     fn next(&mut self) -> Option<Changes> {
-        self.ready.pop_front()
+        self.finished_entries.pop_front()
     }
 }
 
-/// The steps that create or update the leases `set`, and remove those with the ids `gone`.
-pub(super) fn lease_steps(set: &[Lease], gone: &[i64]) -> impl Iterator<Item = Step> {
-    let updates =
-        set.chunks(LEASES_PER_ENTRY).map(|set| Leases { set: set.to_vec(), gone: Vec::new() });
-    let removals =
-        gone.chunks(LEASES_PER_ENTRY).map(|gone| Leases { set: Vec::new(), gone: gone.to_vec() });
+/// The steps that create or update the leases `updated`, and remove those with the ids `removed_ids`.
+pub(super) fn lease_steps(updated: &[Lease], removed_ids: &[i64]) -> impl Iterator<Item = Step> {
+    let updates = updated
+        .chunks(LEASES_PER_ENTRY)
+        .map(|updated| Leases { set: updated.to_vec(), gone: Vec::new() });
+    let removals = removed_ids
+        .chunks(LEASES_PER_ENTRY)
+        .map(|removed_ids| Leases { set: Vec::new(), gone: removed_ids.to_vec() });
     updates.chain(removals).map(Step::Leases)
 }
 
@@ -150,7 +162,7 @@ mod tests {
         for &(revision, sub, bytes) in changes {
             entries.add(change(revision, sub, bytes));
         }
-        entries.end();
+        entries.flush();
         let next = std::iter::from_fn(|| entries.next());
         next.map(|it| (it.after, it.changes.len(), it.part, it.has_more)).collect()
     }
@@ -166,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_very_large_revision_is_split() {
-        const PART: usize = PART_BYTES - 4 * CHANGE_BYTES;
+        const PART: usize = SPLIT_ENTRY_BYTES - 4 * CHANGE_OVERHEAD_BYTES;
         let cut = entries(&[(5, 0, 1), (6, 0, PART), (6, 1, PART), (6, 2, 1), (7, 0, 1)]);
         let expected = [(4, 1, 0, false), (5, 1, 0, true), (5, 2, 1, false), (6, 1, 0, false)];
         assert_eq!(cut, expected);

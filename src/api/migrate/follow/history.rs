@@ -11,57 +11,70 @@ use urd_store::mirror::{Source, Step};
 use super::{Follower, Interruption, MigratingMember, Position};
 
 impl<M: MigratingMember> Follower<M> {
-    /// Records the history of a source that is Urd: the random ids that tell its data from those of a restored or replaced
-    /// cluster. Fails if the source does not have all changes that were copied.
-    pub(super) async fn update_history(&self) -> Result<(), Interruption> {
+    /// If the source is Urd, records in the log its history (the random ids that tell its data from those of a restored or
+    /// replaced cluster), and the index of its log up to which all changes are copied. Fails if the source lacks changes that
+    /// were copied.
+    pub(super) async fn check_and_record_source_history(&self) -> Result<(), Interruption> {
         if !self.member.view().members().version().has(Feature::Histories) {
             return Ok(());
         }
-        let status = self.status().await?;
+        let status = self.source_status().await?;
         // A source that is a standby changes its history when it takes over, although its data go on.
         if status.urd_is_standby {
             return Ok(());
         }
         // An etcd reports no history.
-        let Some(found) = ClusterHistory::decode(&status.urd_history) else { return Ok(()) };
+        let Some(source_history) = ClusterHistory::decode(&status.urd_history) else {
+            return Ok(());
+        };
         let view = self.member.view();
-        let copied = Revision(view.mirror().ok_or(Interruption::Phase)?.revision);
-        let source = self.intact(Source::read(view.snapshot()))?.unwrap_or_default();
+        let copied_revision = Revision(view.mirror().ok_or(Interruption::Phase)?.revision);
+        let source_record =
+            self.fail_if_damaged(Source::read(view.snapshot()))?.unwrap_or_default();
         drop(view);
-        let recorded = source.history();
-        if let Some(recorded) = &recorded
-            && copied > Revision(1)
-            && !continues(&found, recorded, copied)
+        let recorded_history = source_record.history();
+        if let Some(recorded_history) = &recorded_history
+            && copied_revision > Revision(1)
+            && !continues(&source_history, recorded_history, copied_revision)
         {
-            let recorded = Box::new(recorded.clone());
-            return Err(Interruption::OtherHistory { found: Box::new(found), recorded, copied });
+            let recorded_history = Box::new(recorded_history.clone());
+            return Err(Interruption::OtherHistory {
+                found: Box::new(source_history),
+                recorded: recorded_history,
+                copied: copied_revision,
+            });
         }
-        let newest = Position {
-            timeline: found.timeline,
+        let source_position = Position {
+            timeline: source_history.timeline,
             index: Index(status.raft_applied_index),
             revision: Revision(status.header.unwrap_or_default().revision),
         };
-        let index = self.copied_index(newest, copied);
-        if recorded.as_ref() == Some(&found) && index <= source.index() {
+        let copied_index = self.copied_index(source_position, copied_revision);
+        if recorded_history.as_ref() == Some(&source_history)
+            && copied_index <= source_record.index()
+        {
             return Ok(());
         }
-        self.propose_all([Step::Source(Source::new(&found, index))]).await
+        self.propose_all([Step::Source(Source::new(&source_history, copied_index))]).await
     }
 
-    /// An index in the source's log up to which all changes are copied, or 0 if this call finds none. `newest` is the source's
-    /// present position. The copy of a busy source is always behind that, so an earlier position is kept in `uncopied` until the
-    /// `copied` revision reaches it.
-    fn copied_index(&self, newest: Position, copied: Revision) -> Index {
-        let earlier = self.uncopied.take().filter(|earlier| earlier.timeline == newest.timeline);
-        if newest.revision <= copied {
-            return newest.index;
+    /// An index in the source's log up to which all changes are copied, or 0 if this call finds none. `source_position` is where
+    /// the source is now. The copy of a busy source always lags that, so an earlier position is kept in `uncopied_position` until
+    /// `copied_revision` reaches it.
+    fn copied_index(&self, source_position: Position, copied_revision: Revision) -> Index {
+        let earlier = self
+            .uncopied_position
+            .take()
+            .filter(|earlier| earlier.timeline == source_position.timeline);
+        if source_position.revision <= copied_revision {
+            return source_position.index;
         }
-        let oldest = earlier.unwrap_or(newest);
-        if oldest.revision <= copied {
-            self.uncopied.set(Some(newest));
+        let oldest = earlier.unwrap_or(source_position);
+        if oldest.revision <= copied_revision {
+            self.uncopied_position.set(Some(source_position));
             return oldest.index;
         }
-        self.uncopied.set(Some(oldest));
+        self.uncopied_position.set(Some(oldest));
         Index(0)
     }
 }
@@ -75,9 +88,9 @@ fn continues(found: &ClusterHistory, recorded: &ClusterHistory, revision: Revisi
     if found.timeline == recorded.timeline {
         return true;
     }
-    let mut since =
-        found.branches.iter().skip_while(|it| it.parent != recorded.timeline).peekable();
-    since.peek().is_some() && since.all(|branch| branch.revision >= revision)
+    let mut later_branches =
+        found.branches.iter().skip_while(|branch| branch.parent != recorded.timeline).peekable();
+    later_branches.peek().is_some() && later_branches.all(|branch| branch.revision >= revision)
 }
 
 #[cfg(test)]

@@ -13,18 +13,18 @@ use urd_base::ids::LeaseId;
 use urd_base::throttle::Throttle;
 use urd_store::mirror::{Release, Step};
 
-use super::{Follower, Interruption, LOOK_INTERVAL, MigratingMember, NEWEST};
+use super::{Follower, Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST};
 use crate::migrate::watchers;
 
 /// Shortest pause between two checks whether the leases copied from etcd have expired there.
-const INTERVAL: Duration = Duration::from_millis(500);
+const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause between two checks for leases that have expired at etcd grows by one second for this many leases still to check.
-const LEASES_PER_SECOND: u32 = 10_000;
+const LEASES_PER_EXTRA_SECOND: u32 = 10_000;
 /// Remaining TTLs from etcd are capped at this time: a member of etcd that has just lost leadership reports centuries.
 const REMAINING_MAX: Duration = Duration::from_secs(60);
 const LEASES_PER_ENTRY: usize = 1024;
 /// Interval at which the leader counts the watchers that are still connected to etcd after a migration, to warn of them.
-const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+const WATCHER_COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// Shortest time between two equal warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -32,19 +32,24 @@ impl<M: MigratingMember> Follower<M> {
     /// Lets each lease that was copied from etcd expire in this cluster once it has expired at etcd. Only the leader acts.
     /// Returns when the lease expiry of this cluster no longer depends on etcd, or when the member stops.
     pub(super) async fn release_leases(&self) {
-        let is_on = || self.member.view().hold().is_some() && !self.member.is_stopping();
-        while is_on() {
+        let is_holding = || self.member.view().hold().is_some() && !self.member.is_stopping();
+        while is_holding() {
             if self.member.leads() {
-                let ended = async {
-                    while is_on() && self.member.leads() {
-                        sleep(LOOK_INTERVAL).await;
+                let hold_or_leadership_ended = async {
+                    while is_holding() && self.member.leads() {
+                        sleep(LEADER_CHECK_INTERVAL).await;
                     }
                 };
-                or(ended, or(self.release_held_leases(), self.report_watchers())).await;
+                or(
+                    hold_or_leadership_ended,
+                    or(self.release_held_leases(), self.report_watchers()),
+                )
+                .await;
+                // Only the leader reports the numbers of held leases and of etcd's watchers, so reset them.
                 self.member.record_held(0);
                 self.member.record_watchers(0);
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(LEADER_CHECK_INTERVAL).await;
         }
     }
 
@@ -52,36 +57,39 @@ impl<M: MigratingMember> Follower<M> {
     /// etcd, where its client may still renew it. Never returns.
     async fn release_held_leases(&self) {
         // For each lease, the earliest time at which it can have expired at etcd.
-        let mut expiries = BTreeMap::new();
-        let mut warnings = Throttle::new(WARNING_INTERVAL);
+        let mut earliest_expiries = BTreeMap::new();
+        let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
         loop {
-            let Ok(mut due) = self.intact(self.member.view().held_leases()) else {
-                // The member restarts for a repair.
+            let Ok(mut due_leases) = self.fail_if_damaged(self.member.view().held_leases()) else {
+                // The read has met a damaged file, and the member restarts for a repair.
                 return std::future::pending().await;
             };
-            let held = due.len();
+            let held_count = due_leases.len();
             let now = Instant::now();
-            self.member.record_held(held);
-            if held == 0 {
+            self.member.record_held(held_count);
+            if held_count == 0 {
                 // No lease waits for its expiry at etcd any more, and none will again. Idle until the caller drops this future.
                 return std::future::pending().await;
             }
-            due.retain(|id| expiries.get(id).is_none_or(|expiry| *expiry <= now));
-            for ids in due.chunks(LEASES_PER_ENTRY) {
-                let Err(reason) = self.release_expired(ids, &mut expiries).await else { continue };
+            due_leases.retain(|id| earliest_expiries.get(id).is_none_or(|expiry| *expiry <= now));
+            for ids in due_leases.chunks(LEASES_PER_ENTRY) {
+                let Err(reason) = self.release_expired(ids, &mut earliest_expiries).await else {
+                    continue;
+                };
                 self.member.record_failure(reason.to_string());
-                if warnings.admit() {
+                if warning_throttle.admit() {
                     tracing::warn!(
                         %reason,
-                        leases = held,
+                        leases = held_count,
                         "leases from etcd do not expire while etcd cannot be asked about them: if etcd is stopped for good, run \
                          `urdctl migrate release`"
                     );
                 }
                 break;
             }
-            let more = Duration::from_secs(held as u64) / LEASES_PER_SECOND;
-            sleep(INTERVAL + more).await;
+            // Poll less often if there are many leases.
+            let extra_pause = Duration::from_secs(held_count as u64) / LEASES_PER_EXTRA_SECOND;
+            sleep(EXPIRY_POLL_INTERVAL + extra_pause).await;
         }
     }
 
@@ -89,42 +97,43 @@ impl<M: MigratingMember> Follower<M> {
     async fn release_expired(
         &self,
         ids: &[LeaseId],
-        expiries: &mut BTreeMap<LeaseId, Instant>,
+        earliest_expiries: &mut BTreeMap<LeaseId, Instant>,
     ) -> Result<(), Interruption> {
         let term = self.term_of_etcd().await?;
-        let found = self.client.lease_times(ids.to_vec()).await?;
+        let lease_times = self.client.lease_times(ids.to_vec()).await?;
         let now = Instant::now();
-        let mut leases = Vec::new();
-        for (&id, times) in ids.iter().zip(found) {
+        let mut expired_ids = Vec::new();
+        for (&id, times) in ids.iter().zip(lease_times) {
             // Only a negative TTL means that the lease has expired: etcd rounds towards zero, so a live lease may report 0.
             match u64::try_from(times.ttl) {
                 Ok(seconds) => {
-                    expiries.insert(id, now + Duration::from_secs(seconds).min(REMAINING_MAX));
+                    earliest_expiries
+                        .insert(id, now + Duration::from_secs(seconds).min(REMAINING_MAX));
                 }
-                Err(_) => leases.push(id.0),
+                Err(_) => expired_ids.push(id.0),
             }
         }
         // Let no lease expire if etcd's term has changed: the TTLs may come from a former leader that has missed renewals.
-        if leases.is_empty() || self.term_of_etcd().await? != term {
+        if expired_ids.is_empty() || self.term_of_etcd().await? != term {
             return Ok(());
         }
-        self.propose_all([Step::Release(Release { leases, ends_hold: false })]).await
+        self.propose_all([Step::Release(Release { leases: expired_ids, ends_hold: false })]).await
     }
 
     /// etcd's current raft term, from the header of a linearizable read.
     async fn term_of_etcd(&self) -> Result<u64, Interruption> {
-        Ok(self.range(NEWEST).await?.header.map_or(0, |header| header.raft_term))
+        Ok(self.probe_read(NEWEST).await?.header.map_or(0, |header| header.raft_term))
     }
 
     /// After the switch to this cluster, regularly counts and warns of the watchers that are still at etcd. Never returns.
     async fn report_watchers(&self) {
-        let mut warnings = Throttle::new(WARNING_INTERVAL);
+        let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
         loop {
-            sleep(COUNT_INTERVAL).await;
+            sleep(WATCHER_COUNT_INTERVAL).await;
             let watchers: i64 =
-                watchers::count(&self.client).await.iter().map(|it| it.watchers).sum();
+                watchers::count(&self.client).await.iter().map(|endpoint| endpoint.watchers).sum();
             self.member.record_watchers(watchers);
-            if watchers > 0 && warnings.admit() {
+            if watchers > 0 && warning_throttle.admit() {
                 tracing::warn!(
                     watchers,
                     "watchers at etcd get no events since the switch: give their clients this cluster's endpoints, and stop etcd"

@@ -46,11 +46,11 @@ use super::is_empty;
 /// In a request to etcd: its newest revision.
 const NEWEST: Revision = Revision(0);
 /// Most raft proposals of a migration that may wait for their outcome at once.
-const UNDER_WAY_MAX: usize = 4;
+const PENDING_STEPS_MAX: usize = 4;
 /// How often the task that copies from etcd checks whether this member is the leader.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A migration that waits for a higher cluster version logs a warning after this many polls (30 s in all).
-const VERSION_WAITS: u32 = 300;
+const VERSION_POLLS_UNTIL_WARNING: u32 = 300;
 /// The pause before a migration retries after an error: its first length, and the limit up to which it doubles.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -132,11 +132,12 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
         member,
         client,
         directory,
-        waits: Cell::new(0),
-        fragments: Cell::new(false),
-        checked_lease: Cell::new(LeaseId(i64::MIN)),
-        uncopied: Cell::new(None),
+        version_polls: Cell::new(0),
+        wants_fragments: Cell::new(false),
+        last_checked_lease: Cell::new(LeaseId(i64::MIN)),
+        uncopied_position: Cell::new(None),
     };
+    // A killed process may have left a downloaded snapshot.
     follower.remove_leftover();
     let mut pause = PAUSE_MIN;
     let mut failures = 0_u32;
@@ -146,11 +147,11 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
             return follower.release_leases().await;
         }
         if !follower.member.leads() {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
             continue;
         }
         let begun = tokio::time::Instant::now();
-        let Err(interruption) = follower.work().await;
+        let Err(interruption) = follower.run_phase().await;
         match interruption {
             Interruption::Ended => return,
             Interruption::NotLeading | Interruption::Phase => {}
@@ -183,14 +184,14 @@ struct Follower<M> {
     client: Client,
     directory: PathBuf,
     /// Number of checks that have found the cluster version too low to begin the migration.
-    waits: Cell<u32>,
+    version_polls: Cell<u32>,
     /// Whether the next watch asks etcd to split large responses. It is toggled when a watch stays silent: etcd needs minutes to
     /// split a revision with 200,000 deletions, but cannot send more than 2 GiB unsplit.
-    fragments: Cell<bool>,
+    wants_fragments: Cell<bool>,
     /// The lease id after which the next comparison of TTLs with etcd's continues.
-    checked_lease: Cell<LeaseId>,
+    last_checked_lease: Cell<LeaseId>,
     /// A position that the source has reported, and that the copy had not reached then.
-    uncopied: Cell<Option<Position>>,
+    uncopied_position: Cell<Option<Position>>,
 }
 
 /// An entry in the log of a source that is Urd, with the revision after it.
@@ -202,36 +203,36 @@ struct Position {
 }
 
 /// Return type of the migration's loops, which never succeed: they run until an `Interruption`.
-type Endless = Result<std::convert::Infallible, Interruption>;
+type UntilInterrupted = Result<std::convert::Infallible, Interruption>;
 
 impl<M: MigratingMember> Follower<M> {
     /// Reports the damage that `read` has met, if any.
-    fn intact<T>(&self, read: Checked<T>) -> Result<T, Interruption> {
+    fn fail_if_damaged<T>(&self, read: Checked<T>) -> Result<T, Interruption> {
         read.inspect_err(|damage| self.member.report_damage(damage)).map_err(Interruption::Damaged)
     }
 
     /// Depending on the migration's phase, begins the migration, copies etcd's snapshot, or follows etcd's changes.
     /// `Interruption::Phase` is no failure: it makes the caller call again for the next phase.
-    async fn work(&self) -> Endless {
+    async fn run_phase(&self) -> UntilInterrupted {
         let view = self.member.view();
         let Some(mirror) = view.mirror() else {
             if !is_finished(&view) {
-                self.begin(&view).await?;
+                self.begin_migration(&view).await?;
             }
             return Err(Interruption::Phase);
         };
         match mirror.phase() {
             Phase::Copying => {
-                self.copy(&self.download().await?).await?;
+                self.copy_snapshot(&self.download_snapshot().await?).await?;
                 Err(Interruption::Phase)
             }
             Phase::Following | Phase::Switching => match self.copy_until_interrupted().await {
                 Err(interruption @ Interruption::Compacted) => {
                     tracing::warn!(%interruption, "copying etcd's data again from the start");
                     // Download etcd's new snapshot before clearing this cluster's data, which are the only copy if etcd fails.
-                    let download = self.download().await?;
-                    self.clear().await?;
-                    self.copy(&download).await?;
+                    let download = self.download_snapshot().await?;
+                    self.clear_copied_data().await?;
+                    self.copy_snapshot(&download).await?;
                     Err(Interruption::Phase)
                 }
                 outcome => outcome,
@@ -242,20 +243,20 @@ impl<M: MigratingMember> Follower<M> {
 
     /// Proposes the migration's first entry, which names etcd's cluster. While the cluster version is too low for that, it only
     /// pauses, and the caller tries again.
-    async fn begin(&self, view: &View) -> Result<(), Interruption> {
+    async fn begin_migration(&self, view: &View) -> Result<(), Interruption> {
         if !view.members().version().has(Feature::Migration) {
             // Wait for the cluster version to rise, which happens some seconds after all members have started.
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            let waits = self.waits.get() + 1;
-            self.waits.set(waits);
-            if waits == VERSION_WAITS {
+            tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+            let version_polls = self.version_polls.get() + 1;
+            self.version_polls.set(version_polls);
+            if version_polls == VERSION_POLLS_UNTIL_WARNING {
                 tracing::warn!(
                     "the migration cannot begin: a member of this cluster has not started yet, or has an older version"
                 );
             }
             return Ok(());
         }
-        let status = self.status().await?;
+        let status = self.source_status().await?;
         let cluster_id = status.header.map_or(0, |header| header.cluster_id);
         tracing::info!(
             cluster = format!("{cluster_id:x}"),
@@ -266,7 +267,8 @@ impl<M: MigratingMember> Follower<M> {
         self.propose_all([Step::Begin(Begin { cluster_id })]).await
     }
 
-    async fn status(&self) -> Result<pb::StatusResponse, Status> {
+    /// The `Status` response of the source etcd.
+    async fn source_status(&self) -> Result<pb::StatusResponse, Status> {
         self.client.unary(Method::Status.path(), pb::StatusRequest {}).await
     }
 
@@ -274,36 +276,37 @@ impl<M: MigratingMember> Follower<M> {
     async fn propose_all(&self, steps: impl IntoIterator<Item = Step>) -> Result<(), Interruption> {
         let mut proposals = Proposals::new(&self.member);
         proposals.add_all(steps).await?;
-        proposals.end().await
+        proposals.wait_for_all().await
     }
 }
 
 /// The migration's raft proposals that have no outcome yet, the oldest first.
 struct Proposals<'a, M> {
     member: &'a M,
-    under_way: VecDeque<oneshot::Receiver<Result<(), String>>>,
+    pending: VecDeque<oneshot::Receiver<Result<(), String>>>,
 }
 
 impl<'a, M: MigratingMember> Proposals<'a, M> {
     fn new(member: &'a M) -> Self {
-        Self { member, under_way: VecDeque::new() }
+        Self { member, pending: VecDeque::new() }
     }
 
     fn is_empty(&self) -> bool {
-        self.under_way.is_empty()
+        self.pending.is_empty()
     }
 
-    /// Proposes a step of the migration to raft. First waits until fewer than [`UNDER_WAY_MAX`] steps are pending.
+    /// Proposes a step of the migration to raft. First waits until fewer than [`PENDING_STEPS_MAX`] steps are pending.
     async fn add(&mut self, mut step: Step) -> Result<(), Interruption> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);
         }
-        // The store accepts `Copied` even if an earlier step was refused or lost: it takes the missing revisions for compacted.
+        // Propose `Copied`, the end of the snapshot, only after all earlier steps have succeeded. The store would accept it after
+        // a refused or lost step, too, and take the missing revisions for compacted.
         if matches!(step, Step::Copied(_)) {
-            self.end().await?;
+            self.wait_for_all().await?;
         }
-        while self.under_way.len() >= UNDER_WAY_MAX {
-            self.next().await?;
+        while self.pending.len() >= PENDING_STEPS_MAX {
+            self.wait_for_oldest().await?;
         }
         if let Step::Changes(request) = &mut step {
             let version = self.member.view().members().version();
@@ -315,10 +318,11 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
                 request.changes.iter_mut().for_each(Change::compress);
             }
         }
-        self.under_way.push_back(self.member.propose(step));
+        self.pending.push_back(self.member.propose(step));
         Ok(())
     }
 
+    /// Proposes the steps to raft in order. Does not wait for the outcomes of the last ones.
     async fn add_all(&mut self, steps: impl IntoIterator<Item = Step>) -> Result<(), Interruption> {
         for step in steps {
             self.add(step).await?;
@@ -327,19 +331,20 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
     }
 
     /// Waits until the migration's oldest pending proposal is applied or refused. Dropping the future does not lose the outcome.
-    async fn next(&mut self) -> Result<(), Interruption> {
-        let Some(first) = self.under_way.front_mut() else { return Ok(()) };
-        let outcome = first.await;
-        self.under_way.pop_front();
+    async fn wait_for_oldest(&mut self) -> Result<(), Interruption> {
+        let Some(oldest) = self.pending.front_mut() else { return Ok(()) };
+        let outcome = oldest.await;
+        self.pending.pop_front();
         match outcome {
             Ok(outcome) => outcome.map_err(Interruption::Refused),
             Err(_) => Err(Interruption::Refused("the member is stopping".to_owned())),
         }
     }
 
-    async fn end(&mut self) -> Result<(), Interruption> {
+    /// Waits until all pending proposals are applied. Fails at the first one that is refused.
+    async fn wait_for_all(&mut self) -> Result<(), Interruption> {
         while !self.is_empty() {
-            self.next().await?;
+            self.wait_for_oldest().await?;
         }
         Ok(())
     }

@@ -24,14 +24,14 @@ use urd_store::mirror::{Compaction, Lease, Phase, Settled, Step};
 use urd_store::{Checked, View};
 
 use super::entries::lease_steps;
-use super::{Endless, Follower, Interruption, LOOK_INTERVAL, MigratingMember};
+use super::{Follower, Interruption, LEADER_CHECK_INTERVAL, MigratingMember, UntilInterrupted};
 
 /// Shortest interval at which a migration polls the source etcd for changed compactions, leases and users.
-const INTERVAL: Duration = Duration::from_secs(1);
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between comparisons with etcd grows by a second per this many leases, since listing them loads etcd.
-const LEASES_PER_SECOND: usize = 10_000;
+const LEASES_PER_EXTRA_SECOND: usize = 10_000;
 /// The watch that copies etcd's changes counts as broken if it delivers nothing for this long while etcd has newer revisions.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const WATCH_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Size limit for downloading a second snapshot of etcd 3.4 at the end of a migration, while etcd's writes are stopped. It is the
 /// only way to find changed passwords in that version. With a larger database, passwords are not compared.
 const PASSWORDS_DB_BYTES_MAX: i64 = 64 << 20;
@@ -43,45 +43,50 @@ const TTLS_COMPARED_LAST: usize = 512;
 impl<M: MigratingMember> Follower<M> {
     /// Copies what a watch does not report: regularly compares compactions, leases and users with etcd's. The last comparison is
     /// made after etcd's writes are stopped, and proposes `Settled`, for which the switch to this cluster waits.
-    pub(super) async fn copy_rest(&self) -> Endless {
-        let mut due = Instant::now();
+    pub(super) async fn copy_compactions_leases_and_users(&self) -> UntilInterrupted {
+        let mut next_comparison = Instant::now();
         // The last copied revision, and the time of the last progress, to detect a watch that has gone silent.
-        let mut progress = (Revision(0), Instant::now());
+        let mut progress_revision_and_time = (Revision(0), Instant::now());
         // Samples of (etcd's newest revision, time). Once a sample's revision is copied, report "caught up as of" its time.
-        let mut awaited: VecDeque<(Revision, SystemTime)> = VecDeque::new();
+        let mut uncopied_samples: VecDeque<(Revision, SystemTime)> = VecDeque::new();
         loop {
-            let (phase, copied) = self.phase()?;
-            while let Some((_, time)) = awaited.pop_front_if(|(revision, _)| *revision <= copied) {
+            let (phase, copied_revision) = self.phase_while_following()?;
+            while let Some((_, time)) =
+                uncopied_samples.pop_front_if(|(revision, _)| *revision <= copied_revision)
+            {
                 self.member.record_caught_up(time);
             }
-            let switch = self.unsettled_switch();
-            let is_last = phase == Phase::Switching && switch.is_some();
-            if Instant::now() < due && !is_last {
-                sleep(LOOK_INTERVAL / 4).await;
+            let switch_attempt = self.unsettled_switch();
+            let is_last_comparison = phase == Phase::Switching && switch_attempt.is_some();
+            if Instant::now() < next_comparison && !is_last_comparison {
+                sleep(LEADER_CHECK_INTERVAL / 4).await;
                 continue;
             }
-            let asked = SystemTime::now();
+            let comparison_time = SystemTime::now();
             // Begin with a linearizable read, so that the responding member of etcd has all leases that were granted before.
-            let newest = self.newest().await?;
-            let (_, copied) = self.phase()?;
-            self.update_history().await?;
-            self.copy_compactions(copied).await?;
-            let has_all_leases = self.update_leases(is_last).await?;
-            self.update_users(is_last).await?;
-            awaited.push_back((newest, asked));
-            if copied >= newest || copied > progress.0 {
-                progress = (copied, Instant::now());
-            } else if progress.1.elapsed() > SILENCE_MAX {
+            let etcd_revision = self.source_revision().await?;
+            let (_, copied_revision) = self.phase_while_following()?;
+            self.check_and_record_source_history().await?;
+            self.copy_compactions(copied_revision).await?;
+            let are_leases_equal = self.update_leases(is_last_comparison).await?;
+            self.update_users(is_last_comparison).await?;
+            uncopied_samples.push_back((etcd_revision, comparison_time));
+            if copied_revision >= etcd_revision || copied_revision > progress_revision_and_time.0 {
+                progress_revision_and_time = (copied_revision, Instant::now());
+            } else if progress_revision_and_time.1.elapsed() > WATCH_SILENCE_MAX {
                 // Try the other setting of `fragment`: etcd is slow to split a huge revision, and sends at most 2 GiB unsplit.
-                self.fragments.set(!self.fragments.get());
+                self.wants_fragments.set(!self.wants_fragments.get());
                 return Err(Interruption::Silent);
             }
-            let leases = self.intact(ttls(&self.member.view()))?.len();
-            let more = u64::try_from(leases / LEASES_PER_SECOND).unwrap_or(u64::MAX);
-            due = Instant::now() + INTERVAL + Duration::from_secs(more);
+            // Compare less often if there are many leases, since listing them loads etcd.
+            let lease_count = self.fail_if_damaged(granted_ttls(&self.member.view()))?.len();
+            let extra_seconds =
+                u64::try_from(lease_count / LEASES_PER_EXTRA_SECOND).unwrap_or(u64::MAX);
+            next_comparison =
+                Instant::now() + COMPARISON_INTERVAL + Duration::from_secs(extra_seconds);
             // Declare the copy complete only if this whole comparison with etcd ran within one attempt to switch to this cluster.
-            let is_same = is_last && self.unsettled_switch() == switch;
-            if is_same && has_all_leases && copied >= newest {
+            let is_same_attempt = is_last_comparison && self.unsettled_switch() == switch_attempt;
+            if is_same_attempt && are_leases_equal && copied_revision >= etcd_revision {
                 self.propose_all([Step::Settled(Settled {})]).await?;
             }
         }
@@ -93,88 +98,89 @@ impl<M: MigratingMember> Follower<M> {
         view.mirror().filter(|mirror| !mirror.is_settled).map(|mirror| mirror.switches)
     }
 
-    /// Compacts this cluster at etcd's compacted revision, unless that is after `copied`, the last copied revision. etcd does not
+    /// Compacts this cluster at etcd's compacted revision, unless that is after `copied_revision`. etcd does not
     /// report the revision, but refuses to read those before it.
-    async fn copy_compactions(&self, copied: Revision) -> Result<(), Interruption> {
-        let known = self.member.view().compacted();
-        // Binary search for etcd's compacted revision: `gone` is compacted, `readable` and all later revisions are not.
-        let mut gone = known.max(Revision(1));
-        let mut readable = copied;
-        if gone >= readable || self.is_readable(gone).await? {
+    async fn copy_compactions(&self, copied_revision: Revision) -> Result<(), Interruption> {
+        let compacted_here = self.member.view().compacted();
+        // Binary search for etcd's compacted revision: `unreadable` is compacted, `readable` and all later revisions are not.
+        let mut unreadable = compacted_here.max(Revision(1));
+        let mut readable = copied_revision;
+        if unreadable >= readable || self.is_readable(unreadable).await? {
             return Ok(());
         }
         if !self.is_readable(readable).await? {
             // etcd has compacted past the last copied revision. The task that watches etcd catches up or restarts the copy.
             return Ok(());
         }
-        while gone.next() < readable {
-            let middle = Revision(gone.0 + (readable.0 - gone.0) / 2);
+        while unreadable.next() < readable {
+            let middle = Revision(unreadable.0 + (readable.0 - unreadable.0) / 2);
             match self.is_readable(middle).await? {
                 true => readable = middle,
-                false => gone = middle,
+                false => unreadable = middle,
             }
         }
         self.propose_all([Step::Compaction(Compaction { revision: readable.0 })]).await
     }
 
-    /// Compares this cluster's leases with etcd's, and copies the differences. `is_last`: etcd's writes are stopped for the
-    /// switch. False if a lease that etcd lacks is still here, since the store keeps a lease while it has keys.
-    async fn update_leases(&self, is_last: bool) -> Result<bool, Interruption> {
-        let known = self.intact(ttls(&self.member.view()))?;
-        let listed: pb::LeaseLeasesResponse =
+    /// Compares this cluster's leases with etcd's, and copies the differences. `is_last_comparison`: etcd's writes are stopped
+    /// for the switch. False if a lease that etcd lacks is still here, since the store keeps a lease while it has keys.
+    async fn update_leases(&self, is_last_comparison: bool) -> Result<bool, Interruption> {
+        let local_ttls = self.fail_if_damaged(granted_ttls(&self.member.view()))?;
+        let etcd_leases: pb::LeaseLeasesResponse =
             self.client.unary(Method::LeaseLeases.path(), pb::LeaseLeasesRequest {}).await?;
-        let listed: BTreeSet<LeaseId> =
-            listed.leases.iter().map(|lease| LeaseId(lease.id)).collect();
+        let etcd_leases: BTreeSet<LeaseId> =
+            etcd_leases.leases.iter().map(|lease| LeaseId(lease.id)).collect();
         // A lease that a copied key has created has the placeholder `LEASE_TTL_MAX` until its TTL is fetched.
-        let is_known = |id: &&LeaseId| known.get(id).is_some_and(|&ttl| ttl != LEASE_TTL_MAX);
-        let new = listed.iter().filter(|id| !is_known(id));
+        let has_real_ttl =
+            |id: &&LeaseId| local_ttls.get(id).is_some_and(|&ttl| ttl != LEASE_TTL_MAX);
+        let without_ttl = etcd_leases.iter().filter(|id| !has_real_ttl(id));
         // Ask etcd again about the leases that its list lacks: the list comes from one member, which may lag.
-        let missing = known.keys().filter(|id| !listed.contains(id));
-        let mut checked: BTreeSet<LeaseId> = new.chain(missing).copied().collect();
+        let unlisted = local_ttls.keys().filter(|id| !etcd_leases.contains(id));
+        let mut ids_to_check: BTreeSet<LeaseId> = without_ttl.chain(unlisted).copied().collect();
         // Also check some known leases: one may have been granted again with the same id and another TTL.
-        let after = (Bound::Excluded(self.checked_lease.get()), Bound::Unbounded);
-        let mut in_turn = known.range(after).map(|(&id, _)| id);
-        let compared = if is_last { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
-        checked.extend(in_turn.by_ref().take(compared));
+        let after_last_checked = (Bound::Excluded(self.last_checked_lease.get()), Bound::Unbounded);
+        let mut round_robin = local_ttls.range(after_last_checked).map(|(&id, _)| id);
+        let recheck_count = if is_last_comparison { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
+        ids_to_check.extend(round_robin.by_ref().take(recheck_count));
         // Remember the lease id at which the next poll of etcd continues to check TTLs. After the highest id, wrap around.
-        let next = in_turn.next();
-        self.checked_lease.set(LeaseId(next.map_or(i64::MIN, |next| next.0 - 1)));
-        let found = self.client.lease_times(checked.iter().copied().collect()).await?;
-        let mut set = Vec::new();
-        let mut gone = Vec::new();
-        for (id, times) in checked.into_iter().zip(found) {
+        let next_id = round_robin.next();
+        self.last_checked_lease.set(LeaseId(next_id.map_or(i64::MIN, |next_id| next_id.0 - 1)));
+        let lease_times = self.client.lease_times(ids_to_check.iter().copied().collect()).await?;
+        let mut updated = Vec::new();
+        let mut removed_ids = Vec::new();
+        for (id, times) in ids_to_check.into_iter().zip(lease_times) {
             // A lease exists at etcd if it has a granted TTL, even with no time left: with writes stopped, etcd cannot revoke it.
             match Some(times.granted_ttl).filter(|ttl| *ttl > 0) {
-                Some(ttl) if known.get(&id) != Some(&ttl) => {
-                    set.push(Lease { id: id.0, ttl, remaining: 0 });
+                Some(ttl) if local_ttls.get(&id) != Some(&ttl) => {
+                    updated.push(Lease { id: id.0, ttl, remaining: 0 });
                 }
                 Some(_) => {}
-                None if known.contains_key(&id) => gone.push(id.0),
+                None if local_ttls.contains_key(&id) => removed_ids.push(id.0),
                 None => {}
             }
         }
-        self.propose_all(lease_steps(&set, &gone)).await?;
-        let now = self.intact(ttls(&self.member.view()))?;
-        Ok(gone.iter().all(|&id| !now.contains_key(&LeaseId(id))))
+        self.propose_all(lease_steps(&updated, &removed_ids)).await?;
+        let leases_after = self.fail_if_damaged(granted_ttls(&self.member.view()))?;
+        Ok(removed_ids.iter().all(|&id| !leases_after.contains_key(&LeaseId(id))))
     }
 
     /// Copies etcd's users and roles if they have changed. That takes a snapshot, since only it has the hashes of passwords.
-    /// `is_last`: etcd's writes are stopped for the switch to this cluster.
-    async fn update_users(&self, is_last: bool) -> Result<(), Interruption> {
+    /// `is_last_comparison`: etcd's writes are stopped for the switch to this cluster.
+    async fn update_users(&self, is_last_comparison: bool) -> Result<(), Interruption> {
         let view = self.member.view();
         let request = pb::AuthStatusRequest {};
         let status: Result<pb::AuthStatusResponse, Status> =
             self.client.unary(Method::AuthStatus.path(), request).await;
         let is_equal = match status {
             Ok(status) => {
-                let own = (view.auth().is_enabled(), view.auth().revision());
-                own == (status.enabled, status.auth_revision)
+                let local_state = (view.auth().is_enabled(), view.auth().revision());
+                local_state == (status.enabled, status.auth_revision)
             }
             // etcd 3.4 has no `AuthStatus`, so a changed password does not show. The last comparison takes a snapshot in any
             // case, if the database is small.
             Err(status) if status.code() == Code::Unimplemented => {
-                !(is_last && self.can_compare_passwords(&view).await?)
-                    && self.has_users_of(&view).await?
+                !(is_last_comparison && self.can_compare_passwords(&view).await?)
+                    && self.etcd_has_same_users(&view).await?
             }
             Err(status) => return Err(status.into()),
         };
@@ -182,7 +188,7 @@ impl<M: MigratingMember> Follower<M> {
             return Ok(());
         }
         tracing::info!("users have changed at etcd: taking a snapshot for their passwords");
-        let snapshot = self.download().await?;
+        let snapshot = self.download_snapshot().await?;
         self.copy_users(&snapshot.database).await
     }
 
@@ -191,11 +197,11 @@ impl<M: MigratingMember> Follower<M> {
         if view.auth().users().next().is_none() {
             return Ok(false);
         }
-        Ok(self.status().await?.db_size <= PASSWORDS_DB_BYTES_MAX)
+        Ok(self.source_status().await?.db_size <= PASSWORDS_DB_BYTES_MAX)
     }
 
     /// Whether etcd and the view have the same users, roles and permissions.
-    async fn has_users_of(&self, view: &View) -> Result<bool, Interruption> {
+    async fn etcd_has_same_users(&self, view: &View) -> Result<bool, Interruption> {
         let auth = view.auth();
         if self.client.is_auth_enabled().await? != auth.is_enabled() {
             return Ok(false);
@@ -211,17 +217,20 @@ impl<M: MigratingMember> Follower<M> {
             let request = pb::AuthUserGetRequest { name: name.clone() };
             let user: pb::AuthUserGetResponse =
                 self.client.unary(Method::AuthUserGet.path(), request).await?;
-            if auth.user(&name).is_none_or(|own| own.roles() != user.roles) {
+            if auth.user(&name).is_none_or(|local| local.roles() != user.roles) {
                 return Ok(false);
             }
         }
         for role in roles.roles {
             let request = pb::AuthRoleGetRequest { role: role.clone() };
-            let found: pb::AuthRoleGetResponse =
+            let etcd_role: pb::AuthRoleGetResponse =
                 self.client.unary(Method::AuthRoleGet.path(), request).await?;
             // Do not compare the permissions of the role root: it has all, and etcd 3.4 lists none for it.
             let is_root = role == ROOT;
-            if auth.role(&role).is_none_or(|own| !is_root && own.permissions() != found.perm) {
+            if auth
+                .role(&role)
+                .is_none_or(|local| !is_root && local.permissions() != etcd_role.perm)
+            {
                 return Ok(false);
             }
         }
@@ -229,7 +238,8 @@ impl<M: MigratingMember> Follower<M> {
     }
 }
 
-fn ttls(view: &View) -> Checked<BTreeMap<LeaseId, i64>> {
+/// The granted TTL of each lease in `view`, in seconds.
+fn granted_ttls(view: &View) -> Checked<BTreeMap<LeaseId, i64>> {
     let mut ttls = BTreeMap::new();
     view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
         ttls.insert(id, lease.ttl);

@@ -19,83 +19,87 @@ use urd_rpc::method::Method;
 use urd_store::mirror::{Change, Changes, Phase, Step};
 
 use super::entries::ChangeEntries;
-use super::{Endless, Follower, Interruption, LOOK_INTERVAL, MigratingMember, NEWEST, Proposals};
+use super::{
+    Follower, Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST, Proposals,
+    UntilInterrupted,
+};
 
 /// The key `\0`. As both the key and the range end of a request, it selects all keys.
 const ALL_KEYS: &[u8] = &[0];
 /// Once the changes received from etcd reach this size, no further watch responses are batched with them.
-const GATHERED_BYTES: usize = 1 << 20;
+const COLLECTED_BYTES_MAX: usize = 1 << 20;
 
 impl<M: MigratingMember> Follower<M> {
     /// Keeps copying etcd's changes into this cluster. Returns only with the reason why it cannot continue.
-    pub(super) async fn copy_until_interrupted(&self) -> Endless {
-        or(self.copy_changes(), self.copy_rest()).await
+    pub(super) async fn copy_until_interrupted(&self) -> UntilInterrupted {
+        or(self.copy_changes(), self.copy_compactions_leases_and_users()).await
     }
 
     /// Watches all keys at etcd from the last copied revision on, and proposes their changes to this cluster.
-    async fn copy_changes(&self) -> Endless {
-        let last = self.phase()?.1;
-        self.update_history().await?;
+    async fn copy_changes(&self) -> UntilInterrupted {
+        let (_, copied_revision) = self.phase_while_following()?;
+        self.check_and_record_source_history().await?;
         // Check that etcd still has the last copied revision: it may have been restored from an old backup.
-        self.check_readable(last).await?;
+        self.check_readable(copied_revision).await?;
         let create = WatchCreateRequest {
             key: ALL_KEYS.into(),
             range_end: ALL_KEYS.into(),
-            start_revision: last.next().0,
-            fragment: self.fragments.get(),
+            start_revision: copied_revision.next().0,
+            fragment: self.wants_fragments.get(),
             ..WatchCreateRequest::default()
         };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // Keep `_requests` alive: etcd ends the watch when the stream of requests ends.
         let (_requests, mut responses) =
             self.client.streaming(Method::Watch.path(), request).await?;
-        let mut gathering = Gathering::new(last);
+        let mut collector = ChangeCollector::new(copied_revision);
         let mut proposals = Proposals::new(&self.member);
-        let mut look = interval(LOOK_INTERVAL);
+        let mut leader_check = interval(LEADER_CHECK_INTERVAL);
         loop {
-            let mut next: Option<Result<WatchResponse, tonic::Status>> = tokio::select! {
+            let mut next_response: Option<Result<WatchResponse, tonic::Status>> = tokio::select! {
                 biased;
-                outcome = proposals.next(), if !proposals.is_empty() => {
+                outcome = proposals.wait_for_oldest(), if !proposals.is_empty() => {
                     outcome?;
                     continue;
                 }
                 response = responses.next() => Some(response.ok_or(Interruption::Closed)?),
                 // End an idle watch, too, if this member has lost leadership or the migration has left these phases.
-                _ = look.tick() => {
-                    self.phase()?;
+                _ = leader_check.tick() => {
+                    self.phase_while_following()?;
                     continue;
                 }
             };
             // Add the responses that have arrived already, so that they share raft entries.
-            while let Some(response) = next.take() {
-                gathering.take(response?)?;
-                if gathering.bytes < GATHERED_BYTES {
-                    next = poll_once(responses.next()).await.flatten();
+            while let Some(response) = next_response.take() {
+                collector.add_response(response?)?;
+                if collector.collected_bytes < COLLECTED_BYTES_MAX {
+                    next_response = poll_once(responses.next()).await.flatten();
                 }
             }
-            if !gathering.has_whole_revisions() {
+            if !collector.has_whole_revisions() {
                 continue;
             }
             // etcd serves a lagging watch from its database, where a compaction may have removed a part of a revision.
-            if gathering.may_lack_changes {
-                self.check_readable(gathering.proposed).await?;
+            if collector.may_lack_changes {
+                self.check_readable(collector.proposed_revision).await?;
             }
             self.wait_for_users().await?;
-            proposals.add_all(gathering.entries().map(Step::Changes)).await?;
+            proposals.add_all(collector.take_entries().map(Step::Changes)).await?;
         }
     }
 
     /// Waits while authentication is enabled at etcd but not yet in this cluster, where anybody could read the copied changes.
     async fn wait_for_users(&self) -> Result<(), Interruption> {
         while !self.member.view().auth().is_enabled() && self.client.is_auth_enabled().await? {
-            self.phase()?;
-            sleep(LOOK_INTERVAL).await;
+            // Stop waiting if this member has lost leadership, or the migration has stopped following etcd.
+            self.phase_while_following()?;
+            sleep(LEADER_CHECK_INTERVAL).await;
         }
         Ok(())
     }
 
     /// The migration's phase and the last copied revision. Fails unless this member leads, and is following etcd or switching.
-    pub(super) fn phase(&self) -> Result<(Phase, Revision), Interruption> {
+    pub(super) fn phase_while_following(&self) -> Result<(Phase, Revision), Interruption> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);
         }
@@ -112,9 +116,10 @@ impl<M: MigratingMember> Follower<M> {
         match self.is_readable(revision).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(Interruption::Compacted),
+            // etcd is before a revision that was copied from it, so it has lost data.
             Err(status) if super::is_future(&status) => {
-                let found = self.newest().await?;
-                Err(Interruption::Lost { found, copied: revision })
+                let etcd_revision = self.source_revision().await?;
+                Err(Interruption::Lost { found: etcd_revision, copied: revision })
             }
             Err(status) => Err(status.into()),
         }
@@ -122,7 +127,7 @@ impl<M: MigratingMember> Follower<M> {
 
     /// Whether etcd can still read `revision`. False if etcd has compacted it.
     pub(super) async fn is_readable(&self, revision: Revision) -> Result<bool, tonic::Status> {
-        match self.range(revision).await {
+        match self.probe_read(revision).await {
             Ok(_) => Ok(true),
             Err(status) if super::is_compacted(&status) => Ok(false),
             Err(status) => Err(status),
@@ -130,13 +135,16 @@ impl<M: MigratingMember> Follower<M> {
     }
 
     /// etcd's newest revision, by a linearizable read.
-    pub(super) async fn newest(&self) -> Result<Revision, tonic::Status> {
-        let response = self.range(NEWEST).await?;
+    pub(super) async fn source_revision(&self) -> Result<Revision, tonic::Status> {
+        let response = self.probe_read(NEWEST).await?;
         Ok(Revision(response.header.map_or(0, |header| header.revision)))
     }
 
     /// A cheap linearizable read of the key `\0` at etcd, at `revision` or [`NEWEST`]. Callers use only the header or error.
-    pub(super) async fn range(&self, revision: Revision) -> Result<RangeResponse, tonic::Status> {
+    pub(super) async fn probe_read(
+        &self,
+        revision: Revision,
+    ) -> Result<RangeResponse, tonic::Status> {
         let request = RangeRequest {
             key: ALL_KEYS.into(),
             revision: revision.0,
@@ -148,42 +156,43 @@ impl<M: MigratingMember> Follower<M> {
 }
 
 /// Batches the key changes from etcd's watch responses into raft entries for this cluster.
-struct Gathering {
-    proposed: Revision,
+struct ChangeCollector {
+    /// The last revision whose changes were taken to be proposed.
+    proposed_revision: Revision,
     /// Revision and sub-revision of the last change.
-    last: (Revision, u32),
+    last_revision_and_sub: (Revision, u32),
     /// Whether etcd's last watch response was a fragment, so that the next one may continue its revision.
-    is_fragment: bool,
+    awaits_fragment: bool,
     /// etcd's newest revision, according to its last watch response.
-    source: Revision,
+    source_revision: Revision,
     /// Number of revisions in the last watch response, counted over all of its fragments.
-    revisions: usize,
+    revisions_in_response: usize,
     /// Whether the watch may have lagged, as a response with several revisions shows. etcd serves a lagging watch from its
     /// database, where a compaction may have removed changes.
     may_lack_changes: bool,
-    bytes: usize,
+    collected_bytes: usize,
     entries: ChangeEntries,
 }
 
-impl Gathering {
-    /// Begins to collect the changes of a watch that starts after revision `last`.
-    fn new(last: Revision) -> Self {
+impl ChangeCollector {
+    /// Begins to collect the changes of a watch that starts after revision `copied_revision`.
+    fn new(copied_revision: Revision) -> Self {
         Self {
-            proposed: last,
-            last: (last, 0),
-            is_fragment: false,
-            source: last,
-            revisions: 0,
+            proposed_revision: copied_revision,
+            last_revision_and_sub: (copied_revision, 0),
+            awaits_fragment: false,
+            source_revision: copied_revision,
+            revisions_in_response: 0,
             // A new watch may lag, and a compaction at etcd may remove changes before it reads them.
             may_lack_changes: true,
-            bytes: 0,
-            entries: ChangeEntries::new(last),
+            collected_bytes: 0,
+            entries: ChangeEntries::new(copied_revision),
         }
     }
 
     /// Collects the changes in one of etcd's watch responses. Fails if etcd has ended the watch, or has compacted its events.
-    fn take(&mut self, response: WatchResponse) -> Result<(), Interruption> {
-        let revision = Revision(response.header.map_or(0, |header| header.revision));
+    fn add_response(&mut self, response: WatchResponse) -> Result<(), Interruption> {
+        let source_revision = Revision(response.header.map_or(0, |header| header.revision));
         if response.compact_revision != 0 {
             return Err(Interruption::Compacted);
         }
@@ -191,37 +200,38 @@ impl Gathering {
             let reason = response.cancel_reason;
             return Err(Interruption::Refused(format!("etcd has ended the watch: {reason}")));
         }
-        if !std::mem::replace(&mut self.is_fragment, response.fragment) {
-            self.revisions = 0;
+        // Count the revisions anew, unless this response continues a fragment.
+        if !std::mem::replace(&mut self.awaits_fragment, response.fragment) {
+            self.revisions_in_response = 0;
         }
         for event in response.events {
-            self.add(event)?;
+            self.add_event(event)?;
         }
         // Several revisions in one response show a lagging watch, from which a compaction may have taken changes.
-        self.may_lack_changes |= self.revisions > 1;
-        self.entries.raise_source_revision(revision);
-        self.source = revision;
+        self.may_lack_changes |= self.revisions_in_response > 1;
+        self.entries.raise_source_revision(source_revision);
+        self.source_revision = source_revision;
         Ok(())
     }
 
     /// Collects an event as a change. Events have no sub-revision, but come in that order, so counting gives it.
-    fn add(&mut self, event: Event) -> Result<(), Interruption> {
+    fn add_event(&mut self, event: Event) -> Result<(), Interruption> {
         let is_deletion = event.r#type() == EventType::Delete;
         let Some(kv) = event.kv else { return Ok(()) };
-        let (revision, sub) = self.last;
-        self.last = match kv.mod_revision - revision.0 {
+        let (revision, sub) = self.last_revision_and_sub;
+        self.last_revision_and_sub = match kv.mod_revision - revision.0 {
             0 => (revision, sub + 1),
             1 => (revision.next(), 0),
             // Every revision has a change, so one that the watch skips was compacted.
             _ => return Err(Interruption::Compacted),
         };
-        if self.last.1 == 0 {
-            self.revisions += 1;
+        if self.last_revision_and_sub.1 == 0 {
+            self.revisions_in_response += 1;
         }
-        self.bytes += kv.key.len() + kv.value.len();
+        self.collected_bytes += kv.key.len() + kv.value.len();
         self.entries.add(Change {
             revision: kv.mod_revision,
-            sub: self.last.1,
+            sub: self.last_revision_and_sub.1,
             key: kv.key,
             value: kv.value,
             create_revision: if is_deletion { 0 } else { kv.create_revision },
@@ -235,16 +245,16 @@ impl Gathering {
 
     /// Whether changes from etcd wait to be proposed, and no fragment of their last revision is still to arrive.
     fn has_whole_revisions(&self) -> bool {
-        self.last.0 > self.proposed && !self.is_fragment
+        self.last_revision_and_sub.0 > self.proposed_revision && !self.awaits_fragment
     }
 
     /// Takes the changes that were received from etcd, divided into raft entries to propose.
-    fn entries(&mut self) -> impl Iterator<Item = Changes> {
-        self.entries.end();
-        self.proposed = self.last.0;
-        self.bytes = 0;
+    fn take_entries(&mut self) -> impl Iterator<Item = Changes> {
+        self.entries.flush();
+        self.proposed_revision = self.last_revision_and_sub.0;
+        self.collected_bytes = 0;
         // If etcd has newer revisions than the watch has delivered, a compaction there may remove changes before they are sent.
-        self.may_lack_changes = self.source > self.last.0;
+        self.may_lack_changes = self.source_revision > self.last_revision_and_sub.0;
         &mut self.entries
     }
 }
@@ -267,46 +277,49 @@ mod tests {
         WatchResponse { header, events, ..WatchResponse::default() }
     }
 
-    fn places(gathering: &mut Gathering) -> Vec<(i64, u32)> {
-        let changes = gathering.entries().flat_map(|entry| entry.changes);
+    fn places(gathering: &mut ChangeCollector) -> Vec<(i64, u32)> {
+        let changes = gathering.take_entries().flat_map(|entry| entry.changes);
         changes.map(|change| (change.revision, change.sub)).collect()
     }
 
     #[test]
     fn changes_are_counted_within_their_revision() {
-        let mut gathering = Gathering::new(Revision(4));
-        gathering.take(response(7, &[])).unwrap();
+        let mut gathering = ChangeCollector::new(Revision(4));
+        gathering.add_response(response(7, &[])).unwrap();
         assert!(!gathering.has_whole_revisions());
-        gathering.take(response(7, &[5, 5, 6])).unwrap();
+        gathering.add_response(response(7, &[5, 5, 6])).unwrap();
         assert!(gathering.has_whole_revisions() && gathering.may_lack_changes);
         assert_eq!(places(&mut gathering), [(5, 0), (5, 1), (6, 0)]);
         assert!(gathering.may_lack_changes, "revision 7 was made before it is reported");
-        gathering.take(response(7, &[7])).unwrap();
+        gathering.add_response(response(7, &[7])).unwrap();
         assert_eq!(places(&mut gathering), [(7, 0)]);
         assert!(!gathering.may_lack_changes);
-        gathering.take(response(8, &[8, 8])).unwrap();
-        gathering.take(response(9, &[9])).unwrap();
+        gathering.add_response(response(8, &[8, 8])).unwrap();
+        gathering.add_response(response(9, &[9])).unwrap();
         assert!(!gathering.may_lack_changes, "the watch keeps up");
-        gathering.take(response(11, &[10, 11])).unwrap();
+        gathering.add_response(response(11, &[10, 11])).unwrap();
         assert!(gathering.may_lack_changes, "two revisions at once come from etcd's database");
     }
 
     #[test]
     fn a_revision_in_fragments_is_proposed_as_one() {
-        let mut gathering = Gathering::new(Revision(4));
-        gathering.take(WatchResponse { fragment: true, ..response(5, &[5, 5]) }).unwrap();
+        let mut gathering = ChangeCollector::new(Revision(4));
+        gathering.add_response(WatchResponse { fragment: true, ..response(5, &[5, 5]) }).unwrap();
         assert!(!gathering.has_whole_revisions());
-        gathering.take(response(5, &[5])).unwrap();
+        gathering.add_response(response(5, &[5])).unwrap();
         assert!(gathering.has_whole_revisions());
         assert_eq!(places(&mut gathering), [(5, 0), (5, 1), (5, 2)]);
     }
 
     #[test]
     fn a_skipped_revision_was_compacted() {
-        let mut gathering = Gathering::new(Revision(4));
-        let missing = gathering.take(response(7, &[5, 7]));
+        let mut gathering = ChangeCollector::new(Revision(4));
+        let missing = gathering.add_response(response(7, &[5, 7]));
         assert!(matches!(missing, Err(Interruption::Compacted)));
         let refused = WatchResponse { compact_revision: 9, canceled: true, ..response(9, &[]) };
-        assert!(matches!(Gathering::new(Revision(4)).take(refused), Err(Interruption::Compacted)));
+        assert!(matches!(
+            ChangeCollector::new(Revision(4)).add_response(refused),
+            Err(Interruption::Compacted)
+        ));
     }
 }

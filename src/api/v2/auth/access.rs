@@ -9,27 +9,29 @@ use http::{HeaderMap, Method, Request, header};
 
 use super::model::{GUEST, ROOT, V2User};
 use super::records;
-use crate::http::user::basic;
-use crate::node::{Tasks, intact};
-use crate::password_check::verify;
+use crate::http::user::parse_basic_auth;
+use crate::node::{Tasks, fail_if_damaged};
+use crate::password_check::verify_password;
 use crate::v2::refusal::V2Refusal;
 
 /// Hashes a v2 user's password with bcrypt, on another thread. Fails if too many passwords already wait for that thread.
 pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, V2Refusal> {
-    let _place = node.state().v2_logins.passwords.enter().ok_or_else(V2Refusal::internal)?;
-    let cost = node.state().v2_logins.cost;
-    let hashed = node.compute(move || bcrypt::hash(password, cost)).await;
+    let _permit =
+        node.state().v2_logins.passwords.try_bcrypt_permit().ok_or_else(V2Refusal::internal)?;
+    let bcrypt_cost = node.state().v2_logins.bcrypt_cost;
+    let hashed = node.compute(move || bcrypt::hash(password, bcrypt_cost)).await;
     hashed.map_err(|error| {
         tracing::warn!(%error, "cannot hash a password");
         V2Refusal::internal()
     })
 }
 
-async fn is_password<N: Tasks>(node: &Rc<N>, user: &V2User, password: Vec<u8>) -> bool {
-    let known = &node.state().v2_logins.passwords;
+/// Whether `password` matches a v2 user's bcrypt hash. Compares on another thread, unless the shard has verified it lately.
+async fn password_matches<N: Tasks>(node: &Rc<N>, user: &V2User, password: Vec<u8>) -> bool {
+    let cache = &node.state().v2_logins.passwords;
     let hash = user.password.clone().into();
     // If the queue for bcrypt is full, the password counts as wrong.
-    verify(&**node, known, &user.name, &hash, &password.into()).await.unwrap_or(false)
+    verify_password(&**node, cache, &user.name, &hash, &password.into()).await.unwrap_or(false)
 }
 
 /// The user that a request names.
@@ -42,12 +44,13 @@ enum Caller {
 }
 
 /// The user and password that the `Authorization` header claims, not verified yet. A request without it is a guest's.
-fn caller(headers: &HeaderMap) -> Caller {
+fn claimed_caller(headers: &HeaderMap) -> Caller {
     let value = headers.get(header::AUTHORIZATION).map_or(&b""[..], |value| value.as_bytes());
     if value.is_empty() {
         return Caller::Guest;
     }
-    basic(value).map_or(Caller::Unknown, |(name, password)| Caller::Named(name, password))
+    parse_basic_auth(value)
+        .map_or(Caller::Unknown, |(name, password)| Caller::Named(name, password))
 }
 
 /// An HTTP request extension in which authentication stores the user's name, for the audit log.
@@ -62,18 +65,19 @@ pub(in crate::v2) fn report_user(request: &Request<Bytes>, name: &str) {
 }
 
 /// Looks up a v2 user, and verifies its password. `None` if the user is unknown or the password is wrong.
-async fn user<N: Tasks>(
+async fn authenticate<N: Tasks>(
     node: &Rc<N>,
     request: &Request<Bytes>,
     name: String,
     password: Vec<u8>,
 ) -> Result<Option<V2User>, Status> {
     let view = node.published().view.clone();
-    let found = node.aside(move || records::user(&view, &name)).await;
-    let Some((user, _)) = intact(&**node, found)? else { return Ok(None) };
-    if !is_password(node, &user, password).await {
+    let found = node.run_store_read(move || records::user(&view, &name)).await;
+    let Some((user, _)) = fail_if_damaged(&**node, found)? else { return Ok(None) };
+    if !password_matches(node, &user, password).await {
         return Ok(None);
     }
+    // The audit log records the user.
     report_user(request, &user.name);
     Ok(Some(user))
 }
@@ -86,10 +90,10 @@ pub(crate) async fn is_root<N: Tasks>(
     if !node.published().view.v2_auth_enabled() {
         return Ok(true);
     }
-    Ok(match caller(request.headers()) {
-        Caller::Named(name, password) => {
-            user(node, request, name, password).await?.is_some_and(|user| user.has_role(ROOT))
-        }
+    Ok(match claimed_caller(request.headers()) {
+        Caller::Named(name, password) => authenticate(node, request, name, password)
+            .await?
+            .is_some_and(|user| user.has_role(ROOT)),
         Caller::Guest | Caller::Unknown => false,
     })
 }
@@ -119,10 +123,10 @@ pub(in crate::v2) async fn is_permitted<N: Tasks>(
         return Ok(true);
     }
     let writes = ![Method::GET, Method::HEAD].contains(request.method());
-    let (roles, recursive) = match caller(request.headers()) {
+    let (roles, recursive) = match claimed_caller(request.headers()) {
         Caller::Guest => (vec![GUEST.to_owned()], false),
         Caller::Unknown => return Ok(false),
-        Caller::Named(name, password) => match user(node, request, name, password).await? {
+        Caller::Named(name, password) => match authenticate(node, request, name, password).await? {
             Some(user) => (user.roles.unwrap_or_default(), recursive),
             None => return Ok(false),
         },
@@ -137,7 +141,7 @@ pub(in crate::v2) async fn is_permitted<N: Tasks>(
         }
         Ok(false)
     };
-    intact(&**node, node.aside(is_permitted).await)
+    fail_if_damaged(&**node, node.run_store_read(is_permitted).await)
 }
 
 #[cfg(test)]
@@ -159,8 +163,8 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(header::AUTHORIZATION, value.parse().unwrap());
-            assert_eq!(caller(&headers), expected, "{value}");
+            assert_eq!(claimed_caller(&headers), expected, "{value}");
         }
-        assert_eq!(caller(&HeaderMap::new()), Caller::Guest);
+        assert_eq!(claimed_caller(&HeaderMap::new()), Caller::Guest);
     }
 }

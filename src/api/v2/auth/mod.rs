@@ -15,13 +15,13 @@ use urd_rpc::responses;
 use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action};
 use urd_store::{Checked, View};
 
-use super::refusal::{V2Refusal, V2Result, finish, refusal};
+use super::refusal::{V2Refusal, V2Result, into_cluster_response, refusal};
 use super::{guard, json};
 use crate::http::paths::below;
-use crate::node::{LogAccess, intact, linearizable};
+use crate::node::{LogAccess, fail_if_damaged, linearizable};
 
 /// Most attempts to update a user or a role. An attempt fails if another request has changed the same one meanwhile.
-const ATTEMPTS: usize = 16;
+const UPDATE_ATTEMPTS_MAX: usize = 16;
 
 /// Answers a request to `/v2/auth`. `rest` is the path after that prefix.
 pub(super) async fn serve<N: LogAccess>(
@@ -30,10 +30,9 @@ pub(super) async fn serve<N: LogAccess>(
     rest: &str,
 ) -> Response<Bytes> {
     let method = request.method();
-    // Whether the method is one that `/v2/auth` allows at all.
-    let is_allowed = [Method::GET, Method::PUT, Method::DELETE].contains(method);
+    let is_method_allowed = [Method::GET, Method::PUT, Method::DELETE].contains(method);
     if rest == "/enable" {
-        if !is_allowed {
+        if !is_method_allowed {
             return responses::method_not_allowed("GET,PUT,DELETE");
         }
         if *method != Method::GET
@@ -41,9 +40,12 @@ pub(super) async fn serve<N: LogAccess>(
         {
             return refusal.into_response();
         }
-        return finish(node.state().identity.cluster, enable(node, method).await);
+        return into_cluster_response(
+            node.state().identity.cluster,
+            serve_enable(node, method).await,
+        );
     }
-    let (are_users, name) = match (below(rest, records::USERS), below(rest, records::ROLES)) {
+    let (is_for_users, name) = match (below(rest, records::USERS), below(rest, records::ROLES)) {
         (Some(name), _) => (true, name),
         (_, Some(name)) => (false, name),
         (None, None) => return responses::not_found(),
@@ -56,55 +58,58 @@ pub(super) async fn serve<N: LogAccess>(
     if name.is_empty() && *method != Method::GET {
         return responses::method_not_allowed("GET");
     }
-    if !is_allowed {
+    if !is_method_allowed {
         return responses::method_not_allowed("GET,PUT,DELETE");
     }
     if let Err(refusal) = access::require_root(node, request).await {
         return refusal.into_response();
     }
-    let outcome = match (are_users, name, method) {
-        (true, "", _) => users(node).await,
-        (false, "", _) => roles(node).await,
-        (true, name, &Method::GET) => user(node, name).await,
-        (false, name, &Method::GET) => role(node, name).await,
+    let outcome = match (is_for_users, name, method) {
+        (true, "", _) => list_users(node).await,
+        (false, "", _) => list_roles(node).await,
+        (true, name, &Method::GET) => get_user(node, name).await,
+        (false, name, &Method::GET) => get_role(node, name).await,
         (true, name, &Method::PUT) => put_user(node, name, request.body()).await,
         (false, name, &Method::PUT) => put_role(node, name, request.body()).await,
         (true, name, _) => delete_user(node, name).await,
         (false, name, _) => delete_role(node, name).await,
     };
-    finish(node.state().identity.cluster, outcome)
+    into_cluster_response(node.state().identity.cluster, outcome)
 }
 
-fn done() -> V2Result {
+/// An empty response with status 200.
+fn ok_empty() -> V2Result {
     Ok(responses::json(StatusCode::OK, String::new()))
 }
 
-fn found(text: String) -> V2Result {
+/// A response with status 200 and the JSON `text`.
+fn ok_json(text: String) -> V2Result {
     Ok(responses::json(StatusCode::OK, text + "\n"))
 }
 
 /// Makes a linearizable read, and returns the resulting view of the store.
-async fn newest<N: LogAccess>(node: &Rc<N>) -> Result<View, V2Refusal> {
+async fn linearizable_view<N: LogAccess>(node: &Rc<N>) -> Result<View, V2Refusal> {
     linearizable(node).await.map_err(|_| V2Refusal::internal())?;
     Ok(node.published().view.clone())
 }
 
 /// Runs `work` on the store after a linearizable read: on another thread, if it may wait for the disk.
-async fn read<N: LogAccess, T: Send + 'static>(
+async fn read_linearizably<N: LogAccess, T: Send + 'static>(
     node: &Rc<N>,
     work: impl FnOnce(&View) -> Checked<T> + Send + 'static,
 ) -> Result<T, V2Refusal> {
-    let view = newest(node).await?;
-    intact(&**node, node.aside(move || work(&view)).await).map_err(|_| V2Refusal::internal())
+    let view = linearizable_view(node).await?;
+    fail_if_damaged(&**node, node.run_store_read(move || work(&view)).await)
+        .map_err(|_| V2Refusal::internal())
 }
 
 /// Answers `/v2/auth/enable`: GET reports whether v2's authentication is enabled, PUT enables it, and DELETE disables it.
 /// Enabling needs the user `root`, and creates the role `guest`, which applies to requests without credentials.
-async fn enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
-    let view = newest(node).await?;
+async fn serve_enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
+    let view = linearizable_view(node).await?;
     let is_enabled = view.v2_auth_enabled();
-    let text = match *method {
-        Method::GET => return found(format!("{{\"enabled\":{is_enabled}}}")),
+    let enabled_value = match *method {
+        Method::GET => return ok_json(format!("{{\"enabled\":{is_enabled}}}")),
         Method::PUT if is_enabled => return Err(conflict("already enabled")),
         Method::DELETE if !is_enabled => return Err(conflict("already disabled")),
         Method::PUT => {
@@ -119,33 +124,35 @@ async fn enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
                     false => V2Role::guest(),
                 };
                 // Another request may have created the guest role meanwhile, which is no error.
-                records::create(node, records::ROLES, GUEST, &guest.write()).await?;
+                records::create(node, records::ROLES, GUEST, &guest.to_json()).await?;
             }
             AUTH_IS_ENABLED
         }
         _ => "false",
     };
-    records::change(node, Action::Set, AUTH_ENABLED, text, 0).await?;
-    done()
+    records::propose_write(node, Action::Set, AUTH_ENABLED, enabled_value, 0).await?;
+    ok_empty()
 }
 
+/// Reads a v2 user linearizably, with the modified index of its record. `None` if it does not exist.
 async fn find_user<N: LogAccess>(
     node: &Rc<N>,
     name: &str,
 ) -> Result<Option<(V2User, u64)>, V2Refusal> {
     let name = name.to_owned();
-    read(node, move |view| records::user(view, &name)).await
+    read_linearizably(node, move |view| records::user(view, &name)).await
 }
 
+/// Reads a v2 role linearizably, with the modified index of its record. `None` if it does not exist.
 async fn find_role<N: LogAccess>(
     node: &Rc<N>,
     name: &str,
 ) -> Result<Option<(V2Role, u64)>, V2Refusal> {
     let name = name.to_owned();
-    read(node, move |view| records::role(view, &name)).await
+    read_linearizably(node, move |view| records::role(view, &name)).await
 }
 
-fn unknown(kind: &str, name: &str) -> V2Refusal {
+fn not_found_error(kind: &str, name: &str) -> V2Refusal {
     refusal(StatusCode::NOT_FOUND, format!("auth: {kind} {name} does not exist."))
 }
 
@@ -153,51 +160,53 @@ fn malformed(_: MalformedAuthJson) -> V2Refusal {
     refusal(StatusCode::BAD_REQUEST, "Invalid JSON in request body.")
 }
 
-fn wrong_name(kind: &str) -> V2Refusal {
+fn name_mismatch_error(kind: &str) -> V2Refusal {
     let text = format!("{kind} JSON name does not match the name in the URL");
     refusal(StatusCode::BAD_REQUEST, text)
 }
 
 /// Answers `GET /v2/auth/users`: all users, each with its roles and their permissions.
-async fn users<N: LogAccess>(node: &Rc<N>) -> V2Result {
+async fn list_users<N: LogAccess>(node: &Rc<N>) -> V2Result {
     let list = |view: &View| {
         let mut users = Vec::new();
         for name in records::names(view, records::USERS)? {
             if let Some((user, _)) = records::user(view, &name)? {
                 // A user's roles that do not exist are left out.
-                users.push(with_roles(view, &user)?.0);
+                users.push(user_json_with_roles(view, &user).map(|(json, _missing_role)| json)?);
             }
         }
         Ok(users)
     };
-    let users = read(node, list).await?;
-    found(match users.as_slice() {
+    let users = read_linearizably(node, list).await?;
+    ok_json(match users.as_slice() {
         [] => r#"{"users":null}"#.to_owned(),
         users => format!("{{\"users\":[{}]}}", users.join(",")),
     })
 }
 
 /// Answers `GET /v2/auth/users/NAME`. The status is 404 if the user or one of its roles does not exist.
-async fn user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
-    let asked = name.to_owned();
-    let read = read(node, move |view| {
-        records::user(view, &asked)?.map(|(user, _)| with_roles(view, &user)).transpose()
+async fn get_user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
+    let user_name = name.to_owned();
+    let reading = read_linearizably(node, move |view| {
+        records::user(view, &user_name)?
+            .map(|(user, _)| user_json_with_roles(view, &user))
+            .transpose()
     });
-    match read.await? {
-        None => Err(unknown("User", name)),
-        Some((_, Some(missing))) => Err(unknown("Role", &missing)),
-        Some((text, None)) => found(text),
+    match reading.await? {
+        None => Err(not_found_error("User", name)),
+        Some((_, Some(missing_role))) => Err(not_found_error("Role", &missing_role)),
+        Some((text, None)) => ok_json(text),
     }
 }
 
 /// The JSON of a user with its existing roles, and the name of its first role that does not exist, if there is one.
-fn with_roles(view: &View, user: &V2User) -> Checked<(String, Option<String>)> {
+fn user_json_with_roles(view: &View, user: &V2User) -> Checked<(String, Option<String>)> {
     let mut roles = Vec::new();
-    let mut missing = None;
+    let mut missing_role = None;
     for name in user.roles.iter().flatten() {
         match records::role(view, name)? {
-            Some((role, _)) => roles.push(role.write()),
-            None => missing = missing.or_else(|| Some(name.clone())),
+            Some((role, _)) => roles.push(role.to_json()),
+            None => missing_role = missing_role.or_else(|| Some(name.clone())),
         }
     }
     let name = json::quoted(&user.name);
@@ -205,49 +214,50 @@ fn with_roles(view: &View, user: &V2User) -> Checked<(String, Option<String>)> {
         true => format!(r#"{{"user":{name}}}"#),
         false => format!(r#"{{"user":{name},"roles":[{}]}}"#, roles.join(",")),
     };
-    Ok((text, missing))
+    Ok((text, missing_role))
 }
 
 /// Answers `GET /v2/auth/roles`: all roles with their permissions, including `root`, which has no stored record.
-async fn roles<N: LogAccess>(node: &Rc<N>) -> V2Result {
+async fn list_roles<N: LogAccess>(node: &Rc<N>) -> V2Result {
     let list = |view: &View| {
         let mut names = records::names(view, records::ROLES)?;
         names.push(ROOT.to_owned());
         names.sort_unstable();
         let mut roles = Vec::new();
         for name in &names {
-            roles.extend(records::role(view, name)?.map(|(role, _)| role.write()));
+            roles.extend(records::role(view, name)?.map(|(role, _)| role.to_json()));
         }
         Ok(roles)
     };
-    let roles = read(node, list).await?;
-    found(format!("{{\"roles\":[{}]}}", roles.join(",")))
+    let roles = read_linearizably(node, list).await?;
+    ok_json(format!("{{\"roles\":[{}]}}", roles.join(",")))
 }
 
-async fn role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
-    let (role, _) = find_role(node, name).await?.ok_or_else(|| unknown("Role", name))?;
-    found(role.write())
+/// Answers `GET /v2/auth/roles/NAME`.
+async fn get_role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
+    let (role, _) = find_role(node, name).await?.ok_or_else(|| not_found_error("Role", name))?;
+    ok_json(role.to_json())
 }
 
 /// Answers `PUT /v2/auth/users/NAME`. A body with `grant` or `revoke` updates the user, and one with `roles` creates it. A body
 /// with neither changes the password, or creates the user if it does not exist.
 async fn put_user<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Result {
-    let asked = V2User::parse(body).map_err(malformed)?;
-    if asked.name != name {
-        return Err(wrong_name("User"));
+    let request = V2User::parse(body).map_err(malformed)?;
+    if request.name != name {
+        return Err(name_mismatch_error("User"));
     }
-    let is_change = !asked.grant.is_empty() || !asked.revoke.is_empty();
-    let has_roles = asked.roles.iter().flatten().next().is_some();
-    match (is_change, has_roles) {
+    let grants_or_revokes = !request.grant.is_empty() || !request.revoke.is_empty();
+    let has_roles = request.roles.iter().flatten().next().is_some();
+    match (grants_or_revokes, has_roles) {
         (true, true) => {
             let text = "User JSON contains both roles and grant/revoke";
             Err(refusal(StatusCode::BAD_REQUEST, text))
         }
-        (true, false) => update_user(node, asked).await,
-        (false, true) => create_user(node, asked, StatusCode::OK).await,
+        (true, false) => update_user(node, request).await,
+        (false, true) => create_user(node, request, StatusCode::OK).await,
         (false, false) => match find_user(node, name).await? {
-            Some(_) => update_user(node, asked).await,
-            None => create_user(node, asked, StatusCode::CREATED).await,
+            Some(_) => update_user(node, request).await,
+            None => create_user(node, request, StatusCode::CREATED).await,
         },
     }
 }
@@ -258,41 +268,53 @@ async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCod
         let text = format!("auth: Cannot create user {} with an empty password", user.name);
         return Err(refusal(StatusCode::BAD_REQUEST, text));
     }
-    let mut user = user.with_own_role();
+    let mut user = user.with_root_role_if_root();
     user.password = access::hash(node, user.password).await?;
-    if !records::create(node, records::USERS, &user.name, &user.write(true)).await? {
+    if !records::create(node, records::USERS, &user.name, &user.to_json(/* with_password */ true))
+        .await?
+    {
         return Err(conflict(format!("User {} already exists.", user.name)));
     }
-    Ok(responses::json(status, user.write(false) + "\n"))
+    Ok(responses::json(status, user.to_json(/* with_password */ false) + "\n"))
 }
 
-/// Applies the grants, revocations and new password of the request `asked` to a stored user. Starts over if another request
+/// Applies the grants, revocations and new password of `request` to a stored user. Starts over if another request
 /// changes that user between the read and the write. The password is hashed only once, since bcrypt is slow.
-async fn update_user<N: LogAccess>(node: &Rc<N>, asked: V2User) -> V2Result {
-    let mut hash = None;
-    for _ in 0..ATTEMPTS {
-        let known = find_user(node, &asked.name).await?;
-        let (known, index) = known.ok_or_else(|| unknown("User", &asked.name))?;
-        let mut changed = known.changed(&asked)?;
-        if hash.is_none() && !asked.password.is_empty() {
-            hash = Some(access::hash(node, asked.password.clone()).await?);
+async fn update_user<N: LogAccess>(node: &Rc<N>, request: V2User) -> V2Result {
+    let mut password_hash = None;
+    for _ in 0..UPDATE_ATTEMPTS_MAX {
+        let stored = find_user(node, &request.name).await?;
+        let (stored, modified_index) =
+            stored.ok_or_else(|| not_found_error("User", &request.name))?;
+        let mut changed = stored.with_changes(&request)?;
+        if password_hash.is_none() && !request.password.is_empty() {
+            password_hash = Some(access::hash(node, request.password.clone()).await?);
         }
-        if let Some(hash) = &hash {
-            changed.password.clone_from(hash);
+        if let Some(password_hash) = &password_hash {
+            changed.password.clone_from(password_hash);
         }
-        if changed == known {
+        if changed == stored {
             let text = "auth: User not updated. Use grant/revoke/password to update the user.";
             return Err(refusal(StatusCode::BAD_REQUEST, text));
         }
-        if records::replace(node, records::USERS, &asked.name, &changed.write(true), index).await? {
-            return found(changed.write(false));
+        if records::replace(
+            node,
+            records::USERS,
+            &request.name,
+            &changed.to_json(/* with_password */ true),
+            modified_index,
+        )
+        .await?
+        {
+            return ok_json(changed.to_json(/* with_password */ false));
         }
     }
     Err(V2Refusal::internal())
 }
 
+/// Answers `DELETE /v2/auth/users/NAME`. The user `root` cannot be deleted while v2's authentication is enabled.
 async fn delete_user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
-    if name == ROOT && newest(node).await?.v2_auth_enabled() {
+    if name == ROOT && linearizable_view(node).await?.v2_auth_enabled() {
         let text = "auth: Cannot delete root user while auth is enabled.";
         return Err(refusal(StatusCode::FORBIDDEN, text));
     }
@@ -300,9 +322,10 @@ async fn delete_user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
         let text = format!("auth: User {name} does not exist");
         return Err(refusal(StatusCode::NOT_FOUND, text));
     }
-    done()
+    ok_empty()
 }
 
+/// Fails with 403 if `name` is the role `root`, which cannot be changed or deleted.
 fn check_not_root(name: &str) -> Result<(), V2Refusal> {
     if name == ROOT {
         let text = format!("auth: Cannot modify role {name}: is root role.");
@@ -313,47 +336,51 @@ fn check_not_root(name: &str) -> Result<(), V2Refusal> {
 
 /// Answers `PUT /v2/auth/roles/NAME`. A body with `grant` or `revoke` updates the role, and any other body creates it.
 async fn put_role<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Result {
-    let asked = V2Role::parse(body).map_err(malformed)?;
-    if asked.name != name {
-        return Err(wrong_name("Role"));
+    let request = V2Role::parse(body).map_err(malformed)?;
+    if request.name != name {
+        return Err(name_mismatch_error("Role"));
     }
-    if asked.is_change() && !asked.access.is_empty() {
+    if request.grants_or_revokes() && !request.permissions.is_empty() {
         let text = "Role JSON contains both permissions and grant/revoke";
         return Err(refusal(StatusCode::BAD_REQUEST, text));
     }
     check_not_root(name)?;
-    if asked.is_change() {
-        return update_role(node, asked).await;
+    if request.grants_or_revokes() {
+        return update_role(node, request).await;
     }
-    if !records::create(node, records::ROLES, name, &asked.write()).await? {
+    if !records::create(node, records::ROLES, name, &request.to_json()).await? {
         return Err(conflict(format!("Role {name} already exists.")));
     }
-    Ok(responses::json(StatusCode::CREATED, asked.write() + "\n"))
+    Ok(responses::json(StatusCode::CREATED, request.to_json() + "\n"))
 }
 
-/// Applies the grants and revocations of the request `asked` to a stored role. Starts over if another request changes that role
+/// Applies the grants and revocations of `request` to a stored role. Starts over if another request changes that role
 /// between the read and the write.
-async fn update_role<N: LogAccess>(node: &Rc<N>, asked: V2Role) -> V2Result {
-    for _ in 0..ATTEMPTS {
-        let known = find_role(node, &asked.name).await?;
-        let (known, index) = known.ok_or_else(|| unknown("Role", &asked.name))?;
-        let changed = known.changed(&asked)?;
-        if changed == known {
+async fn update_role<N: LogAccess>(node: &Rc<N>, request: V2Role) -> V2Result {
+    for _ in 0..UPDATE_ATTEMPTS_MAX {
+        let stored = find_role(node, &request.name).await?;
+        let (stored, modified_index) =
+            stored.ok_or_else(|| not_found_error("Role", &request.name))?;
+        let changed = stored.with_changes(&request)?;
+        if changed == stored {
             let text = "auth: Role not updated. Use grant/revoke to update the role.";
             return Err(refusal(StatusCode::BAD_REQUEST, text));
         }
-        if records::replace(node, records::ROLES, &asked.name, &changed.write(), index).await? {
-            return found(changed.write());
+        if records::replace(node, records::ROLES, &request.name, &changed.to_json(), modified_index)
+            .await?
+        {
+            return ok_json(changed.to_json());
         }
     }
     Err(V2Refusal::internal())
 }
 
+/// Answers `DELETE /v2/auth/roles/NAME`. The role `root` cannot be deleted.
 async fn delete_role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     check_not_root(name)?;
     if !records::remove(node, records::ROLES, name).await? {
         let text = format!("auth: Role {name} doesn't exist.");
         return Err(refusal(StatusCode::NOT_FOUND, text));
     }
-    done()
+    ok_empty()
 }

@@ -38,7 +38,7 @@ pub(super) struct KeyPatterns {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct V2Role {
     pub name: String,
-    pub access: KeyPatterns,
+    pub permissions: KeyPatterns,
     pub grant: Option<KeyPatterns>,
     pub revoke: Option<KeyPatterns>,
 }
@@ -48,21 +48,22 @@ pub(super) struct V2Role {
 pub(super) struct MalformedAuthJson;
 
 impl V2User {
+    /// Parses the JSON of a v2 user: a stored record, or the body of a request. Missing fields are empty.
     pub(super) fn parse(body: &[u8]) -> Result<Self, MalformedAuthJson> {
         let object = first_value(body)?;
         Ok(Self {
-            name: text(field(&object, "user")?)?,
-            password: text(field(&object, "password")?)?,
-            roles: names(&object, "roles")?,
-            grant: names(&object, "grant")?.unwrap_or_default(),
-            revoke: names(&object, "revoke")?.unwrap_or_default(),
+            name: parse_string(field(&object, "user")?)?,
+            password: parse_string(field(&object, "password")?)?,
+            roles: parse_names(&object, "roles")?,
+            grant: parse_names(&object, "grant")?.unwrap_or_default(),
+            revoke: parse_names(&object, "revoke")?.unwrap_or_default(),
         })
     }
 
     /// The user as JSON. `with_password` is set for the stored record, and not for responses to clients.
-    pub(super) fn write(&self, with_password: bool) -> String {
+    pub(super) fn to_json(&self, with_password: bool) -> String {
         let name = json::quoted(&self.name);
-        let roles = list(&self.roles);
+        let roles = names_json(&self.roles);
         match with_password {
             true => format!(
                 r#"{{"user":{name},"password":{},"roles":{roles}}}"#,
@@ -73,7 +74,7 @@ impl V2User {
     }
 
     /// Adds the role `root` to the user `root`, which always has it.
-    pub(super) fn with_own_role(mut self) -> Self {
+    pub(super) fn with_root_role_if_root(mut self) -> Self {
         if self.name == ROOT && !self.has_role(ROOT) {
             self.roles.get_or_insert_default().push(ROOT.to_owned());
         }
@@ -84,16 +85,16 @@ impl V2User {
         self.roles.iter().flatten().any(|name| name == role)
     }
 
-    /// A copy of this user with the roles granted and revoked that the request `asked` lists. The password stays the same.
-    pub(super) fn changed(&self, asked: &Self) -> Result<Self, V2Refusal> {
+    /// A copy of this user with the roles granted and revoked that `request` lists. The password stays the same.
+    pub(super) fn with_changes(&self, request: &Self) -> Result<Self, V2Refusal> {
         let name = &self.name;
-        let mut roles = set(&self.roles);
-        for role in &asked.grant {
+        let mut roles = name_set(&self.roles);
+        for role in &request.grant {
             if !roles.insert(role.clone()) {
                 return Err(conflict(format!("Granting duplicate role {role} for user {name}")));
             }
         }
-        for role in &asked.revoke {
+        for role in &request.revoke {
             if !roles.remove(role) {
                 return Err(conflict(format!("Revoking ungranted role {role} for user {name}")));
             }
@@ -104,65 +105,67 @@ impl V2User {
 
 impl V2Role {
     pub(super) fn root() -> Self {
-        Self { name: ROOT.to_owned(), access: KeyPatterns::everything(), ..Self::default() }
+        Self { name: ROOT.to_owned(), permissions: KeyPatterns::everything(), ..Self::default() }
     }
 
     /// The default role of requests without credentials, which may read and write all keys.
     pub(super) fn guest() -> Self {
-        Self { name: GUEST.to_owned(), access: KeyPatterns::everything(), ..Self::default() }
+        Self { name: GUEST.to_owned(), permissions: KeyPatterns::everything(), ..Self::default() }
     }
 
     pub(super) fn guest_without_permissions() -> Self {
         let access = KeyPatterns { read: Some(Vec::new()), write: Some(Vec::new()) };
-        Self { access, ..Self::guest() }
+        Self { permissions: access, ..Self::guest() }
     }
 
+    /// Parses the JSON of a v2 role: a stored record, or the body of a request. Missing fields are empty.
     pub(super) fn parse(body: &[u8]) -> Result<Self, MalformedAuthJson> {
         let object = first_value(body)?;
         Ok(Self {
-            name: text(field(&object, "role")?)?,
-            access: access(&object, "permissions")?.unwrap_or_default(),
-            grant: access(&object, "grant")?,
-            revoke: access(&object, "revoke")?,
+            name: parse_string(field(&object, "role")?)?,
+            permissions: parse_permissions(&object, "permissions")?.unwrap_or_default(),
+            grant: parse_permissions(&object, "grant")?,
+            revoke: parse_permissions(&object, "revoke")?,
         })
     }
 
-    pub(super) fn write(&self) -> String {
+    /// The role as JSON, for its stored record and for responses.
+    pub(super) fn to_json(&self) -> String {
         let name = json::quoted(&self.name);
-        let read = list(&self.access.read);
-        let write = list(&self.access.write);
+        let read = names_json(&self.permissions.read);
+        let write = names_json(&self.permissions.write);
         format!(r#"{{"role":{name},"permissions":{{"kv":{{"read":{read},"write":{write}}}}}}}"#)
     }
 
     /// Whether this role, as the body of a request, grants or revokes anything.
-    pub(super) fn is_change(&self) -> bool {
+    pub(super) fn grants_or_revokes(&self) -> bool {
         [&self.grant, &self.revoke].into_iter().flatten().any(|access| !access.is_empty())
     }
 
-    /// The role after the grants and revocations of `asked`. As in etcd, revoking a permission that the role lacks is no error.
-    pub(super) fn changed(&self, asked: &Self) -> Result<Self, V2Refusal> {
-        let mut access = self.access.clone();
-        if let Some(grant) = &asked.grant {
-            access.read = Some(granted(&access.read, &grant.read, "read")?);
-            access.write = Some(granted(&access.write, &grant.write, "write")?);
+    /// The role after the grants and revocations of `request`. As in etcd, revoking a permission that the role lacks is no error.
+    pub(super) fn with_changes(&self, request: &Self) -> Result<Self, V2Refusal> {
+        let mut access = self.permissions.clone();
+        if let Some(grant) = &request.grant {
+            access.read = Some(with_granted(&access.read, &grant.read, "read")?);
+            access.write = Some(with_granted(&access.write, &grant.write, "write")?);
         }
-        if let Some(revoke) = &asked.revoke {
-            access.read = Some(without(&access.read, &revoke.read));
-            access.write = Some(without(&access.write, &revoke.write));
+        if let Some(revoke) = &request.revoke {
+            access.read = Some(without_revoked(&access.read, &revoke.read));
+            access.write = Some(without_revoked(&access.write, &revoke.write));
         }
-        Ok(Self { name: self.name.clone(), access, ..Self::default() })
+        Ok(Self { name: self.name.clone(), permissions: access, ..Self::default() })
     }
 
     /// Whether the role permits reading or writing a key, and with `recursive` all keys below it.
     pub(super) fn permits(&self, key: &str, writes: bool, recursive: bool) -> bool {
-        let patterns = if writes { &self.access.write } else { &self.access.read };
+        let patterns = if writes { &self.permissions.write } else { &self.permissions.read };
         let is_root = self.name == ROOT;
-        is_root || patterns.iter().flatten().any(|pattern| matches(pattern, key, recursive))
+        is_root || patterns.iter().flatten().any(|pattern| pattern_covers(pattern, key, recursive))
     }
 }
 
 /// Whether a permission's pattern covers `key`. A final `*` matches any rest, and only such a pattern allows `recursive`.
-fn matches(pattern: &str, key: &str, recursive: bool) -> bool {
+fn pattern_covers(pattern: &str, key: &str, recursive: bool) -> bool {
     match pattern.strip_suffix('*') {
         Some(beginning) => key.starts_with(beginning),
         None => !recursive && !pattern.is_empty() && key == pattern,
@@ -180,23 +183,28 @@ impl KeyPatterns {
     }
 }
 
-fn set(names: &Names) -> BTreeSet<String> {
+fn name_set(names: &Names) -> BTreeSet<String> {
     names.iter().flatten().cloned().collect()
 }
 
-/// The patterns of `has` and `grant`, sorted. Granting a pattern twice is a conflict; `what` ("read" or "write") is for its text.
-fn granted(has: &Names, grant: &Names, what: &str) -> Result<Vec<String>, V2Refusal> {
-    let mut has = set(has);
+/// The key patterns of `current` and `grant`, sorted. Granting a pattern twice is a conflict; `access_kind` ("read" or "write")
+/// is for its text.
+fn with_granted(
+    current: &Names,
+    grant: &Names,
+    access_kind: &str,
+) -> Result<Vec<String>, V2Refusal> {
+    let mut current = name_set(current);
     for pattern in grant.iter().flatten() {
-        if !has.insert(pattern.clone()) {
-            return Err(conflict(format!("Granting duplicate {what} permission {pattern}")));
+        if !current.insert(pattern.clone()) {
+            return Err(conflict(format!("Granting duplicate {access_kind} permission {pattern}")));
         }
     }
-    Ok(has.into_iter().collect())
+    Ok(current.into_iter().collect())
 }
 
-fn without(has: &Names, revoke: &Names) -> Vec<String> {
-    set(has).difference(&set(revoke)).cloned().collect()
+fn without_revoked(current: &Names, revoke: &Names) -> Vec<String> {
+    name_set(current).difference(&name_set(revoke)).cloned().collect()
 }
 
 pub(super) fn conflict(text: impl std::fmt::Display) -> V2Refusal {
@@ -204,7 +212,7 @@ pub(super) fn conflict(text: impl std::fmt::Display) -> V2Refusal {
 }
 
 /// Names as a JSON list, or `null`.
-fn list(names: &Names) -> String {
+fn names_json(names: &Names) -> String {
     names.as_deref().map_or_else(|| "null".to_owned(), json::strings)
 }
 
@@ -225,7 +233,8 @@ fn field<'a>(object: &'a Value, name: &str) -> Result<&'a Value, MalformedAuthJs
     Ok(found.map_or(&Value::Null, |(_, value)| value))
 }
 
-fn text(value: &Value) -> Result<String, MalformedAuthJson> {
+/// Parses a JSON string. `null` counts as the empty string.
+fn parse_string(value: &Value) -> Result<String, MalformedAuthJson> {
     match value {
         Value::Null => Ok(String::new()),
         Value::String(text) => Ok(text.clone()),
@@ -234,21 +243,21 @@ fn text(value: &Value) -> Result<String, MalformedAuthJson> {
 }
 
 /// Parses the field `name` as a list of strings. `None` if it is missing or `null`.
-fn names(object: &Value, name: &str) -> Result<Names, MalformedAuthJson> {
+fn parse_names(object: &Value, name: &str) -> Result<Names, MalformedAuthJson> {
     match field(object, name)? {
         Value::Null => Ok(None),
-        Value::Array(names) => names.iter().map(text).collect::<Result<_, _>>().map(Some),
+        Value::Array(names) => names.iter().map(parse_string).collect::<Result<_, _>>().map(Some),
         _ => Err(MalformedAuthJson),
     }
 }
 
 /// Parses a role's field `name`, which has the form `{"kv":{"read":[...],"write":[...]}}`. `None` if it is missing or `null`.
-fn access(object: &Value, name: &str) -> Result<Option<KeyPatterns>, MalformedAuthJson> {
+fn parse_permissions(object: &Value, name: &str) -> Result<Option<KeyPatterns>, MalformedAuthJson> {
     let kv = match field(object, name)? {
         Value::Null => return Ok(None),
         value => field(value, "kv")?,
     };
-    Ok(Some(KeyPatterns { read: names(kv, "read")?, write: names(kv, "write")? }))
+    Ok(Some(KeyPatterns { read: parse_names(kv, "read")?, write: parse_names(kv, "write")? }))
 }
 
 #[cfg(test)]
@@ -271,8 +280,8 @@ mod tests {
             ("*", "", true, true),
             ("", "", false, false),
         ] {
-            assert_eq!(matches(pattern, key, false), is_permitted, "{pattern} {key}");
-            assert_eq!(matches(pattern, key, true), is_permitted_below, "{pattern} {key}");
+            assert_eq!(pattern_covers(pattern, key, false), is_permitted, "{pattern} {key}");
+            assert_eq!(pattern_covers(pattern, key, true), is_permitted_below, "{pattern} {key}");
         }
     }
 
@@ -298,7 +307,7 @@ mod tests {
             assert_eq!(V2User::parse(body.as_bytes()), Err(MalformedAuthJson), "{body}");
         }
         let user = V2User { name: "a".to_owned(), password: "h".to_owned(), ..V2User::default() };
-        assert_eq!(V2User::parse(user.write(true).as_bytes()), Ok(user.clone()));
-        assert_eq!(user.write(false), r#"{"user":"a","roles":null}"#);
+        assert_eq!(V2User::parse(user.to_json(true).as_bytes()), Ok(user.clone()));
+        assert_eq!(user.to_json(false), r#"{"user":"a","roles":null}"#);
     }
 }

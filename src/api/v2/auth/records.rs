@@ -16,22 +16,24 @@ pub(super) const USERS: &str = "/users";
 pub(super) const ROLES: &str = "/roles";
 
 /// The v2 path at which a user or role is stored. `None` if the name is invalid.
-fn path(directory: &str, name: &str) -> Option<String> {
+fn record_path(directory: &str, name: &str) -> Option<String> {
     let is_name = !["", ".", ".."].contains(&name) && !name.contains('/');
     if is_name { Some(format!("{directory}/{name}")) } else { None }
 }
 
 /// The JSON of a stored user or role, and its modified index. `None` if it does not exist.
-fn find(view: &View, directory: &str, name: &str) -> Checked<Option<(bytes::Bytes, u64)>> {
-    let Some(path) = path(directory, name) else { return Ok(None) };
+fn find_record(view: &View, directory: &str, name: &str) -> Checked<Option<(bytes::Bytes, u64)>> {
+    let Some(path) = record_path(directory, name) else { return Ok(None) };
     let found = view.v2_get(&V2Path::auth(&path), false, 0)?.ok();
     Ok(found.and_then(|event| Some((event.node.value?, event.node.modified_index))))
 }
 
 /// Reads a stored user, with the modified index of its v2 node. `None` if the record is missing or malformed.
 pub(super) fn user(view: &View, name: &str) -> Checked<Option<(V2User, u64)>> {
-    let found = find(view, USERS, name)?;
-    Ok(found.and_then(|(text, index)| Some((V2User::parse(&text).ok()?.with_own_role(), index))))
+    let found = find_record(view, USERS, name)?;
+    Ok(found.and_then(|(json, modified_index)| {
+        Some((V2User::parse(&json).ok()?.with_root_role_if_root(), modified_index))
+    }))
 }
 
 /// Reads a stored role, with the modified index of its v2 node (0 for `root`). `None` if the record is missing or malformed.
@@ -39,16 +41,16 @@ pub(super) fn role(view: &View, name: &str) -> Checked<Option<(V2Role, u64)>> {
     if name == ROOT {
         return Ok(Some((V2Role::root(), 0)));
     }
-    let found = find(view, ROLES, name)?;
-    Ok(found.and_then(|(text, index)| Some((V2Role::parse(&text).ok()?, index))))
+    let found = find_record(view, ROLES, name)?;
+    Ok(found.and_then(|(json, modified_index)| Some((V2Role::parse(&json).ok()?, modified_index))))
 }
 
 /// The sorted names of all users or of all roles, depending on `directory`.
 pub(super) fn names(view: &View, directory: &str) -> Checked<Vec<String>> {
     let found = view.v2_get(&V2Path::auth(directory), false, 0)?;
     let nodes = found.map(|found| found.node.nodes).unwrap_or_default();
-    let name = |key: &str| key.rsplit('/').next().unwrap_or_default().to_owned();
-    Ok(nodes.iter().map(|node| name(&node.key)).collect())
+    let last_segment = |key: &str| key.rsplit('/').next().unwrap_or_default().to_owned();
+    Ok(nodes.iter().map(|node| last_segment(&node.key)).collect())
 }
 
 /// Stores a new user or role. False if one of this name exists.
@@ -58,20 +60,20 @@ pub(super) async fn create<N: LogAccess>(
     name: &str,
     record: &str,
 ) -> Result<bool, V2Refusal> {
-    let path = path(directory, name).ok_or_else(V2Refusal::internal)?;
-    change(node, Action::Create, &path, record, 0).await
+    let path = record_path(directory, name).ok_or_else(V2Refusal::internal)?;
+    propose_write(node, Action::Create, &path, record, 0).await
 }
 
-/// Replaces a stored user or role. False if its modified index is no longer `index`.
+/// Replaces a stored user or role. False if its modified index is no longer `modified_index`.
 pub(super) async fn replace<N: LogAccess>(
     node: &Rc<N>,
     directory: &str,
     name: &str,
     record: &str,
-    index: u64,
+    modified_index: u64,
 ) -> Result<bool, V2Refusal> {
-    let path = path(directory, name).ok_or_else(V2Refusal::internal)?;
-    change(node, Action::CompareAndSwap, &path, record, index).await
+    let path = record_path(directory, name).ok_or_else(V2Refusal::internal)?;
+    propose_write(node, Action::CompareAndSwap, &path, record, modified_index).await
 }
 
 /// Removes a stored user or role. False if it does not exist.
@@ -80,13 +82,13 @@ pub(super) async fn remove<N: LogAccess>(
     directory: &str,
     name: &str,
 ) -> Result<bool, V2Refusal> {
-    let Some(path) = path(directory, name) else { return Ok(false) };
-    change(node, Action::Delete, &path, "", 0).await
+    let Some(path) = record_path(directory, name) else { return Ok(false) };
+    propose_write(node, Action::Delete, &path, "", 0).await
 }
 
 /// Proposes a write of a record: a user, a role, or whether authentication is enabled. `prev_index` is the modified index that
 /// `CompareAndSwap` requires. False if the action's condition fails: the record exists, is missing, or has another index.
-pub(super) async fn change<N: LogAccess>(
+pub(super) async fn propose_write<N: LogAccess>(
     node: &Rc<N>,
     action: Action,
     path: &str,

@@ -16,13 +16,13 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::status::{AUTH_NOT_ENABLED, Code, Status};
 
-use super::common::{ASK_TIMEOUT, NO_CLIENT, within};
+use super::common::{ASK_TIMEOUT, NO_CLIENT, within_ask_timeout};
 use super::status;
 use crate::node::{ApiNode, Serve, StateAccess, Tasks};
 
 /// Whether callers may need credentials although authentication is disabled here: a migration has not copied etcd's users yet.
 #[inline]
-pub(crate) fn is_closed<N: StateAccess>(node: &N) -> bool {
+pub(crate) fn awaits_etcd_users<N: StateAccess>(node: &N) -> bool {
     let migration = &node.state().migration;
     migration.is_incomplete() && !migration.has_users() && !node.is_auth_enabled()
 }
@@ -46,12 +46,14 @@ pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
         _ => return call.reply.fail(Unavailable::Incomplete.into()),
     }
     node.spawn_with(|node| async move {
-        let Some(_waiting) = node.state().migration.begin_waiting(call.message.len()) else {
+        let Some(_reservation) = node.state().migration.reserve_forwarding(call.message.len())
+        else {
             return call.reply.fail(Unavailable::TooManyRequests.into());
         };
         if call.method == Method::Authenticate {
-            let response = ask(&*node, call.method, None, call.message).await;
-            let response = response.unwrap_or_else(|problem| Err(undecided(call.method, &problem)));
+            let response = ask_etcd_as_caller(&*node, call.method, None, call.message).await;
+            let response = response
+                .unwrap_or_else(|problem| Err(unchecked_caller_error(call.method, &problem)));
             return call.reply.respond(response.map(|response| Encoded::new(&Raw(response))));
         }
         match check_root(&*node, call.credentials.token.clone()).await {
@@ -59,9 +61,9 @@ pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
             Ok(Err(refusal)) => call.reply.fail(refusal),
             // If etcd is unreachable, anybody gets the migration's status, which explains why other calls are refused.
             Err(problem) if call.method == Method::MigrationStatus => {
-                call.reply.unary(Encoded::new(&status::without_etcd(&*node, problem)));
+                call.reply.unary(Encoded::new(&status::local_status(&*node, problem)));
             }
-            Err(problem) => call.reply.fail(undecided(call.method, &problem)),
+            Err(problem) => call.reply.fail(unchecked_caller_error(call.method, &problem)),
         }
     });
 }
@@ -80,24 +82,28 @@ async fn check_root<N: Tasks>(node: &N, token: Option<Secret<Bytes>>) -> Verdict
     };
     if let Some(token) = token.map(|Secret(token)| token).filter(is_sendable) {
         // Check that the caller is root by sending `UserList` to etcd with the caller's token: only root may list users.
-        return Ok(ask(node, Method::AuthUserList, Some(token), Bytes::new()).await?.map(drop));
+        return Ok(ask_etcd_as_caller(node, Method::AuthUserList, Some(token), Bytes::new())
+            .await?
+            .map(drop));
     }
     // A login without a name shows whether authentication is enabled.
-    let nobody = AuthenticateRequest::default().encode_to_vec().into();
-    let is_open = ask(node, Method::Authenticate, None, nobody).await? == Err(AUTH_NOT_ENABLED);
-    Ok(if is_open { Ok(()) } else { Err(Rejected::UserNameEmpty.into()) })
+    let empty_login = AuthenticateRequest::default().encode_to_vec().into();
+    let is_auth_disabled = ask_etcd_as_caller(node, Method::Authenticate, None, empty_login)
+        .await?
+        == Err(AUTH_NOT_ENABLED);
+    Ok(if is_auth_disabled { Ok(()) } else { Err(Rejected::UserNameEmpty.into()) })
 }
 
 /// Sends a request to etcd with `token`, instead of the token of `--migrate-from-user`. The inner error is etcd's refusal, and
 /// the outer one says why etcd did not respond.
-async fn ask<N: Tasks>(
+async fn ask_etcd_as_caller<N: Tasks>(
     node: &N,
     method: Method,
     token: Option<Bytes>,
     message: Bytes,
 ) -> Verdict<Bytes> {
     let client = node.state().migration.client().ok_or(NO_CLIENT)?;
-    let asking = async {
+    let request = async {
         client.reach(ASK_TIMEOUT).await?;
         let metadata = Metadata { token, needs_leader: false };
         match client.pass(method.path(), metadata, message).await.map_err(Status::from) {
@@ -105,11 +111,11 @@ async fn ask<N: Tasks>(
             verdict => Ok(verdict),
         }
     };
-    within(node, asking).await.map_err(|status| status.message.into_owned())
+    within_ask_timeout(node, request).await.map_err(|status| status.message.into_owned())
 }
 
 /// The error of a call whose credentials etcd could not be asked to check.
-fn undecided(method: Method, problem: &str) -> Status {
+fn unchecked_caller_error(method: Method, problem: &str) -> Status {
     let advice = match method {
         Method::MigrationAbort => "; to give up without etcd, stop the members of this cluster",
         _ => "",

@@ -25,63 +25,69 @@ use crate::node::Tasks;
 
 /// Marks the alarms that Urd raises at etcd to stop its writes: their made-up member ids begin with "urd" and a zero byte.
 const MARK: u64 = 0x7572_6400_0000_0000;
-const MARK_MASK: u64 = 0xffff_ffff_0000_0000;
+const UPPER_HALF_MASK: u64 = 0xffff_ffff_0000_0000;
 
 /// A made-up member id that identifies the alarms of one attempt to switch from etcd to this cluster.
-pub(super) fn new_id<N: Tasks>(node: &N) -> u64 {
-    MARK | milliseconds(node)
+pub(super) fn new_member_id<N: Tasks>(node: &N) -> u64 {
+    MARK | timestamp_ms(node)
 }
 
-/// The age of the alarms that Urd raised at etcd under the made-up member id `id`, whose lower half is a timestamp.
-pub(super) fn age<N: Tasks>(node: &N, id: u64) -> Duration {
-    let age = milliseconds(node).wrapping_sub(id) & !MARK_MASK;
+/// The age of the alarms that Urd raised at etcd under the made-up `member_id`, whose lower half is a timestamp.
+pub(super) fn age<N: Tasks>(node: &N, member_id: u64) -> Duration {
+    let age_ms = timestamp_ms(node).wrapping_sub(member_id) & !UPPER_HALF_MASK;
     // A negative age, which has wrapped around, counts as 0: the member that raised the alarm may have a clock that is ahead.
-    Duration::from_millis(if age > !MARK_MASK / 2 { 0 } else { age })
+    Duration::from_millis(if age_ms > !UPPER_HALF_MASK / 2 { 0 } else { age_ms })
 }
 
 /// The lower 32 bits of the Unix time in milliseconds: the timestamp in the made-up member ids of Urd's alarms at etcd.
-fn milliseconds<N: Tasks>(node: &N) -> u64 {
-    (node.unix_nanoseconds() / 1_000_000) as u64 & !MARK_MASK
+fn timestamp_ms<N: Tasks>(node: &N) -> u64 {
+    (node.unix_nanoseconds() / 1_000_000) as u64 & !UPPER_HALF_MASK
 }
 
 /// All alarms of etcd.
 pub(super) async fn all(client: &Client) -> Result<Vec<AlarmMember>, Status> {
-    Ok(call(client, ASK_TIMEOUT, AlarmRequest::default()).await?.alarms)
+    Ok(send_alarm_request(client, ASK_TIMEOUT, AlarmRequest::default()).await?.alarms)
 }
 
-/// The alarms that `urdctl migrate finish` has raised at etcd to stop its writes.
-pub(super) async fn own(client: &Client) -> Result<Vec<AlarmMember>, Status> {
+/// The alarms that `urdctl migrate finish` has raised at etcd to stop its writes. They are recognized by their made-up member
+/// ids, whose upper half is `MARK`.
+pub(super) async fn raised_by_switch(client: &Client) -> Result<Vec<AlarmMember>, Status> {
     let mut alarms = all(client).await?;
-    alarms.retain(|alarm| alarm.member_id & MARK_MASK == MARK);
+    alarms.retain(|alarm| alarm.member_id & UPPER_HALF_MASK == MARK);
     Ok(alarms)
 }
 
 /// The distinct member ids of the alarms that `urdctl migrate finish` has raised at etcd.
-pub(super) async fn own_ids(client: &Client) -> Result<BTreeSet<u64>, Status> {
-    Ok(own(client).await?.iter().map(|alarm| alarm.member_id).collect())
+pub(super) async fn switch_member_ids(client: &Client) -> Result<BTreeSet<u64>, Status> {
+    Ok(raised_by_switch(client).await?.iter().map(|alarm| alarm.member_id).collect())
 }
 
 /// Stops writes at etcd by raising its `CORRUPT` alarm. `with_nospace` raises `NOSPACE` first. Set it only if this cluster has
 /// `Feature::MigrationHold`: older releases of Urd would not disarm `NOSPACE`.
-pub(super) async fn raise(client: &Client, id: u64, with_nospace: bool) -> Result<(), Status> {
+pub(super) async fn raise(
+    client: &Client,
+    member_id: u64,
+    with_nospace: bool,
+) -> Result<(), Status> {
     if with_nospace {
-        change(client, AlarmAction::Activate, AlarmType::Nospace, id).await?;
+        change_alarm(client, AlarmAction::Activate, AlarmType::Nospace, member_id).await?;
     }
-    change(client, AlarmAction::Activate, AlarmType::Corrupt, id).await
+    change_alarm(client, AlarmAction::Activate, AlarmType::Corrupt, member_id).await
 }
 
-/// Stops etcd's writes again after one of the migration's alarms was disarmed: raises `NOSPACE`, then `CORRUPT` anew.
-pub(super) async fn raise_again(client: &Client, id: u64) -> Result<(), Status> {
-    change(client, AlarmAction::Activate, AlarmType::Nospace, id).await?;
-    change(client, AlarmAction::Deactivate, AlarmType::Corrupt, id).await?;
-    change(client, AlarmAction::Activate, AlarmType::Corrupt, id).await
+/// Stops etcd's writes again after one of the migration's alarms was disarmed: raises `NOSPACE`, then `CORRUPT` anew. `CORRUPT`
+/// is disarmed in between and raised last, because etcd 3.4 and 3.5 obey only the last change of the alarms.
+pub(super) async fn raise_again(client: &Client, member_id: u64) -> Result<(), Status> {
+    change_alarm(client, AlarmAction::Activate, AlarmType::Nospace, member_id).await?;
+    change_alarm(client, AlarmAction::Deactivate, AlarmType::Corrupt, member_id).await?;
+    change_alarm(client, AlarmAction::Activate, AlarmType::Corrupt, member_id).await
 }
 
-/// Disarms etcd's `NOSPACE` and `CORRUPT` alarms of the member ids `ids`. An alarm that is not raised causes no error.
-pub(super) async fn disarm(client: &Client, ids: &BTreeSet<u64>) -> Result<(), Status> {
-    for id in ids {
-        change(client, AlarmAction::Deactivate, AlarmType::Nospace, *id).await?;
-        change(client, AlarmAction::Deactivate, AlarmType::Corrupt, *id).await?;
+/// Disarms etcd's `NOSPACE` and `CORRUPT` alarms of `member_ids`. An alarm that is not raised causes no error.
+pub(super) async fn disarm(client: &Client, member_ids: &BTreeSet<u64>) -> Result<(), Status> {
+    for member_id in member_ids {
+        change_alarm(client, AlarmAction::Deactivate, AlarmType::Nospace, *member_id).await?;
+        change_alarm(client, AlarmAction::Deactivate, AlarmType::Corrupt, *member_id).await?;
     }
     Ok(())
 }
@@ -98,17 +104,19 @@ pub(super) async fn takes_writes(client: &Client) -> Result<bool, Status> {
     }
 }
 
-async fn change(
+/// Raises or disarms one alarm at etcd, under the member id `member_id`.
+async fn change_alarm(
     client: &Client,
     action: AlarmAction,
     alarm: AlarmType,
     member_id: u64,
 ) -> Result<(), Status> {
     let request = AlarmRequest { action: action.into(), member_id, alarm: alarm.into() };
-    call(client, CALL_TIMEOUT, request).await.map(drop)
+    send_alarm_request(client, CALL_TIMEOUT, request).await.map(drop)
 }
 
-async fn call(
+/// Sends an `Alarm` request to etcd.
+async fn send_alarm_request(
     client: &Client,
     timeout: Duration,
     request: AlarmRequest,

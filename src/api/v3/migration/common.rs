@@ -27,15 +27,15 @@ pub(crate) fn why_incomplete<N: StateAccess>(node: &N) -> Option<&'static str> {
 }
 
 /// Awaits `requests` to the migration's source etcd. Fails with `Unavailable` shortly after [`ASK_TIMEOUT`].
-pub(super) async fn within<N: Tasks, T>(
+pub(super) async fn within_ask_timeout<N: Tasks, T>(
     node: &N,
     requests: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    let late = || {
+    let on_timeout = || {
         let endpoints = node.state().migration.client().map_or("", |client| client.endpoints());
         Err(Status::new(Code::Unavailable, format!("etcd at {endpoints}: no response in time")))
     };
-    with_timeout(node, ASK_TIMEOUT + REASONS_TIMEOUT, requests, late).await
+    with_timeout(node, ASK_TIMEOUT + REASONS_TIMEOUT, requests, on_timeout).await
 }
 
 /// The error of a member without `--migrate-from`.

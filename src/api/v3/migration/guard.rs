@@ -8,13 +8,13 @@ use urd_rpc::status::Status;
 use urd_store::mirror::Phase;
 
 use super::alarms;
-use super::switch::{SWITCH_TIMEOUT, go_back};
+use super::switch::{SWITCH_TIMEOUT, undo_switch};
 use crate::node::LogAccess;
 
 /// Interval at which the leader checks the alarms with which a migration stops the writes of the source etcd.
-const INTERVAL: Duration = Duration::from_secs(3);
+const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Time after which the leader undoes an unfinished switch from etcd. The member that runs the switch times out earlier.
-const PATIENCE: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
+const ABANDONED_AFTER: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
 
 /// Undoes abandoned switches from etcd, and keeps etcd read-only after a finished one. Runs on each member until the migration
 /// has ended and etcd's leases are released. Only the leader acts.
@@ -22,8 +22,9 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
     let Some(client) = node.state().migration.client().cloned() else { return };
     let mut has_warned = false;
     while !node.is_draining() {
-        node.sleep(INTERVAL).await;
+        node.sleep(ALARM_CHECK_INTERVAL).await;
         let phase = node.state().migration.progress().phase;
+        // `phase` is `None` once the migration has ended. The hold keeps etcd's leases from expiring until they are released.
         if phase.is_none() && node.published().view.hold().is_none() {
             return;
         }
@@ -33,7 +34,7 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
         // Failed calls to etcd are ignored here: `migrate::follow` already reports an unreachable etcd.
         match phase {
             None => {
-                let is_disarmed = keep_stopped(&client).await == Ok(false);
+                let is_disarmed = keep_etcd_read_only(&client).await == Ok(false);
                 if is_disarmed && !std::mem::replace(&mut has_warned, true) {
                     tracing::error!(
                         "the alarms of the switch were disarmed: etcd takes writes, and this cluster does not get them"
@@ -43,7 +44,11 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
             Some(Phase::Copying) => {}
             // Stop checking etcd once the aborted migration has no write-blocking alarms left there. Later ones would come from
             // another cluster's migration, and must stay.
-            Some(Phase::Aborted) if alarms::own(&client).await.is_ok_and(|it| it.is_empty()) => {
+            Some(Phase::Aborted)
+                if alarms::raised_by_switch(&client)
+                    .await
+                    .is_ok_and(|raised| raised.is_empty()) =>
+            {
                 return;
             }
             Some(phase) => undo_abandoned(&node, &client, phase).await,
@@ -54,26 +59,27 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
 /// Undoes a switch from etcd whose member has not finished it in time, so that etcd takes writes again. If etcd does not respond,
 /// the next call tries again.
 async fn undo_abandoned<N: LogAccess>(node: &Rc<N>, client: &Client, phase: Phase) {
-    let Ok(mut raised) = alarms::own_ids(client).await else { return };
-    let count = raised.len();
-    raised.retain(|id| alarms::age(&**node, *id) > PATIENCE);
-    // A switch from etcd is abandoned if all alarms that it raised there to block writes are older than `PATIENCE`.
-    let is_stuck = phase == Phase::Switching && raised.len() == count;
-    if is_stuck || !raised.is_empty() {
+    let Ok(mut overdue_ids) = alarms::switch_member_ids(client).await else { return };
+    let attempt_count = overdue_ids.len();
+    overdue_ids.retain(|id| alarms::age(&**node, *id) > ABANDONED_AFTER);
+    // A switch from etcd is abandoned if all alarms that it raised there to block writes are older than `ABANDONED_AFTER`.
+    let is_abandoned = phase == Phase::Switching && overdue_ids.len() == attempt_count;
+    // Also disarm the overdue alarms that an earlier attempt has left at etcd.
+    if is_abandoned || !overdue_ids.is_empty() {
         tracing::warn!("undoing a switch that was not finished");
-        // If undoing the switch from etcd fails, the leader tries again after `INTERVAL`.
-        go_back(node, client, &raised).await.ok();
+        // If undoing the switch from etcd fails, the leader tries again after `ALARM_CHECK_INTERVAL`.
+        undo_switch(node, client, &overdue_ids).await.ok();
     }
 }
 
 /// Keeps etcd read-only after a migration: raises its alarms `NOSPACE` and `CORRUPT` again if one was disarmed and it accepts
 /// writes. Returns false if both were disarmed, which is how an operator goes back to etcd.
-async fn keep_stopped(client: &Client) -> Result<bool, Status> {
-    let raised = alarms::own(client).await?;
+async fn keep_etcd_read_only(client: &Client) -> Result<bool, Status> {
+    let raised = alarms::raised_by_switch(client).await?;
     if let [alarm] = &raised[..]
         && alarms::takes_writes(client).await?
         // Read etcd's alarms again: an operator may be running `etcdctl alarm disarm`, which disarms them one by one.
-        && alarms::own(client).await? == raised
+        && alarms::raised_by_switch(client).await? == raised
     {
         tracing::error!(
             "etcd has taken writes since one of its alarms was disarmed: stopping them again"

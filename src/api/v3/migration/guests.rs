@@ -22,9 +22,9 @@ use crate::node::{ApiNode, Serve, with_timeout};
 use crate::v3::requests::decode;
 
 /// How long a call that is not forwarded to etcd waits to learn whether etcd has authentication enabled.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const AUTH_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two checks whether etcd's users have been copied to this cluster.
-const INTERVAL: Duration = Duration::from_millis(100);
+const USERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves a call while this cluster has authentication disabled. If the migration's source etcd has enabled it, the call waits
 /// until etcd's users are copied, and is then authenticated. Calls that may see stale data do not wait.
@@ -32,17 +32,18 @@ pub(in crate::v3) fn admit_guest<N: ApiNode>(node: &Rc<N>, call: Call, serve: im
     let migration = &node.state().migration;
     let is_followed = migration.progress().phase != Some(Phase::Aborted);
     let client = match migration.client() {
-        Some(client) if is_followed && !may_lag(&call) => client.clone(),
+        Some(client) if is_followed && !may_see_stale_data(&call) => client.clone(),
         _ => return serve(node, call),
     };
     node.spawn_with(|node| async move {
-        let Some(waiting) = node.state().migration.begin_waiting(call.message.len()) else {
+        let Some(reservation) = node.state().migration.reserve_forwarding(call.message.len())
+        else {
             return call.reply.fail(Unavailable::TooManyRequests.into());
         };
         let needs_etcd = is_for_etcd(call.method, &call.message);
         let outcome =
             within_request_timeout(&*node, wait_for_users(&*node, &client, needs_etcd)).await;
-        drop(waiting);
+        drop(reservation);
         match outcome {
             Err(status) => call.reply.fail(status),
             Ok(()) if node.is_auth_enabled() => access::admit(&node, call, serve),
@@ -53,7 +54,7 @@ pub(in crate::v3) fn admit_guest<N: ApiNode>(node: &Rc<N>, call: Call, serve: im
 
 /// Whether a call may see stale data, like a serializable read. Such a call skips the check whether the source etcd has just
 /// enabled authentication, since a lagging etcd member would also serve it.
-fn may_lag(call: &Call) -> bool {
+fn may_see_stale_data(call: &Call) -> bool {
     match call.method {
         Method::Range => decode::<RangeRequest>(&call.message).is_ok_and(|it| it.serializable),
         Method::Watch
@@ -75,23 +76,23 @@ async fn wait_for_users<N: ApiNode>(
     client: &Client,
     needs_etcd: bool,
 ) -> Result<(), Status> {
-    let mut is_enabled = false;
+    let mut is_enabled_at_etcd = false;
     while node.state().migration.is_on() && !node.is_auth_enabled() {
-        let asking = async { Some(client.is_auth_enabled().await) };
+        let request = async { Some(client.is_auth_enabled().await) };
         let response = if needs_etcd {
-            asking.await
+            request.await
         } else {
-            with_timeout(node, TIMEOUT, asking, || None).await
+            with_timeout(node, AUTH_QUERY_TIMEOUT, request, || None).await
         };
         match response {
-            Some(Ok(true)) => is_enabled = true,
+            Some(Ok(true)) => is_enabled_at_etcd = true,
             Some(Ok(false)) => break,
             Some(Err(status)) if needs_etcd => return Err(Status::from(status)),
             // Without a response, go on waiting only if etcd has reported before that authentication is enabled.
-            Some(Err(_)) | None if !is_enabled => break,
+            Some(Err(_)) | None if !is_enabled_at_etcd => break,
             Some(Err(_)) | None => {}
         }
-        node.sleep(INTERVAL).await;
+        node.sleep(USERS_POLL_INTERVAL).await;
     }
     Ok(())
 }

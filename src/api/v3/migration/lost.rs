@@ -12,9 +12,9 @@ use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
 use urd_rpc::status::{Code, Status};
 use urd_store::mirror::{End, Failover};
 
-use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within};
-use super::switch::{newest, refused, take_over};
-use crate::node::{LogAccess, intact, linearizable};
+use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within_ask_timeout};
+use super::switch::{newest_etcd_revision, precondition_error, take_over};
+use crate::node::{LogAccess, fail_if_damaged, linearizable};
 
 /// Ends the migration although its source is unreachable, so that this cluster takes writes. Clients may have seen revisions that
 /// were not copied, so the revision is raised by `bump_revision` and compacted: they then read their keys again.
@@ -23,35 +23,45 @@ pub(super) async fn finish<N: LogAccess>(
     request: FinishRequest,
 ) -> Result<FinishResponse, Status> {
     let bump = Some(request.bump_revision).filter(|bump| *bump > 0);
-    let invalid = || Status::new(Code::InvalidArgument, "urd: --bump-revision is out of range");
-    let bump = bump.ok_or_else(invalid)?;
+    let invalid_bump =
+        || Status::new(Code::InvalidArgument, "urd: --bump-revision is out of range");
+    let bump = bump.ok_or_else(invalid_bump)?;
     // Fail early, before the wait for the source. The copy may advance meanwhile, so the revision is read again after it.
     copied_revision(node).await?;
-    let text = ask_source(node).await?;
-    let checks = vec![Check { name: "the source does not respond".to_owned(), passed: true, text }];
+    let unreachable_reason = confirm_source_unreachable(node).await?;
+    let checks = vec![Check {
+        name: "the source does not respond".to_owned(),
+        passed: true,
+        text: unreachable_reason,
+    }];
     let Revision(revision) = copied_revision(node).await?;
     // Stay well below the bound of revisions: members accept no higher ones from each other.
-    let raised =
-        revision.checked_add(bump).filter(|raised| raised.cast_unsigned() <= NUMBER_MAX / 2);
-    let raised = raised.ok_or_else(invalid)?;
+    let raised_revision = revision
+        .checked_add(bump)
+        .filter(|raised_revision| raised_revision.cast_unsigned() <= NUMBER_MAX / 2);
+    let raised_revision = raised_revision.ok_or_else(invalid_bump)?;
     if !request.dry_run {
-        take_over(node, End::Failover(Failover { revision, raised })).await?;
+        take_over(node, End::Failover(Failover { revision, raised: raised_revision })).await?;
         node.state().migration.wait_for(|progress| progress.phase.is_none()).await;
-        tracing::warn!(revision, raised, "the source is declared lost: this cluster takes writes");
+        tracing::warn!(
+            revision,
+            raised = raised_revision,
+            "the source is declared lost: this cluster takes writes"
+        );
     }
     // Find the leases that still have the placeholder `LEASE_TTL_MAX`: a TTL is copied up to a second after its first key.
     let mut endless_leases = Vec::new();
-    let listed =
+    let listing =
         node.published().view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
             if lease.ttl == LEASE_TTL_MAX {
                 endless_leases.push(id.0);
             }
         });
-    intact(&**node, listed)?;
+    fail_if_damaged(&**node, listing)?;
     Ok(FinishResponse {
         checks,
         revision,
-        raised_revision: raised,
+        raised_revision,
         endless_leases,
         ..FinishResponse::default()
     })
@@ -61,30 +71,33 @@ pub(super) async fn finish<N: LogAccess>(
 async fn copied_revision<N: LogAccess>(node: &Rc<N>) -> Result<Revision, Status> {
     linearizable(node).await?;
     if let Some(reason) = why_incomplete(&**node) {
-        return Err(refused(&format!("{reason}; without the source, restore a backup")));
+        return Err(precondition_error(&format!("{reason}; without the source, restore a backup")));
     }
     let view = &node.published().view;
-    let none = || refused("no migration is under way: this cluster takes writes");
-    let revision = Revision(view.mirror().ok_or_else(none)?.revision);
+    let no_migration =
+        || precondition_error("no migration is under way: this cluster takes writes");
+    let revision = Revision(view.mirror().ok_or_else(no_migration)?.revision);
     if !view.members().version().has(Feature::Failover) {
         let version = Feature::Failover.needs();
-        return Err(refused(&format!("this needs cluster version {version}: upgrade all members")));
+        return Err(precondition_error(&format!(
+            "this needs cluster version {version}: upgrade all members"
+        )));
     }
     Ok(revision)
 }
 
 /// Verifies that the migration's source is unreachable, and returns the reason. Fails if the source serves or refuses a read.
-async fn ask_source<N: LogAccess>(node: &Rc<N>) -> Result<String, Status> {
+async fn confirm_source_unreachable<N: LogAccess>(node: &Rc<N>) -> Result<String, Status> {
     let Some(client) = node.state().migration.client() else { return Ok(NO_CLIENT.to_owned()) };
-    match within(&**node, newest(client, ASK_TIMEOUT)).await {
+    match within_ask_timeout(&**node, newest_etcd_revision(client, ASK_TIMEOUT)).await {
         Err(status) if matches!(status.code, Code::Unavailable | Code::DeadlineExceeded) => {
             Ok(status.message.into_owned())
         }
-        Err(status) => Err(refused(&format!(
+        Err(status) => Err(precondition_error(&format!(
             "the source is not lost, but refuses this cluster ({}): correct that, or stop the source",
             status.message
         ))),
-        Ok(revision) => Err(refused(&format!(
+        Ok(revision) => Err(precondition_error(&format!(
             "the source responds, at revision {revision}: `urdctl migrate finish` without --source-lost loses nothing"
         ))),
     }

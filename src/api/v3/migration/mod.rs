@@ -37,13 +37,13 @@ use urd_rpc::status::Status;
 use urd_store::mirror::Phase;
 
 pub(super) use self::admission::admit;
-pub(crate) use self::admission::is_closed;
+pub(crate) use self::admission::awaits_etcd_users;
 pub(crate) use self::common::why_incomplete;
-use self::common::{NO_CLIENT, within};
+use self::common::{NO_CLIENT, within_ask_timeout};
 pub use self::guard::guard;
 pub(super) use self::guests::admit_guest;
 pub use self::passing::catch_up;
-pub(super) use self::passing::{is_for_etcd, pass_on};
+pub(super) use self::passing::{forward_call, is_for_etcd};
 use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{ApiNode, LeaderAccess, LogAccess, StateAccess, Upkeep};
@@ -61,7 +61,7 @@ pub(super) fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
         | Method::HashKv
         | Method::RepairHashKv => migration.is_incomplete(),
         // Keep-alives fail until the first copy of etcd's data is complete: their permission check needs the lease's keys.
-        Method::LeaseKeepAlive => !migration.has_copied(),
+        Method::LeaseKeepAlive => !migration.has_copied_data(),
         _ => false,
     }
 }
@@ -75,7 +75,7 @@ pub(crate) async fn find_obstacle<N: LogAccess>(node: &Rc<N>) -> Option<&'static
     if migration.client().is_none() {
         return Some(NO_CLIENT);
     }
-    let caught_up = within(&**node, async { Ok(catch_up(node).await?) }).await;
+    let caught_up = within_ask_timeout(&**node, async { Ok(catch_up(node).await?) }).await;
     caught_up.err().map(|_| {
         "this member cannot catch up with the etcd that it follows: see `urdctl migrate status`"
     })
@@ -105,25 +105,27 @@ async fn status<N: LeaderAccess>(node: &N, message: &Bytes) -> Result<Encoded, S
 /// `urdctl migrate finish`. The response also counts the held leases: those that do not expire here while etcd may renew them.
 async fn finish<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let request: urdpb::FinishRequest = decode(message)?;
-    let answer = match request.source_lost {
+    let response = match request.source_lost {
         true => lost::finish(node, request).await?,
         false => switch::finish(node, request.dry_run).await?,
     };
-    let held_leases = hold::count(&**node).await?;
+    let held_leases = hold::count_held_leases(&**node).await?;
     let header = Some(node.header(&node.published()));
-    Ok(Encoded::new(&urdpb::FinishResponse { header, held_leases, ..answer }))
+    Ok(Encoded::new(&urdpb::FinishResponse { header, held_leases, ..response }))
 }
 
+/// `urdctl migrate release`: lets the leases that were copied from etcd expire in this cluster, and responds with their number.
 async fn release<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let urdpb::ReleaseRequest {} = decode(message)?;
-    let leases = hold::release(node).await?;
+    let released_leases = hold::release(node).await?;
     Ok(Encoded::new(&urdpb::ReleaseResponse {
         header: Some(node.header(&node.published())),
-        leases,
+        leases: released_leases,
     }))
 }
 
-/// Aborts the migration. If a switch was in progress, etcd accepts writes again.
+/// `urdctl migrate abort`: aborts the migration, and disarms the alarms with which a switch may have stopped etcd's writes. If
+/// that fails, `problem` in the response says why.
 async fn abort<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let urdpb::AbortRequest {} = decode(message)?;
     // Propose no abort without a migration: the cluster may have members that are too old to apply its entry.
@@ -133,8 +135,9 @@ async fn abort<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, S
     switch::set_phase(node, Phase::Aborted).await?;
     let mut problem = String::new();
     if let Some(client) = node.state().migration.client() {
-        let disarming = async { alarms::disarm(client, &alarms::own_ids(client).await?).await };
-        if let Err(status) = within(&**node, disarming).await {
+        let disarming =
+            async { alarms::disarm(client, &alarms::switch_member_ids(client).await?).await };
+        if let Err(status) = within_ask_timeout(&**node, disarming).await {
             problem = status.message.into_owned();
         }
     }

@@ -28,12 +28,14 @@ use urd_store::{self as store, View};
 use super::super::lease;
 use super::common::{NO_CLIENT, within_request_timeout};
 use super::{alarms, switch};
-use crate::node::{ApiNode, LogAccess, Serve, StateAccess, Tasks, accepted, linearizable};
+use crate::node::{
+    ApiNode, LogAccess, Serve, StateAccess, Tasks, fail_if_damaged_or_rejected, linearizable,
+};
 use crate::v3::requests::{decode, decode_txn};
 
 /// Pause before a forwarded write is retried, if etcd has rejected it because `urdctl migrate finish` has stopped etcd's writes.
-const STOPPED_PAUSE: Duration = Duration::from_millis(20);
-const STOPPED_PAUSES_MAX: u32 = 100;
+const BLOCKED_RETRY_PAUSE: Duration = Duration::from_millis(20);
+const BLOCKED_RETRIES_MAX: u32 = 100;
 
 /// Whether a request goes to etcd while this cluster follows it.
 pub(in crate::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
@@ -63,28 +65,29 @@ pub(in crate::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
 }
 
 /// Forwards a call to etcd, and sends etcd's response. If the migration ends meanwhile, the call goes to `serve`.
-pub(in crate::v3) fn pass_on<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(in crate::v3) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     // Forward nothing until etcd's data, with its users, are copied. This member must check the caller's permissions itself,
     // because etcd sees only the user of `--migrate-from-user`.
-    if !node.state().migration.has_copied() {
+    if !node.state().migration.has_copied_data() {
         return call.reply.fail(Unavailable::Incomplete.into());
     }
-    if let Err(status) = permit(&**node, &node.published().view, &call) {
+    if let Err(status) = check_key_permissions(&**node, &node.published().view, &call) {
         return call.reply.fail(status);
     }
     node.spawn_with(|node| async move {
-        let Some(_waiting) = node.state().migration.begin_waiting(call.message.len()) else {
+        let Some(_reservation) = node.state().migration.reserve_forwarding(call.message.len())
+        else {
             return call.reply.fail(Unavailable::TooManyRequests.into());
         };
         if call.method == Method::LeaseLeases {
             let view = node.published().view.clone();
-            if let Err(status) = lease::permit_list(&*node, &view, &*call.reply).await {
+            if let Err(status) = lease::check_list_permission(&*node, &view, &*call.reply).await {
                 return call.reply.fail(status);
             }
         }
-        let carried_out = carry_out(&*node, call.method.path(), &call.message);
-        match within_request_timeout(&*node, carried_out).await {
-            Ok(Some(answer)) => call.reply.unary(answer),
+        let forwarding = forward_to_etcd(&*node, call.method.path(), &call.message);
+        match within_request_timeout(&*node, forwarding).await {
+            Ok(Some(response)) => call.reply.unary(response),
             Ok(None) => serve(&node, call),
             Err(status) => call.reply.fail(status),
         }
@@ -92,7 +95,7 @@ pub(in crate::v3) fn pass_on<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl S
 }
 
 /// Checks the caller's key permissions before a call is forwarded to etcd. The right to call the method was checked earlier.
-fn permit<N: StateAccess>(node: &N, view: &View, call: &Call) -> Result<(), Status> {
+fn check_key_permissions<N: StateAccess>(node: &N, view: &View, call: &Call) -> Result<(), Status> {
     let auth = view.auth();
     let message = &call.message;
     if !auth.is_enabled() {
@@ -109,32 +112,32 @@ fn permit<N: StateAccess>(node: &N, view: &View, call: &Call) -> Result<(), Stat
             let request: LeaseTimeToLiveRequest = decode(message)?;
             let id = LeaseId(request.id);
             if request.keys {
-                accepted(node, view.permit_lease_keys(caller, id))?;
+                fail_if_damaged_or_rejected(node, view.permit_lease_keys(caller, id))?;
             }
             return Ok(());
         }
-        // These methods name no keys to check. For `LeaseLeases`, `pass_on` checks the keys of all leases.
+        // These methods name no keys to check. For `LeaseLeases`, `forward_call` checks the keys of all leases.
         Method::LeaseLeases | Method::Alarm | Method::Compact | Method::LeaseGrant => return Ok(()),
         _ => return Ok(auth.check_root(caller)?),
     };
-    accepted(node, view.permit(caller, &command))
+    fail_if_damaged_or_rejected(node, view.permit(caller, &command))
 }
 
 /// Any response from etcd, of which only the field `header` is decoded.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Headed {
+struct ResponseWithHeader {
     #[prost(message, optional, tag = "1")]
     header: Option<ResponseHeader>,
 }
 
 /// Forwards a request to etcd. `None` if the migration has ended before etcd applied it, so that this cluster must serve it.
-async fn carry_out<N: Tasks>(
+async fn forward_to_etcd<N: Tasks>(
     node: &N,
     path: &'static str,
     message: &Bytes,
 ) -> Result<Option<Encoded>, Status> {
     let migration = &node.state().migration;
-    let mut pauses = 0;
+    let mut retries = 0;
     loop {
         match migration.progress().phase {
             None => return Ok(None),
@@ -147,68 +150,79 @@ async fn carry_out<N: Tasks>(
         }
         let client = migration.client().ok_or_else(|| Status::new(Code::Unavailable, NO_CLIENT))?;
         let status = match client.unary::<_, Raw>(path, Raw(message.clone())).await {
-            Ok(Raw(answer)) => return answered(node, answer).await.map(Some),
+            Ok(Raw(response)) => return await_copy_of_response(node, response).await.map(Some),
             Err(status) => Status::from(status),
         };
         // A switch to this cluster stops etcd's writes before this member sees the new phase. So retry such a write for a while.
-        if pauses == STOPPED_PAUSES_MAX || !is_stopped(client, &status).await {
+        if retries == BLOCKED_RETRIES_MAX || !is_blocked_by_switch(client, &status).await {
             return Err(status);
         }
-        pauses += 1;
-        node.sleep(STOPPED_PAUSE).await;
+        retries += 1;
+        node.sleep(BLOCKED_RETRY_PAUSE).await;
     }
 }
 
-/// Whether etcd has rejected a write because of the [`alarms`] that `urdctl migrate finish` raises.
-async fn is_stopped(client: &Client, status: &Status) -> bool {
+/// Whether `status`, etcd's error for a write, may come from the [`alarms`] with which `urdctl migrate finish` stops its writes.
+/// `CORRUPT` always counts, and `NOSPACE` only while etcd has an alarm of a switch.
+async fn is_blocked_by_switch(client: &Client, status: &Status) -> bool {
     *status == Rejected::Corrupt.into()
         || *status == Rejected::NoSpace.into()
-            && alarms::own(client).await.is_ok_and(|raised| !raised.is_empty())
+            && alarms::raised_by_switch(client).await.is_ok_and(|raised| !raised.is_empty())
 }
 
-/// Waits until this member has copied etcd's changes up to the revision in `answer`. Returns `answer` with this member's header.
-async fn answered<N: StateAccess>(node: &N, answer: Bytes) -> Result<Encoded, Status> {
-    let revision = Headed::decode(answer.clone()).ok().and_then(|headed| headed.header);
-    let revision = Revision(revision.map_or(0, |header| header.revision));
+/// Waits until this member has copied etcd's changes up to the revision in `response`. Returns `response` with this member's
+/// header.
+async fn await_copy_of_response<N: StateAccess>(
+    node: &N,
+    response: Bytes,
+) -> Result<Encoded, Status> {
+    let etcd_header =
+        ResponseWithHeader::decode(response.clone()).ok().and_then(|decoded| decoded.header);
+    let revision = Revision(etcd_header.map_or(0, |header| header.revision));
     let is_following = |phase| matches!(phase, Some(Phase::Following | Phase::Switching));
     let migration = &node.state().migration;
-    let progress =
-        migration.wait_for(|it| !is_following(it.phase) || it.revision >= revision).await;
-    // If a failover has ended the migration meanwhile, the forwarded write may not have been copied from etcd: report a timeout.
+    let progress = migration
+        .wait_for(|progress| !is_following(progress.phase) || progress.revision >= revision)
+        .await;
+    // A failover may have ended the migration meanwhile, which compacts past the last copied revision. The forwarded write may
+    // not have been copied from etcd then: report a timeout.
     let has_ended = progress.phase.is_none();
     if has_ended && revision > Revision(0) && node.published().view.compacted() > revision {
         return Err(Unavailable::TimedOut.into());
     }
     let header = node.header_at(&node.published(), revision);
-    let mut encoded = Encoded::with_capacity(answer.len() + 64);
-    encoded.buffer().extend_from_slice(&answer);
+    let mut encoded = Encoded::with_capacity(response.len() + 64);
+    encoded.buffer().extend_from_slice(&response);
     // Append this member's header to etcd's response: protobuf decoders merge both headers, and use the later values.
-    encoded.append(&Headed { header: Some(header) });
+    encoded.append(&ResponseWithHeader { header: Some(header) });
     Ok(encoded)
 }
 
 /// Waits until this member has applied everything that etcd or this cluster acknowledged before the call.
 pub async fn catch_up<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
     let work = async {
-        let (own, etcd) = zip(linearizable(node), newest(&**node)).await;
-        own?;
+        let (local_read, etcd_revision) =
+            zip(linearizable(node), etcd_newest_revision(&**node)).await;
+        local_read?;
         let migration = &node.state().migration;
         match migration.progress().phase {
             None => return Ok(()),
             Some(Phase::Copying | Phase::Aborted) => return Err(Unavailable::Incomplete),
             Some(Phase::Following | Phase::Switching) => {}
         }
-        let revision = etcd?;
-        let progress = migration.wait_for(|it| it.is_incomplete() || it.revision >= revision).await;
+        let revision = etcd_revision?;
+        let progress = migration
+            .wait_for(|progress| progress.is_incomplete() || progress.revision >= revision)
+            .await;
         if progress.is_incomplete() { Err(Unavailable::Incomplete) } else { Ok(()) }
     };
     within_request_timeout(&**node, work).await
 }
 
 /// Asks the etcd that this cluster follows for its newest revision.
-async fn newest<N: StateAccess>(node: &N) -> Result<Revision, Unavailable> {
+async fn etcd_newest_revision<N: StateAccess>(node: &N) -> Result<Revision, Unavailable> {
     let client = node.state().migration.client().ok_or(Unavailable::Incomplete)?;
-    switch::newest(client, CALL_TIMEOUT).await.map_err(|status| {
+    switch::newest_etcd_revision(client, CALL_TIMEOUT).await.map_err(|status| {
         tracing::debug!(reason = &*status.message, "cannot ask etcd for its newest revision");
         Unavailable::TimedOut
     })

@@ -17,12 +17,12 @@ pub fn renew<N: LeaderAccess>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<Le
     }
     let (sender, receiver) = oneshot::channel();
     node.spawn_with(|node| async move {
-        let answer = match renew_at_etcd(&*node, id).await {
-            Some(answer) => answer,
+        let response = match renew_at_etcd(&*node, id).await {
+            Some(response) => response,
             None => ask_leader(&*node, LeaseRequest::Renew(id)).await,
         };
         // A send error is ignored: it means that the keep-alive stream has ended.
-        sender.send(answer).ok();
+        sender.send(response).ok();
     });
     receiver
 }
@@ -30,9 +30,9 @@ pub fn renew<N: LeaderAccess>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<Le
 /// Renews a lease at the etcd that is being migrated. `None` once the migration is over: this cluster's leader then renews it.
 async fn renew_at_etcd<N: Tasks>(node: &N, id: LeaseId) -> Option<LeaseResponse> {
     let migration = &node.state().migration;
-    let waiting = migration.wait_for(|progress| progress.phase != Some(Phase::Switching));
+    let switch_over = migration.wait_for(|progress| progress.phase != Some(Phase::Switching));
     let timeout = node.state().limits.request_timeout();
-    match with_timeout(node, timeout, waiting, || migration.progress()).await.phase {
+    match with_timeout(node, timeout, switch_over, || migration.progress()).await.phase {
         None => return None,
         Some(Phase::Switching) => return Some(Err(Unavailable::TimedOut)),
         Some(Phase::Aborted) => return Some(Err(Unavailable::Incomplete)),
@@ -40,5 +40,6 @@ async fn renew_at_etcd<N: Tasks>(node: &N, id: LeaseId) -> Option<LeaseResponse>
     }
     let Some(client) = migration.client() else { return Some(Err(Unavailable::Incomplete)) };
     let renewed = client.keep_alive(id.0).await;
+    // etcd reports TTL 0 for a lease that does not exist, which becomes `Ok(None)`.
     Some(renewed.map(|ttl| Some(ttl).filter(|ttl| *ttl > 0)).map_err(|_| Unavailable::TimedOut))
 }

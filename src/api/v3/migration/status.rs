@@ -9,8 +9,8 @@ use urd_rpc::method::Method;
 use urd_rpc::status::Status;
 use urd_store::mirror::Phase;
 
-use super::common::{ASK_TIMEOUT, NO_CLIENT, within};
-use super::switch::newest;
+use super::common::{ASK_TIMEOUT, NO_CLIENT, within_ask_timeout};
+use super::switch::newest_etcd_revision;
 use super::{alarms, hold};
 use crate::migrate::watchers;
 use crate::node::{LeaderAccess, StateAccess};
@@ -19,21 +19,24 @@ use crate::node::{LeaderAccess, StateAccess};
 /// expiring here), it reports the clients that remain at etcd. An unreachable etcd is reported in `problem`.
 pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, Status> {
     let migration = &node.state().migration;
-    let is_holding = node.published().view.hold().is_some();
-    if !is_holding && matches!(migration.progress().phase, None | Some(Phase::Aborted)) {
-        return Ok(without_etcd(node, String::new()));
+    let holds_leases = node.published().view.hold().is_some();
+    if !holds_leases && matches!(migration.progress().phase, None | Some(Phase::Aborted)) {
+        return Ok(local_status(node, String::new()));
     }
     let Some(client) = migration.client() else {
-        let held_leases = hold::count(node).await?;
+        let held_leases = hold::count_held_leases(node).await?;
         let remains =
-            if is_holding { Some(Remains { held_leases, ..Remains::default() }) } else { None };
-        return Ok(StatusResponse { remains, ..without_etcd(node, NO_CLIENT.to_owned()) });
+            if holds_leases { Some(Remains { held_leases, ..Remains::default() }) } else { None };
+        return Ok(StatusResponse { remains, ..local_status(node, NO_CLIENT.to_owned()) });
     };
-    let remains = async { if is_holding { Some(remains(node, client).await) } else { None } };
-    let (state, remains) = zip(within(node, etcd_state(client)), remains).await;
+    let remains = async {
+        if holds_leases { Some(find_remaining_clients(node, client).await) } else { None }
+    };
+    let (revision_and_version, remains) =
+        zip(within_ask_timeout(node, etcd_revision_and_version(client)), remains).await;
     let remains = remains.transpose()?;
-    let response = StatusResponse { remains, ..without_etcd(node, String::new()) };
-    Ok(match state {
+    let response = StatusResponse { remains, ..local_status(node, String::new()) };
+    Ok(match revision_and_version {
         Ok((Revision(etcd_revision), etcd_version)) => {
             let failure = migration.recent_failure().unwrap_or_default();
             StatusResponse { etcd_revision, etcd_version, failure, ..response }
@@ -43,7 +46,7 @@ pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, 
 }
 
 /// The migration's status without a request to etcd: only this member's phase and revision, and `problem`.
-pub(super) fn without_etcd<N: StateAccess>(node: &N, problem: String) -> StatusResponse {
+pub(super) fn local_status<N: StateAccess>(node: &N, problem: String) -> StatusResponse {
     let phase = match node.state().migration.progress().phase {
         None => urdpb::Phase::None,
         Some(Phase::Copying) => urdpb::Phase::Copying,
@@ -59,20 +62,27 @@ pub(super) fn without_etcd<N: StateAccess>(node: &N, problem: String) -> StatusR
 }
 
 /// etcd's newest revision and its version.
-async fn etcd_state(client: &Client) -> Result<(Revision, String), Status> {
-    let revision = newest(client, ASK_TIMEOUT).await?;
+async fn etcd_revision_and_version(client: &Client) -> Result<(Revision, String), Status> {
+    let revision = newest_etcd_revision(client, ASK_TIMEOUT).await?;
     let pb::StatusResponse { version, .. } =
         client.unary(Method::Status.path(), pb::StatusRequest {}).await?;
     Ok((revision, version))
 }
 
 /// Finds the clients that remain at etcd after the switch, by their leases and watchers, and whether etcd takes writes again.
-async fn remains<N: LeaderAccess>(node: &N, client: &Client) -> Result<Remains, Status> {
+async fn find_remaining_clients<N: LeaderAccess>(
+    node: &N,
+    client: &Client,
+) -> Result<Remains, Status> {
     let mut remains = Remains::default();
     // Ignore errors from etcd here: the status response reports an unreachable etcd, and unchecked leases, in other fields.
-    let leases = zip(hold::count(node), within(node, hold::examine(node, client, &mut remains)));
-    let others = zip(watchers::count(client), within(node, alarms::takes_writes(client)));
-    let ((held_leases, _), (watchers, takes_writes)) = zip(leases, others).await;
+    let leases = zip(
+        hold::count_held_leases(node),
+        within_ask_timeout(node, hold::compare_leases(node, client, &mut remains)),
+    );
+    let watchers_and_writes =
+        zip(watchers::count(client), within_ask_timeout(node, alarms::takes_writes(client)));
+    let ((held_leases, _), (watchers, takes_writes)) = zip(leases, watchers_and_writes).await;
     Ok(Remains {
         held_leases: held_leases?,
         watchers,

@@ -39,7 +39,7 @@ use super::super::maintenance;
 use super::alarms;
 use super::common::{NO_CLIENT, why_incomplete};
 use crate::migrate::watchers;
-use crate::node::{LogAccess, StateAccess, Tasks, Upkeep, intact, with_timeout};
+use crate::node::{LogAccess, StateAccess, Tasks, Upkeep, fail_if_damaged, with_timeout};
 use crate::quota;
 
 /// Timeout of switching writes from etcd to this cluster. If the switching member stops midway, the leader undoes the switch.
@@ -54,7 +54,7 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 /// after the switch, so that clients' writes are not blocked for it.
 const HASH_PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Pause before another attempt to undo a failed switch from etcd to this cluster, or to compare their `HashKV`.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// `urdctl migrate finish`: runs the checks, and then switches the writes from etcd to this cluster. A switch that fails is
 /// undone, so that etcd takes writes again.
@@ -64,59 +64,66 @@ pub(super) async fn finish<N: LogAccess + Upkeep>(
 ) -> Result<FinishResponse, Status> {
     match node.state().migration.progress().phase {
         Some(Phase::Following) => {}
-        None => return Err(refused("no migration is under way: this cluster takes writes")),
-        Some(Phase::Switching) => {
-            return Err(refused("another `urdctl migrate finish` is under way"));
+        None => {
+            return Err(precondition_error("no migration is under way: this cluster takes writes"));
         }
-        Some(_) => return Err(refused(why_incomplete(&**node).unwrap_or("try again"))),
+        Some(Phase::Switching) => {
+            return Err(precondition_error("another `urdctl migrate finish` is under way"));
+        }
+        Some(_) => return Err(precondition_error(why_incomplete(&**node).unwrap_or("try again"))),
     }
-    let client = node.state().migration.client().ok_or_else(|| refused(NO_CLIENT))?.clone();
-    let (mut checks, hash_time) = checks(node, &client).await;
+    let client =
+        node.state().migration.client().ok_or_else(|| precondition_error(NO_CLIENT))?.clone();
+    let (mut checks, hash_time) = run_checks(node, &client).await;
     if is_dry_run {
         return Ok(FinishResponse { checks, ..FinishResponse::default() });
     }
     if let Some(Check { name, text, .. }) = checks.iter().find(|check| !check.passed) {
-        return Err(refused(&format!("{name}: {text}; etcd was not stopped")));
+        return Err(precondition_error(&format!("{name}: {text}; etcd was not stopped")));
     }
-    let alarm = alarms::new_id(&**node);
-    let late = || Err(refused(&format!("it was not over within {SWITCH_TIMEOUT:?}")));
+    let alarm_member_id = alarms::new_member_id(&**node);
+    let on_timeout =
+        || Err(precondition_error(&format!("it was not over within {SWITCH_TIMEOUT:?}")));
     let begun = Instant::now();
     // Writes are blocked during the switch, so a slow comparison of the hashes is left until after it.
-    let is_hashed_before = hash_time <= HASH_PAUSE_MAX;
-    let switching = switch(node, &client, alarm, is_hashed_before);
-    let switched = with_timeout(&**node, SWITCH_TIMEOUT, switching, late).await;
+    let compares_in_switch = hash_time <= HASH_PAUSE_MAX;
+    let switching = switch(node, &client, alarm_member_id, compares_in_switch);
+    let switched = with_timeout(&**node, SWITCH_TIMEOUT, switching, on_timeout).await;
     let reason = match switched {
-        Ok(mut answer) => {
-            let FinishResponse { revision, pause_ms, .. } = answer;
+        Ok(mut response) => {
+            let FinishResponse { revision, pause_ms, .. } = response;
             tracing::info!(revision, pause_ms, "the migration is finished");
-            if !is_hashed_before {
-                let (hash, check) = compare_after(node, &client, Revision(revision)).await;
-                answer.hash = hash;
+            if !compares_in_switch {
+                let (hash, check) =
+                    compare_hashes_after_switch(node, &client, Revision(revision)).await;
+                response.hash = hash;
                 checks.push(check);
             }
-            return Ok(FinishResponse { checks, ..answer });
+            return Ok(FinishResponse { checks, ..response });
         }
         Err(status) => status.message,
     };
     tracing::warn!(%reason, "giving the switch up");
     let reason = reason.trim_start_matches("urd: ");
-    match go_back(node, &client, &BTreeSet::from([alarm])).await {
+    match undo_switch(node, &client, &BTreeSet::from([alarm_member_id])).await {
         Ok(true) => {
             // The switch from etcd returned an error, but the migration has ended. etcd stays read-only, so its newest revision
             // is the last copied one.
-            let Revision(revision) = newest(&client, CALL_TIMEOUT).await.unwrap_or_default();
+            let Revision(revision) =
+                newest_etcd_revision(&client, CALL_TIMEOUT).await.unwrap_or_default();
             Ok(FinishResponse {
                 checks,
                 revision,
-                pause_ms: pause(begun),
+                pause_ms: elapsed_ms(begun),
                 ..FinishResponse::default()
             })
         }
-        Ok(false) => Err(refused(&format!(
+        // The switch is undone.
+        Ok(false) => Err(precondition_error(&format!(
             "the switch was given up, and etcd takes writes again: {reason}; `urdctl migrate finish --dry-run` \
              says whether it can be tried again"
         ))),
-        Err(status) => Err(refused(&format!(
+        Err(status) => Err(precondition_error(&format!(
             "the switch was given up: {reason}; etcd may refuse writes until this cluster reaches it again, or you run \
              `etcdctl alarm disarm` there: {}",
             status.message
@@ -125,12 +132,12 @@ pub(super) async fn finish<N: LogAccess + Upkeep>(
 }
 
 /// Compares `HashKV` here and at etcd, at the last copied `revision`. Returns the hash (0 on failure), and the verdict.
-async fn compare_after<N: Upkeep>(
+async fn compare_hashes_after_switch<N: Upkeep>(
     node: &Rc<N>,
     client: &Client,
     revision: Revision,
 ) -> (u32, Check) {
-    let (hash, passed, text) = match compare(node, client, revision).await {
+    let (hash, passed, text) = match compare_hashes(node, client, revision).await {
         Ok(hash) => (hash, true, format!("{hash} at revision {revision}")),
         Err(status) => {
             tracing::error!(reason = %status.message, "cannot say that the data are equal after the migration");
@@ -140,73 +147,77 @@ async fn compare_after<N: Upkeep>(
     (hash, Check { name: "HashKV after the switch".to_owned(), passed, text })
 }
 
-/// Stops etcd's writes, waits until the copy is complete, and ends the migration. `alarm` is the made-up member id of the alarms
-/// that stop etcd. With `is_hashed`, `HashKV` must agree first. After an error the caller has to undo the switch.
+/// Stops etcd's writes, waits until the copy is complete, and ends the migration. `alarm_member_id` is the made-up member id of
+/// the alarms that stop etcd. With `compares_hashes`, `HashKV` must agree first. After an error the caller has to undo the
+/// switch.
 async fn switch<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     client: &Client,
-    alarm: u64,
-    is_hashed: bool,
+    alarm_member_id: u64,
+    compares_hashes: bool,
 ) -> Result<FinishResponse, Status> {
     let begun = Instant::now();
     // To hold etcd's leases is to keep them from expiring here while etcd may still renew them.
-    let holds_leases = can_hold(&**node);
-    alarms::raise(client, alarm, holds_leases).await?;
-    let (switching, last) =
-        zip(set_phase(node, Phase::Switching), newest(client, CALL_TIMEOUT)).await;
-    switching?;
-    let revision = last?;
+    let holds_leases = can_hold_leases(&**node);
+    alarms::raise(client, alarm_member_id, holds_leases).await?;
+    let (phase_change, etcd_revision) =
+        zip(set_phase(node, Phase::Switching), newest_etcd_revision(client, CALL_TIMEOUT)).await;
+    phase_change?;
+    let revision = etcd_revision?;
     let migration = &node.state().migration;
-    let is_over = |phase| phase != Some(Phase::Switching);
+    let has_left_switch = |phase| phase != Some(Phase::Switching);
     // The copy is settled once its compactions, leases and users have been compared with etcd's a last time.
     let settling = migration.wait_for(|progress| {
-        is_over(progress.phase) || progress.is_settled && progress.revision >= revision
+        has_left_switch(progress.phase) || progress.is_settled && progress.revision >= revision
     });
     let comparing = async {
-        migration.wait_for(|it| is_over(it.phase) || it.revision >= revision).await;
-        if is_hashed { compare(node, client, revision).await } else { Ok(0) }
+        migration
+            .wait_for(|progress| has_left_switch(progress.phase) || progress.revision >= revision)
+            .await;
+        if compares_hashes { compare_hashes(node, client, revision).await } else { Ok(0) }
     };
     let (progress, compared) = zip(settling, comparing).await;
-    if is_over(progress.phase) {
-        return Err(refused("somebody else has ended it"));
+    if has_left_switch(progress.phase) {
+        return Err(precondition_error("somebody else has ended it"));
     }
     let hash = compared?;
     // Verify that etcd's alarms still block its writes: a write after the last copied revision would be missing in this cluster.
-    let (raised, takes_writes) = zip(alarms::own(client), alarms::takes_writes(client)).await;
-    let raised = raised?.iter().filter(|raised| raised.member_id == alarm).count();
+    let (raised, takes_writes) =
+        zip(alarms::raised_by_switch(client), alarms::takes_writes(client)).await;
+    let alarm_count = raised?.iter().filter(|alarm| alarm.member_id == alarm_member_id).count();
     // `raise` has raised `CORRUPT`, and with `holds_leases` also `NOSPACE`.
-    let expected = if holds_leases { 2 } else { 1 };
-    if raised != expected {
-        return Err(refused("somebody has disarmed the alarm that stops etcd"));
+    let expected_alarms = if holds_leases { 2 } else { 1 };
+    if alarm_count != expected_alarms {
+        return Err(precondition_error("somebody has disarmed the alarm that stops etcd"));
     }
     if takes_writes? {
-        return Err(refused(
+        return Err(precondition_error(
             "etcd takes writes in spite of the alarm, because another one was raised or disarmed",
         ));
     }
     if !holds_leases && has_leases(&**node)? {
-        return Err(refused(&needs_upgrade("etcd has granted a lease")));
+        return Err(precondition_error(&needs_upgrade("etcd has granted a lease")));
     }
     take_over(node, End::Finish(Finish { revision: revision.0, holds_leases })).await?;
     migration.wait_for(|progress| progress.phase.is_none()).await;
-    let pause_ms = pause(begun);
+    let pause_ms = elapsed_ms(begun);
     Ok(FinishResponse { revision: revision.0, hash, pause_ms, ..FinishResponse::default() })
 }
 
 /// Milliseconds since `begun`, when the switch from etcd began to block clients' writes.
-fn pause(begun: Instant) -> i64 {
+fn elapsed_ms(begun: Instant) -> i64 {
     i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Undoes a switch from etcd: returns to [`Phase::Following`], and then disarms the alarms `ids` that block etcd's writes.
-/// Returns true, and undoes nothing, if the migration had already ended.
+/// Undoes a switch from etcd: returns to [`Phase::Following`], and then disarms the alarms of `alarm_member_ids`, which block
+/// etcd's writes. Returns true, and undoes nothing, if the migration had already ended.
 ///
 /// # Errors
 /// etcd does not respond, so the alarms may still be raised.
-pub(super) async fn go_back<N: LogAccess>(
+pub(super) async fn undo_switch<N: LogAccess>(
     node: &Rc<N>,
     client: &Client,
-    ids: &BTreeSet<u64>,
+    alarm_member_ids: &BTreeSet<u64>,
 ) -> Result<bool, Status> {
     while let Err(status) = set_phase(node, Phase::Following).await {
         match node.published().view.mirror().map(|mirror| mirror.phase()) {
@@ -214,142 +225,152 @@ pub(super) async fn go_back<N: LogAccess>(
             Some(Phase::Aborted) => break,
             Some(_) => tracing::warn!(reason = %status.message, "cannot end the switch yet"),
         }
-        node.sleep(PAUSE).await;
+        node.sleep(RETRY_PAUSE).await;
     }
     let begun = Instant::now();
-    while let Err(status) = alarms::disarm(client, ids).await {
+    while let Err(status) = alarms::disarm(client, alarm_member_ids).await {
         tracing::warn!(reason = %status.message, "cannot let etcd take writes again yet");
         if begun.elapsed() > SWITCH_TIMEOUT {
             return Err(status);
         }
-        node.sleep(PAUSE).await;
+        node.sleep(RETRY_PAUSE).await;
     }
     Ok(false)
 }
 
 pub(super) async fn set_phase<N: LogAccess>(node: &Rc<N>, phase: Phase) -> Result<(), Status> {
-    propose(node, Step::SetPhase(SetPhase { phase: phase.into() })).await
+    propose_step(node, Step::SetPhase(SetPhase { phase: phase.into() })).await
 }
 
 /// Ends the migration, so that this cluster takes writes. If the cluster version allows it, the same entry begins a new timeline:
 /// a random id that tells this cluster's later entries from those of its source.
 pub(super) async fn take_over<N: LogAccess>(node: &Rc<N>, end: End) -> Result<(), Status> {
     if !node.published().view.members().version().has(Feature::Histories) {
-        return propose(node, end.into()).await;
+        return propose_step(node, end.into()).await;
     }
     let number = random::unpredictable().map_err(|error| {
         Status::new(Code::Internal, format!("urd: get a random number: {error}"))
     })?;
     let Timeline(timeline) = Timeline::from_random(number);
-    propose(node, Step::TakeOver(TakeOver { timeline, end: Some(end) })).await
+    propose_step(node, Step::TakeOver(TakeOver { timeline, end: Some(end) })).await
 }
 
-pub(super) async fn propose<N: LogAccess>(node: &Rc<N>, step: Step) -> Result<(), Status> {
+pub(super) async fn propose_step<N: LogAccess>(node: &Rc<N>, step: Step) -> Result<(), Status> {
     let message = Bytes::from(MirrorRequest { step: Some(step) }.encode_to_vec());
     response_to(|reply| node.propose(CommandKind::Mirror, &message, reply)).await.map(drop)
 }
 
-/// etcd's newest revision.
-pub(super) async fn newest(client: &Client, timeout: Duration) -> Result<Revision, Status> {
+/// etcd's newest revision, from the header of a cheap linearizable read.
+pub(super) async fn newest_etcd_revision(
+    client: &Client,
+    timeout: Duration,
+) -> Result<Revision, Status> {
     let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
-    let answer =
+    let response =
         client.unary_within::<_, RangeResponse>(timeout, Method::Range.path(), request).await?;
-    Ok(Revision(answer.header.map_or(0, |header| header.revision)))
+    Ok(Revision(response.header.map_or(0, |header| header.revision)))
 }
 
 /// Compares `HashKV` of etcd and of this cluster at a revision that both have. Returns the hash if they agree.
-async fn compare<N: Upkeep>(
+async fn compare_hashes<N: Upkeep>(
     node: &Rc<N>,
     client: &Client,
     revision: Revision,
 ) -> Result<u32, Status> {
     let begun = Instant::now();
     loop {
-        let numbered = hashes(node, client, revision).await;
-        if let Ok((own, etcd)) = &numbered
-            && is_equal(own, etcd)
+        let at_revision = hash_both(node, client, revision).await;
+        if let Ok((local, etcd)) = &at_revision
+            && is_equal(local, etcd)
         {
-            return Ok(own.hash);
+            return Ok(local.hash);
         }
         // Also hash at revision 0, meaning the newest: etcd's releases differ in how they hash a just compacted revision.
-        let newest = hashes(node, client, Revision(0)).await?;
-        let is_at =
-            |it: &HashKvResponse| it.header.as_ref().is_some_and(|it| it.revision == revision.0);
-        let (own, etcd) = if is_at(&newest.0) && is_at(&newest.1) { newest } else { numbered? };
-        if is_equal(&own, &etcd) {
-            return Ok(own.hash);
+        let at_newest = hash_both(node, client, Revision(0)).await?;
+        let is_at_revision = |response: &HashKvResponse| {
+            response.header.as_ref().is_some_and(|header| header.revision == revision.0)
+        };
+        // Use that pair only if `revision` is the newest one on both sides.
+        let (local, etcd) = if is_at_revision(&at_newest.0) && is_at_revision(&at_newest.1) {
+            at_newest
+        } else {
+            at_revision?
+        };
+        if is_equal(&local, &etcd) {
+            return Ok(local.hash);
         }
         // Different hashes are an error, unless this cluster still lacks etcd's last compaction, which arrives a second late.
-        if own.compact_revision == etcd.compact_revision || begun.elapsed() > COMPACTION_TIMEOUT {
-            return Err(refused(&format!(
+        if local.compact_revision == etcd.compact_revision || begun.elapsed() > COMPACTION_TIMEOUT {
+            return Err(precondition_error(&format!(
                 "the data differ at revision {revision}: HashKV is {} here and {} at etcd, and the compacted revisions are {} and {}",
-                own.hash, etcd.hash, own.compact_revision, etcd.compact_revision
+                local.hash, etcd.hash, local.compact_revision, etcd.compact_revision
             )));
         }
-        node.sleep(PAUSE).await;
+        node.sleep(RETRY_PAUSE).await;
     }
 }
 
-fn is_equal(own: &HashKvResponse, etcd: &HashKvResponse) -> bool {
-    (own.hash, own.compact_revision) == (etcd.hash, etcd.compact_revision)
+fn is_equal(local: &HashKvResponse, etcd: &HashKvResponse) -> bool {
+    (local.hash, local.compact_revision) == (etcd.hash, etcd.compact_revision)
 }
 
 /// Runs `HashKV` at `revision` (0: the newest) on this member and on etcd. Returns the responses in that order.
-async fn hashes<N: Upkeep>(
+async fn hash_both<N: Upkeep>(
     node: &Rc<N>,
     client: &Client,
     revision: Revision,
 ) -> Result<(HashKvResponse, HashKvResponse), Status> {
     let request = HashKvRequest { revision: revision.0 };
     let share = Share::default();
-    let own = maintenance::hash_history(&**node, &share, revision);
+    let local = maintenance::hash_history(&**node, &share, revision);
     let path = Method::HashKv.path();
     let etcd = client.unary_within::<_, HashKvResponse>(HASH_TIMEOUT, path, request);
-    let (own, etcd) = zip(own, etcd).await;
-    Ok((own?, etcd?))
+    let (local, etcd) = zip(local, etcd).await;
+    Ok((local?, etcd?))
 }
 
-pub(super) fn refused(reason: &str) -> Status {
+/// The error `FailedPrecondition` of a command of `urdctl migrate`.
+pub(super) fn precondition_error(reason: &str) -> Status {
     Status::new(Code::FailedPrecondition, format!("urd: {reason}"))
 }
 
 /// Runs the checks that `urdctl migrate finish` needs to pass. Returns their results, and the time that hashing the data took.
-async fn checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Duration) {
+async fn run_checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Duration) {
     let mut checks = Vec::new();
     let mut hash_time = Duration::ZERO;
-    let mut add = |name: &str, found: Result<String, String>| {
-        let passed = found.is_ok();
-        let text = found.unwrap_or_else(|text| text);
+    let mut add_check = |name: &str, result: Result<String, String>| {
+        let passed = result.is_ok();
+        let text = result.unwrap_or_else(|text| text);
         checks.push(Check { name: name.to_owned(), passed, text });
     };
-    let members = members_of_etcd(client).await;
-    let is_there = members.is_ok();
-    add("members of etcd", members);
-    if !is_there {
+    let members = check_etcd_members(client).await;
+    let is_etcd_reachable = members.is_ok();
+    add_check("members of etcd", members);
+    if !is_etcd_reachable {
         return (checks, hash_time);
     }
-    add("alarms of etcd", alarms_of_etcd(client, can_hold(&**node)).await);
-    add("clients of etcd", clients_of_etcd(&**node, client).await);
-    add("members of this cluster", own_members(&**node));
-    add("quota", quota_left(node));
-    let message = |status: Status| status.message.into_owned();
-    match newest(client, CALL_TIMEOUT).await {
-        Err(status) => add("lag", Err(message(status))),
+    add_check("alarms of etcd", check_etcd_alarms(client, can_hold_leases(&**node)).await);
+    add_check("clients of etcd", check_etcd_clients(&**node, client).await);
+    add_check("members of this cluster", check_own_members(&**node));
+    add_check("quota", check_quota(node));
+    let error_text = |status: Status| status.message.into_owned();
+    match newest_etcd_revision(client, CALL_TIMEOUT).await {
+        Err(status) => add_check("lag", Err(error_text(status))),
         // Refuse an etcd that never had a key: its empty copy would look like a cluster whose migration has not begun.
-        Ok(Revision(..=1)) => add(
+        Ok(Revision(..=1)) => add_check(
             "data",
             Err("etcd has never had a key: start Urd without --migrate-from instead".to_owned()),
         ),
         Ok(revision) => {
-            let lag = lag(&**node, revision).await;
-            let has_all = lag.is_ok();
-            add("lag", lag);
-            if has_all {
+            let lag = check_lag(&**node, revision).await;
+            let has_caught_up = lag.is_ok();
+            add_check("lag", lag);
+            if has_caught_up {
                 let begun = Instant::now();
-                let compared = compare(node, client, revision).await;
+                let compared = compare_hashes(node, client, revision).await;
                 hash_time = begun.elapsed();
                 let text = |hash| format!("{hash} at revision {revision}, in {hash_time:?}");
-                add("HashKV", compared.map(text).map_err(message));
+                add_check("HashKV", compared.map(text).map_err(error_text));
             }
         }
     }
@@ -357,25 +378,25 @@ async fn checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Durati
 }
 
 /// The check of etcd's endpoints before a switch. It passes if one of them can be used. The text describes each.
-async fn members_of_etcd(client: &Client) -> Result<String, String> {
-    let mut found = Vec::new();
-    let mut lost = Vec::new();
+async fn check_etcd_members(client: &Client) -> Result<String, String> {
+    let mut usable = Vec::new();
+    let mut unusable = Vec::new();
     for (endpoint, status) in client.statuses().await {
         match status {
-            Ok(status) => found.push(format!("{endpoint} has version {}", status.version)),
-            Err(reason) if reason == LEARNER => lost.push(format!("{endpoint} is a learner")),
-            Err(reason) => lost.push(format!("{endpoint} does not answer ({reason})")),
+            Ok(status) => usable.push(format!("{endpoint} has version {}", status.version)),
+            Err(reason) if reason == LEARNER => unusable.push(format!("{endpoint} is a learner")),
+            Err(reason) => unusable.push(format!("{endpoint} does not answer ({reason})")),
         }
     }
-    let is_none_usable = found.is_empty();
-    found.append(&mut lost);
-    let text = found.join(", ");
+    let is_none_usable = usable.is_empty();
+    usable.append(&mut unusable);
+    let text = usable.join(", ");
     if is_none_usable { Err(text) } else { Ok(text) }
 }
 
 /// Whether all members support `Feature::MigrationHold`: they can keep leases copied from etcd from expiring, and can disarm the
 /// `NOSPACE` alarm that `urdctl migrate finish` raises at etcd.
-fn can_hold<N: StateAccess>(node: &N) -> bool {
+fn can_hold_leases<N: StateAccess>(node: &N) -> bool {
     node.published().view.members().version().has(Feature::MigrationHold)
 }
 
@@ -387,7 +408,7 @@ fn needs_upgrade(finding: &str) -> String {
 
 /// The check of etcd's alarms before a switch. `NOSPACE` passes only if this cluster raises its own, too (`can_hold`): etcd 3.4
 /// and 3.5 forget `CORRUPT`, which stops their writes, when the last `NOSPACE` is disarmed.
-async fn alarms_of_etcd(client: &Client, can_hold: bool) -> Result<String, String> {
+async fn check_etcd_alarms(client: &Client, can_hold: bool) -> Result<String, String> {
     let alarms = alarms::all(client).await.map_err(|status| status.message.into_owned())?;
     if alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
         return Err("CORRUPT is raised: find out why, then run `etcdctl alarm disarm`".to_owned());
@@ -401,44 +422,46 @@ async fn alarms_of_etcd(client: &Client, can_hold: bool) -> Result<String, Strin
 
 /// The check of etcd's clients before a switch. Watchers are only reported. Leases fail it, unless this cluster can keep them
 /// from expiring while etcd still renews them.
-async fn clients_of_etcd<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
-    if !can_hold(node) && has_leases(node).map_err(|status| status.message.into_owned())? {
+async fn check_etcd_clients<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
+    if !can_hold_leases(node) && has_leases(node).map_err(|status| status.message.into_owned())? {
         return Err(needs_upgrade("etcd has leases, and goes on renewing them after the switch"));
     }
-    let members = watchers::count(client).await;
-    if members.iter().all(|member| !member.problem.is_empty()) {
+    let endpoints = watchers::count(client).await;
+    if endpoints.iter().all(|endpoint| !endpoint.problem.is_empty()) {
         return Ok("its watchers cannot be counted; they get no events after the switch".to_owned());
     }
     // Subtract the watcher with which this cluster follows etcd.
-    Ok(match members.iter().map(|member| member.watchers).sum::<i64>() - 1 {
+    Ok(match endpoints.iter().map(|endpoint| endpoint.watchers).sum::<i64>() - 1 {
         ..=0 => "no watchers".to_owned(),
         watchers => format!("watchers that get no events after the switch: {watchers}"),
     })
 }
 
+/// Whether this cluster has any lease.
 fn has_leases<N: StateAccess>(node: &N) -> Result<bool, Status> {
     let first = node.published().view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {});
-    Ok(intact(node, first)?.is_some())
+    Ok(fail_if_damaged(node, first)?.is_some())
 }
 
 /// The check of this cluster before a switch from etcd: it needs a leader, and a connection to each member.
-fn own_members<N: Upkeep>(node: &N) -> Result<String, String> {
+fn check_own_members<N: Upkeep>(node: &N) -> Result<String, String> {
     let published = node.published();
-    let members = published.view.members().iter().count();
+    let member_count = published.view.members().iter().count();
     let peers = node.upkeep().peer_traffic();
-    let lost: Vec<String> = peers
+    let disconnected: Vec<String> = peers
         .iter()
         .filter(|peer| !peer.is_active)
         .map(|peer| format!("{:x}", peer.member.0))
         .collect();
-    match (published.leader, lost.is_empty()) {
+    match (published.leader, disconnected.is_empty()) {
         (None, _) => Err("there is no leader".to_owned()),
-        (Some(_), true) => Ok(format!("{members}, all connected")),
-        (Some(_), false) => Err(format!("not connected: {}", lost.join(", "))),
+        (Some(_), true) => Ok(format!("{member_count}, all connected")),
+        (Some(_), false) => Err(format!("not connected: {}", disconnected.join(", "))),
     }
 }
 
-fn quota_left<N: StateAccess>(node: &Rc<N>) -> Result<String, String> {
+/// The check of the quota before a switch: it fails if a single further byte would reach `--quota-backend-bytes`.
+fn check_quota<N: StateAccess>(node: &Rc<N>) -> Result<String, String> {
     let quota = node.state().limits.quota_bytes;
     let used = node.bytes_in_use();
     let text = format!("{used} bytes are in use, --quota-backend-bytes is {quota}");
@@ -446,13 +469,16 @@ fn quota_left<N: StateAccess>(node: &Rc<N>) -> Result<String, String> {
 }
 
 /// The check of the copy before a switch: etcd's `revision` must arrive here within `LAG_TIMEOUT`.
-async fn lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, String> {
+async fn check_lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, String> {
     let begun = Instant::now();
     let arrived = node.state().migration.wait_for(|progress| progress.revision >= revision);
-    let late = || node.state().migration.progress();
-    let missing = revision.0 - with_timeout(node, LAG_TIMEOUT, arrived, late).await.revision.0;
-    if missing > 0 {
-        return Err(format!("{missing} revisions of etcd are missing here after {LAG_TIMEOUT:?}"));
+    let on_timeout = || node.state().migration.progress();
+    let missing_revisions =
+        revision.0 - with_timeout(node, LAG_TIMEOUT, arrived, on_timeout).await.revision.0;
+    if missing_revisions > 0 {
+        return Err(format!(
+            "{missing_revisions} revisions of etcd are missing here after {LAG_TIMEOUT:?}"
+        ));
     }
     Ok(format!("revision {revision} was here after {:?}", begun.elapsed()))
 }

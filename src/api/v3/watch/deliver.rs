@@ -30,29 +30,29 @@ const STEP_WATCHERS: usize = 1024;
 #[derive(Debug)]
 pub(super) struct Delivery {
     /// The first revision of the events that are being delivered.
-    pub(super) begin: Revision,
+    pub(super) first_revision: Revision,
     /// Set while a large revision is read in several steps: the scan's state, the next change, and the view to read it from.
-    unread: Option<(Reading, WatchPosition, View)>,
+    unfinished_scan: Option<(EventScan, WatchPosition, View)>,
     /// The watcher groups that still wait for new events: each one's id and its events (`None` if too large to buffer).
-    groups: VecDeque<(u32, Option<EncodedEvents>)>,
-    /// The last watcher that has got its events, in the first of `groups`. Delivery resumes after it.
-    last: Option<WatcherId>,
+    pending_groups: VecDeque<(u32, Option<EncodedEvents>)>,
+    /// The last watcher that has got its events, in the first of `pending_groups`. Delivery resumes after it.
+    last_served: Option<WatcherId>,
 }
 
 /// The state of a scan that encodes new events into the watcher groups that they match.
 #[derive(Debug, Default)]
-struct Reading {
+struct EventScan {
     /// The ids of the watcher groups that match at least one of the key changes read so far.
-    changed: Vec<u32>,
+    matched_groups: Vec<u32>,
     /// Remaining buffer space in bytes for encoded events, shared by all watcher groups.
-    space: usize,
+    free_bytes: usize,
     /// Buffer for the ids of the watcher groups that match one changed key, reused between keys.
-    found: Vec<u32>,
+    groups_of_key: Vec<u32>,
     /// The revision of the last change that was read, or at first the one at which the scan begins.
-    last: Revision,
+    last_revision: Revision,
 }
 
-impl Reading {
+impl EventScan {
     /// Encodes the changes from `from` on and before revision `end`. Begins no further revision after `read_bytes` of work, and
     /// pauses within one after [`STEP_BYTES`]. Returns the first change that is not read, if any.
     fn step(
@@ -63,51 +63,53 @@ impl Reading {
         end: Revision,
         read_bytes: usize,
     ) -> Checked<Option<WatchPosition>> {
-        let mut work = 0;
+        let mut work_bytes = 0;
         walk_changes(view, from, end, |change| {
-            let work_max = if change.revision() == self.last { STEP_BYTES } else { read_bytes };
-            if work >= work_max {
+            let work_bytes_max =
+                if change.revision() == self.last_revision { STEP_BYTES } else { read_bytes };
+            if work_bytes >= work_bytes_max {
                 return Ok(ControlFlow::Break(()));
             }
-            self.last = change.revision();
-            work += self.add(groups, view, change)?;
+            self.last_revision = change.revision();
+            work_bytes += self.encode_change(groups, view, change)?;
             Ok(ControlFlow::Continue(()))
         })
     }
 
     /// Encodes a change as an event for each watcher group that it matches. Returns an estimate of the work done, in bytes.
-    fn add(
+    fn encode_change(
         &mut self,
         groups: &mut WatcherGroups,
         view: &View,
         change: WatchedChange<'_>,
     ) -> Checked<usize> {
-        let mut work = CHANGE_COST_BYTES;
-        groups.find_all(change.key, &mut self.found);
-        for key in self.found.drain(..) {
-            let Some(group) = groups.get_mut(key) else { continue };
+        let mut work_bytes = CHANGE_COST_BYTES;
+        groups.find_all(change.key, &mut self.groups_of_key);
+        for group_id in self.groups_of_key.drain(..) {
+            let Some(group) = groups.get_mut(group_id) else { continue };
             if group.synced.is_empty() || !group.options.wants(change) {
                 continue;
             }
             let events = group.events.get_or_insert_with(|| {
-                self.changed.push(key);
+                self.matched_groups.push(group_id);
                 Box::default()
             });
             if events.has_overflowed {
-                work += 1;
+                work_bytes += 1;
                 continue;
             }
-            let bytes_max = GROUP_BYTES_MIN.max(events.bytes.len() + self.space);
+            // All groups share `free_bytes`, but each may buffer at least `GROUP_BYTES_MIN`.
+            let bytes_max = GROUP_BYTES_MIN.max(events.bytes.len() + self.free_bytes);
             match events.push(view, change, group.options, bytes_max)? {
                 Some(bytes) => {
-                    work += bytes;
-                    self.space = self.space.saturating_sub(bytes);
+                    work_bytes += bytes;
+                    self.free_bytes = self.free_bytes.saturating_sub(bytes);
                 }
                 // The events are too large to buffer. The group's watchers will read them from the history.
                 None => **events = Events { has_overflowed: true, ..Events::default() },
             }
         }
-        Ok(work)
+        Ok(work_bytes)
     }
 }
 
@@ -117,11 +119,11 @@ impl WatchHub {
     /// # Errors
     /// A file is damaged. Some events may be lost, so the hub delivers nothing any more, and all its streams have to end.
     pub fn step(&mut self, view: &View) -> Checked<bool> {
-        if self.has_failed {
+        if self.has_met_damage {
             return Ok(true);
         }
         self.advance(view).inspect_err(|_| {
-            self.has_failed = true;
+            self.has_met_damage = true;
             self.is_current = false;
             self.wake_all();
         })
@@ -130,172 +132,201 @@ impl WatchHub {
     /// Ends the watchers that have lost their permission, and does one step of reading and queuing new events. True once all
     /// events of `view` are queued. Only then are the waiting progress requests answered.
     fn advance(&mut self, view: &View) -> Checked<bool> {
-        self.end_forbidden(view);
+        self.end_forbidden_watchers(view);
         if self.delivery.is_none() {
-            self.read(view)?;
+            self.read_new_events(view)?;
         }
-        self.is_current = self.deliver()? && self.next > view.revision();
+        self.is_current = self.queue_pending_events()? && self.next_revision > view.revision();
         if self.is_current {
-            for stream in std::mem::take(&mut self.progress_wanted) {
-                self.progress(stream);
+            for stream in std::mem::take(&mut self.progress_requests) {
+                self.request_progress(stream);
             }
         }
         Ok(self.is_current)
     }
 
     /// Reads the next revisions from `view`, and encodes their events for delivery to the synced watchers.
-    fn read(&mut self, view: &View) -> Checked<()> {
-        if self.watchers == 0 {
-            self.next = view.revision().next();
+    fn read_new_events(&mut self, view: &View) -> Checked<()> {
+        if self.watcher_count == 0 {
+            self.next_revision = view.revision().next();
         }
         // A compaction waits for the hub, so unread events are missing only after the member has installed a snapshot.
-        if self.next < view.started_compaction() {
-            self.skip(view.started_compaction());
-            self.end_waits();
+        if self.next_revision < view.started_compaction() {
+            self.skip_to(view.started_compaction());
+            self.start_waiting_watchers();
         }
-        if self.next > view.revision() {
+        if self.next_revision > view.revision() {
             return Ok(());
         }
-        let begin = self.next;
+        let first_revision = self.next_revision;
         let sizes = self.sizes();
-        let mut reading = Reading { space: sizes.shared, last: begin, ..Reading::default() };
-        let end = view.revision().next();
-        let first = WatchPosition::first_of(begin);
-        let stop = reading.step(&mut self.groups, view, first, end, sizes.read)?;
-        let mut delivery = Delivery { begin, unread: None, groups: VecDeque::new(), last: None };
-        if let Some(position) = stop.filter(|stop| stop.revision() == reading.last) {
-            self.next = reading.last.next();
+        let mut scan = EventScan {
+            free_bytes: sizes.synced_bytes,
+            last_revision: first_revision,
+            ..EventScan::default()
+        };
+        let end_revision = view.revision().next();
+        let first_position = WatchPosition::first_of(first_revision);
+        let stopped_at =
+            scan.step(&mut self.groups, view, first_position, end_revision, sizes.scan_bytes)?;
+        let mut delivery = Delivery {
+            first_revision,
+            unfinished_scan: None,
+            pending_groups: VecDeque::new(),
+            last_served: None,
+        };
+        if let Some(position) =
+            stopped_at.filter(|stopped_at| stopped_at.revision() == scan.last_revision)
+        {
+            self.next_revision = scan.last_revision.next();
             // A large revision is only partly read. Keep this view for the rest: later views may have it compacted.
-            delivery.unread = Some((reading, position, view.clone()));
+            delivery.unfinished_scan = Some((scan, position, view.clone()));
         } else {
-            self.next = stop.map_or(end, WatchPosition::revision);
-            delivery.groups = self.take_events(reading);
+            self.next_revision = stopped_at.map_or(end_revision, WatchPosition::revision);
+            delivery.pending_groups = self.take_events(scan);
         }
-        debug_assert!(self.next > begin, "invariant: the hub reads each revision once, in order");
+        debug_assert!(
+            self.next_revision > first_revision,
+            "invariant: the hub reads each revision once, in order"
+        );
         self.delivery = Some(delivery);
-        self.end_waits();
+        self.start_waiting_watchers();
         Ok(())
     }
 
     /// Encodes the next part of a large revision's events, if `delivery` has a revision that is only partly read.
-    fn read_rest(&mut self, delivery: &mut Delivery) -> Checked<()> {
-        let Some((mut reading, position, view)) = delivery.unread.take() else { return Ok(()) };
-        match reading.step(&mut self.groups, &view, position, self.next, STEP_BYTES)? {
-            Some(position) => delivery.unread = Some((reading, position, view)),
-            None => delivery.groups = self.take_events(reading),
+    fn continue_large_revision(&mut self, delivery: &mut Delivery) -> Checked<()> {
+        let Some((mut scan, position, view)) = delivery.unfinished_scan.take() else {
+            return Ok(());
+        };
+        match scan.step(&mut self.groups, &view, position, self.next_revision, STEP_BYTES)? {
+            Some(position) => delivery.unfinished_scan = Some((scan, position, view)),
+            None => delivery.pending_groups = self.take_events(scan),
         }
         Ok(())
     }
 
-    /// Takes the events that `reading` has encoded, with the id of each group of watchers. `None` means events that were too
+    /// Takes the events that `scan` has encoded, with the id of each group of watchers. `None` means events that were too
     /// large to buffer: the group's watchers read them from the history.
-    fn take_events(&mut self, reading: Reading) -> VecDeque<(u32, Option<EncodedEvents>)> {
-        let events = |key: u32| {
-            let events = self.groups.get_mut(key)?.events.take()?;
+    fn take_events(&mut self, scan: EventScan) -> VecDeque<(u32, Option<EncodedEvents>)> {
+        let take_from_group = |group_id: u32| {
+            let events = self.groups.get_mut(group_id)?.events.take()?;
             if events.has_overflowed {
-                return Some((key, None));
+                return Some((group_id, None));
             }
-            Some((key, Some(events.encoded(&self.memory))))
+            Some((group_id, Some(events.freeze(&self.memory))))
         };
-        reading.changed.into_iter().filter_map(events).collect()
+        scan.matched_groups.into_iter().filter_map(take_from_group).collect()
     }
 
     /// Starts the watchers that asked for a future revision, once the shard's reading of events has reached that revision.
-    fn end_waits(&mut self) {
-        while let Some(&(next, member)) = self.waiting.first()
-            && next <= self.next
+    fn start_waiting_watchers(&mut self) {
+        while let Some(&(start_revision, watcher_id)) = self.waiting_watchers.first()
+            && start_revision <= self.next_revision
         {
-            self.waiting.pop_first();
-            self.place(member);
-            self.streams[member.stream].outbox.waker.wake();
+            self.waiting_watchers.pop_first();
+            self.insert_into_set(watcher_id);
+            self.streams[watcher_id.stream].outbox.waker.wake();
         }
     }
 
     /// Queues the pending events for up to `STEP_WATCHERS` more synced watchers. True once all of them have the events.
-    fn deliver(&mut self) -> Checked<bool> {
+    fn queue_pending_events(&mut self) -> Checked<bool> {
         let Some(mut delivery) = self.delivery.take() else { return Ok(true) };
-        self.read_rest(&mut delivery)?;
-        if delivery.unread.is_some() {
+        self.continue_large_revision(&mut delivery)?;
+        if delivery.unfinished_scan.is_some() {
             self.delivery = Some(delivery);
             return Ok(false);
         }
-        let mut members = Vec::new();
-        let mut work = 0;
-        while let Some((group, events)) = delivery.groups.front() {
-            if work >= STEP_WATCHERS {
+        let mut watcher_ids = Vec::new();
+        let mut watchers_served = 0;
+        while let Some((group, events)) = delivery.pending_groups.front() {
+            if watchers_served >= STEP_WATCHERS {
                 self.delivery = Some(delivery);
                 return Ok(false);
             }
-            let space = STEP_WATCHERS - work;
+            let watchers_max = STEP_WATCHERS - watchers_served;
             if let Some(group) = self.groups.get(*group) {
-                group.synced.next(delivery.last, space, &mut members);
+                group.synced.append_after(delivery.last_served, watchers_max, &mut watcher_ids);
             }
-            for of_stream in members.chunk_by(|one, next| one.stream == next.stream) {
-                self.queue(of_stream, events.as_ref(), delivery.begin);
+            for ids_of_stream in watcher_ids.chunk_by(|one, next| one.stream == next.stream) {
+                self.queue_for_stream(ids_of_stream, events.as_ref(), delivery.first_revision);
             }
-            work += members.len().max(1);
-            delivery.last = members.last().copied();
-            if members.len() < space {
-                delivery.groups.pop_front();
-                delivery.last = None;
+            watchers_served += watcher_ids.len().max(1);
+            delivery.last_served = watcher_ids.last().copied();
+            // The group has no further watchers, so go on with the next group.
+            if watcher_ids.len() < watchers_max {
+                delivery.pending_groups.pop_front();
+                delivery.last_served = None;
             }
-            members.clear();
+            watcher_ids.clear();
         }
         Ok(true)
     }
 
     /// Queues events for synced watchers of one stream. If `events` is `None` (too large) or the stream's queue is full, the
-    /// watchers catch up from the history instead, from revision `begin`.
-    fn queue(&mut self, members: &[WatcherId], events: Option<&EncodedEvents>, begin: Revision) {
-        let Some(first) = members.first() else { return };
-        let events = if self.is_full(first.stream) { None } else { events };
-        let revision = Revision(self.next.0 - 1);
-        let stream = &mut self.streams[first.stream];
-        let is_long = events.is_some_and(|events| events.len_bytes() >= self.fragment_bytes);
-        let mut whole = Vec::with_capacity(members.len());
-        let mut in_parts = Vec::new();
-        for member in members {
-            let Some(watcher) = stream.watchers.get_mut(&member.id) else { continue };
+    /// watchers catch up from the history instead, from revision `first_revision`.
+    fn queue_for_stream(
+        &mut self,
+        watcher_ids: &[WatcherId],
+        events: Option<&EncodedEvents>,
+        first_revision: Revision,
+    ) {
+        let Some(first_id) = watcher_ids.first() else { return };
+        let events = if self.is_full(first_id.stream) { None } else { events };
+        let last_revision = Revision(self.next_revision.0 - 1);
+        let stream = &mut self.streams[first_id.stream];
+        let needs_fragments =
+            events.is_some_and(|events| events.len_bytes() >= self.fragment_bytes);
+        let mut unfragmented_ids = Vec::with_capacity(watcher_ids.len());
+        let mut fragmented_ids = Vec::new();
+        for watcher_id in watcher_ids {
+            let Some(watcher) = stream.watchers.get_mut(&watcher_id.id) else { continue };
             debug_assert_eq!(
                 watcher.state,
                 WatcherState::Synced,
                 "invariant: only synced watchers get new events"
             );
-            if watcher.next > begin {
+            if watcher.next_revision > first_revision {
                 // Skip a watcher that became synced after these events were read: it expects only later revisions.
                 continue;
             }
-            if watcher.progress == ProgressNotification::Quiet && events.is_some() {
-                watcher.progress = ProgressNotification::Busy;
+            // A watcher that gets events needs no progress notification in this interval.
+            if watcher.progress_notification == ProgressNotification::Quiet && events.is_some() {
+                watcher.progress_notification = ProgressNotification::Busy;
             }
-            let ids = if is_long && watcher.fragment { &mut in_parts } else { &mut whole };
-            ids.push(member.id);
+            let ids = if needs_fragments && watcher.accepts_fragments {
+                &mut fragmented_ids
+            } else {
+                &mut unfragmented_ids
+            };
+            ids.push(watcher_id.id);
         }
         let Some(events) = events else {
-            for id in whole.into_iter().chain(in_parts) {
-                self.go_on_at(WatcherId { id, ..*first }, begin);
+            for id in unfragmented_ids.into_iter().chain(fragmented_ids) {
+                self.set_next_revision(WatcherId { id, ..*first_id }, first_revision);
             }
-            return self.streams[first.stream].outbox.waker.wake();
+            return self.streams[first_id.stream].outbox.waker.wake();
         };
-        if !whole.is_empty() {
-            stream.outbox.push_events(events.whole(), revision, whole);
+        if !unfragmented_ids.is_empty() {
+            stream.outbox.push_events(events.as_one_response(), last_revision, unfragmented_ids);
         }
-        if !in_parts.is_empty() {
+        if !fragmented_ids.is_empty() {
             for part in events.parts(0, self.fragment_bytes) {
-                stream.outbox.push_events(part, revision, in_parts.clone());
+                stream.outbox.push_events(part, last_revision, fragmented_ids.clone());
             }
         }
     }
 
     /// Skips events that this member does not have, since it has installed a snapshot. All synced watchers fall behind,
     /// and get the error that their revision was compacted.
-    fn skip(&mut self, to: Revision) {
-        let next = std::mem::replace(&mut self.next, to);
+    fn skip_to(&mut self, resume_revision: Revision) {
+        let missed_revision = std::mem::replace(&mut self.next_revision, resume_revision);
         let synced: Vec<WatcherId> =
-            self.groups.iter().flat_map(|group| group.synced.all()).collect();
-        for member in synced {
-            self.go_on_at(member, next);
-            self.streams[member.stream].outbox.waker.wake();
+            self.groups.iter().flat_map(|group| group.synced.to_vec()).collect();
+        for watcher_id in synced {
+            self.set_next_revision(watcher_id, missed_revision);
+            self.streams[watcher_id.stream].outbox.waker.wake();
         }
     }
 }

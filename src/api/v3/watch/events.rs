@@ -19,7 +19,8 @@ pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct Events {
     pub(super) bytes: BytesMut,
-    pub(super) ends: Vec<usize>,
+    /// The offset in `bytes` at which each event ends.
+    pub(super) end_offsets: Vec<usize>,
     /// The encoded events exceeded their size limit, and were dropped. The watchers read them from the history instead.
     pub(super) has_overflowed: bool,
 }
@@ -39,25 +40,25 @@ impl Events {
                 return None;
             }
             event.encode(&mut self.bytes);
-            self.ends.push(self.bytes.len());
+            self.end_offsets.push(self.bytes.len());
             Some(bytes)
         })
     }
 
     /// Keeps the first `count` events.
     pub(super) fn truncate(&mut self, count: usize) {
-        if count < self.ends.len() {
-            self.ends.truncate(count);
+        if count < self.end_offsets.len() {
+            self.end_offsets.truncate(count);
             // Copy the kept events to a new buffer, so that the memory of the dropped ones is freed.
-            self.bytes = self.bytes[..self.ends.last().copied().unwrap_or(0)].into();
+            self.bytes = self.bytes[..self.end_offsets.last().copied().unwrap_or(0)].into();
         }
     }
 
     /// Freezes the events for sharing. They count in `memory` until their last response is sent.
-    pub(super) fn encoded(self, memory: &Arc<MemoryBudget>) -> EncodedEvents {
-        let end = self.ends.last().copied().unwrap_or(0);
+    pub(super) fn freeze(self, memory: &Arc<MemoryBudget>) -> EncodedEvents {
+        let end = self.end_offsets.last().copied().unwrap_or(0);
         assert_eq!(end, self.bytes.len(), "invariant: the bytes end with the last event");
-        EncodedEvents { bytes: counted(memory, self.bytes.freeze()), ends: self.ends }
+        EncodedEvents { bytes: counted(memory, self.bytes.freeze()), ends: self.end_offsets }
     }
 }
 
@@ -73,7 +74,7 @@ pub struct EncodedEvents {
 #[derive(Clone, Debug)]
 pub struct ResponseEvents {
     pub events: Bytes,
-    pub(super) count: usize,
+    pub(super) event_count: usize,
     /// The response is a fragment: more events follow in the next one.
     pub is_fragment: bool,
 }
@@ -84,22 +85,33 @@ impl EncodedEvents {
     }
 
     /// Returns all encoded events for a single `WatchResponse`, without fragmentation.
-    pub(super) fn whole(&self) -> ResponseEvents {
-        ResponseEvents { events: self.bytes.clone(), count: self.ends.len(), is_fragment: false }
+    pub(super) fn as_one_response(&self) -> ResponseEvents {
+        ResponseEvents {
+            events: self.bytes.clone(),
+            event_count: self.ends.len(),
+            is_fragment: false,
+        }
     }
 
     /// Splits the events after the first `skipped` into fragments of less than `bytes_max` each, unless a single event is larger.
+    /// `self.ends` has the offset at which each event ends.
     pub fn parts(&self, skipped: usize, bytes_max: usize) -> Vec<ResponseEvents> {
         let mut parts = Vec::new();
-        let mut begin = self.ends[..skipped].last().copied().unwrap_or(0);
-        let mut ends = &self.ends[skipped..];
-        while !ends.is_empty() {
-            let count = ends.partition_point(|end| end - begin < bytes_max).max(1);
-            let end = ends[count - 1];
-            ends = &ends[count..];
-            let events = self.bytes.slice(begin..end);
-            parts.push(ResponseEvents { events, count, is_fragment: !ends.is_empty() });
-            begin = end;
+        let mut start_offset = self.ends[..skipped].last().copied().unwrap_or(0);
+        let mut end_offsets = &self.ends[skipped..];
+        while !end_offsets.is_empty() {
+            let count = end_offsets
+                .partition_point(|end_offset| end_offset - start_offset < bytes_max)
+                .max(1);
+            let end_offset = end_offsets[count - 1];
+            end_offsets = &end_offsets[count..];
+            let events = self.bytes.slice(start_offset..end_offset);
+            parts.push(ResponseEvents {
+                events,
+                event_count: count,
+                is_fragment: !end_offsets.is_empty(),
+            });
+            start_offset = end_offset;
         }
         parts
     }
@@ -115,10 +127,12 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
+    /// Encodes the response `head`, which has no events, with the encoded `events`. Long events stay in their buffer, which
+    /// several responses share. Short ones are copied, which is faster.
     pub fn new(head: &WatchResponse, events: Bytes) -> Self {
         let is_shared = events.len() >= SHARED_BYTES_MIN;
-        let copied = if is_shared { 0 } else { events.len() };
-        let mut message = Encoded::with_capacity(head.encoded_len() + copied);
+        let copied_bytes = if is_shared { 0 } else { events.len() };
+        let mut message = Encoded::with_capacity(head.encoded_len() + copied_bytes);
         message.append(head);
         if is_shared {
             return Self { head: message, events };

@@ -16,6 +16,7 @@ impl<T: Copy + Ord> Few<T> {
         matches!(self, Self::None)
     }
 
+    /// Adds `value` to the set. A second value makes it allocate.
     pub(super) fn insert(&mut self, value: T) {
         match self {
             Self::None => *self = Self::One(value),
@@ -24,8 +25,9 @@ impl<T: Copy + Ord> Few<T> {
         }
     }
 
+    /// Removes `value` from the set. An emptied set becomes `None`, which frees its memory.
     pub(super) fn remove(&mut self, value: T) {
-        let is_last = match self {
+        let is_now_empty = match self {
             Self::None => false,
             Self::One(only) => *only == value,
             Self::Many(values) => {
@@ -33,13 +35,14 @@ impl<T: Copy + Ord> Few<T> {
                 values.is_empty()
             }
         };
-        if is_last {
+        if is_now_empty {
             *self = Self::None;
         }
     }
 
-    /// Appends up to `count` of the set's values to `found`, ascending. Begins after `last`, or at the lowest if that is `None`.
-    pub(super) fn next(&self, last: Option<T>, count: usize, found: &mut Vec<T>) {
+    /// Appends up to `count_max` of the set's values to `found`, ascending. Begins after `last`, or at the lowest if that is
+    /// `None`.
+    pub(super) fn append_after(&self, last: Option<T>, count_max: usize, found: &mut Vec<T>) {
         match self {
             Self::None => {}
             Self::One(only) => {
@@ -49,14 +52,15 @@ impl<T: Copy + Ord> Few<T> {
             }
             Self::Many(values) => {
                 let begin = last.map_or(Unbounded, Excluded);
-                found.extend(values.range((begin, Unbounded)).take(count));
+                found.extend(values.range((begin, Unbounded)).take(count_max));
             }
         }
     }
 
-    pub(super) fn all(&self) -> Vec<T> {
+    /// The set's values, ascending.
+    pub(super) fn to_vec(&self) -> Vec<T> {
         let mut all = Vec::new();
-        self.next(None, usize::MAX, &mut all);
+        self.append_after(None, usize::MAX, &mut all);
         all
     }
 }
@@ -80,11 +84,11 @@ mod tests {
                 all.remove(&value);
             }
             assert_eq!(
-                (few.all(), few.is_empty()),
+                (few.to_vec(), few.is_empty()),
                 (all.iter().copied().collect(), all.is_empty())
             );
             let mut found = Vec::new();
-            few.next(Some(value), 2, &mut found);
+            few.append_after(Some(value), 2, &mut found);
             assert!(found.iter().eq(all.range(value + 1..).take(2)));
         }
     }

@@ -28,7 +28,7 @@ pub(super) struct WatcherGroup {
     pub(super) range: WatchedRange,
     pub(super) options: EventOptions,
     /// Number of the group's watchers, synced or not.
-    watchers: u32,
+    watcher_count: u32,
     pub(super) synced: Few<WatcherId>,
     /// The events that the current scan of new revisions has collected for the group's synced watchers.
     pub(super) events: Option<Box<Events>>,
@@ -36,14 +36,14 @@ pub(super) struct WatcherGroup {
 
 /// A hash table entry for a watcher group on a single key. It stores the hash, so that the table grows without reading keys.
 #[derive(Clone, Copy, Debug)]
-struct OfKey {
+struct KeyEntry {
     hash: u32,
     group: u32,
 }
 
-impl OfKey {
+impl KeyEntry {
     /// The key's 32-bit hash repeated to 64 bits, since the hash table uses both the high and the low bits.
-    fn spread(&self) -> u64 {
+    fn table_hash(&self) -> u64 {
         u64::from(self.hash) << 32 | u64::from(self.hash)
     }
 }
@@ -52,9 +52,9 @@ impl OfKey {
 pub(super) struct WatcherGroups {
     slab: Slab<WatcherGroup>,
     hasher: RandomState,
-    keys: HashTable<OfKey>,
-    prefixes: BTreeMap<Arc<[u8]>, Few<u32>>,
-    others: BTreeMap<(WatchedRange, EventOptions), u32>,
+    by_key: HashTable<KeyEntry>,
+    by_prefix: BTreeMap<Arc<[u8]>, Few<u32>>,
+    by_other_range: BTreeMap<(WatchedRange, EventOptions), u32>,
 }
 
 impl WatcherGroups {
@@ -75,48 +75,50 @@ impl WatcherGroups {
     }
 
     /// Counts one more watcher in the group for `range` and `options`, which is created if needed. Returns the group's id.
-    pub(super) fn enter(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
-        let group = self.find(&range, options).unwrap_or_else(|| self.add(range, options));
-        self.slab[group as usize].watchers += 1;
-        group
+    pub(super) fn add_watcher(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
+        let group_id =
+            self.find(&range, options).unwrap_or_else(|| self.create_group(range, options));
+        self.slab[group_id as usize].watcher_count += 1;
+        group_id
     }
 
-    /// Decrements the number of watchers in `group`, and removes the group when none is left.
-    pub(super) fn leave(&mut self, group: u32) {
-        let left = &mut self.slab[group as usize];
-        left.watchers -= 1;
-        if left.watchers > 0 {
+    /// Decrements the number of watchers in `group_id`, and removes the group when none is left.
+    pub(super) fn remove_watcher(&mut self, group_id: u32) {
+        let watcher_group = &mut self.slab[group_id as usize];
+        watcher_group.watcher_count -= 1;
+        if watcher_group.watcher_count > 0 {
             return;
         }
-        assert!(left.synced.is_empty(), "invariant: a group counts its synced watchers");
-        let WatcherGroup { range, options, .. } = self.slab.remove(group as usize);
+        assert!(watcher_group.synced.is_empty(), "invariant: a group counts its synced watchers");
+        let WatcherGroup { range, options, .. } = self.slab.remove(group_id as usize);
         match range.end {
             WatchedRangeEnd::OneKey => {
-                let of_key = self.of_key(&range.key, group);
-                let found = self.keys.find_entry(of_key.spread(), |other| other.group == group);
+                let entry = self.key_entry(&range.key, group_id);
+                let found =
+                    self.by_key.find_entry(entry.table_hash(), |other| other.group == group_id);
                 found.expect("invariant: each group is in a table").remove();
             }
             WatchedRangeEnd::Prefix => {
-                if let Some(groups) = self.prefixes.get_mut(&range.key) {
-                    groups.remove(group);
+                if let Some(groups) = self.by_prefix.get_mut(&range.key) {
+                    groups.remove(group_id);
                     if groups.is_empty() {
-                        self.prefixes.remove(&range.key);
+                        self.by_prefix.remove(&range.key);
                     }
                 }
             }
             WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
-                self.others.remove(&(range, options));
+                self.by_other_range.remove(&(range, options));
             }
         }
         if self.slab.is_empty() {
             // Free the memory: there may have been a million groups.
             self.slab = Slab::new();
-            self.keys = HashTable::new();
+            self.by_key = HashTable::new();
         }
     }
 
-    fn of_key(&self, key: &[u8], group: u32) -> OfKey {
-        OfKey { hash: self.hasher.hash_one(key) as u32, group }
+    fn key_entry(&self, key: &[u8], group: u32) -> KeyEntry {
+        KeyEntry { hash: self.hasher.hash_one(key) as u32, group }
     }
 
     /// The id of the group whose watchers have exactly this range and these options.
@@ -124,65 +126,69 @@ impl WatcherGroups {
         let mut found = Vec::new();
         match &range.end {
             WatchedRangeEnd::OneKey => self.find_key(&range.key, &mut found),
-            WatchedRangeEnd::Prefix => found = self.prefixes.get(&range.key)?.all(),
+            WatchedRangeEnd::Prefix => found = self.by_prefix.get(&range.key)?.to_vec(),
             WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
-                return self.others.get(&(range.clone(), options)).copied();
+                return self.by_other_range.get(&(range.clone(), options)).copied();
             }
         }
         found.into_iter().find(|group| self.slab[*group as usize].options == options)
     }
 
     /// Creates a group without watchers, enters it in the table for its kind of range, and returns its id.
-    fn add(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
+    fn create_group(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
         let group = WatcherGroup {
             range: range.clone(),
             options,
-            watchers: 0,
+            watcher_count: 0,
             synced: Few::None,
             events: None,
         };
-        let group = self.slab.insert(group);
-        let group = u32::try_from(group).expect("invariant: memory ends before the numbers");
+        let slot = self.slab.insert(group);
+        let group_id = u32::try_from(slot).expect("invariant: memory ends before the numbers");
         match range.end {
             WatchedRangeEnd::OneKey => {
-                let of_key = self.of_key(&range.key, group);
-                self.keys.insert_unique(of_key.spread(), of_key, OfKey::spread);
+                let entry = self.key_entry(&range.key, group_id);
+                self.by_key.insert_unique(entry.table_hash(), entry, KeyEntry::table_hash);
             }
-            WatchedRangeEnd::Prefix => self.prefixes.entry(range.key).or_default().insert(group),
+            WatchedRangeEnd::Prefix => {
+                self.by_prefix.entry(range.key).or_default().insert(group_id)
+            }
             WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
-                self.others.insert((range, options), group);
+                self.by_other_range.insert((range, options), group_id);
             }
         }
-        group
+        group_id
     }
 
     /// Appends to `found` the ids of the watcher groups whose key range contains `key`.
     pub(super) fn find_all(&self, key: &[u8], found: &mut Vec<u32>) {
-        if !self.keys.is_empty() {
+        if !self.by_key.is_empty() {
             self.find_key(key, found);
         }
-        if !self.prefixes.is_empty() {
+        if !self.by_prefix.is_empty() {
             self.find_prefixes(key, found);
         }
-        if !self.others.is_empty() {
-            // Other ranges are sorted by their first key. `last` sorts after all that begin at or before `key`.
-            let last =
+        if !self.by_other_range.is_empty() {
+            // Other ranges are sorted by their first key. `upper_bound` sorts after all that begin at or before `key`.
+            let upper_bound =
                 (WatchedRange { key: key.into(), end: WatchedRangeEnd::None }, EventOptions::MOST);
-            let begun = self.others.range(..=last);
-            let matching = begun.filter(|((range, _), _)| range.contains(key));
+            let candidates = self.by_other_range.range(..=upper_bound);
+            let matching = candidates.filter(|((range, _), _)| range.contains(key));
             found.extend(matching.map(|(_, group)| *group));
         }
     }
 
     /// Appends the ids of the watcher groups that watch exactly `key`.
     fn find_key(&self, key: &[u8], found: &mut Vec<u32>) {
-        let wanted = self.of_key(key, 0);
-        let of_hash = self.keys.iter_hash(wanted.spread()).filter(|it| it.hash == wanted.hash);
-        let is_of_key = |of_key: &&OfKey| *self.slab[of_key.group as usize].range.key == *key;
-        let begin = found.len();
-        found.extend(of_hash.filter(is_of_key).map(|of_key| of_key.group));
+        // Only the probe's hash is used, so its group id does not matter.
+        let probe = self.key_entry(key, 0);
+        let same_hash =
+            self.by_key.iter_hash(probe.table_hash()).filter(|entry| entry.hash == probe.hash);
+        let watches_key = |entry: &&KeyEntry| *self.slab[entry.group as usize].range.key == *key;
+        let first_new = found.len();
+        found.extend(same_hash.filter(watches_key).map(|entry| entry.group));
         // Sort the groups, so that the order of responses does not depend on the hash table's random seed.
-        found[begin..].sort_unstable();
+        found[first_new..].sort_unstable();
     }
 
     /// Appends the ids of the watcher groups that watch a prefix of `key`.
@@ -190,13 +196,13 @@ impl WatcherGroups {
         // The search goes from long prefixes of `key` to short ones. `longest` is the longest one not ruled out yet.
         let mut longest = key;
         while let Some((prefix, groups)) =
-            self.prefixes.range::<[u8], _>((Unbounded, Included(longest))).next_back()
+            self.by_prefix.range::<[u8], _>((Unbounded, Included(longest))).next_back()
         {
             // `prefix` is the greatest watched prefix left, so no further match for `key` is longer than their common prefix.
-            let common = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
-            longest = &key[..common];
-            if common == prefix.len() {
-                groups.next(None, usize::MAX, found);
+            let common_len = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
+            longest = &key[..common_len];
+            if common_len == prefix.len() {
+                groups.append_after(None, usize::MAX, found);
                 let Some((_, shorter)) = longest.split_last() else { return };
                 longest = shorter;
             }
@@ -239,10 +245,10 @@ mod tests {
             let options = EventOptions { prev_kv: rng.bool(), no_put: false, no_delete: false };
             if rng.u8(..5) < 2 && !all.is_empty() {
                 let (_, _, group) = all.swap_remove(rng.usize(..all.len()));
-                groups.leave(group);
+                groups.remove_watcher(group);
             } else {
                 let range = range(&mut rng);
-                let group = groups.enter(range.clone(), options);
+                let group = groups.add_watcher(range.clone(), options);
                 let known = all.iter().find(|(other, of, _)| (other, of) == (&range, &options));
                 assert!(known.is_none_or(|(_, _, known)| *known == group));
                 all.push((range, options, group));
@@ -256,12 +262,16 @@ mod tests {
             expected.sort_unstable();
             expected.dedup();
             assert_eq!(found, expected, "{key:?}");
-            let sizes = [groups.keys.len(), groups.prefixes.len(), groups.others.len()];
+            let sizes = [groups.by_key.len(), groups.by_prefix.len(), groups.by_other_range.len()];
             most = [0, 1, 2].map(|table| most[table].max(sizes[table]));
         }
         assert!(most.iter().all(|most| *most > 9), "{most:?}");
-        all.into_iter().for_each(|(_, _, group)| groups.leave(group));
-        assert!(groups.prefixes.is_empty() && groups.others.is_empty() && groups.keys.is_empty());
+        all.into_iter().for_each(|(_, _, group)| groups.remove_watcher(group));
+        assert!(
+            groups.by_prefix.is_empty()
+                && groups.by_other_range.is_empty()
+                && groups.by_key.is_empty()
+        );
     }
 
     #[test]

@@ -33,7 +33,7 @@ use super::sizes::{OUTBOX_BYTES_MAX, WatchSizes};
 pub use super::stream::WatchOwner;
 use super::stream::{HubStream, ProgressNotification, Watcher, WatcherState};
 
-/// Watchers that one step of `interval` checks for progress notifications. The shard does other work between steps.
+/// Watchers that one step of `send_periodic_progress` checks for progress notifications. The shard does other work between steps.
 const INTERVAL_WATCHERS: usize = 4096;
 
 /// The metrics of one shard's watch streams and watchers.
@@ -52,20 +52,20 @@ pub struct WatchCounts {
 #[derive(Debug)]
 pub struct WatchHub {
     /// The next revision whose events are to be read for the synced watchers.
-    pub(super) next: Revision,
+    pub(super) next_revision: Revision,
     pub(super) streams: Slab<HubStream>,
     pub(super) groups: WatcherGroups,
-    pub(super) watchers: usize,
+    pub(super) watcher_count: usize,
     /// The watchers whose start revision is still in the future, sorted by that revision.
-    pub(super) waiting: BTreeSet<(Revision, WatcherId)>,
+    pub(super) waiting_watchers: BTreeSet<(Revision, WatcherId)>,
     /// Events that were read and are not queued for all synced watchers yet.
     pub(super) delivery: Option<Delivery>,
     /// Whether all events up to the newest revision that the hub has seen are queued for the synced watchers.
     pub(super) is_current: bool,
     /// Whether the reading of new events has met damage.
-    pub(super) has_failed: bool,
+    pub(super) has_met_damage: bool,
     /// Streams with a progress request, which is answered once all current events are queued.
-    pub(super) progress_wanted: BTreeSet<usize>,
+    pub(super) progress_requests: BTreeSet<usize>,
     /// Size from which a watch response is split into fragments, if its watcher has set `fragment`.
     pub(super) fragment_bytes: usize,
     /// Limit of the bytes queued for each stream: [`OUTBOX_BYTES_MAX`], except in tests and the simulator.
@@ -90,15 +90,15 @@ impl WatchHub {
     /// Creates a hub without streams. `fragment_bytes` is the size above which responses are sent in fragments.
     pub fn new(fragment_bytes: usize) -> Self {
         Self {
-            next: Revision(0),
+            next_revision: Revision(0),
             streams: Slab::new(),
             groups: WatcherGroups::default(),
-            watchers: 0,
-            waiting: BTreeSet::new(),
+            watcher_count: 0,
+            waiting_watchers: BTreeSet::new(),
             delivery: None,
             is_current: true,
-            has_failed: false,
-            progress_wanted: BTreeSet::new(),
+            has_met_damage: false,
+            progress_requests: BTreeSet::new(),
             fragment_bytes,
             outbox_bytes_max: OUTBOX_BYTES_MAX,
             memory: Arc::default(),
@@ -128,7 +128,7 @@ impl WatchHub {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.watchers == 0
+        self.watcher_count == 0
     }
 
     /// Counts this shard's streams, watchers and events, for the metrics.
@@ -136,9 +136,9 @@ impl WatchHub {
         let streams = self.streams.iter().map(|(_, stream)| stream);
         WatchCounts {
             streams: self.streams.len(),
-            watchers: self.watchers,
-            behind: streams.clone().map(|stream| stream.behind.len()).sum(),
-            events_pending: streams.map(|stream| stream.outbox.events()).sum(),
+            watchers: self.watcher_count,
+            behind: streams.clone().map(|stream| stream.lagging_ids.len()).sum(),
+            events_pending: streams.map(|stream| stream.outbox.unsent_events()).sum(),
             events_sent: self.events_sent,
         }
     }
@@ -154,11 +154,11 @@ impl WatchHub {
         for id in ids {
             self.remove(WatcherId { stream, id });
         }
-        self.progress_wanted.remove(&stream);
+        self.progress_requests.remove(&stream);
         let closed = self.streams.remove(stream);
-        assert!(closed.behind.is_empty(), "invariant: only a stream's own watchers lag in it");
+        assert!(closed.lagging_ids.is_empty(), "invariant: only a stream's own watchers lag in it");
         assert!(
-            !self.streams.is_empty() || self.watchers == 0,
+            !self.streams.is_empty() || self.watcher_count == 0,
             "invariant: each counted watcher has a stream"
         );
     }
@@ -168,6 +168,7 @@ impl WatchHub {
         self.streams[stream].outbox.waker.register(waker);
     }
 
+    /// Wakes the task of each watch stream, so that it notices a shutdown, or damage that the hub has met.
     pub fn wake_all(&mut self) {
         for (_, stream) in &mut self.streams {
             stream.outbox.waker.wake();
@@ -176,8 +177,8 @@ impl WatchHub {
 
     /// Takes the next queued responses of a watch stream, to be sent to its client. `None` if its outbox is empty.
     pub fn pop(&mut self, stream: usize) -> Option<WatchOutput> {
-        let (output, events) = self.streams[stream].outbox.take(self.header)?;
-        self.events_sent += events as u64;
+        let (output, event_count) = self.streams[stream].outbox.take(self.header)?;
+        self.events_sent += event_count as u64;
         Some(output)
     }
 
@@ -187,12 +188,12 @@ impl WatchHub {
 
     /// Whether so many responses are queued for the stream that it must not take requests.
     pub fn is_full(&self, stream: usize) -> bool {
-        self.streams[stream].outbox.bytes() > self.outbox_bytes_max.min(self.sizes().outbox)
+        self.streams[stream].outbox.bytes() > self.outbox_bytes_max.min(self.sizes().outbox_bytes)
     }
 
     /// Whether the stream has lagging watchers, which must catch up from the history.
-    pub(super) fn is_behind(&self, stream: usize) -> bool {
-        !self.streams[stream].behind.is_empty()
+    pub(super) fn has_lagging_watchers(&self, stream: usize) -> bool {
+        !self.streams[stream].lagging_ids.is_empty()
     }
 
     /// Adds to the metric of sent events, for a revision so large that it is sent in parts.
@@ -201,16 +202,16 @@ impl WatchHub {
     }
 
     /// Ends a watcher, and drops the events that it was not sent yet.
-    pub(super) fn end(&mut self, member: WatcherId, reason: &str, revision: Revision) {
-        self.remove(member);
+    pub(super) fn end_watcher(&mut self, watcher_id: WatcherId, reason: &str, revision: Revision) {
+        self.remove(watcher_id);
         let response = WatchResponse {
-            watch_id: member.id,
+            watch_id: watcher_id.id,
             canceled: true,
             cancel_reason: reason.to_owned(),
-            ..self.response(revision)
+            ..self.empty_response(revision)
         };
-        let stream = &mut self.streams[member.stream];
-        stream.outbox.drop_events(member.id);
+        let stream = &mut self.streams[watcher_id.stream];
+        stream.outbox.drop_events(watcher_id.id);
         stream.outbox.push(&response);
     }
 
@@ -223,15 +224,15 @@ impl WatchHub {
         user: Result<Option<WatchOwner>, Rejected>,
     ) {
         // A hub without watchers does not follow the store, so it skips to the present.
-        if self.watchers == 0 {
-            self.next = view.revision().next();
+        if self.watcher_count == 0 {
+            self.next_revision = view.revision().next();
             self.delivery = None;
         }
         let range = WatchedRange::new(&request.key, &request.range_end);
-        let HubStream { watchers, retired, id_next, .. } = &mut self.streams[stream];
-        let is_taken = |id| watchers.contains_key(&id) || retired.contains(&id);
+        let HubStream { watchers, reserved_ids, next_free_id, .. } = &mut self.streams[stream];
+        let is_taken = |id| watchers.contains_key(&id) || reserved_ids.contains(&id);
         let forbidden = user.as_ref().err().copied();
-        let id = match check_create(request, &range, forbidden, id_next, is_taken) {
+        let id = match check_create(request, &range, forbidden, next_free_id, is_taken) {
             Ok(id) => id,
             Err(reason) => {
                 let refused = WatchResponse {
@@ -239,97 +240,111 @@ impl WatchHub {
                     created: true,
                     canceled: true,
                     cancel_reason: reason.to_owned(),
-                    ..self.response(view.revision())
+                    ..self.empty_response(view.revision())
                 };
                 return self.streams[stream].outbox.push(&refused);
             }
         };
-        let next = match request.start_revision {
+        let next_revision = match request.start_revision {
             0 => view.revision().next(),
             start => Revision(start),
         };
         let created =
-            WatchResponse { watch_id: id, created: true, ..self.response(view.revision()) };
-        let group = self.groups.enter(range, EventOptions::new(request));
-        let watching = &mut self.streams[stream];
+            WatchResponse { watch_id: id, created: true, ..self.empty_response(view.revision()) };
+        let group_id = self.groups.add_watcher(range, EventOptions::new(request));
+        let hub_stream = &mut self.streams[stream];
         let watcher = Watcher {
-            next,
-            owner: watching.share(user.unwrap_or_default()),
-            group,
+            next_revision,
+            owner: hub_stream.shared_owner(user.unwrap_or_default()),
+            group: group_id,
+            // `insert_into_set` below sets the real state.
             state: WatcherState::Waiting,
-            progress: if request.progress_notify {
+            // `Busy` means no notification at the end of the interval that is running.
+            progress_notification: if request.progress_notify {
                 ProgressNotification::Busy
             } else {
                 ProgressNotification::Unwanted
             },
-            fragment: request.fragment,
-            is_early: request.start_revision > view.revision().0,
+            accepts_fragments: request.fragment,
+            starts_in_future: request.start_revision > view.revision().0,
         };
-        let replaced = watching.watchers.insert(id, watcher);
+        let replaced = hub_stream.watchers.insert(id, watcher);
         assert!(replaced.is_none(), "invariant: a watch id is unique in its stream");
-        watching.outbox.push(&created);
-        self.watchers += 1;
-        self.place(WatcherId { stream, id });
+        hub_stream.outbox.push(&created);
+        self.watcher_count += 1;
+        self.insert_into_set(WatcherId { stream, id });
     }
 
-    /// Ends a watcher. As in etcd, an unknown id gets no response.
-    pub fn cancel(&mut self, stream: usize, id: i64, newest: Revision) {
-        let is_known =
-            self.remove(WatcherId { stream, id }) || self.streams[stream].retired.remove(&id);
-        if is_known {
-            let response = WatchResponse { watch_id: id, canceled: true, ..self.response(newest) };
+    /// Ends a watcher at the client's request, or frees the id of one that a compaction has ended. As in etcd, an unknown id gets
+    /// no response.
+    pub fn cancel(&mut self, stream: usize, id: i64, newest_revision: Revision) {
+        let was_known =
+            self.remove(WatcherId { stream, id }) || self.streams[stream].reserved_ids.remove(&id);
+        if was_known {
+            let response = WatchResponse {
+                watch_id: id,
+                canceled: true,
+                ..self.empty_response(newest_revision)
+            };
             self.streams[stream].outbox.push(&response);
         }
     }
 
     /// Answers a progress request, if the stream has watchers and none of them lags or starts at a future revision. If some
     /// events are not queued yet, the response is sent after them.
-    pub fn progress(&mut self, stream: usize) {
+    pub fn request_progress(&mut self, stream: usize) {
         if !self.is_current {
-            self.progress_wanted.insert(stream);
+            self.progress_requests.insert(stream);
             return;
         }
         assert!(
             self.delivery.is_none(),
             "invariant: progress is reported after its events are queued"
         );
-        let sent = Revision(self.next.0 - 1);
+        let sent_revision = Revision(self.next_revision.0 - 1);
         let mut watchers = self.streams[stream].watchers.values().peekable();
-        if watchers.peek().is_some() && watchers.all(|watcher| watcher.has_progress(sent)) {
-            let response = WatchResponse { watch_id: NO_WATCH_ID, ..self.response(sent) };
+        if watchers.peek().is_some()
+            && watchers.all(|watcher| watcher.may_report_progress(sent_revision))
+        {
+            let response =
+                WatchResponse { watch_id: NO_WATCH_ID, ..self.empty_response(sent_revision) };
             self.streams[stream].outbox.push_progress(&response);
         }
     }
 
     /// Sends periodic progress notifications to the watchers that asked for them and got no events in the interval. Begins at
-    /// stream number `from`. Returns the number at which to resume after other work, or `None` after the last stream.
-    pub fn interval(&mut self, from: usize) -> Option<usize> {
-        let (last, _) = self.streams.iter().next_back()?;
+    /// `first_stream`. Returns the number at which to resume after other work, or `None` after the last stream.
+    pub fn send_periodic_progress(&mut self, first_stream: usize) -> Option<usize> {
+        let (last_stream, _) = self.streams.iter().next_back()?;
         // While new events are still being queued for some watchers, report progress only up to the revision before them.
-        let next = self.delivery.as_ref().map_or(self.next, |delivery| delivery.begin);
+        let next_revision =
+            self.delivery.as_ref().map_or(self.next_revision, |delivery| delivery.first_revision);
         let header = self.header;
-        let mut work = 0;
-        for key in from..=last {
-            if work >= INTERVAL_WATCHERS {
-                return Some(key);
+        let mut checked_count = 0;
+        for stream_id in first_stream..=last_stream {
+            if checked_count >= INTERVAL_WATCHERS {
+                return Some(stream_id);
             }
-            let Some(stream) = self.streams.get_mut(key) else { continue };
-            work += 1 + stream.watchers.len();
+            let Some(stream) = self.streams.get_mut(stream_id) else { continue };
+            checked_count += 1 + stream.watchers.len();
             // A stream with a full outbox gets its progress notifications in a later interval.
             if stream.outbox.bytes() > self.outbox_bytes_max {
                 continue;
             }
             for (id, watcher) in &mut stream.watchers {
-                let sent = Revision(next.max(watcher.next).0 - 1);
-                if watcher.progress == ProgressNotification::Unwanted || !watcher.has_progress(sent)
+                let sent_revision = Revision(next_revision.max(watcher.next_revision).0 - 1);
+                if watcher.progress_notification == ProgressNotification::Unwanted
+                    || !watcher.may_report_progress(sent_revision)
                 {
                     continue;
                 }
                 // Each interval resets a watcher to `Quiet`. If it still is, it has had no events since.
-                if std::mem::replace(&mut watcher.progress, ProgressNotification::Quiet)
-                    == ProgressNotification::Quiet
+                if std::mem::replace(
+                    &mut watcher.progress_notification,
+                    ProgressNotification::Quiet,
+                ) == ProgressNotification::Quiet
                 {
-                    let header = Some(ResponseHeader { revision: sent.0, ..header });
+                    let header = Some(ResponseHeader { revision: sent_revision.0, ..header });
                     let watch_id = *id;
                     stream.outbox.push_progress(&WatchResponse {
                         header,
@@ -343,7 +358,7 @@ impl WatchHub {
     }
 
     /// If users or roles have changed, ends the watchers whose user may no longer read their range.
-    pub(super) fn end_forbidden(&mut self, view: &View) {
+    pub(super) fn end_forbidden_watchers(&mut self, view: &View) {
         let auth = view.auth();
         let stamp = AuthStamp { is_enabled: auth.is_enabled(), revision: auth.revision() };
         let has_changed = stamp != self.checked_auth;
@@ -352,8 +367,8 @@ impl WatchHub {
             return;
         }
         let mut forbidden = Vec::new();
-        for (stream, watching) in &self.streams {
-            for (id, Watcher { owner, group, .. }) in &watching.watchers {
+        for (stream, hub_stream) in &self.streams {
+            for (id, Watcher { owner, group, .. }) in &hub_stream.watchers {
                 let Some(group) = self.groups.get(*group) else { continue };
                 let caller = owner.as_ref().map(|owner| Caller {
                     user: Arc::clone(&owner.user),
@@ -371,85 +386,88 @@ impl WatchHub {
                 }
             }
         }
-        for (member, rejected) in forbidden {
-            self.end(member, why_forbidden(rejected), view.revision());
+        for (watcher_id, rejected) in forbidden {
+            self.end_watcher(watcher_id, why_forbidden(rejected), view.revision());
         }
     }
 
-    pub(super) fn response(&self, revision: Revision) -> WatchResponse {
+    pub(super) fn empty_response(&self, revision: Revision) -> WatchResponse {
         let header = ResponseHeader { revision: revision.0, ..self.header };
         WatchResponse { header: Some(header), ..WatchResponse::default() }
     }
 
     /// Registers a watcher as lagging, synced, or waiting for a future revision. It must not be registered as any of them yet.
-    pub(super) fn place(&mut self, member: WatcherId) {
-        let stream = &mut self.streams[member.stream];
-        let Some(watcher) = stream.watchers.get_mut(&member.id) else { return };
-        match watcher.next.cmp(&self.next) {
+    pub(super) fn insert_into_set(&mut self, watcher_id: WatcherId) {
+        let stream = &mut self.streams[watcher_id.stream];
+        let Some(watcher) = stream.watchers.get_mut(&watcher_id.id) else { return };
+        match watcher.next_revision.cmp(&self.next_revision) {
             Ordering::Less => {
                 watcher.state = WatcherState::Behind;
-                stream.behind.insert(member.id);
+                stream.lagging_ids.insert(watcher_id.id);
             }
             Ordering::Equal => {
                 watcher.state = WatcherState::Synced;
                 let group = self.groups.get_mut(watcher.group);
-                group.expect("invariant: its watchers keep a group").synced.insert(member);
+                group.expect("invariant: its watchers keep a group").synced.insert(watcher_id);
             }
             Ordering::Greater => {
                 watcher.state = WatcherState::Waiting;
-                self.waiting.insert((watcher.next, member));
+                self.waiting_watchers.insert((watcher.next_revision, watcher_id));
             }
         }
     }
 
     /// Sets a watcher's next revision, and moves the watcher to the matching set: lagging, synced or waiting.
-    pub(super) fn go_on_at(&mut self, member: WatcherId, next: Revision) {
-        self.displace(member);
-        if let Some(watcher) = self.streams[member.stream].watchers.get_mut(&member.id) {
-            watcher.next = next;
+    pub(super) fn set_next_revision(&mut self, watcher_id: WatcherId, next_revision: Revision) {
+        self.remove_from_set(watcher_id);
+        if let Some(watcher) = self.streams[watcher_id.stream].watchers.get_mut(&watcher_id.id) {
+            watcher.next_revision = next_revision;
             // The watcher's start revision is no longer in the future, so it may get progress notifications.
-            watcher.is_early = false;
+            watcher.starts_in_future = false;
         }
-        self.place(member);
+        self.insert_into_set(watcher_id);
     }
 
     /// Removes a watcher from the set of lagging, synced or waiting watchers.
-    fn displace(&mut self, member: WatcherId) {
-        let stream = &mut self.streams[member.stream];
-        let Some(watcher) = stream.watchers.get(&member.id) else { return };
+    fn remove_from_set(&mut self, watcher_id: WatcherId) {
+        let stream = &mut self.streams[watcher_id.stream];
+        let Some(watcher) = stream.watchers.get(&watcher_id.id) else { return };
         match watcher.state {
-            WatcherState::Behind => drop(stream.behind.remove(&member.id)),
-            WatcherState::Waiting => drop(self.waiting.remove(&(watcher.next, member))),
+            WatcherState::Behind => drop(stream.lagging_ids.remove(&watcher_id.id)),
+            WatcherState::Waiting => {
+                drop(self.waiting_watchers.remove(&(watcher.next_revision, watcher_id)))
+            }
             WatcherState::Synced => {
                 let group = self.groups.get_mut(watcher.group);
-                group.expect("invariant: its watchers keep a group").synced.remove(member);
+                group.expect("invariant: its watchers keep a group").synced.remove(watcher_id);
             }
         }
     }
 
     /// Removes a watcher. False if there is none.
-    pub(super) fn remove(&mut self, member: WatcherId) -> bool {
-        self.displace(member);
-        let Some(watcher) = self.streams[member.stream].watchers.remove(&member.id) else {
+    pub(super) fn remove(&mut self, watcher_id: WatcherId) -> bool {
+        self.remove_from_set(watcher_id);
+        let Some(watcher) = self.streams[watcher_id.stream].watchers.remove(&watcher_id.id) else {
             return false;
         };
-        self.groups.leave(watcher.group);
-        self.watchers -= 1;
-        if self.watchers == 0 {
+        self.groups.remove_watcher(watcher.group);
+        self.watcher_count -= 1;
+        if self.watcher_count == 0 {
             assert!(self.groups.is_empty(), "invariant: a group ends with its last watcher");
-            assert!(self.waiting.is_empty(), "invariant: a removed watcher does not wait");
+            assert!(self.waiting_watchers.is_empty(), "invariant: a removed watcher does not wait");
         }
         true
     }
 }
 
 /// Validates a create request in etcd's order, and returns the new watcher's id. The error is the `cancel_reason`. `forbidden`
-/// is the reason why the user may not watch `range`. Unless the request names an id, the first free one from `id_next` is used.
+/// is the reason why the user may not watch `range`. Unless the request names an id, the first free one from `next_free_id` is
+/// used.
 pub fn check_create(
     request: &WatchCreateRequest,
     range: &WatchedRange,
     forbidden: Option<Rejected>,
-    id_next: &mut i64,
+    next_free_id: &mut i64,
     is_taken: impl Fn(i64) -> bool,
 ) -> Result<i64, &'static str> {
     if request.start_revision < 0 {
@@ -467,11 +485,11 @@ pub fn check_create(
         }
         return Ok(request.watch_id);
     }
-    while is_taken(*id_next) {
-        *id_next += 1;
+    while is_taken(*next_free_id) {
+        *next_free_id += 1;
     }
-    *id_next += 1;
-    Ok(*id_next - 1)
+    *next_free_id += 1;
+    Ok(*next_free_id - 1)
 }
 
 /// The reason why a user may not watch. As in etcd, its text has the gRPC code.

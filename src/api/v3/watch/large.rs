@@ -37,15 +37,15 @@ pub struct LargeRevision {
     /// Limit of the bytes of events in a fragment, which only a single event may exceed. `None`: the watcher takes no fragments.
     fragment_bytes: Option<usize>,
     /// The next change to count when computing a response's length before sending it. `None` at the end of the revision.
-    unmeasured: Option<WatchPosition>,
+    next_to_measure: Option<WatchPosition>,
     /// Bytes of the current response's events that are still to be sent.
-    left: usize,
+    unsent_bytes: usize,
     /// Number of events in the watch response that is being sent, for the metrics.
-    events: usize,
+    event_count: usize,
     /// The first change whose event is not completely encoded, and the number of that event's bytes that are encoded.
-    next: (WatchPosition, usize),
+    next_change_and_offset: (WatchPosition, usize),
     /// The rest of an encoded event that did not fit into the previous part of the response.
-    kept: Bytes,
+    event_rest: Bytes,
 }
 
 impl LargeRevision {
@@ -59,7 +59,7 @@ impl LargeRevision {
         head: WatchResponse,
         fragment_bytes: Option<usize>,
     ) -> Self {
-        let first = WatchPosition::first_of(revision);
+        let first_change = WatchPosition::first_of(revision);
         Self {
             view: view.clone(),
             revision,
@@ -67,11 +67,11 @@ impl LargeRevision {
             options,
             head,
             fragment_bytes,
-            unmeasured: Some(first),
-            left: 0,
-            events: 0,
-            next: (first, 0),
-            kept: Bytes::new(),
+            next_to_measure: Some(first_change),
+            unsent_bytes: 0,
+            event_count: 0,
+            next_change_and_offset: (first_change, 0),
+            event_rest: Bytes::new(),
         }
     }
 
@@ -83,100 +83,107 @@ impl LargeRevision {
         self.options.wants(change) && self.range.contains(change.key)
     }
 
-    /// Adds up the sizes of some events of the next response. True once the response's length is known.
+    /// Adds the sizes of some more events to `unsent_bytes`, the length of the next response. True once that length is known: at
+    /// the end of the revision, or of a fragment.
     fn measure(&mut self) -> Checked<bool> {
-        let Some(from) = self.unmeasured else { return Ok(true) };
+        let Some(first_change) = self.next_to_measure else { return Ok(true) };
         let view = self.view.clone();
-        let mut work = 0;
-        let mut is_full = false;
-        self.unmeasured = walk_changes(&view, from, self.revision.next(), |change| {
-            if work >= STEP_BYTES {
+        let mut work_bytes = 0;
+        let mut is_fragment_full = false;
+        self.next_to_measure = walk_changes(&view, first_change, self.revision.next(), |change| {
+            if work_bytes >= STEP_BYTES {
                 return Ok(ControlFlow::Break(()));
             }
-            work += CHANGE_COST_BYTES;
+            work_bytes += CHANGE_COST_BYTES;
             if !self.wants(change) {
                 return Ok(ControlFlow::Continue(()));
             }
-            let bytes = EventField::with(&view, change, self.options.prev_kv, |it| it.bytes())?;
-            is_full =
-                self.left > 0 && self.fragment_bytes.is_some_and(|max| self.left + bytes >= max);
-            if is_full {
+            let event_bytes =
+                EventField::with(&view, change, self.options.prev_kv, |event| event.bytes())?;
+            is_fragment_full = self.unsent_bytes > 0
+                && self.fragment_bytes.is_some_and(|max| self.unsent_bytes + event_bytes >= max);
+            if is_fragment_full {
                 return Ok(ControlFlow::Break(()));
             }
             // A change that matches the watcher counts as extra work, because its value and previous value are looked up.
-            work += 2 * CHANGE_COST_BYTES;
-            if self.left == 0 {
-                self.next = (change.position(), 0);
+            work_bytes += 2 * CHANGE_COST_BYTES;
+            // The encoding of the response will begin at its first event.
+            if self.unsent_bytes == 0 {
+                self.next_change_and_offset = (change.position(), 0);
             }
-            self.left += bytes;
-            self.events += 1;
+            self.unsent_bytes += event_bytes;
+            self.event_count += 1;
             Ok(ControlFlow::Continue(()))
         })?;
-        Ok(is_full || self.unmeasured.is_none())
+        Ok(is_fragment_full || self.next_to_measure.is_none())
     }
 
     /// Encodes the fields of the current `WatchResponse` that precede its events, such as the header and the watch id.
     fn head(&self) -> Bytes {
-        let fragment = self.unmeasured.is_some();
+        let fragment = self.next_to_measure.is_some();
         WatchResponse { fragment, ..self.head.clone() }.encode_to_vec().into()
     }
 
     /// Encodes up to `bytes_max` more bytes of the response's events. Empty if no change read in this call matches the watcher.
-    fn part(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
-        let bytes_max = bytes_max.min(self.left);
-        let part = match self.kept.len() {
+    fn next_part(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
+        let bytes_max = bytes_max.min(self.unsent_bytes);
+        let part = match self.event_rest.len() {
             0 => self.encode(bytes_max, memory)?,
-            kept if kept <= bytes_max => std::mem::take(&mut self.kept),
-            _ => self.kept.split_to(bytes_max),
+            rest_bytes if rest_bytes <= bytes_max => std::mem::take(&mut self.event_rest),
+            _ => self.event_rest.split_to(bytes_max),
         };
-        self.left -= part.len();
-        let is_in_event = !self.kept.is_empty() || self.next.1 > 0;
+        self.unsent_bytes -= part.len();
+        let is_within_event = !self.event_rest.is_empty()
+            || matches!(self.next_change_and_offset, (_, skipped_bytes) if skipped_bytes > 0);
         debug_assert!(
-            self.left > 0 || !is_in_event,
+            self.unsent_bytes > 0 || !is_within_event,
             "invariant: the measured length ends with an event"
         );
         Ok(part)
     }
 
     /// Encodes the revision's next events, up to `bytes_max` bytes. The last event may be cut: its rest is kept for the next
-    /// part, or under memory pressure encoded again then. `sent` counts the bytes to skip in that case.
+    /// part, or under memory pressure encoded again then. In that case, the next part skips the event's bytes that are sent
+    /// already.
     fn encode(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
         let view = self.view.clone();
-        let (from, mut sent) = self.next;
+        let (first_change, mut bytes_to_skip) = self.next_change_and_offset;
         let mut part = BytesMut::with_capacity(bytes_max);
-        let mut work = 0;
-        let stop = walk_changes(&view, from, self.revision.next(), |change| {
-            if part.len() == bytes_max || work >= STEP_BYTES {
+        let mut work_bytes = 0;
+        let stopped_at = walk_changes(&view, first_change, self.revision.next(), |change| {
+            if part.len() == bytes_max || work_bytes >= STEP_BYTES {
                 return Ok(ControlFlow::Break(()));
             }
-            work += CHANGE_COST_BYTES;
+            work_bytes += CHANGE_COST_BYTES;
             if !self.wants(change) {
                 return Ok(ControlFlow::Continue(()));
             }
             EventField::with(&view, change, self.options.prev_kv, |event| {
-                let space = bytes_max - part.len();
-                let skipped = std::mem::take(&mut sent);
-                if skipped == 0 && event.bytes() <= space {
+                let free_bytes = bytes_max - part.len();
+                let skipped_bytes = std::mem::take(&mut bytes_to_skip);
+                if skipped_bytes == 0 && event.bytes() <= free_bytes {
                     event.encode(&mut part);
                     return ControlFlow::Continue(());
                 }
-                let mut rest = BytesMut::new();
-                event.encode(&mut rest);
-                let taken = space.min(rest.len() - skipped);
-                part.extend_from_slice(&rest[skipped..skipped + taken]);
-                if skipped + taken == rest.len() {
+                let mut encoded_event = BytesMut::new();
+                event.encode(&mut encoded_event);
+                let taken_bytes = free_bytes.min(encoded_event.len() - skipped_bytes);
+                part.extend_from_slice(&encoded_event[skipped_bytes..skipped_bytes + taken_bytes]);
+                if skipped_bytes + taken_bytes == encoded_event.len() {
                     return ControlFlow::Continue(());
                 }
                 if memory.level() > MemoryPressure::Plenty {
-                    sent = skipped + taken;
+                    bytes_to_skip = skipped_bytes + taken_bytes;
                     return ControlFlow::Break(());
                 }
-                self.kept = counted(memory, rest.freeze());
-                self.kept.advance(skipped + taken);
+                // The kept event counts against the memory budget until its last part is dropped.
+                self.event_rest = counted(memory, encoded_event.freeze());
+                self.event_rest.advance(skipped_bytes + taken_bytes);
                 ControlFlow::Continue(())
             })
         })?;
-        self.next = (stop.unwrap_or(WatchPosition::first_of(self.revision.next())), sent);
+        self.next_change_and_offset =
+            (stopped_at.unwrap_or(WatchPosition::first_of(self.revision.next())), bytes_to_skip);
         Ok(counted(memory, part.freeze()))
     }
 }
@@ -193,13 +200,15 @@ mod tests {
             let memory = Arc::new(MemoryBudget::new(0));
             loop {
                 while !self.measure().expect("the files of a test are sound") {}
-                if self.left == 0 {
+                if self.unsent_bytes == 0 {
                     return messages;
                 }
                 let mut message = self.head().to_vec();
-                while self.left > 0 {
+                while self.unsent_bytes > 0 {
                     message.extend_from_slice(
-                        &self.part(PART_BYTES_MIN, &memory).expect("the files of a test are sound"),
+                        &self
+                            .next_part(PART_BYTES_MIN, &memory)
+                            .expect("the files of a test are sound"),
                     );
                 }
                 messages.push(message.into());

@@ -44,13 +44,13 @@ pub use self::range::{EventOptions, WatchedRange};
 use self::stream::WatchStreamEnd;
 use super::access;
 use super::requests::decode;
-use super::waits::reason_to_end;
-use crate::node::{DAMAGED, LeaderAccess, Tasks, WatchAccess, intact};
+use super::waits::until_leaderless_or_aborted;
+use crate::node::{DAMAGED, LeaderAccess, Tasks, WatchAccess, fail_if_damaged};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
 /// A large watch request counts as several against the limit `REQUESTS_PER_PASS`: one more for each multiple of this size.
-const REQUEST_BYTES: usize = 16 * 1024;
+const BYTES_PER_EXTRA_REQUEST: usize = 16 * 1024;
 
 /// Serves a `Watch` stream in a new task, and removes its watchers from the shard's hub when it ends. With `needs_leader`, the
 /// stream ends when the leader is lost.
@@ -60,22 +60,22 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
     credentials: Credentials,
     reply: Box<dyn Reply>,
 ) {
-    let key = node.state().watchers.borrow_mut().open();
+    let stream_id = node.state().watchers.borrow_mut().open();
     let mut task = StreamTask {
         node: Rc::clone(node),
-        key,
+        stream_id,
         share: reply.share(),
         stream: reply.stream(),
         credentials,
-        has_ended: false,
-        turn: None,
+        is_input_closed: false,
+        pending_turn: None,
         prefetch: None,
     };
     node.spawn_with(|node| async move {
-        let leaderless = async { Err(reason_to_end(&*node, needs_leader).await) };
-        let Err(end) = or(leaderless, task.run()).await;
+        let must_end = async { Err(until_leaderless_or_aborted(&*node, needs_leader).await) };
+        let Err(end) = or(must_end, task.run()).await;
         let hub = &node.state().watchers;
-        hub.borrow_mut().close(key);
+        hub.borrow_mut().close(stream_id);
         if hub.borrow().is_empty() {
             node.set_watching(false);
         }
@@ -89,15 +89,15 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
 struct StreamTask<N> {
     node: Rc<N>,
     /// The stream's number in the hub.
-    key: usize,
+    stream_id: usize,
     share: Share,
     stream: Box<dyn ReplyStream>,
     /// The stream's credentials, which apply to all its requests.
     credentials: Credentials,
     /// The client has closed its sending side.
-    has_ended: bool,
+    is_input_closed: bool,
     /// The stream's place in the shard's queue of large reads. Lagging watchers wait there between two steps of catching up.
-    turn: Option<BoxedLocal<()>>,
+    pending_turn: Option<BoxedLocal<()>>,
     /// Reads the history for lagging watchers on another thread, so that the shard does not wait for the disk.
     prefetch: Option<BoxedLocal<()>>,
 }
@@ -106,29 +106,36 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
     /// Serves the stream until it ends.
     async fn run(&mut self) -> Result<Infallible, WatchStreamEnd> {
         loop {
-            let revision = poll_fn(|context| self.pass(context)).await?;
-            large::send(&*self.node, self.key, revision, &mut *self.stream, &self.share).await?;
+            let large_revision = poll_fn(|context| self.poll_serve(context)).await?;
+            large::send(
+                &*self.node,
+                self.stream_id,
+                large_revision,
+                &mut *self.stream,
+                &self.share,
+            )
+            .await?;
         }
     }
 
     /// Handles the stream's requests and sends its responses. Returns `Poll::Ready` when a revision must be sent in parts, or
     /// when the stream ends. After the client has closed its sending side, its watchers continue until it cancels the call.
-    fn pass(
+    fn poll_serve(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<Box<LargeRevision>, WatchStreamEnd>> {
         if self.node.is_draining() {
             return Poll::Ready(Err(Some(Unavailable::Stopped.into())));
         }
-        let unfinished = self.take_requests(context)?;
-        if self.has_ended && self.stream.poll_cancelled(context).is_ready() {
+        let has_more_requests = self.take_requests(context)?;
+        if self.is_input_closed && self.stream.poll_cancelled(context).is_ready() {
             return Poll::Ready(Err(None));
         }
         let is_lagging = self.catch_up(context)?;
         let hub = &self.node.state().watchers;
-        while hub.borrow().has_output(self.key) {
+        while hub.borrow().has_output(self.stream_id) {
             ready!(self.stream.poll_ready(context)).map_err(|_| None)?;
-            let output = hub.borrow_mut().pop(self.key);
+            let output = hub.borrow_mut().pop(self.stream_id);
             match output {
                 Some(WatchOutput::Short(messages)) => self.stream.send_all(messages),
                 Some(WatchOutput::Long(message)) => send(&mut *self.stream, message)?,
@@ -139,7 +146,7 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         if is_lagging {
             self.request_turn(context);
         }
-        if unfinished {
+        if has_more_requests {
             context.waker().wake_by_ref();
         }
         Poll::Pending
@@ -147,19 +154,22 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
 
     /// Handles a bounded number of the stream's requests. Returns true if it stopped at a limit, so that more may be waiting.
     fn take_requests(&mut self, context: &mut Context<'_>) -> Result<bool, Status> {
-        let mut taken = 0;
-        while !self.has_ended {
+        let mut request_weight = 0;
+        while !self.is_input_closed {
             // Stop reading watch requests to let other tasks run, or while the client leaves too many responses unread.
-            if taken >= REQUESTS_PER_PASS || self.node.state().watchers.borrow().is_full(self.key) {
+            if request_weight >= REQUESTS_PER_PASS
+                || self.node.state().watchers.borrow().is_full(self.stream_id)
+            {
                 return Ok(true);
             }
             match self.stream.poll_request(context) {
                 Poll::Ready(Some(message)) => {
                     let message = message?;
-                    taken += 1 + message.len() / REQUEST_BYTES;
-                    take(&self.node, self.key, &self.credentials, &message)?;
+                    // A large request counts as several.
+                    request_weight += 1 + message.len() / BYTES_PER_EXTRA_REQUEST;
+                    handle_request(&self.node, self.stream_id, &self.credentials, &message)?;
                 }
-                Poll::Ready(None) => self.has_ended = true,
+                Poll::Ready(None) => self.is_input_closed = true,
                 Poll::Pending => break,
             }
         }
@@ -171,55 +181,57 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
     fn catch_up(&mut self, context: &mut Context<'_>) -> Result<bool, Status> {
         let published = self.node.published();
         let mut hub = self.node.state().watchers.borrow_mut();
-        if hub.has_failed {
+        if hub.has_met_damage {
             return Err(DAMAGED);
         }
-        hub.register(self.key, context.waker());
+        hub.register(self.stream_id, context.waker());
         // Lagging watchers read the history only while the client can take responses.
-        let is_blocked = hub.is_behind(self.key) && self.stream.poll_ready(context).is_pending();
-        if is_blocked || !poll_done(&mut self.turn, context) {
+        let is_blocked = hub.has_lagging_watchers(self.stream_id)
+            && self.stream.poll_ready(context).is_pending();
+        if is_blocked || !poll_done(&mut self.pending_turn, context) {
             return Ok(false);
         }
         if self.prefetch.is_none()
-            && self.node.reads_aside()
-            && let Some(read) = hub.reader(self.key, &published.view)
+            && self.node.reads_may_block()
+            && let Some(prefetch) = hub.prefetch_job(self.stream_id, &published.view)
         {
-            self.prefetch = Some(Box::pin(self.node.aside(read)));
+            self.prefetch = Some(Box::pin(self.node.run_store_read(prefetch)));
         }
         Ok(poll_done(&mut self.prefetch, context)
-            && intact(&*self.node, hub.catch_up(self.key, &published.view))?)
+            && fail_if_damaged(&*self.node, hub.catch_up(self.stream_id, &published.view))?)
     }
 
     /// Requests a turn from the shard's scheduler of large reads, so that the lagging watchers can read more history.
     fn request_turn(&mut self, context: &mut Context<'_>) {
         let node = Rc::clone(&self.node);
         let share = self.share.clone();
-        self.turn = Some(Box::pin(async move { node.state().turns.next(&share).await }));
-        if poll_done(&mut self.turn, context) {
+        self.pending_turn = Some(Box::pin(async move { node.state().turns.next(&share).await }));
+        if poll_done(&mut self.pending_turn, context) {
             context.waker().wake_by_ref();
         }
     }
 }
 
-/// Polls the future in `wait`, if any, and removes it once it is ready. True if no future is left.
-fn poll_done(wait: &mut Option<BoxedLocal<()>>, context: &mut Context<'_>) -> bool {
-    if let Some(future) = wait
+/// Polls the future in `pending`, if any, and removes it once it is ready. True if no future is left.
+fn poll_done(pending: &mut Option<BoxedLocal<()>>, context: &mut Context<'_>) -> bool {
+    if let Some(future) = pending
         && future.as_mut().poll(context).is_ready()
     {
-        *wait = None;
+        *pending = None;
     }
-    wait.is_none()
+    pending.is_none()
 }
 
 /// Queues a bounded number of new events for the synced watchers of this shard. Returns true if events are left.
 pub fn deliver_events<N: WatchAccess>(node: &N) -> bool {
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
+    // All watch responses take their ids and their term from this header.
     hub.header = node.header(&published);
-    // `intact` reports damage in the store, and the member then repairs itself.
-    let Ok(is_current) = intact(node, hub.step(&published.view)) else { return false };
-    // The events before `hub.next` may now be compacted.
-    node.set_watched(hub.next);
+    // Damage in the store is reported, and the member then repairs itself.
+    let Ok(is_current) = fail_if_damaged(node, hub.step(&published.view)) else { return false };
+    // The events before `hub.next_revision` may now be compacted.
+    node.allow_compaction_before(hub.next_revision);
     !is_current
 }
 
@@ -240,10 +252,10 @@ pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Statu
     Ok(())
 }
 
-/// Handles one request of the watch stream `key`: creates a watcher, cancels one, or reports progress.
-fn take<N: Tasks + WatchAccess>(
+/// Handles one request of a watch stream: creates a watcher, cancels one, or reports progress.
+fn handle_request<N: Tasks + WatchAccess>(
     node: &Rc<N>,
-    key: usize,
+    stream_id: usize,
     credentials: &Credentials,
     message: &Bytes,
 ) -> Result<(), Status> {
@@ -259,13 +271,13 @@ fn take<N: Tasks + WatchAccess>(
     let mut hub = node.state().watchers.borrow_mut();
     match request.request_union {
         Some(RequestUnion::CreateRequest(create)) => {
-            let user = watcher(&**node, &published.view, credentials, &create);
-            hub.create(key, &create, &published.view, user);
+            let owner = authorize_watcher(&**node, &published.view, credentials, &create);
+            hub.create(stream_id, &create, &published.view, owner);
         }
         Some(RequestUnion::CancelRequest(cancel)) => {
-            hub.cancel(key, cancel.watch_id, published.view.revision());
+            hub.cancel(stream_id, cancel.watch_id, published.view.revision());
         }
-        Some(RequestUnion::ProgressRequest(_)) => hub.progress(key),
+        Some(RequestUnion::ProgressRequest(_)) => hub.request_progress(stream_id),
         // As in etcd, a watch request of an unknown kind is ignored.
         None => {}
     }
@@ -273,7 +285,7 @@ fn take<N: Tasks + WatchAccess>(
 }
 
 /// Checks that the client may watch the requested keys, and returns the user that will own the watcher, if any.
-fn watcher<N: Tasks>(
+fn authorize_watcher<N: Tasks>(
     node: &N,
     view: &View,
     credentials: &Credentials,
@@ -286,8 +298,8 @@ fn watcher<N: Tasks>(
             return Err(Rejected::PermissionDenied);
         }
         // Record the client certificate's common name as the user, so that the watch can go on if auth is enabled later.
-        let name = credentials.client.common_name.clone();
-        return Ok(name.map(|user| WatchOwner { user, password_hash: None }));
+        let common_name = credentials.client.common_name.clone();
+        return Ok(common_name.map(|user| WatchOwner { user, password_hash: None }));
     }
     let caller = access::identify(node, auth, credentials);
     let (key, end) = watched_keys(request);
@@ -297,11 +309,11 @@ fn watcher<N: Tasks>(
         Ok(()) => Ok(caller.map(|Caller { user, .. }| {
             // Keep the password's hash if a token has proved the user, so that a new password ends the watch.
             let has_token = credentials.token.is_some();
-            let proven = if has_token { auth.user(&user) } else { None };
-            WatchOwner { password_hash: proven.map(|user| user.password_hash().clone()), user }
+            let token_user = if has_token { auth.user(&user) } else { None };
+            WatchOwner { password_hash: token_user.map(|user| user.password_hash().clone()), user }
         })),
         Err(rejected) => {
-            access::refused(node, Method::Watch, credentials, caller.as_ref(), rejected);
+            access::log_stream_refusal(node, Method::Watch, credentials, caller.as_ref(), rejected);
             Err(rejected)
         }
     }

@@ -56,7 +56,7 @@ struct Batch {
     revision: Revision,
     watch_ids: Vec<i64>,
     /// Number of the watchers in `watch_ids` whose responses are already encoded.
-    taken: usize,
+    served_watchers: usize,
 }
 
 impl Queued {
@@ -65,7 +65,7 @@ impl Queued {
     }
 
     /// Bytes that this queued item counts towards the size limit of the watch stream's outbox.
-    fn cost(&self) -> usize {
+    fn cost_bytes(&self) -> usize {
         match self {
             Self::Response { message, .. } => size_of::<Self>() + message.payload_len(),
             Self::Events(Batch { part, watch_ids, .. }) => {
@@ -77,14 +77,14 @@ impl Queued {
 }
 
 impl Batch {
-    fn left(&self) -> usize {
-        self.watch_ids.len() - self.taken
+    fn unserved_watchers(&self) -> usize {
+        self.watch_ids.len() - self.served_watchers
     }
 
     /// Advances to the next watcher that gets these shared events, and returns its `WatchResponse` without the events.
-    fn head(&mut self, header: ResponseHeader) -> WatchResponse {
-        let watch_id = self.watch_ids.get(self.taken).copied().unwrap_or(NO_WATCH_ID);
-        self.taken += 1;
+    fn next_head(&mut self, header: ResponseHeader) -> WatchResponse {
+        let watch_id = self.watch_ids.get(self.served_watchers).copied().unwrap_or(NO_WATCH_ID);
+        self.served_watchers += 1;
         WatchResponse {
             header: Some(ResponseHeader { revision: self.revision.0, ..header }),
             watch_id,
@@ -94,27 +94,30 @@ impl Batch {
     }
 
     /// Encodes a response for each watcher until `frames` has `FRAMES_BYTES`. Returns the number of events in these responses.
-    fn write(&mut self, header: ResponseHeader, frames: &mut Frames) -> usize {
-        let space = FRAMES_BYTES.saturating_sub(frames.bytes());
-        frames.reserve(space.min(self.left() * (HEAD_BYTES + self.part.events.len())));
+    fn encode_responses(&mut self, header: ResponseHeader, frames: &mut Frames) -> usize {
+        let free_bytes = FRAMES_BYTES.saturating_sub(frames.bytes());
+        frames.reserve(
+            free_bytes.min(self.unserved_watchers() * (HEAD_BYTES + self.part.events.len())),
+        );
         // The response header is encoded only once, since it is the same for all watchers that get the same events.
         let header = Some(ResponseHeader { revision: self.revision.0, ..header });
-        let begin = WatchResponse { header, ..WatchResponse::default() }.encode_to_vec();
-        let end = WatchResponse { fragment: self.part.is_fragment, ..WatchResponse::default() };
-        let mut events = 0;
-        while let Some(watch_id) = self.watch_ids.get(self.taken)
+        let header_field = WatchResponse { header, ..WatchResponse::default() }.encode_to_vec();
+        let fragment_field =
+            WatchResponse { fragment: self.part.is_fragment, ..WatchResponse::default() };
+        let mut event_count = 0;
+        while let Some(watch_id) = self.watch_ids.get(self.served_watchers)
             && frames.bytes() < FRAMES_BYTES
         {
             frames.push(|buffer: &mut BytesMut| {
-                buffer.put_slice(&begin);
+                buffer.put_slice(&header_field);
                 int64::encode(WATCH_ID_FIELD, watch_id, buffer);
-                end.encode_raw(buffer);
+                fragment_field.encode_raw(buffer);
                 buffer.put_slice(&self.part.events);
             });
-            self.taken += 1;
-            events += self.part.count;
+            self.served_watchers += 1;
+            event_count += self.part.event_count;
         }
-        events
+        event_count
     }
 }
 
@@ -137,12 +140,12 @@ impl Outbox {
     }
 
     /// The number of unsent events, counted once for each watcher that gets them. Events of large revisions are not counted.
-    pub(super) fn events(&self) -> usize {
-        let events = |queued: &Queued| match queued {
+    pub(super) fn unsent_events(&self) -> usize {
+        let unsent_events = |queued: &Queued| match queued {
             Queued::Response { .. } | Queued::Large(_) => 0,
-            Queued::Events(batch) => batch.left() * batch.part.count,
+            Queued::Events(batch) => batch.unserved_watchers() * batch.part.event_count,
         };
-        self.queue.iter().map(events).sum()
+        self.queue.iter().map(unsent_events).sum()
     }
 
     pub(super) fn push(&mut self, response: &WatchResponse) {
@@ -161,7 +164,7 @@ impl Outbox {
         watch_ids: Vec<i64>,
     ) {
         assert!(!watch_ids.is_empty(), "invariant: queued events have a watcher");
-        self.add(Queued::Events(Batch { part, revision, watch_ids, taken: 0 }));
+        self.add(Queued::Events(Batch { part, revision, watch_ids, served_watchers: 0 }));
     }
 
     pub(super) fn push_large(&mut self, large: LargeRevision) {
@@ -169,8 +172,9 @@ impl Outbox {
         self.add(Queued::Large(Box::new(large)));
     }
 
+    /// Queues an item, counts its bytes against the outbox's limit, and wakes the stream's task to send it.
     fn add(&mut self, queued: Queued) {
-        self.bytes += queued.cost();
+        self.bytes += queued.cost_bytes();
         self.queue.push_back(queued);
         self.waker.wake();
     }
@@ -182,22 +186,23 @@ impl Outbox {
                 !(*is_progress && (*watch_id == id || *watch_id == NO_WATCH_ID))
             }
             Queued::Events(batch) => {
-                batch.watch_ids.drain(..batch.taken);
-                batch.taken = 0;
+                // Forget the watchers that have their response already, then remove `id` from the others.
+                batch.watch_ids.drain(..batch.served_watchers);
+                batch.served_watchers = 0;
                 batch.watch_ids.retain(|watch_id| *watch_id != id);
                 !batch.watch_ids.is_empty()
             }
             Queued::Large(large) => large.watch_id() != id,
         });
-        self.bytes = self.queue.iter().map(Queued::cost).sum();
+        self.bytes = self.queue.iter().map(Queued::cost_bytes).sum();
     }
 
     /// Dequeues the next responses, with their number of events; `None` if empty. Events get `header` with their own revision.
     pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(WatchOutput, usize)> {
         let mut frames = Frames::default();
-        let mut events = 0;
-        while let Some(next) = self.queue.front_mut() {
-            match next {
+        let mut event_count = 0;
+        while let Some(queued) = self.queue.front_mut() {
+            match queued {
                 Queued::Response { message, .. } => {
                     frames.push(|buffer| buffer.put_slice(message.payload()));
                 }
@@ -208,12 +213,13 @@ impl Outbox {
                         break;
                     }
                     if is_long {
-                        let message = Outgoing::new(&batch.head(header), batch.part.events.clone());
-                        let count = batch.part.count;
-                        self.drop_taken();
-                        return Some((WatchOutput::Long(message), count));
+                        let message =
+                            Outgoing::new(&batch.next_head(header), batch.part.events.clone());
+                        let batch_event_count = batch.part.event_count;
+                        self.drop_front_if_served();
+                        return Some((WatchOutput::Long(message), batch_event_count));
                     }
-                    events += batch.write(header, &mut frames);
+                    event_count += batch.encode_responses(header, &mut frames);
                 }
                 Queued::Large(_) if !frames.is_empty() => break,
                 Queued::Large(_) => {
@@ -222,22 +228,22 @@ impl Outbox {
                     return Some((WatchOutput::Large(large), 0));
                 }
             }
-            self.drop_taken();
+            self.drop_front_if_served();
             if frames.bytes() >= FRAMES_BYTES {
                 break;
             }
         }
-        if frames.is_empty() { None } else { Some((WatchOutput::Short(frames), events)) }
+        if frames.is_empty() { None } else { Some((WatchOutput::Short(frames), event_count)) }
     }
 
     /// Removes the outbox's first item, unless it is a batch of events that some of its watchers have not been sent yet.
-    fn drop_taken(&mut self) {
+    fn drop_front_if_served(&mut self) {
         if let Some(Queued::Events(batch)) = self.queue.front()
-            && batch.left() > 0
+            && batch.unserved_watchers() > 0
         {
             return;
         }
-        self.bytes -= self.queue.pop_front().as_ref().map_or(0, Queued::cost);
+        self.bytes -= self.queue.pop_front().as_ref().map_or(0, Queued::cost_bytes);
         if self.queue.is_empty() {
             assert_eq!(self.bytes, 0, "invariant: an empty outbox counts no bytes");
             // Free the empty queue's allocation: watch streams are long-lived, and mostly idle.

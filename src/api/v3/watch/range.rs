@@ -46,6 +46,7 @@ impl WatchedRange {
             WatchedRangeEnd::OneKey => Cow::Borrowed(&[]),
             WatchedRangeEnd::Prefix => {
                 let mut end = self.key.to_vec();
+                // This cannot overflow: a range is a `Prefix` only if its request had this very end.
                 end.last_mut().into_iter().for_each(|last| *last += 1);
                 Cow::Owned(end)
             }
@@ -54,6 +55,7 @@ impl WatchedRange {
         }
     }
 
+    /// Whether the watched range has `key`.
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             WatchedRangeEnd::OneKey => *self.key == *key,
@@ -86,12 +88,13 @@ impl EventOptions {
     pub(super) const MOST: EventOptions =
         EventOptions { prev_kv: true, no_put: true, no_delete: true };
 
+    /// The options of a create request that decide which events a watcher gets, and whether they have the previous value.
     pub fn new(request: &WatchCreateRequest) -> Self {
-        let has = |filter| request.filters.contains(&i32::from(filter));
+        let has_filter = |filter| request.filters.contains(&i32::from(filter));
         Self {
             prev_kv: request.prev_kv,
-            no_put: has(FilterType::Noput),
-            no_delete: has(FilterType::Nodelete),
+            no_put: has_filter(FilterType::Noput),
+            no_delete: has_filter(FilterType::Nodelete),
         }
     }
 

@@ -8,20 +8,28 @@ pub(super) const OUTBOX_BYTES_MAX: usize = 1 << 20;
 pub(super) struct WatchSizes {
     /// Bytes of events after which a scan of the history begins no further revision. Each scanned change also counts a few bytes.
     /// This limits a watch response, unless a single revision is larger.
-    pub(super) read: usize,
+    pub(super) scan_bytes: usize,
     /// Most bytes of events that one scan of new revisions encodes for all synced watchers together.
-    pub(super) shared: usize,
+    pub(super) synced_bytes: usize,
     /// Most bytes of events that one scan of the history encodes for a lagging watcher.
-    pub(super) own: usize,
-    pub(super) outbox: usize,
+    pub(super) lagging_bytes: usize,
+    pub(super) outbox_bytes: usize,
 }
 
 impl WatchSizes {
-    pub(super) const PLENTY: Self =
-        Self { read: 256 << 10, shared: 4 << 20, own: 512 << 10, outbox: OUTBOX_BYTES_MAX };
-    pub(super) const SHORT: Self =
-        Self { read: 32 << 10, shared: 64 << 10, own: 64 << 10, outbox: 64 << 10 };
+    pub(super) const PLENTY: Self = Self {
+        scan_bytes: 256 << 10,
+        synced_bytes: 4 << 20,
+        lagging_bytes: 512 << 10,
+        outbox_bytes: OUTBOX_BYTES_MAX,
+    };
+    pub(super) const SHORT: Self = Self {
+        scan_bytes: 32 << 10,
+        synced_bytes: 64 << 10,
+        lagging_bytes: 64 << 10,
+        outbox_bytes: 64 << 10,
+    };
 }
 
 /// Bytes of events after which the scan of a single revision pauses for other work. Each scanned change adds a fixed cost.
-pub(super) const STEP_BYTES: usize = 4 * WatchSizes::PLENTY.read;
+pub(super) const STEP_BYTES: usize = 4 * WatchSizes::PLENTY.scan_bytes;

@@ -53,25 +53,26 @@ pub(super) enum ProgressNotification {
 #[derive(Debug)]
 pub(super) struct Watcher {
     /// The next revision whose events the watcher needs. It is not advanced while the watcher is synced.
-    pub(super) next: Revision,
+    pub(super) next_revision: Revision,
     /// The user that created the watcher; `None` for an anonymous client. Most watchers of a stream share one allocation.
     pub(super) owner: Option<Arc<WatchOwner>>,
     pub(super) group: u32,
     pub(super) state: WatcherState,
-    pub(super) progress: ProgressNotification,
+    pub(super) progress_notification: ProgressNotification,
     /// The watcher takes large responses in fragments.
-    pub(super) fragment: bool,
+    pub(super) accepts_fragments: bool,
     /// The watcher's start revision was in the future when the watcher was created.
-    pub(super) is_early: bool,
+    pub(super) starts_in_future: bool,
 }
 
 const _: () = assert!(size_of::<Watcher>() == 24);
 
 impl Watcher {
-    /// Whether the watcher has been sent everything up to `newest`. False if it starts at a future revision: after a progress
-    /// notification, its client would resume from `newest`, which is too early.
-    pub(super) fn has_progress(&self, newest: Revision) -> bool {
-        self.state == WatcherState::Synced && !(self.is_early && self.next > newest)
+    /// Whether the watcher has been sent everything up to `sent_revision`. False if it starts at a future revision: after a
+    /// progress notification, its client would resume from `sent_revision`, which is too early.
+    pub(super) fn may_report_progress(&self, sent_revision: Revision) -> bool {
+        self.state == WatcherState::Synced
+            && !(self.starts_in_future && self.next_revision > sent_revision)
     }
 }
 
@@ -80,30 +81,32 @@ pub(super) struct HubStream {
     pub(super) outbox: Outbox,
     pub(super) watchers: BTreeMap<i64, Watcher>,
     /// Ids of watchers that compaction has ended. As in etcd, no new watcher may use one until the client cancels it.
-    pub(super) retired: BTreeSet<i64>,
-    pub(super) id_next: i64,
+    pub(super) reserved_ids: BTreeSet<i64>,
+    pub(super) next_free_id: i64,
     /// The ids of the lagging watchers, which catch up from the history.
-    pub(super) behind: BTreeSet<i64>,
+    pub(super) lagging_ids: BTreeSet<i64>,
     /// The watch id at which the round-robin over the stream's lagging watchers continues.
-    pub(super) read_next: i64,
+    pub(super) next_lagging_id: i64,
     /// The user of the stream's newest watcher, kept so that further watchers of that user share the allocation.
-    owner: Option<Arc<WatchOwner>>,
+    last_owner: Option<Arc<WatchOwner>>,
 }
 
 impl HubStream {
-    pub(super) fn retire(&mut self, id: i64) {
-        self.retired.insert(id);
-        if self.retired.len() > RETIRED_MAX {
-            self.retired.pop_first();
+    /// Reserves the id of a watcher that a compaction has ended, until the client cancels it. Beyond `RETIRED_MAX` ids, the
+    /// lowest one is freed.
+    pub(super) fn reserve_ended_id(&mut self, id: i64) {
+        self.reserved_ids.insert(id);
+        if self.reserved_ids.len() > RETIRED_MAX {
+            self.reserved_ids.pop_first();
         }
     }
 
     /// Wraps a new watcher's user in an `Arc`. To save memory, reuses the previous watcher's `Arc` if the user is the same.
-    pub(super) fn share(&mut self, owner: Option<WatchOwner>) -> Option<Arc<WatchOwner>> {
-        if self.owner.as_deref() != owner.as_ref() {
-            self.owner = owner.map(Arc::new);
+    pub(super) fn shared_owner(&mut self, owner: Option<WatchOwner>) -> Option<Arc<WatchOwner>> {
+        if self.last_owner.as_deref() != owner.as_ref() {
+            self.last_owner = owner.map(Arc::new);
         }
-        self.owner.clone()
+        self.last_owner.clone()
     }
 }
 

@@ -122,7 +122,7 @@ impl World {
     fn interval(&mut self) {
         let mut next = Some(0);
         while let Some(stream) = next {
-            next = self.hub.interval(stream);
+            next = self.hub.send_periodic_progress(stream);
         }
     }
 
@@ -451,7 +451,7 @@ fn progress_is_sent_without_events() {
     world.watch(stream, on("k", ""));
     world.put("other", "v");
     world.receive(stream);
-    world.hub.progress(stream);
+    world.hub.request_progress(stream);
     let received = world.receive(stream);
     assert_eq!(
         (received.len(), received[0].watch_id, received[0].header.unwrap().revision),
@@ -514,7 +514,7 @@ fn a_watcher_with_a_future_start_has_no_progress() {
             assert!(world.receive(stream).is_empty());
         }
         for stream in [stream, other, empty] {
-            world.hub.progress(stream);
+            world.hub.request_progress(stream);
         }
         let progress = world.receive(stream);
         assert_eq!((world.receive(other).len(), world.receive(empty).len()), (1, 0));
@@ -610,7 +610,7 @@ fn a_watch_ends_when_its_user_loses_a_permission() {
     let view = world.store.view();
     while !world.hub.step(&view).unwrap() {}
     // It would say that the event was sent.
-    world.hub.progress(alice);
+    world.hub.request_progress(alice);
     let role = "ab".to_owned();
     let key = "b".into();
     let range_end = "c".into();
@@ -703,7 +703,7 @@ fn many_watchers_get_an_event_in_several_steps() {
     world.hub.create(late, &on("k", ""), &view, Ok(None));
     world.hub.create(last, &on("k", ""), &view, Ok(None));
     world.hub.cancel(last, 7, view.revision());
-    world.hub.progress(last);
+    world.hub.request_progress(last);
     world.put("k", "2");
     for stream in &streams {
         let received = world.receive(*stream);

@@ -10,7 +10,7 @@ use urd_rpc::reply::{Cancelled, ReplyStream};
 use urd_rpc::status::{Code, Status};
 
 use super::{LargeRevision, PART_BYTES_MIN};
-use crate::node::{Tasks, step_aside};
+use crate::node::{Tasks, run_read_step};
 use crate::v3::waits::unless_stalled;
 use crate::v3::watch::groups::WatcherId;
 use crate::v3::watch::stream::WatchStreamEnd;
@@ -18,7 +18,7 @@ use crate::v3::watch::stream::WatchStreamEnd;
 /// Sends the events of one large revision to a watcher. Cancels the watcher if a response is larger than clients accept.
 pub(in crate::v3::watch) async fn send<N: Tasks>(
     node: &N,
-    key: usize,
+    stream_id: usize,
     mut large: Box<LargeRevision>,
     stream: &mut dyn ReplyStream,
     share: &Share,
@@ -26,38 +26,40 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
     let state = node.state();
     let mut credit = Credit::default();
     // Each round sends one response. A gRPC message begins with its length, so the events are measured first.
-    while large.unmeasured.is_some() {
+    while large.next_to_measure.is_some() {
         let mut is_measured = false;
-        while !is_measured && large.left <= limits::RESPONSE_BYTES_MAX {
-            capacity(node, stream).await?;
+        while !is_measured && large.unsent_bytes <= limits::RESPONSE_BYTES_MAX {
+            wait_for_capacity(node, stream).await?;
             state.turns.next(share).await;
-            (large, is_measured) = step_aside(node, large, |large| large.measure()).await?;
+            (large, is_measured) = run_read_step(node, large, |large| large.measure()).await?;
         }
-        if large.left > limits::RESPONSE_BYTES_MAX {
+        if large.unsent_bytes > limits::RESPONSE_BYTES_MAX {
             let max = limits::RESPONSE_BYTES_MAX;
             let revision = large.revision;
             let reason = format!(
                 "etcdserver: the events of revision {} have more than {max} bytes; watch with fragment",
                 revision.0
             );
-            let member = WatcherId { stream: key, id: large.watch_id() };
-            state.watchers.borrow_mut().end(member, &reason, revision);
+            let watcher_id = WatcherId { stream: stream_id, id: large.watch_id() };
+            state.watchers.borrow_mut().end_watcher(watcher_id, &reason, revision);
             return Ok(());
         }
-        if large.left == 0 {
+        if large.unsent_bytes == 0 {
             break;
         }
         let head = large.head();
-        let bytes = u32::try_from(head.len() + large.left);
+        let bytes = u32::try_from(head.len() + large.unsent_bytes);
         stream.begin_message(bytes.expect("invariant: the size of the response is limited"));
         stream.send_part(head);
-        while large.left > 0 {
-            let wanted = capacity(node, stream).await?.min(limits::RANGE_SLICE_BYTES);
-            let bytes = state.turns.next_part(share, &mut credit, wanted.max(PART_BYTES_MIN)).await;
+        while large.unsent_bytes > 0 {
+            let wanted_bytes =
+                wait_for_capacity(node, stream).await?.min(limits::RANGE_SLICE_BYTES);
+            let bytes =
+                state.turns.next_part(share, &mut credit, wanted_bytes.max(PART_BYTES_MIN)).await;
             let part;
             let memory = Arc::clone(state.turns.memory());
             (large, part) =
-                step_aside(node, large, move |large| large.part(bytes, &memory)).await?;
+                run_read_step(node, large, move |large| large.next_part(bytes, &memory)).await?;
             if part.is_empty() {
                 // End this watcher's turn among the large reads: its scan used CPU time, though it found no events to send.
                 credit = Credit::default();
@@ -65,14 +67,14 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
                 stream.send_part(part);
             }
         }
-        state.watchers.borrow_mut().count_sent(std::mem::take(&mut large.events));
+        state.watchers.borrow_mut().count_sent(std::mem::take(&mut large.event_count));
     }
     Ok(())
 }
 
 /// Waits until the client can take more of a watch response, and returns how many bytes. Fails if the client stalls for too long,
 /// because the response's view keeps obsolete store files on disk.
-async fn capacity<N: Tasks>(
+async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
 ) -> Result<usize, WatchStreamEnd> {
