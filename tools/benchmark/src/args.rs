@@ -10,7 +10,7 @@ use urd_tools::flags::duration;
 use urd_tools::login::{ClientCredentials, Secret, ask_password};
 use urd_tools::tls::ClientTls;
 
-use crate::generate::{check_key_size, key, value};
+use crate::generate::{check_key_size, numbered_key, random_letters};
 
 #[derive(Debug, Args)]
 pub(crate) struct CommonArgs {
@@ -123,17 +123,17 @@ pub(crate) struct Pairs {
 
 impl Pairs {
     /// Fails if `--key-size` is too small for `--key-space-size` different keys.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check_key_size(&self) -> Result<(), String> {
         check_key_size(self.key_size, self.key_space_size)
     }
 
     /// The key of request `number`.
     pub(crate) fn key(&self, number: u64) -> Bytes {
-        key(number % self.key_space_size, self.key_size)
+        numbered_key(number % self.key_space_size, self.key_size)
     }
 
     pub(crate) fn value(&self, seed: u64) -> Bytes {
-        value(seed, self.val_size)
+        random_letters(seed, self.val_size)
     }
 }
 
@@ -194,6 +194,7 @@ pub(crate) struct Amount {
 impl Amount {
     const TOTAL_DEFAULT: u64 = 10_000;
 
+    /// The limits that `--rate` and `--total` set.
     pub(crate) fn limits(&self) -> LoadLimits {
         LoadLimits {
             rate: self.rate,
@@ -213,7 +214,8 @@ pub(crate) struct LoadLimits {
 }
 
 impl CommonArgs {
-    pub(crate) fn tls(&self, protocol: &'static [u8]) -> Result<ClientTls, String> {
+    /// Loads the certificates that the TLS flags name. `alpn_protocol` is the HTTP version to offer in the handshake.
+    pub(crate) fn tls(&self, alpn_protocol: &'static [u8]) -> Result<ClientTls, String> {
         let settings = tls::Settings {
             trusted_ca_file: self.cacert.clone(),
             client_cert_file: self.cert.clone(),
@@ -221,16 +223,17 @@ impl CommonArgs {
             skip_server_verification: self.insecure_skip_tls_verify,
             ..tls::Settings::default()
         };
-        ClientTls::load(&settings, protocol).map_err(|error| error.to_string())
+        ClientTls::load(&settings, alpn_protocol).map_err(|error| error.to_string())
     }
 
     /// The credentials of `--user` and `--password`. Prompts for the password if only a name is given.
     pub(crate) fn credentials(&self) -> Result<ClientCredentials, String> {
-        let given = |secret: &Option<Secret>| secret.clone().unwrap_or_default();
+        let or_empty = |secret: &Option<Secret>| secret.clone().unwrap_or_default();
         let credentials =
-            ClientCredentials::of_user(&given(&self.user), &given(&self.password), || {
+            ClientCredentials::of_user(&or_empty(&self.user), &or_empty(&self.password), || {
                 ask_password("Password: ")
             });
+        // `if_complete` turns an empty name or password into no credentials, so that the benchmark does not log in.
         Ok(credentials.map_err(|error| format!("--user: {error}"))?.if_complete())
     }
 

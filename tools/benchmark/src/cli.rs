@@ -93,7 +93,7 @@ impl WorkloadArgs {
     }
 
     /// Whether all requests of the workload are independent unary calls of one kind: puts, or ranges without pages or streaming.
-    pub(crate) fn is_alike(&self) -> bool {
+    pub(crate) fn is_unary(&self) -> bool {
         match self {
             WorkloadArgs::Put(_) => true,
             WorkloadArgs::Range(range) => !range.paginate && !range.stream,
@@ -101,6 +101,7 @@ impl WorkloadArgs {
         }
     }
 
+    /// The request rate and the number of requests that the workload's flags set.
     fn limits(&self) -> LoadLimits {
         match self {
             WorkloadArgs::Put(put) => put.amount.limits(),
@@ -126,7 +127,7 @@ impl Cli {
     }
 
     /// The number of requests, or `None` if only the duration is limited.
-    pub(crate) fn total(&self) -> Option<u64> {
+    pub(crate) fn total_requests(&self) -> Option<u64> {
         let limits = self.workload.limits();
         if self.common.duration.is_zero() {
             limits.total.or(limits.total_default)
@@ -138,11 +139,11 @@ impl Cli {
     /// Returns the endpoints, or an error for an unsupported combination of flags.
     pub(crate) fn checked_endpoints(&self) -> Result<Vec<Endpoint>, String> {
         let common = &self.common;
-        let survives =
-            self.workload.is_alike() || matches!(self.workload, WorkloadArgs::Kubernetes(_));
-        if common.survive_failover && !survives {
-            let only = "only for put, for range in one request, and for kubernetes";
-            return Err(format!("--survive-failover: {only}"));
+        let supports_failover =
+            self.workload.is_unary() || matches!(self.workload, WorkloadArgs::Kubernetes(_));
+        if common.survive_failover && !supports_failover {
+            let reason = "only for put, for range in one request, and for kubernetes";
+            return Err(format!("--survive-failover: {reason}"));
         }
         let tls = common.tls(HTTP_2)?;
         let endpoint = |text: &String| {
@@ -153,7 +154,7 @@ impl Cli {
 }
 
 /// Creates the scenario of the command line. Fails for an invalid combination of flags.
-pub(crate) fn scenario(cli: &Cli) -> Result<Arc<dyn Scenario>, String> {
+pub(crate) fn new_scenario(cli: &Cli) -> Result<Arc<dyn Scenario>, String> {
     let seed = cli.common.seed;
     Ok(match &cli.workload {
         WorkloadArgs::Put(_) => unreachable!("invariant: put is no scenario"),
@@ -192,7 +193,10 @@ mod tests {
     fn flags_may_precede_or_follow_the_subcommand() {
         let cli =
             parse("benchmark --conns=100 --clients 1000 put --total=5 --endpoints=a:1,http://b:2");
-        assert_eq!((cli.common.conns, cli.common.clients, cli.total()), (100, 1000, Some(5)));
+        assert_eq!(
+            (cli.common.conns, cli.common.clients, cli.total_requests()),
+            (100, 1000, Some(5))
+        );
         let endpoints = cli.checked_endpoints().unwrap();
         assert_eq!(endpoints[1].authority, "b:2");
     }
@@ -201,11 +205,11 @@ mod tests {
     fn defaults_equal_those_of_etcds_tool() {
         let cli = parse("benchmark put");
         assert_eq!((cli.common.conns, cli.common.clients, cli.rate()), (1, 1, 0));
-        assert_eq!((cli.total(), cli.common.endpoints.len()), (Some(10_000), 1));
+        assert_eq!((cli.total_requests(), cli.common.endpoints.len()), (Some(10_000), 1));
         let WorkloadArgs::Put(put) = cli.workload else { panic!("not put") };
         assert_eq!((put.pairs.key_size, put.pairs.val_size, put.pairs.key_space_size), (8, 8, 1));
         assert_eq!((put.compact_index_delta, put.sequential_keys), (1000, false));
-        assert_eq!(parse("benchmark put --duration=3s").total(), None);
+        assert_eq!(parse("benchmark put --duration=3s").total_requests(), None);
     }
 
     #[test]

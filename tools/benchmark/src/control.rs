@@ -23,80 +23,90 @@ pub(crate) async fn log_in(
     credentials: ClientCredentials,
     timeout: Duration,
 ) -> Result<SharedLogin, String> {
-    let mut reasons = String::new();
+    let mut error_lines = String::new();
     for endpoint in endpoints {
+        // `dial` resolves the address. Its list of gRPC methods is empty, as no load uses this connection.
         let login = match endpoint.dial(&[], timeout) {
             Ok(dial) => SharedLogin::new(&dial, credentials.clone()).await,
             Err(error) => Err(error.into()),
         };
         match login {
             Ok(login) => return Ok(login),
+            // The call itself has failed, for example for a wrong password. Do not try further endpoints.
             Err(error @ UnaryError::Call(_)) => return Err(format!("--user: {error}")),
-            Err(error) => reasons += &format!("\n{error}"),
+            Err(error) => error_lines += &format!("\n{error}"),
         }
     }
-    Err(format!("--user: no endpoint responds{reasons}"))
+    Err(format!("--user: no endpoint responds{error_lines}"))
 }
 
 /// Returns the leader's endpoint, and the endpoints of all members. Endpoints in `given` come first, because the client URLs from
 /// MemberList may be unreachable from here.
-pub(crate) async fn leader(
+pub(crate) async fn find_leader(
     given: &[Endpoint],
     tls: &ClientTls,
 ) -> Result<(Endpoint, Vec<Endpoint>), String> {
     let mut responses = members::statuses(given, STATUS_TIMEOUT).await;
-    let Some(asked) = responses.iter().position(Result::is_ok).map(|nth| &given[nth]) else {
-        return Err(format!("--target-leader: no endpoint responds{}", errors(&responses)));
+    let Some(responding) = responses.iter().position(Result::is_ok).map(|nth| &given[nth]) else {
+        return Err(format!("--target-leader: no endpoint responds{}", error_lines(&responses)));
     };
     let path = "/etcdserverpb.Cluster/MemberList";
     let request = MemberListRequest::default();
-    let list = call::<_, MemberListResponse>(asked, path, &request, STATUS_TIMEOUT).await;
-    let mut all = given.to_vec();
-    let urls = list.iter().flat_map(|list| &list.members).flat_map(|member| &member.client_ur_ls);
-    for endpoint in urls.filter_map(|url| asked.of_member(url, tls)) {
-        if all.iter().all(|known| known.authority != endpoint.authority) {
-            all.push(endpoint);
+    let member_list =
+        call::<_, MemberListResponse>(responding, path, &request, STATUS_TIMEOUT).await;
+    let mut all_endpoints = given.to_vec();
+    let urls = member_list
+        .iter()
+        .flat_map(|member_list| &member_list.members)
+        .flat_map(|member| &member.client_ur_ls);
+    for endpoint in urls.filter_map(|url| responding.of_member(url, tls)) {
+        if all_endpoints.iter().all(|known| known.authority != endpoint.authority) {
+            all_endpoints.push(endpoint);
         }
     }
-    let find =
+    let leader_index =
         |responses: &[Result<_, _>]| members::leader(responses.iter().map(|it| it.as_ref().ok()));
-    if find(&responses).is_none() {
-        responses.extend(members::statuses(&all[given.len()..], STATUS_TIMEOUT).await);
+    // If no given endpoint is the leader, query the other members too. `responses` keeps the order of `all_endpoints`.
+    if leader_index(&responses).is_none() {
+        responses.extend(members::statuses(&all_endpoints[given.len()..], STATUS_TIMEOUT).await);
     }
-    match find(&responses) {
-        Some(nth) => Ok((all[nth].clone(), all)),
+    match leader_index(&responses) {
+        Some(nth) => Ok((all_endpoints[nth].clone(), all_endpoints)),
         None => {
-            let tried: Vec<&str> = all.iter().map(|endpoint| &*endpoint.authority).collect();
+            let tried: Vec<&str> =
+                all_endpoints.iter().map(|endpoint| &*endpoint.authority).collect();
             let tried = tried.join(", ");
-            let errors = errors(&[list]) + &errors(&responses);
+            let errors = error_lines(&[member_list]) + &error_lines(&responses);
             Err(format!("--target-leader: no leader responds at {tried}{errors}"))
         }
     }
 }
 
 /// Joins the errors in `responses` to a text with one line for each.
-fn errors<T>(responses: &[Result<T, UnaryError>]) -> String {
+fn error_lines<T>(responses: &[Result<T, UnaryError>]) -> String {
     let errors = responses.iter().filter_map(|response| response.as_ref().err());
     errors.map(|error| format!("\n{error}")).collect()
 }
 
 /// The `endpoints` that respond. Fails if there are none.
-pub(crate) async fn reachable(endpoints: &[Endpoint]) -> Result<Vec<Endpoint>, String> {
+pub(crate) async fn reachable_endpoints(endpoints: &[Endpoint]) -> Result<Vec<Endpoint>, String> {
     let responses = members::statuses(endpoints, STATUS_TIMEOUT).await;
     let reachable = endpoints.iter().zip(&responses).filter(|(_, response)| response.is_ok());
     let reachable: Vec<Endpoint> = reachable.map(|(endpoint, _)| endpoint.clone()).collect();
     match reachable.is_empty() {
-        true => Err(format!("--survive-failover: no endpoint responds{}", errors(&responses))),
+        true => Err(format!("--survive-failover: no endpoint responds{}", error_lines(&responses))),
         false => Ok(reachable),
     }
 }
 
-/// Compacts all but the last `delta` revisions.
-pub(crate) async fn compact(endpoint: &Endpoint, delta: i64) -> Result<(), UnaryError> {
+/// Compacts all but the last `kept_revisions` revisions.
+pub(crate) async fn compact(endpoint: &Endpoint, kept_revisions: i64) -> Result<(), UnaryError> {
+    // Read any key, to get the current revision from the response's header.
     let range = RangeRequest { key: "foo".into(), ..RangeRequest::default() };
     let response: RangeResponse =
         call(endpoint, "/etcdserverpb.KV/Range", &range, COMPACT_TIMEOUT).await?;
-    let revision = response.header.map_or(0, |header| header.revision).saturating_sub(delta);
+    let revision =
+        response.header.map_or(0, |header| header.revision).saturating_sub(kept_revisions);
     if revision <= 0 {
         return Ok(());
     }
@@ -112,10 +122,10 @@ pub(crate) async fn hash_kv(endpoint: &Endpoint) -> Result<String, UnaryError> {
     let path = "/etcdserverpb.Maintenance/HashKV";
     let response: HashKvResponse =
         call(endpoint, path, &HashKvRequest::default(), HASH_TIMEOUT).await?;
-    let took = begin.elapsed();
+    let hash_duration = begin.elapsed();
     let database_bytes = members::status(endpoint, STATUS_TIMEOUT).await?.db_size;
     Ok(format!(
         "\nHashKV Summary:\n\tHashKV: {}\n\tEndpoint: {}\n\tTime taken to get hashkv: {:?}\n\tDB size: {} bytes\n",
-        response.hash, endpoint.authority, took, database_bytes
+        response.hash, endpoint.authority, hash_duration, database_bytes
     ))
 }

@@ -9,10 +9,10 @@
 //! which wait for the next connection for at most the dial timeout. After that the connection and its clients end. With
 //! `--survive-failover` the calls are sent again over a connection to another member ([`failover`]).
 
-use crate::arrivals::{Arrival, Arrivals, Claim};
-use crate::failover::{self, FailoverPlan, MemberChooser, TryElsewhere};
+use crate::failover::{self, FailoverPlan, MaybeTransient, MemberChooser};
 use crate::record::LoadMeasurements;
-use crate::start::{LinePlan, round_robin};
+use crate::schedule::{Claim, Schedule, ScheduledRequest};
+use crate::start::{ConnectionPlan, round_robin};
 use crate::workload::Workload;
 use futures_lite::FutureExt;
 use std::cell::{Cell, RefCell};
@@ -33,230 +33,260 @@ use urd_tools::runtime::{self, Timer};
 
 /// State that the connection tasks of a thread share.
 pub(crate) struct ThreadLoad {
-    arrivals: Arc<Arrivals>,
+    schedule: Arc<Schedule>,
     workload: RefCell<Workload>,
-    record: RefCell<LoadMeasurements>,
-    lines: Vec<Line>,
+    measurements: RefCell<LoadMeasurements>,
+    connections: Vec<ConnectionState>,
     /// The state of `--survive-failover`. `None`: failed requests are not repeated at another member.
     failover: Option<MemberChooser>,
     /// The connection index of each idle client, longest idle first. Only used with `--rate`.
-    idle: RefCell<VecDeque<usize>>,
+    idle_clients: RefCell<VecDeque<usize>>,
     /// Waker of the task that hands due requests to idle clients. It is woken when a client becomes idle.
-    pacer: RefCell<Option<Waker>>,
+    pacer_waker: RefCell<Option<Waker>>,
     /// Whether the run has no further requests to start, so that each connection ends once its calls have finished.
-    over: Cell<bool>,
+    is_exhausted: Cell<bool>,
 }
 
-/// One of the `--conns` connections with its clients. A line outlives reconnections.
-struct Line {
-    plan: LinePlan,
+/// One of the `--conns` connections with its clients. It outlives reconnections.
+struct ConnectionState {
+    plan: ConnectionPlan,
     /// Has the requests that are due and assigned to this connection's clients.
-    exchange: Exchange<Arrival>,
+    exchange: Exchange<ScheduledRequest>,
     /// Reconnecting or logging in has failed, so the connection's clients get no further requests.
-    dead: Cell<bool>,
+    is_given_up: Cell<bool>,
 }
 
 /// An open socket with its HTTP/2 state. A reconnection replaces it.
-pub(crate) type LoadConnection = Connected<Attempt<Arrival>>;
+pub(crate) type OpenSocket = Connected<Attempt<ScheduledRequest>>;
 
-/// The task of one line.
-struct LineTask {
+/// The task of one connection.
+struct ConnectionTask {
     load: Rc<ThreadLoad>,
-    /// The line's index among those of the thread.
-    nth: usize,
+    /// The connection's index among those of the thread.
+    connection_index: usize,
     /// Why the token could not be renewed, unless another member is tried.
     login_error: Cell<Option<UnaryError>>,
 }
 
 impl ThreadLoad {
+    /// The state of one load thread, with a connection for each of `plans`. No request is queued yet.
     pub(crate) fn new(
-        arrivals: Arc<Arrivals>,
+        schedule: Arc<Schedule>,
         workload: Workload,
-        plans: Vec<LinePlan>,
+        plans: Vec<ConnectionPlan>,
         failover: Option<FailoverPlan>,
-        record: LoadMeasurements,
+        measurements: LoadMeasurements,
     ) -> Rc<ThreadLoad> {
-        let line = |plan| Line { plan, exchange: Exchange::default(), dead: Cell::new(false) };
+        let new_connection = |plan| ConnectionState {
+            plan,
+            exchange: Exchange::default(),
+            is_given_up: Cell::new(false),
+        };
         Rc::new(ThreadLoad {
-            arrivals,
+            schedule,
             workload: RefCell::new(workload),
-            record: RefCell::new(record),
-            lines: plans.into_iter().map(line).collect(),
+            measurements: RefCell::new(measurements),
+            connections: plans.into_iter().map(new_connection).collect(),
             failover: failover.map(MemberChooser::new),
-            idle: RefCell::default(),
-            pacer: RefCell::default(),
-            over: Cell::new(false),
+            idle_clients: RefCell::default(),
+            pacer_waker: RefCell::default(),
+            is_exhausted: Cell::new(false),
         })
     }
 
-    /// Counts an error of a step other than the measured requests, such as a compaction.
-    pub(crate) fn failed(&self, error: &impl TryElsewhere, text: String) {
-        let mut record = self.record.borrow_mut();
-        let now_ns = self.arrivals.now_ns();
-        match self.survives(error) {
-            true => record.survived(now_ns, text),
-            false => record.failed(now_ns, text),
+    /// Counts an error of a step other than the measured requests, such as a compaction. `error` decides whether
+    /// `--survive-failover` tolerates it, and `text` is what the report shows.
+    pub(crate) fn record_background_error(&self, error: &impl MaybeTransient, text: String) {
+        let mut measurements = self.measurements.borrow_mut();
+        let now_ns = self.schedule.now_ns();
+        match self.tolerates(error) {
+            true => measurements.record_tolerated_error(now_ns, text),
+            false => measurements.record_error(now_ns, text),
         }
     }
 
-    fn survives(&self, error: &impl TryElsewhere) -> bool {
-        self.failover.is_some() && error.means_try_elsewhere()
+    /// Whether `--survive-failover` is set and `error` is transient, so that it does not fail the run.
+    fn tolerates(&self, error: &impl MaybeTransient) -> bool {
+        self.failover.is_some() && error.is_transient()
     }
 
-    /// Sends the thread's requests over the connections in `links` until the run ends. Returns the results.
-    pub(crate) async fn run(self: Rc<Self>, links: Vec<LoadConnection>) -> LoadMeasurements {
-        let clients: usize = self.lines.iter().map(|line| line.plan.clients).sum();
-        self.over.set(clients == 0);
+    /// Sends the thread's requests until the run ends. `sockets` has an open socket for each connection. Returns the results.
+    pub(crate) async fn run(self: Rc<Self>, sockets: Vec<OpenSocket>) -> LoadMeasurements {
+        let clients: usize =
+            self.connections.iter().map(|connection| connection.plan.clients).sum();
+        self.is_exhausted.set(clients == 0);
         // Give each client its first request, round-robin over the connections.
-        let now_ns = self.arrivals.now_ns();
-        for (_, nth) in round_robin(self.lines.iter().map(|line| line.plan.clients)) {
-            self.next(nth, now_ns);
+        let now_ns = self.schedule.now_ns();
+        for (_, connection_index) in
+            round_robin(self.connections.iter().map(|connection| connection.plan.clients))
+        {
+            self.queue_next_request(connection_index, now_ns);
         }
+        // With `--rate`, this task gives requests to idle clients when they are due.
         let pacer = runtime::spawn_local(self.clone().pace());
-        let drive = |(nth, link)| {
-            let task = LineTask { load: self.clone(), nth, login_error: Cell::new(None) };
-            runtime::spawn_local(task.drive(link))
+        let spawn_task = |(connection_index, socket)| {
+            let task = ConnectionTask {
+                load: self.clone(),
+                connection_index,
+                login_error: Cell::new(None),
+            };
+            runtime::spawn_local(task.drive(socket))
         };
-        let tasks: Vec<_> = links.into_iter().enumerate().map(drive).collect();
+        let tasks: Vec<_> = sockets.into_iter().enumerate().map(spawn_task).collect();
         for task in tasks {
             task.await;
         }
         pacer.cancel().await;
-        let mut record = self.record.replace(LoadMeasurements::new());
-        for line in &self.lines {
-            let (sent, received) = line.exchange.traffic();
-            record.bytes_sent += sent;
-            record.bytes_received += received;
+        let mut measurements = self.measurements.replace(LoadMeasurements::new());
+        for connection in &self.connections {
+            let (sent_bytes, received_bytes) = connection.exchange.traffic();
+            measurements.bytes_sent += sent_bytes;
+            measurements.bytes_received += received_bytes;
         }
-        record
+        measurements
     }
 
-    /// Queues the benchmark's next request for a client of connection `nth`. With `--rate`, the client idles if none is due yet.
-    fn next(&self, nth: usize, now_ns: u64) {
-        match self.arrivals.claim(now_ns) {
-            Claim::Taken(request) => self.lines[nth].exchange.push_back(request),
+    /// Queues the run's next request for a client of the given connection. With `--rate`, the client idles if none is due yet.
+    fn queue_next_request(&self, connection_index: usize, now_ns: u64) {
+        match self.schedule.claim(now_ns) {
+            Claim::Taken(request) => self.connections[connection_index].exchange.push_back(request),
             Claim::NotBefore(_) => {
-                self.idle.borrow_mut().push_back(nth);
-                if let Some(pacer) = self.pacer.borrow_mut().take() {
+                self.idle_clients.borrow_mut().push_back(connection_index);
+                // Wake the task that gives requests to idle clients when they are due.
+                if let Some(pacer) = self.pacer_waker.borrow_mut().take() {
                     pacer.wake();
                 }
             }
-            Claim::Exhausted => self.set_over(),
+            Claim::Exhausted => self.set_exhausted(),
         }
     }
 
-    fn set_over(&self) {
-        if !self.over.replace(true) {
+    /// Records that the run has no further requests to start, so that each connection ends once its calls have finished.
+    fn set_exhausted(&self) {
+        if !self.is_exhausted.replace(true) {
             // Wake the tasks of all connections: one with only idle clients would never notice the end of the run.
-            for line in &self.lines {
-                line.exchange.wake();
+            for connection in &self.connections {
+                connection.exchange.wake();
             }
         }
     }
 
-    /// Open loop: gives requests to idle clients when they are due.
+    /// With `--rate` (open loop), gives requests to idle clients when they are due. Without it, never returns.
     async fn pace(self: Rc<Self>) {
-        if !self.arrivals.is_open_loop() {
+        if !self.schedule.is_open_loop() {
             return pending().await;
         }
         loop {
+            // Wait until a client is idle. `queue_next_request` wakes this task then.
             poll_fn(|cx| {
-                if !self.idle.borrow().is_empty() {
+                if !self.idle_clients.borrow().is_empty() {
                     return Poll::Ready(());
                 }
-                self.pacer.replace(Some(cx.waker().clone()));
+                self.pacer_waker.replace(Some(cx.waker().clone()));
                 Poll::Pending
             })
             .await;
-            let now_ns = self.arrivals.now_ns();
-            match self.arrivals.claim(now_ns) {
-                Claim::Taken(request) => self.hand_over(request),
+            let now_ns = self.schedule.now_ns();
+            match self.schedule.claim(now_ns) {
+                Claim::Taken(request) => self.assign_to_idle_client(request),
                 Claim::NotBefore(due_ns) => {
                     Timer::new(Duration::from_nanos(due_ns - now_ns)).await;
                 }
-                Claim::Exhausted => return self.set_over(),
+                Claim::Exhausted => return self.set_exhausted(),
             }
         }
     }
 
-    /// Gives a due request to the client that has been idle longest.
-    fn hand_over(&self, request: Arrival) {
+    /// Gives a due request to the client that has been idle longest. Drops idle clients whose connection was given up.
+    fn assign_to_idle_client(&self, request: ScheduledRequest) {
         loop {
-            let Some(nth) = self.idle.borrow_mut().pop_front() else {
+            let Some(connection_index) = self.idle_clients.borrow_mut().pop_front() else {
                 let error = "not sent: all connections are lost".into();
-                return self.record.borrow_mut().failed(self.arrivals.now_ns(), error);
+                return self.measurements.borrow_mut().record_error(self.schedule.now_ns(), error);
             };
-            let line = &self.lines[nth];
-            if !line.dead.get() {
-                line.exchange.push_back(request);
-                return line.exchange.wake();
+            let connection = &self.connections[connection_index];
+            if !connection.is_given_up.get() {
+                connection.exchange.push_back(request);
+                return connection.exchange.wake();
             }
         }
     }
 }
 
-impl LineTask {
-    fn line(&self) -> &Line {
-        &self.load.lines[self.nth]
+impl ConnectionTask {
+    fn connection(&self) -> &ConnectionState {
+        &self.load.connections[self.connection_index]
     }
 
-    /// Whether the run has no further requests, and none is queued on this line.
+    /// Whether the run has no further requests, and none is queued on this connection.
     fn has_nothing_to_send(&self) -> bool {
-        self.is_done() && !self.line().exchange.has_waiting_calls()
+        self.is_done() && !self.connection().exchange.has_waiting_calls()
     }
 
-    /// Exchanges requests until the run ends, and reconnects after each loss.
-    async fn drive(self, mut link: LoadConnection) {
-        let exchange = &self.line().exchange;
-        let mut dial = self.line().plan.dial.clone();
+    /// Sends this connection's requests until the run ends, and reconnects after each loss.
+    async fn drive(self, mut socket: OpenSocket) {
+        let exchange = &self.connection().exchange;
+        let mut dial = self.connection().plan.dial.clone();
         loop {
-            let end = exchange.converse(&self, &dial, link).or(self.leave_if_silent()).await;
-            match end.cause {
+            // `converse` sends the queued requests and passes their outcomes to `Caller::finish`, until the socket is closed.
+            let disconnection =
+                exchange.converse(&self, &dial, socket).or(self.leave_if_silent()).await;
+            match disconnection.cause {
+                // `Drained`: all open calls have finished, and no further one could start on this socket.
                 DisconnectionCause::Drained if self.has_nothing_to_send() => return,
                 DisconnectionCause::Drained => {}
                 DisconnectionCause::Lost(error) => {
-                    self.fail(end.abandoned, &error.to_string(), self.load.survives(&error));
+                    self.record_abandoned_calls(
+                        disconnection.abandoned,
+                        &error.to_string(),
+                        self.load.tolerates(&error),
+                    );
                 }
+                // Only `leave_if_silent` causes this, and only with `--survive-failover`, so the calls are retried.
                 DisconnectionCause::Left => {
                     let error = format!("connection lost: silent for {:?}", failover::SILENCE_MAX);
-                    self.fail(end.abandoned, &error, true);
+                    self.record_abandoned_calls(disconnection.abandoned, &error, true);
                 }
             }
             if let Some(error) = self.login_error.take() {
                 return self.give_up(&error.to_string());
             }
+            // `AfterOpenCalls` means that this task has left the server because a call or a login failed there.
             let was_refused = exchange.take_departure() == Some(Departure::AfterOpenCalls);
-            let used = end.used && !was_refused;
-            let again = match &self.load.failover {
-                None => dial.again(used).await.map_err(|error| error.to_string()),
-                Some(failover) => match self.elsewhere(failover, &mut dial, used).await {
-                    None => return,
-                    Some(again) => again,
-                },
+            // If the server has not served this socket, reconnecting begins with a pause, to avoid a busy loop.
+            let has_served = disconnection.used && !was_refused;
+            let reconnected = match &self.load.failover {
+                None => dial.again(has_served).await.map_err(|error| error.to_string()),
+                Some(failover) => {
+                    match self.reconnect_elsewhere(failover, &mut dial, has_served).await {
+                        None => return,
+                        Some(reconnected) => reconnected,
+                    }
+                }
             };
-            match again {
-                Ok(again) => link = again,
+            match reconnected {
+                Ok(reconnected) => socket = reconnected,
                 Err(error) => return self.give_up(&error),
             }
         }
     }
 
-    /// With `--survive-failover`, gives up the connection once it has had open calls and received nothing for `SILENCE_MAX`.
-    /// Never returns.
-    async fn leave_if_silent(&self) -> Disconnection<Arrival> {
+    /// With `--survive-failover`, drops the socket once it has had open calls and received nothing for `SILENCE_MAX`. Never
+    /// returns: the caller races it against `Exchange::converse`, which returns the disconnection.
+    async fn leave_if_silent(&self) -> Disconnection<ScheduledRequest> {
         if self.load.failover.is_none() {
             return pending().await;
         }
-        let exchange = &self.line().exchange;
-        let mut received_before = 0;
+        let exchange = &self.connection().exchange;
+        let mut received_bytes_before = 0;
         let mut silent_since = None;
         loop {
             Timer::new(failover::SILENCE_MAX / 8).await;
-            let (_, received) = exchange.traffic();
-            if received != received_before || !exchange.has_open_calls() {
+            let (_, received_bytes) = exchange.traffic();
+            if received_bytes != received_bytes_before || !exchange.has_open_calls() {
                 silent_since = None;
             }
-            received_before = received;
+            received_bytes_before = received_bytes;
             if exchange.has_open_calls() {
                 let since = silent_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= failover::SILENCE_MAX {
@@ -267,106 +297,139 @@ impl LineTask {
     }
 
     /// Reconnects for `--survive-failover`, and sets `dial` to the new server. `None` if the run ends first; an error if no
-    /// server responds.
-    async fn elsewhere(
+    /// server responds. Pauses before the first attempt unless the last server `has_served` requests, to avoid a busy loop.
+    async fn reconnect_elsewhere(
         &self,
         failover: &MemberChooser,
         dial: &mut Dial,
-        used: bool,
-    ) -> Option<Result<LoadConnection, String>> {
-        let arrivals = &self.load.arrivals;
-        let mut pause = if used { Duration::ZERO } else { failover::PAUSE };
+        has_served: bool,
+    ) -> Option<Result<OpenSocket, String>> {
+        let schedule = &self.load.schedule;
+        let mut pause = if has_served { Duration::ZERO } else { failover::RETRY_PAUSE };
         loop {
-            if arrivals.is_past(arrivals.now_ns()) {
+            if schedule.is_duration_over(schedule.now_ns()) {
                 // The run's duration is over, so drop the requests that wait for a retry. Their errors are already counted.
-                self.line().exchange.take_waiting();
-                self.load.set_over();
+                self.connection().exchange.take_waiting();
+                self.load.set_exhausted();
             }
             if self.has_nothing_to_send() {
                 return None;
             }
             Timer::new(pause).await;
             match failover.connect(dial).await {
-                Err(error) if !failover.plan.served.is_hopeless(arrivals.now_ns()) => {
-                    self.load.record.borrow_mut().survived(arrivals.now_ns(), error);
+                Err(error)
+                    if !failover.plan.response_gaps.is_outage_too_long(schedule.now_ns()) =>
+                {
+                    self.load
+                        .measurements
+                        .borrow_mut()
+                        .record_tolerated_error(schedule.now_ns(), error);
                 }
                 connected => return Some(connected),
             }
-            pause = failover::PAUSE;
+            pause = failover::RETRY_PAUSE;
         }
     }
 
-    /// Counts the open calls of a lost connection as failed, or, if `survives`, queues them for a retry at another member.
-    fn fail(&self, requests: Vec<Arrival>, error: &str, survives: bool) {
+    /// Counts the open calls of a lost connection as failed, or, if `is_tolerated`, queues them for a retry at another member.
+    fn record_abandoned_calls(
+        &self,
+        requests: Vec<ScheduledRequest>,
+        error: &str,
+        is_tolerated: bool,
+    ) {
         for request in requests {
-            self.record_error(request, self.load.arrivals.now_ns(), error.to_owned(), survives);
+            self.record_error(request, self.load.schedule.now_ns(), error.to_owned(), is_tolerated);
         }
     }
 
-    /// Counts the error of `request`. If `survives`, queues the request for another member unless `--duration` is over.
-    /// Otherwise its client takes the next request.
-    fn record_error(&self, request: Arrival, now_ns: u64, error: String, survives: bool) {
+    /// Counts the error of `request`. If `--survive-failover` tolerates it, queues the request for another member unless
+    /// `--duration` is over. If it is not tolerated, the request's client takes the next request.
+    fn record_error(
+        &self,
+        request: ScheduledRequest,
+        now_ns: u64,
+        error: String,
+        is_tolerated: bool,
+    ) {
         let load = &self.load;
-        if !survives {
-            load.record.borrow_mut().failed(now_ns, error);
-            return load.next(self.nth, now_ns);
+        if !is_tolerated {
+            load.measurements.borrow_mut().record_error(now_ns, error);
+            return load.queue_next_request(self.connection_index, now_ns);
         }
-        load.record.borrow_mut().survived(now_ns, error);
-        match load.arrivals.is_past(now_ns) {
-            true => load.set_over(),
-            false => self.line().exchange.push_front(request),
+        load.measurements.borrow_mut().record_tolerated_error(now_ns, error);
+        match load.schedule.is_duration_over(now_ns) {
+            true => load.set_exhausted(),
+            false => self.connection().exchange.push_front(request),
         }
     }
 
-    /// Gives up the line after reconnecting or logging in has failed. Its queued requests count as errors.
+    /// Gives up the connection after reconnecting or logging in has failed. Its queued requests count as errors.
     fn give_up(&self, error: &str) {
-        self.line().dead.set(true);
-        let now_ns = self.load.arrivals.now_ns();
-        let waiting = self.line().exchange.take_waiting();
+        self.connection().is_given_up.set(true);
+        let now_ns = self.load.schedule.now_ns();
+        let waiting = self.connection().exchange.take_waiting();
         // Count an error for each waiting request, and at least one for the lost connection.
         for _ in 0..waiting.len().max(1) {
-            self.load.record.borrow_mut().failed(now_ns, error.to_owned());
+            self.load.measurements.borrow_mut().record_error(now_ns, error.to_owned());
         }
     }
 }
 
-impl Caller for LineTask {
-    type Call = Arrival;
+impl Caller for ConnectionTask {
+    type Call = ScheduledRequest;
 
-    fn start(&self, connection: &mut Connection<Attempt<Arrival>>, attempt: Attempt<Arrival>) {
+    fn start(
+        &self,
+        connection: &mut Connection<Attempt<ScheduledRequest>>,
+        attempt: Attempt<ScheduledRequest>,
+    ) {
         let mut workload = self.load.workload.borrow_mut();
         connection.start(workload.message(attempt.call.number), Keep::Nothing, attempt);
     }
 
-    fn finish(&self, request: Arrival, at: Instant, outcome: Result<CallResponse, CallError>) {
+    /// Records the outcome of `request`, which arrived at `at`. Its client then takes the next request, or retries this one.
+    fn finish(
+        &self,
+        request: ScheduledRequest,
+        at: Instant,
+        outcome: Result<CallResponse, CallError>,
+    ) {
         let load = &self.load;
-        let now_ns = load.arrivals.ns_of(at);
+        let now_ns = load.schedule.ns_since_start(at);
         match outcome {
             Ok(response) => {
                 if let Some(failover) = &load.failover {
-                    failover.plan.served.record(now_ns);
+                    failover.plan.response_gaps.record_response(now_ns);
                 }
-                load.record.borrow_mut().answered(now_ns, request.due_ns, response.message_bytes);
-                load.next(self.nth, now_ns);
+                load.measurements.borrow_mut().record_response(
+                    now_ns,
+                    request.due_ns,
+                    response.message_bytes,
+                );
+                load.queue_next_request(self.connection_index, now_ns);
             }
             Err(error) => {
-                let survives = load.survives(&error);
-                if survives {
-                    self.line().exchange.leave(Departure::AfterOpenCalls);
+                let is_tolerated = load.tolerates(&error);
+                if is_tolerated {
+                    // Leave this member once the other open calls have finished. `drive` then connects to the next one.
+                    self.connection().exchange.leave(Departure::AfterOpenCalls);
                 }
-                self.record_error(request, now_ns, error.to_string(), survives);
+                self.record_error(request, now_ns, error.to_string(), is_tolerated);
             }
         }
     }
 
+    /// Handles a failed renewal of the auth token: closes the socket once its open calls have finished. `drive` then gives up the
+    /// connection if `login_error` is set, and else tries another member.
     fn login_failed(&self, error: UnaryError) {
-        if !self.load.survives(&error) {
+        if !self.load.tolerates(&error) {
             self.login_error.set(Some(error));
         }
-        self.line().exchange.leave(Departure::AfterOpenCalls);
+        self.connection().exchange.leave(Departure::AfterOpenCalls);
     }
 
     fn is_done(&self) -> bool {
-        self.load.over.get()
+        self.load.is_exhausted.get()
     }
 }

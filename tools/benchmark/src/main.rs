@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`cli`], [`args`] | the command line, and the flags that workloads share |
 //! | [`generate`], [`workload`] | keys and values, and the encoded requests |
-//! | [`arrivals`] | the schedule of requests |
+//! | [`schedule`] | the schedule of requests |
 //! | [`record`] | their results |
 //! | [`run`], [`start`] | connects, starts the threads and adds up |
 //! | [`text`], [`mod@report`] | the results as text, and as a page with plots |
@@ -19,7 +19,6 @@
 //! arrived; 1, some did not, or the load could not be prepared; 2, the command line is wrong.
 
 mod args;
-mod arrivals;
 mod cli;
 mod control;
 mod failover;
@@ -29,12 +28,13 @@ mod record;
 mod report;
 mod run;
 mod scenarios;
+mod schedule;
 mod start;
 mod text;
 mod workload;
 
 use cli::{Cli, WorkloadArgs};
-use report::Page;
+use report::HtmlReport;
 use run::BenchmarkTask;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -49,19 +49,20 @@ fn main() -> ExitCode {
     if !cli.common.spin.is_zero() {
         complain("--spin has no effect");
     }
-    let checked = cli.checked_endpoints().and_then(|endpoints| {
+    let prepared = cli.checked_endpoints().and_then(|endpoints| {
         let task = BenchmarkTask::new(&cli)?;
-        let page = Page::prepare(&cli.common, &endpoints)?;
-        Ok((endpoints, task, page))
+        let html_report = HtmlReport::prepare(&cli.common, &endpoints)?;
+        Ok((endpoints, task, html_report))
     });
-    let (endpoints, task, page) = match checked {
-        Ok(checked) => checked,
+    let (endpoints, task, html_report) = match prepared {
+        Ok(prepared) => prepared,
         Err(error) => {
             complain(&error);
+            // Exit code 2 means a wrong command line.
             return ExitCode::from(2);
         }
     };
-    match benchmark(&cli, endpoints, task, page) {
+    match benchmark(&cli, endpoints, task, html_report) {
         Ok((0, _)) => ExitCode::SUCCESS,
         Ok((errors, requests)) => {
             complain(&format!("{errors} errors; {requests} requests were answered OK"));
@@ -79,19 +80,24 @@ fn benchmark(
     cli: &Cli,
     endpoints: Vec<Endpoint>,
     task: BenchmarkTask,
-    page: Option<Page>,
+    html_report: Option<HtmlReport>,
 ) -> Result<(u64, u64), String> {
     let endpoints = log_in(cli, endpoints)?;
-    let (endpoints, others) = match (cli.common.target_leader, cli.common.survive_failover) {
-        (true, _) => {
-            let tls = cli.common.tls(HTTP_2)?;
-            let (leader, all) = start::executor()?.run(control::leader(&endpoints, &tls))?;
-            (vec![leader], all)
-        }
-        (false, true) => (start::executor()?.run(control::reachable(&endpoints))?, endpoints),
-        (false, false) => (endpoints.clone(), endpoints),
-    };
-    let finished = run::run(cli, &endpoints, &others, task)?;
+    // Choose the endpoints to connect to at the start, and those to which lost connections may move.
+    let (endpoints, failover_endpoints) =
+        match (cli.common.target_leader, cli.common.survive_failover) {
+            (true, _) => {
+                let tls = cli.common.tls(HTTP_2)?;
+                let (leader, all) =
+                    start::executor()?.run(control::find_leader(&endpoints, &tls))?;
+                (vec![leader], all)
+            }
+            (false, true) => {
+                (start::executor()?.run(control::reachable_endpoints(&endpoints))?, endpoints)
+            }
+            (false, false) => (endpoints.clone(), endpoints),
+        };
+    let finished = run::run(cli, &endpoints, &failover_endpoints, task)?;
     let report = &finished.report;
     let counts = (report.errors, report.requests);
     print(&match cli.common.output {
@@ -101,14 +107,14 @@ fn benchmark(
         ReportFormat::Text => {
             let precise = cli.common.precise;
             let sample = cli.common.sample;
-            text::Text { report, precise, sample }.to_string()
+            text::TextReport { report, precise, sample }.to_string()
         }
     })?;
-    page.map_or(Ok(()), |page| page.write(finished))?;
+    html_report.map_or(Ok(()), |html_report| html_report.write(finished))?;
     if let WorkloadArgs::Put(put) = &cli.workload
         && put.check_hashkv
     {
-        hash_kv(cli, &endpoints[0])?;
+        print_hash_kv(cli, &endpoints[0])?;
     }
     Ok(counts)
 }
@@ -124,7 +130,8 @@ fn log_in(cli: &Cli, endpoints: Vec<Endpoint>) -> Result<Vec<Endpoint>, String> 
     Ok(endpoints.into_iter().map(|endpoint| endpoint.with_login(login.clone())).collect())
 }
 
-fn hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
+/// `--check-hashkv`: requests the server's hash over its keys, and prints it with the time that hashing took.
+fn print_hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
     let summary = start::executor()?.run(control::hash_kv(endpoint));
     let summary = summary.map_err(|error| format!("--check-hashkv: {error}"))?;
     match cli.common.output {
@@ -141,6 +148,7 @@ fn print(text: &str) -> Result<(), String> {
     urd_tools::output::print(text).map_err(|error| format!("cannot write the report: {error}"))
 }
 
+/// Prints an error or a warning to stderr.
 fn complain(text: &str) {
     // A failed write to stderr is ignored: the exit code still reports any error.
     urd_tools::output::complain(format_args!("benchmark: {text}"));

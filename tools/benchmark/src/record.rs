@@ -11,19 +11,21 @@ const SECOND_NS: u64 = 1_000_000_000;
 /// One benchmark thread's results: latencies, throughput over time, and error counts.
 pub(crate) struct LoadMeasurements {
     pub(crate) histogram: Histogram<u64>,
-    seconds: Vec<SecondSums>,
+    sums_by_second: Vec<SecondSums>,
     pub(crate) error_counts: BTreeMap<String, u64>,
     /// How often each error occurred that `--survive-failover` tolerates, by its text.
-    pub(crate) survived_counts: BTreeMap<String, u64>,
+    pub(crate) tolerated_error_counts: BTreeMap<String, u64>,
+    /// Bytes of the received gRPC messages. `bytes_sent` and `bytes_received` are the connections' whole traffic.
     pub(crate) message_bytes: u64,
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
     /// When the last request ended, in nanoseconds since the start of the run.
     pub(crate) end_ns: u64,
+    /// The latencies and errors of each kind of operation, by its name in the report.
     kinds: BTreeMap<&'static str, KindMeasurements>,
     pub(crate) counters: BTreeMap<&'static str, u64>,
     /// Latencies over time. `None` without `--report`.
-    pub(crate) latencies: Option<Latencies>,
+    pub(crate) latencies_over_time: Option<Latencies>,
 }
 
 /// Latencies and errors of one kind of measured operation, such as `txn-put` or `lease-grant`.
@@ -31,7 +33,7 @@ pub(crate) struct KindMeasurements {
     histogram: Histogram<u64>,
     errors: u64,
     /// When the first request of this kind started, and when the last one ended.
-    span: Option<(Instant, Instant)>,
+    active_period: Option<(Instant, Instant)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -47,63 +49,64 @@ impl LoadMeasurements {
     pub(crate) fn new() -> LoadMeasurements {
         LoadMeasurements {
             histogram: latency_histogram(),
-            seconds: Vec::new(),
+            sums_by_second: Vec::new(),
             error_counts: BTreeMap::new(),
-            survived_counts: BTreeMap::new(),
+            tolerated_error_counts: BTreeMap::new(),
             message_bytes: 0,
             bytes_sent: 0,
             bytes_received: 0,
             end_ns: 0,
             kinds: BTreeMap::new(),
             counters: BTreeMap::new(),
-            latencies: None,
+            latencies_over_time: None,
         }
     }
 
-    pub(crate) fn kind(&mut self, name: &'static str) -> &mut KindMeasurements {
+    pub(crate) fn kind_mut(&mut self, name: &'static str) -> &mut KindMeasurements {
         self.kinds.entry(name).or_insert_with(KindMeasurements::new)
     }
 
-    pub(crate) fn count(&mut self, counter: &'static str, more: u64) {
-        *self.counters.entry(counter).or_default() += more;
+    pub(crate) fn add_to_counter(&mut self, counter: &'static str, amount: u64) {
+        *self.counters.entry(counter).or_default() += amount;
     }
 
-    /// Records a successful response at `now_ns` to a request that was due at `due_ns`.
-    pub(crate) fn answered(&mut self, now_ns: u64, due_ns: u64, message_bytes: u64) {
+    /// Records a successful response at `now_ns` to a request that was due at `due_ns`. Both count from the start of the run.
+    pub(crate) fn record_response(&mut self, now_ns: u64, due_ns: u64, message_bytes: u64) {
         let latency_ns = now_ns.saturating_sub(due_ns);
         self.histogram.saturating_record(latency_ns);
         self.message_bytes += message_bytes;
-        let second = self.second(now_ns);
-        if second.requests == 0 || latency_ns < second.fastest_ns {
-            second.fastest_ns = latency_ns;
+        let sums = self.second_sums_mut(now_ns);
+        if sums.requests == 0 || latency_ns < sums.fastest_ns {
+            sums.fastest_ns = latency_ns;
         }
-        second.requests += 1;
-        second.slowest_ns = second.slowest_ns.max(latency_ns);
-        second.sum_ns += latency_ns;
-        if let Some(latencies) = &mut self.latencies {
+        sums.requests += 1;
+        sums.slowest_ns = sums.slowest_ns.max(latency_ns);
+        sums.sum_ns += latency_ns;
+        if let Some(latencies) = &mut self.latencies_over_time {
             latencies.record((now_ns / SECOND_NS) as usize, latency_ns);
         }
     }
 
     /// Records an error at `now_ns`.
-    pub(crate) fn failed(&mut self, now_ns: u64, error: String) {
-        self.second(now_ns).errors += 1;
+    pub(crate) fn record_error(&mut self, now_ns: u64, error: String) {
+        self.second_sums_mut(now_ns).errors += 1;
         *self.error_counts.entry(error).or_default() += 1;
     }
 
     /// Records an error at `now_ns` after which another member is tried.
-    pub(crate) fn survived(&mut self, now_ns: u64, error: String) {
-        self.second(now_ns).errors += 1;
-        *self.survived_counts.entry(error).or_default() += 1;
+    pub(crate) fn record_tolerated_error(&mut self, now_ns: u64, error: String) {
+        self.second_sums_mut(now_ns).errors += 1;
+        *self.tolerated_error_counts.entry(error).or_default() += 1;
     }
 
-    fn second(&mut self, now_ns: u64) -> &mut SecondSums {
+    /// The sums of the second that contains `now_ns`, a time since the start of the run. Also extends the run's end to `now_ns`.
+    fn second_sums_mut(&mut self, now_ns: u64) -> &mut SecondSums {
         self.end_ns = self.end_ns.max(now_ns);
-        let nth = (now_ns / SECOND_NS) as usize;
-        if nth >= self.seconds.len() {
-            self.seconds.resize(nth + 1, SecondSums::default());
+        let second = (now_ns / SECOND_NS) as usize;
+        if second >= self.sums_by_second.len() {
+            self.sums_by_second.resize(second + 1, SecondSums::default());
         }
-        &mut self.seconds[nth]
+        &mut self.sums_by_second[second]
     }
 
     /// Adds the latencies, errors and counters that another thread has measured.
@@ -114,35 +117,37 @@ impl LoadMeasurements {
         for (error, count) in other.error_counts {
             *self.error_counts.entry(error).or_default() += count;
         }
-        for (error, count) in other.survived_counts {
-            *self.survived_counts.entry(error).or_default() += count;
+        for (error, count) in other.tolerated_error_counts {
+            *self.tolerated_error_counts.entry(error).or_default() += count;
         }
         self.message_bytes += other.message_bytes;
         self.bytes_sent += other.bytes_sent;
         self.bytes_received += other.bytes_received;
         self.end_ns = self.end_ns.max(other.end_ns);
-        if self.seconds.len() < other.seconds.len() {
-            self.seconds.resize(other.seconds.len(), SecondSums::default());
+        if self.sums_by_second.len() < other.sums_by_second.len() {
+            self.sums_by_second.resize(other.sums_by_second.len(), SecondSums::default());
         }
-        for (sums, other) in self.seconds.iter_mut().zip(other.seconds) {
+        for (sums, other) in self.sums_by_second.iter_mut().zip(other.sums_by_second) {
             sums.merge(other);
         }
         for (name, kind) in other.kinds {
-            self.kind(name).merge(&kind);
+            self.kind_mut(name).merge(&kind);
         }
         for (name, count) in other.counters {
-            self.count(name, count);
+            self.add_to_counter(name, count);
         }
-        match (&mut self.latencies, other.latencies) {
+        // Only threads of a run with `--report` have latencies over time. If one side has none, keep the other's.
+        match (&mut self.latencies_over_time, other.latencies_over_time) {
             (Some(latencies), Some(other)) => latencies.merge(other),
             (latencies, other) => *latencies = latencies.take().or(other),
         }
     }
 
-    pub(crate) fn kinds(&self) -> Vec<report::RequestKindReport> {
+    pub(crate) fn kind_reports(&self) -> Vec<report::RequestKindReport> {
         self.kinds.iter().map(|(name, kind)| kind.report(name)).collect()
     }
 
+    /// One row of the report for each second of the run, with its requests, errors and latencies.
     pub(crate) fn over_time(&self) -> Vec<Second> {
         let row = |(nth, sums): (usize, &SecondSums)| Second {
             second: nth as u64,
@@ -152,44 +157,49 @@ impl LoadMeasurements {
             average_ns: sums.sum_ns.checked_div(sums.requests).unwrap_or(0),
             slowest_ns: sums.slowest_ns,
         };
-        self.seconds.iter().enumerate().map(row).collect()
+        self.sums_by_second.iter().enumerate().map(row).collect()
     }
 }
 
 impl KindMeasurements {
     fn new() -> KindMeasurements {
-        KindMeasurements { histogram: latency_histogram(), errors: 0, span: None }
+        KindMeasurements { histogram: latency_histogram(), errors: 0, active_period: None }
     }
 
-    pub(crate) fn ended(&mut self, begin: Instant, end: Instant) {
+    /// Records one successful operation that lasted from `begin` to `end`.
+    pub(crate) fn record_latency(&mut self, begin: Instant, end: Instant) {
         let latency_ns = end.saturating_duration_since(begin).as_nanos();
         self.histogram.saturating_record(u64::try_from(latency_ns).unwrap_or(u64::MAX));
-        self.extend(begin, end);
+        self.extend_active_period(begin, end);
     }
 
-    pub(crate) fn failed(&mut self) {
+    pub(crate) fn count_error(&mut self) {
         self.errors += 1;
     }
 
-    fn extend(&mut self, begin: Instant, end: Instant) {
-        let (first, last) = self.span.unwrap_or((begin, end));
-        self.span = Some((first.min(begin), last.max(end)));
+    fn extend_active_period(&mut self, begin: Instant, end: Instant) {
+        let (first, last) = self.active_period.unwrap_or((begin, end));
+        self.active_period = Some((first.min(begin), last.max(end)));
     }
 
+    /// Adds another thread's measurements of the same kind of operation.
     fn merge(&mut self, other: &KindMeasurements) {
         self.histogram
             .add(&other.histogram)
             .expect("invariant: all histograms here have the same bounds");
         self.errors += other.errors;
-        if let Some((begin, end)) = other.span {
-            self.extend(begin, end);
+        if let Some((begin, end)) = other.active_period {
+            self.extend_active_period(begin, end);
         }
     }
 
+    /// The report's section for this kind of operation. Its rate covers the time from the first one's start to the last one's
+    /// end.
     fn report(&self, name: &str) -> report::RequestKindReport {
         let count = self.histogram.len();
-        let span = self.span.map_or_else(Default::default, |(begin, end)| end - begin);
-        let seconds = span.as_secs_f64();
+        let active_duration =
+            self.active_period.map_or_else(Default::default, |(begin, end)| end - begin);
+        let seconds = active_duration.as_secs_f64();
         report::RequestKindReport {
             name: name.into(),
             count,
@@ -203,7 +213,9 @@ impl KindMeasurements {
 }
 
 impl SecondSums {
+    /// Adds another thread's sums of the same second.
     fn merge(&mut self, other: SecondSums) {
+        // Without requests, `fastest_ns` is 0 and not a latency.
         if other.requests > 0 && (self.requests == 0 || other.fastest_ns < self.fastest_ns) {
             self.fastest_ns = other.fastest_ns;
         }
@@ -223,8 +235,8 @@ mod tests {
         let events = [(1_000, 0, false), (2_500_000_000, 900_000, false), (2_600_000_000, 0, true)];
         let add = |record: &mut LoadMeasurements, &(now, due, fails): &(u64, u64, bool)| match fails
         {
-            true => record.failed(now, "error".into()),
-            false => record.answered(now, due, 7),
+            true => record.record_error(now, "error".into()),
+            false => record.record_response(now, due, 7),
         };
         let mut one = LoadMeasurements::new();
         let mut first = LoadMeasurements::new();
@@ -250,12 +262,12 @@ mod tests {
         let end = at(2000);
         let mut first = LoadMeasurements::new();
         let mut second = LoadMeasurements::new();
-        first.kind("event").ended(middle, end);
-        second.kind("event").ended(begin, middle);
-        second.kind("event").failed();
-        second.count("retries", 3);
+        first.kind_mut("event").record_latency(middle, end);
+        second.kind_mut("event").record_latency(begin, middle);
+        second.kind_mut("event").count_error();
+        second.add_to_counter("retries", 3);
         first.merge(second);
-        let kinds = first.kinds();
+        let kinds = first.kind_reports();
         assert_eq!((kinds.len(), kinds[0].count, kinds[0].errors), (1, 2, 1));
         assert!((1.99..2.01).contains(&kinds[0].seconds), "{}", kinds[0].seconds);
         assert!((0.99..1.01).contains(&kinds[0].per_second));

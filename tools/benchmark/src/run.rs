@@ -3,17 +3,19 @@
 //! The clock starts when all connections are open and all preparations of a scenario are done, so no latency includes
 //! these.
 
-use crate::arrivals::Arrivals;
 use crate::cli::{self, Cli, WorkloadArgs};
 use crate::control;
 use crate::failover::FailoverPlan;
-use crate::generate::share;
+use crate::generate::even_share;
 use crate::load::ThreadLoad;
 use crate::record::LoadMeasurements;
 use crate::report::timeline::Latencies;
 use crate::scenarios::Scenario;
-use crate::scenarios::site::{Method, ScenarioThread, ThreadPlan};
-use crate::start::{Gate, LinePlan, RunStart, connect_all, executor, process_cpu};
+use crate::scenarios::thread::{Method, ScenarioThread, ThreadPlan};
+use crate::schedule::Schedule;
+use crate::start::{
+    ConnectionPlan, RunStart, StartBarrier, connect_all, executor, process_cpu_time,
+};
 use crate::workload::Workload;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,7 +30,7 @@ use urd_tools::runtime::{self, Timer};
 #[derive(Clone)]
 pub(crate) enum BenchmarkTask {
     /// Independent unary calls of one kind (put or range), which [`load`](crate::load) sends.
-    Alike(Workload),
+    Unary(Workload),
     /// A workload with several steps or streams.
     Scenario(Arc<dyn Scenario>),
 }
@@ -38,166 +40,194 @@ pub(crate) struct FinishedRun {
     pub(crate) report: BenchmarkReport,
     /// Latencies over time. `None` without `--report`.
     pub(crate) latencies: Option<Latencies>,
-    pub(crate) begin: Instant,
+    pub(crate) started_at: Instant,
 }
 
 /// A periodic compaction beside the puts, set by `--compact-interval` and `--compact-index-delta`.
 struct Compaction {
     endpoint: Endpoint,
     interval: Duration,
-    delta: i64,
+    kept_revisions: i64,
 }
 
 impl BenchmarkTask {
     /// The task that the command line describes. Fails for an invalid combination of flags.
     pub(crate) fn new(cli: &Cli) -> Result<BenchmarkTask, String> {
         Ok(match &cli.workload {
-            WorkloadArgs::Put(put) => BenchmarkTask::Alike(Workload::put(put, cli.common.seed)?),
-            WorkloadArgs::Range(range) if cli.workload.is_alike() => {
-                BenchmarkTask::Alike(Workload::range(range, cli.common.seed)?)
+            WorkloadArgs::Put(put) => BenchmarkTask::Unary(Workload::put(put, cli.common.seed)?),
+            WorkloadArgs::Range(range) if cli.workload.is_unary() => {
+                BenchmarkTask::Unary(Workload::range(range, cli.common.seed)?)
             }
-            _ => BenchmarkTask::Scenario(cli::scenario(cli)?),
+            _ => BenchmarkTask::Scenario(cli::new_scenario(cli)?),
         })
     }
 
-    fn paths(&self) -> &[&'static str] {
+    /// The paths of the gRPC methods that the task calls.
+    fn grpc_paths(&self) -> &[&'static str] {
         match self {
-            BenchmarkTask::Alike(workload) => std::slice::from_ref(&workload.path),
+            BenchmarkTask::Unary(workload) => std::slice::from_ref(&workload.path),
             BenchmarkTask::Scenario(_) => &Method::PATHS,
         }
     }
 }
 
-/// Runs the workload against `endpoints`. With `--survive-failover`, lost connections move to one of `others`.
+/// Runs the workload against `endpoints`. With `--survive-failover`, lost connections move to one of `failover_endpoints`.
 pub(crate) fn run(
     cli: &Cli,
     endpoints: &[Endpoint],
-    others: &[Endpoint],
+    failover_endpoints: &[Endpoint],
     task: BenchmarkTask,
 ) -> Result<FinishedRun, String> {
-    let arrivals = Arc::new(Arrivals::new(cli.total(), cli.rate(), cli.common.duration));
-    let lines = lines(cli, endpoints, task.paths())?;
+    let schedule = Arc::new(Schedule::new(cli.total_requests(), cli.rate(), cli.common.duration));
+    let connections = plan_connections(cli, endpoints, task.grpc_paths())?;
     let failover = match cli.common.survive_failover {
-        true => Some(failover(cli, others, task.paths())?),
+        true => Some(plan_failover(cli, failover_endpoints, task.grpc_paths())?),
         false => None,
     };
-    let threads = lines.len();
+    let thread_count = connections.len();
     let conns = cli.common.conns as usize;
-    let mut compaction = compaction(&cli.workload, endpoints);
-    let gate = Arc::new(Gate::new(threads));
-    let job = |(thread, lines)| {
-        let mut record = LoadMeasurements::new();
+    let mut compaction = plan_compaction(&cli.workload, endpoints);
+    let start_barrier = Arc::new(StartBarrier::new(thread_count));
+    let job_of_thread = |(thread_index, connections)| {
+        let mut measurements = LoadMeasurements::new();
         if cli.common.page.report.is_some() {
-            record.latencies = Some(Latencies::new());
+            measurements.latencies_over_time = Some(Latencies::new());
         }
-        let plan = ThreadPlan { thread, threads, conns, lines, failover: failover.clone(), record };
+        let plan = ThreadPlan {
+            thread_index,
+            thread_count,
+            conns,
+            connections,
+            failover: failover.clone(),
+            measurements,
+        };
         let task = task.clone();
+        // Only the first thread gets the compaction.
         let compaction = compaction.take();
-        let arrivals = arrivals.clone();
-        let gate = gate.clone();
+        let schedule = schedule.clone();
+        let start_barrier = start_barrier.clone();
         move || {
-            let executor = executor().inspect_err(|_| gate.fail())?;
+            let executor = executor().inspect_err(|_| start_barrier.cancel_run())?;
             match task {
-                BenchmarkTask::Alike(workload) => {
-                    executor.run(run_alike(plan, workload, compaction, arrivals, &gate))
+                BenchmarkTask::Unary(workload) => {
+                    executor.run(run_unary(plan, workload, compaction, schedule, &start_barrier))
                 }
                 BenchmarkTask::Scenario(scenario) => {
-                    executor.run(run_scenario(plan, scenario, arrivals, &gate))
+                    executor.run(run_scenario(plan, scenario, schedule, &start_barrier))
                 }
             }
         }
     };
-    let jobs = lines.into_iter().enumerate().map(job).collect();
+    let jobs = connections.into_iter().enumerate().map(job_of_thread).collect();
 
-    let shown = arrivals.clone();
-    let progress = ProgressLine::start(move || (shown.progress(), shown.taken()));
-    let done = on_threads(jobs, &gate);
+    let progress_schedule = schedule.clone();
+    let progress = ProgressLine::start(move || {
+        (progress_schedule.progress(), progress_schedule.claimed_requests())
+    });
+    let outcome = run_on_threads(jobs, &start_barrier);
     drop(progress);
-    let cpu_end = process_cpu();
-    let (mut record, begin) = done?;
-    let longest = failover.map(|plan| plan.served.longest_without_ns(record.end_ns));
-    let latencies = record.latencies.take();
-    let report = report(cli, endpoints, threads, record, longest, begin, cpu_end);
-    Ok(FinishedRun { report, latencies, begin: arrivals.start() })
+    let cpu_time_at_end = process_cpu_time();
+    let (mut measurements, run_start) = outcome?;
+    let longest_gap_ns =
+        failover.map(|plan| plan.response_gaps.longest_gap_ns(measurements.end_ns));
+    let latencies = measurements.latencies_over_time.take();
+    let report = build_report(
+        cli,
+        endpoints,
+        thread_count,
+        measurements,
+        longest_gap_ns,
+        run_start,
+        cpu_time_at_end,
+    );
+    Ok(FinishedRun { report, latencies, started_at: schedule.start_time() })
 }
 
 /// Runs each load-generating job on a separate thread. Returns their merged measurements and the start of the run.
-fn on_threads(
+fn run_on_threads(
     jobs: Vec<impl FnOnce() -> Result<Option<LoadMeasurements>, String> + Send + 'static>,
-    gate: &Gate,
+    start_barrier: &StartBarrier,
 ) -> Result<(LoadMeasurements, RunStart), String> {
     let handles: Vec<_> = jobs.into_iter().map(thread::spawn).collect();
-    let mut record = LoadMeasurements::new();
+    let mut measurements = LoadMeasurements::new();
     let mut first_error = None;
     for handle in handles {
         let joined = handle.join().unwrap_or_else(|_| Err("a load thread panicked".into()));
         match joined {
-            Ok(Some(of_thread)) => record.merge(of_thread),
+            Ok(Some(thread_measurements)) => measurements.merge(thread_measurements),
+            // This thread did not start because another one has failed.
             Ok(None) => {}
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    match (first_error, gate.begin.get()) {
+    match (first_error, start_barrier.run_start.get()) {
         (Some(error), _) => Err(error),
         (None, None) => Err("the load threads did not start".into()),
-        (None, Some(begin)) => Ok((record, *begin)),
+        (None, Some(run_start)) => Ok((measurements, *run_start)),
     }
 }
 
 /// The connections of each thread. Client *k* uses connection *k* modulo the number of connections. Connections are
 /// distributed round-robin over the endpoints and over the threads.
-fn lines(
+fn plan_connections(
     cli: &Cli,
     endpoints: &[Endpoint],
-    paths: &[&'static str],
-) -> Result<Vec<Vec<LinePlan>>, String> {
+    grpc_paths: &[&'static str],
+) -> Result<Vec<Vec<ConnectionPlan>>, String> {
     let conns = cli.common.conns as usize;
     let threads = conns.min(cli.common.threads as usize);
-    let dials = endpoints.iter().map(|endpoint| dial(cli, endpoint, paths));
+    let dials = endpoints.iter().map(|endpoint| resolve_dial(cli, endpoint, grpc_paths));
     let dials: Vec<Dial> = dials.collect::<Result<_, String>>()?;
-    let mut lines = vec![Vec::new(); threads];
+    let mut plans_by_thread = vec![Vec::new(); threads];
     for conn in 0..conns {
         let dial = dials[conn % dials.len()].clone();
-        let clients = share(cli.common.clients.into(), conns as u64, conn as u64) as usize;
-        lines[conn % threads].push(LinePlan { dial, clients });
+        let clients = even_share(cli.common.clients.into(), conns as u64, conn as u64) as usize;
+        plans_by_thread[conn % threads].push(ConnectionPlan { dial, clients });
     }
-    Ok(lines)
+    Ok(plans_by_thread)
 }
 
-fn dial(cli: &Cli, endpoint: &Endpoint, paths: &[&'static str]) -> Result<Dial, String> {
-    endpoint.dial(paths, cli.common.dial_timeout()).map_err(|error| error.to_string())
+/// Resolves the address of `endpoint`, and returns it with the settings for connecting to it.
+fn resolve_dial(
+    cli: &Cli,
+    endpoint: &Endpoint,
+    grpc_paths: &[&'static str],
+) -> Result<Dial, String> {
+    endpoint.dial(grpc_paths, cli.common.dial_timeout()).map_err(|error| error.to_string())
 }
 
-fn failover(
+/// Resolves the endpoints to which lost connections may move with `--survive-failover`.
+fn plan_failover(
     cli: &Cli,
     endpoints: &[Endpoint],
-    paths: &[&'static str],
+    grpc_paths: &[&'static str],
 ) -> Result<FailoverPlan, String> {
     // Skip endpoints whose host name does not resolve: a stopped member may have no DNS record. Fail only if none resolves.
-    let mut places = Vec::new();
+    let mut resolved = Vec::new();
     let mut first_error = None;
     for endpoint in endpoints {
-        match dial(cli, endpoint, paths) {
-            Ok(dial) => places.push((endpoint.clone(), dial)),
+        match resolve_dial(cli, endpoint, grpc_paths) {
+            Ok(dial) => resolved.push((endpoint.clone(), dial)),
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
     match first_error {
-        Some(error) if places.is_empty() => Err(error),
+        Some(error) if resolved.is_empty() => Err(error),
         _ => Ok(FailoverPlan {
-            places,
+            endpoints: resolved,
             target_leader: cli.common.target_leader,
-            served: Arc::default(),
+            response_gaps: Arc::default(),
         }),
     }
 }
 
-fn compaction(workload: &WorkloadArgs, endpoints: &[Endpoint]) -> Option<Compaction> {
+/// The periodic compaction of `put --compact-interval`, which is sent to the first endpoint. `None` without that flag.
+fn plan_compaction(workload: &WorkloadArgs, endpoints: &[Endpoint]) -> Option<Compaction> {
     match workload {
         WorkloadArgs::Put(put) if !put.compact_interval.is_zero() => Some(Compaction {
             endpoint: endpoints[0].clone(),
             interval: put.compact_interval,
-            delta: put.compact_index_delta,
+            kept_revisions: put.compact_index_delta,
         }),
         _ => None,
     }
@@ -207,59 +237,68 @@ fn compaction(workload: &WorkloadArgs, endpoints: &[Endpoint]) -> Option<Compact
 async fn run_scenario(
     plan: ThreadPlan,
     scenario: Arc<dyn Scenario>,
-    arrivals: Arc<Arrivals>,
-    gate: &Arc<Gate>,
+    schedule: Arc<Schedule>,
+    start_barrier: &Arc<StartBarrier>,
 ) -> Result<Option<LoadMeasurements>, String> {
-    let site = ScenarioThread::open(plan, arrivals, gate.clone());
-    let site = site.await.inspect_err(|_| gate.fail())?;
-    site.run(scenario.run(site.clone())).await
+    let thread = ScenarioThread::open(plan, schedule, start_barrier.clone());
+    let thread = thread.await.inspect_err(|_| start_barrier.cancel_run())?;
+    // The scenario's future runs inside `run_and_measure`, which handles a failed start and collects the results.
+    thread.run_and_measure(scenario.run(thread.clone())).await
 }
 
 /// Sends one thread's share of a put or range workload, and returns its measurements. `None` if another thread could not connect.
-async fn run_alike(
+async fn run_unary(
     plan: ThreadPlan,
     workload: Workload,
     compaction: Option<Compaction>,
-    arrivals: Arc<Arrivals>,
-    gate: &Gate,
+    schedule: Arc<Schedule>,
+    start_barrier: &StartBarrier,
 ) -> Result<Option<LoadMeasurements>, String> {
     let connect = |dial: Dial| async move { dial.connect().await };
-    let links = connect_all(&plan.lines, connect).await.inspect_err(|_| gate.fail())?;
-    if !gate.pass(&arrivals) {
+    let sockets = connect_all(&plan.connections, connect)
+        .await
+        .inspect_err(|_| start_barrier.cancel_run())?;
+    if !start_barrier.wait_and_start(&schedule) {
         return Ok(None);
     }
-    let load = ThreadLoad::new(arrivals, workload, plan.lines, plan.failover, plan.record);
-    let compaction = compaction.map(|c| runtime::spawn_local(compact(load.clone(), c)));
-    let record = load.run(links).await;
-    if let Some(compaction) = compaction {
-        compaction.cancel().await;
+    let load =
+        ThreadLoad::new(schedule, workload, plan.connections, plan.failover, plan.measurements);
+    let compactor = compaction
+        .map(|compaction| runtime::spawn_local(compact_periodically(load.clone(), compaction)));
+    let measurements = load.run(sockets).await;
+    if let Some(compactor) = compactor {
+        compactor.cancel().await;
     }
-    Ok(Some(record))
+    Ok(Some(measurements))
 }
 
-async fn compact(load: Rc<ThreadLoad>, compaction: Compaction) {
+/// Compacts at every interval until the task is cancelled. Errors are counted in the measurements of `load`.
+async fn compact_periodically(load: Rc<ThreadLoad>, compaction: Compaction) {
     loop {
         Timer::new(compaction.interval).await;
-        if let Err(error) = control::compact(&compaction.endpoint, compaction.delta).await {
-            load.failed(&error, format!("compaction: {error}"));
+        if let Err(error) = control::compact(&compaction.endpoint, compaction.kept_revisions).await
+        {
+            load.record_background_error(&error, format!("compaction: {error}"));
         }
     }
 }
 
-fn report(
+/// Builds the report from the merged measurements of all threads. The CPU times are those of this load generator's process.
+fn build_report(
     cli: &Cli,
     endpoints: &[Endpoint],
     threads: usize,
-    record: LoadMeasurements,
+    measurements: LoadMeasurements,
     longest_without_answer_ns: Option<u64>,
-    begin: RunStart,
-    cpu_end: Duration,
+    run_start: RunStart,
+    cpu_time_at_end: Duration,
 ) -> BenchmarkReport {
-    let requests = record.histogram.len();
-    let errors = record.error_counts.values().sum();
-    let seconds = Duration::from_nanos(record.end_ns).as_secs_f64();
-    let cpu_seconds = cpu_end.saturating_sub(begin.cpu).as_secs_f64();
-    let per = |amount: f64, of: f64| if of > 0.0 { amount / of } else { 0.0 };
+    let requests = measurements.histogram.len();
+    let errors = measurements.error_counts.values().sum();
+    let seconds = Duration::from_nanos(measurements.end_ns).as_secs_f64();
+    let cpu_seconds = cpu_time_at_end.saturating_sub(run_start.cpu_time).as_secs_f64();
+    let ratio_or_zero =
+        |amount: f64, divisor: f64| if divisor > 0.0 { amount / divisor } else { 0.0 };
     BenchmarkReport {
         workload: cli.workload.name().into(),
         endpoints: endpoints.iter().map(|endpoint| endpoint.authority.clone()).collect(),
@@ -268,27 +307,31 @@ fn report(
         threads,
         rate: cli.rate(),
         seed: cli.common.seed,
-        started_unix_seconds: begin.unix_seconds,
+        started_unix_seconds: run_start.unix_seconds,
         requests,
         errors,
         seconds,
-        requests_per_second: per(requests as f64, seconds),
-        latency: Latency::of(&record.histogram),
-        bytes_sent: record.bytes_sent,
-        bytes_received: record.bytes_received,
-        message_bytes_received: record.message_bytes,
+        requests_per_second: ratio_or_zero(requests as f64, seconds),
+        latency: Latency::of(&measurements.histogram),
+        bytes_sent: measurements.bytes_sent,
+        bytes_received: measurements.bytes_received,
+        message_bytes_received: measurements.message_bytes,
         cpu_seconds,
-        cpu_us_per_request: per(cpu_seconds * 1e6, (requests + errors) as f64),
-        over_time: record.over_time(),
-        histogram: histogram_pairs(&record.histogram),
+        cpu_us_per_request: ratio_or_zero(cpu_seconds * 1e6, (requests + errors) as f64),
+        over_time: measurements.over_time(),
+        histogram: histogram_pairs(&measurements.histogram),
         failover: longest_without_answer_ns.map(|longest_without_answer_ns| FailoverReport {
-            errors: record.survived_counts.values().sum(),
-            error_counts: record.survived_counts.clone(),
+            errors: measurements.tolerated_error_counts.values().sum(),
+            error_counts: measurements.tolerated_error_counts.clone(),
             longest_without_answer_ns,
         }),
-        kinds: record.kinds(),
-        counters: record.counters.iter().map(|(&name, &count)| (name.into(), count)).collect(),
-        error_counts: record.error_counts,
+        kinds: measurements.kind_reports(),
+        counters: measurements
+            .counters
+            .iter()
+            .map(|(&name, &count)| (name.into(), count))
+            .collect(),
+        error_counts: measurements.error_counts,
     }
 }
 

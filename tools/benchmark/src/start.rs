@@ -9,70 +9,72 @@ use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::transport::TransportError;
 use urd_tools::runtime::{self, Executor};
 
-use crate::arrivals::Arrivals;
+use crate::schedule::Schedule;
 
 /// Maximum number of connections that a thread opens at the same time, so that the server's listen backlog does not overflow.
 const CONNECTING_MAX: usize = 64;
 
 /// A connection and its number of clients.
 #[derive(Clone, Debug)]
-pub(crate) struct LinePlan {
+pub(crate) struct ConnectionPlan {
     pub(crate) dial: Dial,
     pub(crate) clients: usize,
 }
 
 /// A barrier at which the load threads wait, so that all start at the same time.
-pub(crate) struct Gate {
+pub(crate) struct StartBarrier {
     barrier: Barrier,
     /// Whether a load thread could not connect or prepare its scenario. If so, no thread starts the run.
-    failed: AtomicBool,
-    pub(crate) begin: OnceLock<RunStart>,
+    has_failed: AtomicBool,
+    pub(crate) run_start: OnceLock<RunStart>,
 }
 
 /// This process's CPU time and the wall-clock time at the start of a run.
 #[derive(Clone, Copy)]
 pub(crate) struct RunStart {
-    pub(crate) cpu: Duration,
+    pub(crate) cpu_time: Duration,
     pub(crate) unix_seconds: u64,
 }
 
-impl Gate {
-    pub(crate) fn new(threads: usize) -> Gate {
-        Gate {
+impl StartBarrier {
+    pub(crate) fn new(threads: usize) -> StartBarrier {
+        StartBarrier {
             barrier: Barrier::new(threads),
-            failed: AtomicBool::new(false),
-            begin: OnceLock::new(),
+            has_failed: AtomicBool::new(false),
+            run_start: OnceLock::new(),
         }
     }
 
     /// Passes the barrier as a thread that cannot start, which cancels the run. Blocks until all threads have arrived.
-    pub(crate) fn fail(&self) {
-        self.failed.store(true, Ordering::SeqCst);
+    pub(crate) fn cancel_run(&self) {
+        self.has_failed.store(true, Ordering::SeqCst);
         self.barrier.wait();
     }
 
     /// Blocks until all load threads are at the start barrier, and starts the run. False if a thread has failed.
-    pub(crate) fn pass(&self, arrivals: &Arrivals) -> bool {
+    pub(crate) fn wait_and_start(&self, schedule: &Schedule) -> bool {
         self.barrier.wait();
-        if self.failed.load(Ordering::SeqCst) {
+        if self.has_failed.load(Ordering::SeqCst) {
             return false;
         }
-        self.begin.get_or_init(|| {
-            let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            RunStart { cpu: process_cpu(), unix_seconds: unix.as_secs() }
+        self.run_start.get_or_init(|| {
+            let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            RunStart { cpu_time: process_cpu_time(), unix_seconds: since_epoch.as_secs() }
         });
-        arrivals.start();
+        // The first thread to call this starts the run's clock.
+        schedule.start_time();
         true
     }
 }
 
+/// Creates an async executor for the calling thread.
 pub(crate) fn executor() -> Result<Executor, String> {
     Executor::new().map_err(|error| error.to_string())
 }
 
 /// Opens a connection to a server for each of `plans`, up to `CONNECTING_MAX` at a time.
 pub(crate) async fn connect_all<T: 'static, F>(
-    plans: &[LinePlan],
+    plans: &[ConnectionPlan],
     connect: impl Fn(Dial) -> F,
 ) -> Result<Vec<T>, String>
 where
@@ -86,15 +88,16 @@ where
     Ok(connected)
 }
 
-/// Orders clients so that consecutive ones use different connections. `clients` has the number of clients of each connection.
-/// Returns each client's index among those of its connection, and the index of that connection.
+/// Orders clients so that consecutive ones use different connections. `client_counts` has the number of clients of each
+/// connection. Returns each client's index among those of its connection, and the index of that connection.
 pub(crate) fn round_robin(
-    clients: impl Iterator<Item = usize> + Clone,
+    client_counts: impl Iterator<Item = usize> + Clone,
 ) -> impl Iterator<Item = (usize, usize)> {
-    let rounds = clients.clone().max().unwrap_or(0);
+    let rounds = client_counts.clone().max().unwrap_or(0);
     (0..rounds).flat_map(move |round| {
-        let lines = clients.clone().enumerate().filter(move |(_, count)| round < *count);
-        lines.map(move |(line, _)| (round, line))
+        let connections =
+            client_counts.clone().enumerate().filter(move |(_, count)| round < *count);
+        connections.map(move |(connection_index, _)| (round, connection_index))
     })
 }
 
@@ -103,6 +106,7 @@ pub(crate) async fn try_join<T: 'static, E: 'static>(
     tasks: impl IntoIterator<Item = runtime::Task<Result<T, E>>>,
 ) -> Result<Vec<T>, E> {
     let mut results = Vec::new();
+    // Collect first: the iterator spawns each task only when it is advanced. Dropping a task cancels it.
     for task in Vec::from_iter(tasks) {
         results.push(task.await?);
     }
@@ -110,7 +114,7 @@ pub(crate) async fn try_join<T: 'static, E: 'static>(
 }
 
 /// User and system time of all threads of this process, including io_uring's kernel workers.
-pub(crate) fn process_cpu() -> Duration {
+pub(crate) fn process_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }

@@ -11,7 +11,7 @@ const SECOND_NS: f64 = 1e9;
 const MILLISECOND_NS: f64 = 1e6;
 
 /// Formats a benchmark's report as text, in the layout of etcd's benchmark tool.
-pub(crate) struct Text<'a> {
+pub(crate) struct TextReport<'a> {
     pub(crate) report: &'a BenchmarkReport,
     /// `--precise`: print full floating point precision.
     pub(crate) precise: bool,
@@ -19,42 +19,43 @@ pub(crate) struct Text<'a> {
     pub(crate) sample: bool,
 }
 
-impl Display for Text<'_> {
+impl Display for TextReport<'_> {
+    /// Prints the report in the layout of etcd's benchmark tool. Sections without content are left out.
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         if self.report.requests > 0 {
-            self.summary(f)?;
-            self.histogram(f)?;
-            self.distribution(f)?;
+            self.write_summary(f)?;
+            self.write_histogram(f)?;
+            self.write_percentiles(f)?;
             match self.sample {
-                true => self.samples(f)?,
-                false => self.over_time(f)?,
+                true => self.write_seconds_as_csv(f)?,
+                false => self.write_seconds_as_table(f)?,
             }
         }
-        self.kinds(f)?;
-        self.counters(f)?;
-        self.failover(f)?;
-        self.errors(f)
+        self.write_request_kinds(f)?;
+        self.write_counters(f)?;
+        self.write_failover(f)?;
+        self.write_errors(f)
     }
 }
 
-impl Text<'_> {
-    fn number(&self, value: f64) -> String {
+impl TextReport<'_> {
+    fn format_number(&self, value: f64) -> String {
         if self.precise { format!("{value}") } else { format!("{value:.4}") }
     }
 
-    fn seconds(&self, nanoseconds: f64) -> String {
-        self.number(nanoseconds / SECOND_NS)
+    fn format_ns_as_seconds(&self, nanoseconds: f64) -> String {
+        self.format_number(nanoseconds / SECOND_NS)
     }
 
-    fn summary(&self, f: &mut Formatter<'_>) -> fmt::Result {
+    fn write_summary(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let latency = &self.report.latency;
         writeln!(f, "\nSummary:")?;
-        writeln!(f, "  Total:\t{} secs.", self.number(self.report.seconds))?;
-        writeln!(f, "  Slowest:\t{} secs.", self.seconds(latency.slowest as f64))?;
-        writeln!(f, "  Fastest:\t{} secs.", self.seconds(latency.fastest as f64))?;
-        writeln!(f, "  Average:\t{} secs.", self.seconds(latency.average))?;
-        writeln!(f, "  Stddev:\t{} secs.", self.seconds(latency.stddev))?;
-        writeln!(f, "  Requests/sec:\t{}", self.number(self.report.requests_per_second))?;
+        writeln!(f, "  Total:\t{} secs.", self.format_number(self.report.seconds))?;
+        writeln!(f, "  Slowest:\t{} secs.", self.format_ns_as_seconds(latency.slowest as f64))?;
+        writeln!(f, "  Fastest:\t{} secs.", self.format_ns_as_seconds(latency.fastest as f64))?;
+        writeln!(f, "  Average:\t{} secs.", self.format_ns_as_seconds(latency.average))?;
+        writeln!(f, "  Stddev:\t{} secs.", self.format_ns_as_seconds(latency.stddev))?;
+        writeln!(f, "  Requests/sec:\t{}", self.format_number(self.report.requests_per_second))?;
         writeln!(
             f,
             "  CPU/request:\t{:.2} us (of this load generator)",
@@ -62,59 +63,70 @@ impl Text<'_> {
         )
     }
 
-    fn histogram(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let fastest = self.report.latency.fastest;
-        let slowest = self.report.latency.slowest;
-        let row_width = (slowest - fastest) as f64 / HISTOGRAM_ROWS as f64;
+    /// Writes a bar chart of the latencies in equal steps from the fastest to the slowest.
+    fn write_histogram(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let fastest_ns = self.report.latency.fastest;
+        let slowest_ns = self.report.latency.slowest;
+        let row_width_ns = (slowest_ns - fastest_ns) as f64 / HISTOGRAM_ROWS as f64;
+        // Each row has an upper bound, and the number of latencies above the previous row's bound up to this one.
         let mut rows = [(0.0, 0); HISTOGRAM_ROWS + 1];
-        for (nth, row) in rows.iter_mut().enumerate() {
-            row.0 = fastest as f64 + row_width * nth as f64;
+        for (nth, (bound_ns, _)) in rows.iter_mut().enumerate() {
+            *bound_ns = fastest_ns as f64 + row_width_ns * nth as f64;
         }
-        for &(value, count) in &self.report.histogram {
-            let above = rows.iter().take(HISTOGRAM_ROWS).filter(|row| row.0 < value as f64).count();
-            rows[above].1 += count;
+        for &(latency_ns, count) in &self.report.histogram {
+            let row_index = rows
+                .iter()
+                .take(HISTOGRAM_ROWS)
+                .filter(|(bound_ns, _)| *bound_ns < latency_ns as f64)
+                .count();
+            rows[row_index].1 += count;
         }
-        let longest = rows.iter().map(|row| row.1).max().unwrap_or(0).max(1);
+        let count_max = rows.iter().map(|&(_, count)| count).max().unwrap_or(0).max(1);
         writeln!(f, "\nResponse time histogram:")?;
-        for (bound, count) in rows {
-            let bar = "∎".repeat((count * BAR_WIDTH / longest) as usize);
-            writeln!(f, "  {} [{count}]\t|{bar}", self.seconds(bound))?;
+        for (bound_ns, count) in rows {
+            let bar = "∎".repeat((count * BAR_WIDTH / count_max) as usize);
+            writeln!(f, "  {} [{count}]\t|{bar}", self.format_ns_as_seconds(bound_ns))?;
         }
         Ok(())
     }
 
-    fn distribution(&self, f: &mut Formatter<'_>) -> fmt::Result {
+    fn write_percentiles(&self, f: &mut Formatter<'_>) -> fmt::Result {
         writeln!(f, "\nLatency distribution:")?;
-        for (label, value) in self.report.latency.distribution() {
-            writeln!(f, "  {label} in {} ms.", self.number(value as f64 / MILLISECOND_NS))?;
+        for (label, latency_ns) in self.report.latency.distribution() {
+            writeln!(
+                f,
+                "  {label} in {} ms.",
+                self.format_number(latency_ns as f64 / MILLISECOND_NS)
+            )?;
         }
         Ok(())
     }
 
-    fn over_time(&self, f: &mut Formatter<'_>) -> fmt::Result {
+    fn write_seconds_as_table(&self, f: &mut Formatter<'_>) -> fmt::Result {
         writeln!(f, "\nThroughput over time:")?;
         writeln!(f, "  second  requests/s  average ms  slowest ms  errors")?;
         for row in &self.report.over_time {
-            let average = row.average_ns as f64;
-            let slowest = row.slowest_ns as f64;
+            let average_ns = row.average_ns as f64;
+            let slowest_ns = row.slowest_ns as f64;
             writeln!(
                 f,
                 "  {:6}  {:10}  {:10.3}  {:10.3}  {:6}",
                 row.second,
                 row.requests,
-                average / MILLISECOND_NS,
-                slowest / MILLISECOND_NS,
+                average_ns / MILLISECOND_NS,
+                slowest_ns / MILLISECOND_NS,
                 row.errors
             )?;
         }
         Ok(())
     }
 
-    fn samples(&self, f: &mut Formatter<'_>) -> fmt::Result {
+    /// `--sample`: writes the latencies and the throughput of each second of the run as comma-separated values.
+    fn write_seconds_as_csv(&self, f: &mut Formatter<'_>) -> fmt::Result {
         writeln!(f, "\nSample in one second (unix latency throughput):")?;
         writeln!(f, "UNIX-SECOND,MIN-LATENCY-MS,AVG-LATENCY-MS,MAX-LATENCY-MS,AVG-THROUGHPUT")?;
         for row in &self.report.over_time {
-            let milliseconds = |ns: u64| self.number(ns as f64 / MILLISECOND_NS);
+            let milliseconds = |ns: u64| self.format_number(ns as f64 / MILLISECOND_NS);
             writeln!(
                 f,
                 "{},{},{},{},{}",
@@ -128,26 +140,32 @@ impl Text<'_> {
         Ok(())
     }
 
-    fn kinds(&self, f: &mut Formatter<'_>) -> fmt::Result {
+    /// Writes the count, the rate and the latencies of each kind of operation in a scenario, such as `txn-put` or `lease-grant`.
+    fn write_request_kinds(&self, f: &mut Formatter<'_>) -> fmt::Result {
         for kind in &self.report.kinds {
             writeln!(f, "\nOf kind {}:", kind.name)?;
             writeln!(f, "  Count:\t{} ({} failed)", kind.count, kind.errors)?;
-            writeln!(f, "  Per second:\t{}", self.number(kind.per_second))?;
+            writeln!(f, "  Per second:\t{}", self.format_number(kind.per_second))?;
             let latency = &kind.latency;
-            for (label, value) in [
+            for (label, latency_ns) in [
                 ("Fastest", latency.fastest),
                 ("50%", latency.p50),
                 ("99%", latency.p99),
                 ("99.9%", latency.p99_9),
                 ("Slowest", latency.slowest),
             ] {
-                writeln!(f, "  {label}:\t{} ms.", self.number(value as f64 / MILLISECOND_NS))?;
+                writeln!(
+                    f,
+                    "  {label}:\t{} ms.",
+                    self.format_number(latency_ns as f64 / MILLISECOND_NS)
+                )?;
             }
         }
         Ok(())
     }
 
-    fn counters(&self, f: &mut Formatter<'_>) -> fmt::Result {
+    /// Writes the scenario's named counters, such as `retries`.
+    fn write_counters(&self, f: &mut Formatter<'_>) -> fmt::Result {
         if self.report.counters.is_empty() {
             return Ok(());
         }
@@ -158,7 +176,8 @@ impl Text<'_> {
         Ok(())
     }
 
-    fn failover(&self, f: &mut Formatter<'_>) -> fmt::Result {
+    /// Writes the errors that `--survive-failover` has tolerated, and the longest outage.
+    fn write_failover(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Some(failover) = &self.report.failover else { return Ok(()) };
         writeln!(f, "\nSurvived:")?;
         writeln!(f, "  Errors:\t{}", failover.errors)?;
@@ -166,7 +185,7 @@ impl Text<'_> {
         writeln!(
             f,
             "  Longest time without an answered request:\t{} secs.",
-            self.seconds(longest_ns)
+            self.format_ns_as_seconds(longest_ns)
         )?;
         for (error, count) in &failover.error_counts {
             writeln!(f, "  [{count}]\t{error}")?;
@@ -174,7 +193,7 @@ impl Text<'_> {
         Ok(())
     }
 
-    fn errors(&self, f: &mut Formatter<'_>) -> fmt::Result {
+    fn write_errors(&self, f: &mut Formatter<'_>) -> fmt::Result {
         if self.report.errors == 0 {
             return Ok(());
         }
@@ -212,7 +231,7 @@ mod tests {
     }
 
     fn text(report: &BenchmarkReport, sample: bool) -> String {
-        Text { report, precise: false, sample }.to_string()
+        TextReport { report, precise: false, sample }.to_string()
     }
 
     #[test]

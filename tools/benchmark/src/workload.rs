@@ -10,7 +10,7 @@ use urd_tools::grpc::connection::MESSAGE_HEAD_BYTES;
 use urd_tools::grpc::unary::framed;
 
 use crate::args::{Consistency, PutArgs, RangeArgs};
-use crate::generate::{below, check_key_size, key, mixed, varint};
+use crate::generate::{check_key_size, numbered_key, scale_below, seeded_random, varint};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Workload {
@@ -25,17 +25,19 @@ pub(crate) struct Workload {
 #[derive(Clone, Debug)]
 struct Keys {
     /// Offset of the key in the encoded request. For each request, a number from the key space is written there as a varint.
-    begin: usize,
-    space: u64,
+    offset_in_message: usize,
+    key_space_size: u64,
     order: Order,
 }
 
 impl Keys {
-    fn new(key_size: u32, space: u64, order: Order) -> Result<Keys, String> {
-        check_key_size(key_size, space)?;
+    /// How to write a key from `key_space_size` different ones into an encoded put or range. Fails if `key_size` is too small.
+    fn new(key_size: u32, key_space_size: u64, order: Order) -> Result<Keys, String> {
+        check_key_size(key_size, key_space_size)?;
         // The key is the first protobuf field, so it follows gRPC's prefix, a 1-byte tag and the key's length.
-        let begin = MESSAGE_HEAD_BYTES + 1 + prost::length_delimiter_len(key_size as usize);
-        Ok(Keys { begin, space, order })
+        let offset_in_message =
+            MESSAGE_HEAD_BYTES + 1 + prost::length_delimiter_len(key_size as usize);
+        Ok(Keys { offset_in_message, key_space_size, order })
     }
 }
 
@@ -46,6 +48,7 @@ enum Order {
 }
 
 impl Workload {
+    /// The requests of `benchmark put`. One request is encoded here with a key of zeros, which `message` overwrites for each put.
     pub(crate) fn put(args: &PutArgs, seed: u64) -> Result<Workload, String> {
         let pairs = &args.pairs;
         let request = PutRequest {
@@ -65,25 +68,31 @@ impl Workload {
         })
     }
 
+    /// The requests of `benchmark range`: all the same, or with `--key-space-size` each for a random key.
     pub(crate) fn range(args: &RangeArgs, seed: u64) -> Result<Workload, String> {
-        let keys = |space| Keys::new(args.key_size, space, Order::Random { seed });
+        let random_keys =
+            |key_space_size| Keys::new(args.key_size, key_space_size, Order::Random { seed });
         Ok(Workload {
             path: "/etcdserverpb.KV/Range",
             message: framed(&range_request(args)),
-            keys: args.key_space_size.map(keys).transpose()?,
+            keys: args.key_space_size.map(random_keys).transpose()?,
         })
     }
 
     /// The message of request `number`. It does not depend on timing or on the number of threads, so runs are repeatable.
     pub(crate) fn message(&mut self, number: u64) -> &[u8] {
         if let Some(keys) = &self.keys {
-            let key = match keys.order {
-                Order::Sequential => number % keys.space,
-                Order::Random { seed } => below(mixed(seed, number), keys.space),
+            let key_number = match keys.order {
+                Order::Sequential => number % keys.key_space_size,
+                Order::Random { seed } => {
+                    scale_below(seeded_random(seed, number), keys.key_space_size)
+                }
             };
-            let (bytes, _) = varint(key);
-            let length = varint(keys.space - 1).1;
-            self.message[keys.begin..keys.begin + length].copy_from_slice(&bytes[..length]);
+            let (bytes, _) = varint(key_number);
+            // Write as many bytes as the longest key has, so that zeros replace the rest of the previous request's key.
+            let (_, length) = varint(keys.key_space_size - 1);
+            self.message[keys.offset_in_message..keys.offset_in_message + length]
+                .copy_from_slice(&bytes[..length]);
         }
         &self.message
     }
@@ -92,7 +101,8 @@ impl Workload {
 /// Builds the request from the flags of `benchmark range`.
 pub(crate) fn range_request(args: &RangeArgs) -> RangeRequest {
     RangeRequest {
-        key: args.key.clone().map_or_else(|| key(0, args.key_size), Bytes::from),
+        // Without a key argument, `--key-space-size` is set, and each request overwrites this placeholder.
+        key: args.key.clone().map_or_else(|| numbered_key(0, args.key_size), Bytes::from),
         range_end: Bytes::from(args.end.clone().unwrap_or_default()),
         limit: args.limit,
         serializable: args.consistency == Consistency::Serializable,
@@ -106,7 +116,7 @@ pub(crate) fn range_request(args: &RangeArgs) -> RangeRequest {
 mod tests {
     use super::*;
     use crate::cli::{Cli, WorkloadArgs};
-    use crate::generate::value;
+    use crate::generate::random_letters;
     use clap::Parser;
     use prost::Message;
     use std::collections::BTreeSet;
@@ -157,9 +167,9 @@ mod tests {
         let mut workload =
             workload("put --sequential-keys --key-space-size=10000 --key-size=9", 1).unwrap();
         for number in [0, 63, 64, 8192, 9999] {
-            assert_eq!(key(number, 9), put(&mut workload, number).key);
+            assert_eq!(numbered_key(number, 9), put(&mut workload, number).key);
         }
-        assert_eq!(value(1, 8), put(&mut workload, 0).value);
+        assert_eq!(random_letters(1, 8), put(&mut workload, 0).value);
     }
 
     #[test]

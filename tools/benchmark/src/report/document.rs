@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use urd_tools::report::{BenchmarkReport, histogram_of_pairs};
 
-/// The opening tag of the benchmark results that an HTML report embeds as JSON. `END` is the closing tag.
-pub(super) const BEGIN: &str = "<script type=\"application/json\" id=\"runs\">";
-pub(super) const END: &str = "</script>";
+/// The opening tag of the benchmark results that an HTML report embeds as JSON. `JSON_CLOSING_TAG` ends them.
+pub(super) const JSON_OPENING_TAG: &str = "<script type=\"application/json\" id=\"runs\">";
+pub(super) const JSON_CLOSING_TAG: &str = "</script>";
 
 /// Number of points of a latency [`Curve`] per nine of the percentile, such as from p99 to p99.9.
 pub(super) const POINTS_PER_NINE: usize = 40;
@@ -26,7 +26,7 @@ pub(super) type Curve = Vec<u64>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Run {
+pub(super) struct ReportedRun {
     /// The run's name: the file name of its HTML report, without the extension.
     pub(super) name: String,
     pub(super) setup: RunSetup,
@@ -39,40 +39,42 @@ pub(super) struct Run {
     pub(super) members: Vec<ServerUsage>,
 }
 
-impl Run {
+impl ReportedRun {
+    /// The data that an HTML report shows and embeds for one run. To keep the page small, percentile curves replace the
+    /// histograms, `timeline` replaces the rows per second, and only the most frequent error texts stay.
     pub(super) fn new(
         name: String,
         mut report: BenchmarkReport,
         timeline: Timeline,
         members: Vec<ServerUsage>,
-    ) -> Run {
-        let curve = curve(&report.latency_histogram());
+    ) -> ReportedRun {
+        let curve = percentile_curve(&report.latency_histogram());
         let mut kind_curves = Vec::new();
         for kind in &mut report.kinds {
             let histogram = histogram_of_pairs(&std::mem::take(&mut kind.histogram));
-            kind_curves.push(self::curve(&histogram));
+            kind_curves.push(percentile_curve(&histogram));
         }
         report.histogram.clear();
         report.over_time.clear();
-        report.error_counts = most_frequent(&report.error_counts);
+        report.error_counts = most_frequent_errors(&report.error_counts);
         if let Some(failover) = &mut report.failover {
-            failover.error_counts = most_frequent(&failover.error_counts);
+            failover.error_counts = most_frequent_errors(&failover.error_counts);
         }
         let setup = RunSetup::new(report.started_unix_seconds);
-        Run { name, setup, report, curve, kind_curves, timeline, members }
+        ReportedRun { name, setup, report, curve, kind_curves, timeline, members }
     }
 
     /// Reads the first run from the HTML of an earlier `--report`.
-    pub(super) fn read(page: &str) -> Result<Run, String> {
-        let (_, rest) = page.split_once(BEGIN).ok_or("it is not a page of --report")?;
-        let json = rest.split(END).next().unwrap_or_default();
-        let runs: Vec<Run> = serde_json::from_str(json)
+    pub(super) fn from_html(html: &str) -> Result<ReportedRun, String> {
+        let (_, rest) = html.split_once(JSON_OPENING_TAG).ok_or("it is not a page of --report")?;
+        let json = rest.split(JSON_CLOSING_TAG).next().unwrap_or_default();
+        let runs: Vec<ReportedRun> = serde_json::from_str(json)
             .map_err(|error| format!("its data are damaged, or of another version: {error}"))?;
         runs.into_iter().next().ok_or_else(|| "it has no run".into())
     }
 
     /// CPU time of all servers per successful request, in microseconds. `None` if a server has no figures.
-    pub(super) fn server_cpu_us(&self) -> Option<f64> {
+    pub(super) fn server_cpu_us_per_request(&self) -> Option<f64> {
         if self.report.requests == 0 || self.members.is_empty() {
             return None;
         }
@@ -81,23 +83,25 @@ impl Run {
     }
 
     /// The peak during the run of all servers' summed memory use, in bytes. `None` if it was not measured.
-    pub(super) fn server_memory(&self) -> Option<u64> {
+    pub(super) fn server_memory_peak_bytes(&self) -> Option<u64> {
         let intervals = 0..self.timeline.rate.len();
-        let sum = |nth: usize| {
-            let used = |member: &ServerUsage| member.memory_bytes.get(nth).copied().flatten();
-            self.members.iter().map(used).sum::<Option<u64>>()
+        let total_bytes_in = |interval: usize| {
+            let member_bytes =
+                |member: &ServerUsage| member.memory_bytes.get(interval).copied().flatten();
+            self.members.iter().map(member_bytes).sum::<Option<u64>>()
         };
-        intervals.filter_map(sum).max().filter(|&bytes| bytes > 0)
+        intervals.filter_map(total_bytes_in).max().filter(|&bytes| bytes > 0)
     }
 }
 
 /// The runs as JSON for a `<script>` element. Each `<` is escaped, so that no text can end the element.
-pub(super) fn json(runs: &[&Run]) -> Result<String, String> {
+pub(super) fn embedded_json(runs: &[&ReportedRun]) -> Result<String, String> {
     let json = serde_json::to_string(runs).map_err(|error| error.to_string())?;
     Ok(json.replace('<', "\\u003c"))
 }
 
-fn curve(histogram: &Histogram<u64>) -> Curve {
+/// The latencies at `POINTS_PER_NINE` percentiles for each nine: from 0 to 90 %, from there to 99 %, and so on.
+fn percentile_curve(histogram: &Histogram<u64>) -> Curve {
     if histogram.is_empty() {
         return Curve::new();
     }
@@ -108,12 +112,14 @@ fn curve(histogram: &Histogram<u64>) -> Curve {
     points.map(|nth| histogram.value_at_quantile(quantile(nth))).collect()
 }
 
-fn most_frequent(errors: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
-    let mut sorted: Vec<(&String, u64)> = errors.iter().map(|(text, &n)| (text, n)).collect();
+/// Keeps the `ERRORS_MAX` most frequent error texts with their counts, shortens long ones, and sums up the rest.
+fn most_frequent_errors(errors: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+    let mut sorted: Vec<(&String, u64)> =
+        errors.iter().map(|(text, &count)| (text, count)).collect();
     sorted.sort_by_key(|&(_, count)| std::cmp::Reverse(count));
     let mut kept = BTreeMap::new();
-    for (nth, (text, count)) in sorted.into_iter().enumerate() {
-        let text = match nth < ERRORS_MAX {
+    for (rank, (text, count)) in sorted.into_iter().enumerate() {
+        let text = match rank < ERRORS_MAX {
             true => text.chars().take(ERROR_CHARACTERS_MAX).collect(),
             false => "other errors".to_owned(),
         };
@@ -138,22 +144,29 @@ mod tests {
             error_counts: [("</script><b>".into(), 3)].into(),
             ..BenchmarkReport::default()
         };
-        let run = Run::new("a".into(), report, Timeline::default(), Vec::new());
+        let run = ReportedRun::new("a".into(), report, Timeline::default(), Vec::new());
         assert_eq!(run.curve.len(), 3 * POINTS_PER_NINE + 1);
         assert!(run.curve[POINTS_PER_NINE].abs_diff(900_000) < 1000, "90 %");
-        let page = format!("<html>{BEGIN}{}{END}</html>", json(&[&run, &Run::default()]).unwrap());
-        assert_eq!(page.matches(END).count(), 1);
-        let read = Run::read(&page).unwrap();
+        let page = format!(
+            "<html>{JSON_OPENING_TAG}{}{JSON_CLOSING_TAG}</html>",
+            embedded_json(&[&run, &ReportedRun::default()]).unwrap()
+        );
+        assert_eq!(page.matches(JSON_CLOSING_TAG).count(), 1);
+        let read = ReportedRun::from_html(&page).unwrap();
         assert_eq!((&read.name, &read.curve), (&run.name, &run.curve));
         assert_eq!(read.report.error_counts, run.report.error_counts);
-        assert!(Run::read("<html>").unwrap_err().contains("--report"));
-        assert!(Run::read(&format!("{BEGIN}[{END}")).unwrap_err().contains("damaged"));
+        assert!(ReportedRun::from_html("<html>").unwrap_err().contains("--report"));
+        assert!(
+            ReportedRun::from_html(&format!("{JSON_OPENING_TAG}[{JSON_CLOSING_TAG}"))
+                .unwrap_err()
+                .contains("damaged")
+        );
     }
 
     #[test]
     fn errors_with_many_texts_are_summed_up() {
         let errors = (1..=100).map(|nth| (format!("error {nth:03}"), nth)).collect();
-        let kept = most_frequent(&errors);
+        let kept = most_frequent_errors(&errors);
         assert_eq!((kept.len(), kept["error 100"]), (ERRORS_MAX + 1, 100));
         assert_eq!(kept["other errors"], (1..=80).sum::<u64>());
     }

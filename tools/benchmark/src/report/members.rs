@@ -49,7 +49,8 @@ struct Sample {
 
 /// The threads that sample the servers' metrics. They end when the `UsageSampler` is finished or dropped.
 pub(crate) struct UsageSampler {
-    stop: Vec<mpsc::Sender<()>>,
+    /// Dropping a sender ends its thread. Nothing is sent.
+    stop_senders: Vec<mpsc::Sender<()>>,
     threads: Vec<(String, JoinHandle<Samples>)>,
 }
 
@@ -61,87 +62,95 @@ impl UsageSampler {
     ) -> Result<UsageSampler, String> {
         let tls = common.tls(HTTP_1)?;
         let (ready, all_ready) = mpsc::channel::<()>();
-        let mut watch = UsageSampler { stop: Vec::new(), threads: Vec::new() };
-        for (text, endpoint) in common.endpoints.iter().zip(endpoints) {
+        let mut sampler = UsageSampler { stop_senders: Vec::new(), threads: Vec::new() };
+        for (endpoint_flag, endpoint) in common.endpoints.iter().zip(endpoints) {
             let (stop, stopped) = mpsc::channel();
-            let url = url(text, &endpoint.authority);
+            let url = metrics_url(endpoint_flag, &endpoint.authority);
             let tls = tls.clone();
             let ready = ready.clone();
-            let sample = move || {
+            let sample_until_stopped = move || {
                 let mut samples = Samples::default();
-                samples.take(&url, &tls);
+                samples.fetch_sample(&url, &tls);
                 drop(ready);
+                // Sample at every `INTERVAL` until the sender `stop` is dropped, and then once more for the end of the run.
                 while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    samples.take(&url, &tls);
+                    samples.fetch_sample(&url, &tls);
                 }
-                samples.take(&url, &tls);
+                samples.fetch_sample(&url, &tls);
                 samples
             };
-            watch.stop.push(stop);
-            watch.threads.push((endpoint.authority.clone(), thread::spawn(sample)));
+            sampler.stop_senders.push(stop);
+            sampler.threads.push((endpoint.authority.clone(), thread::spawn(sample_until_stopped)));
         }
         drop(ready);
         // Wait for the first sample of every server: each sampling thread drops its sender after that sample.
         while all_ready.recv().is_ok() {}
-        Ok(watch)
+        Ok(sampler)
     }
 
     /// Stops sampling. Returns each server's CPU and memory use in the intervals of `timeline`, which starts at `begin`.
     pub(crate) fn finish(self, begin: Instant, timeline: &Timeline) -> Vec<ServerUsage> {
-        drop(self.stop);
-        let member = |(endpoint, thread): (String, JoinHandle<Samples>)| {
+        // Each thread takes a last sample and ends once its sender is dropped.
+        drop(self.stop_senders);
+        let join_thread = |(endpoint, thread): (String, JoinHandle<Samples>)| {
             let samples = thread.join().unwrap_or_default();
-            samples.member(endpoint, begin, timeline)
+            samples.into_usage(endpoint, begin, timeline)
         };
-        self.threads.into_iter().map(member).collect()
+        self.threads.into_iter().map(join_thread).collect()
     }
 }
 
-/// The address for an endpoint's `/metrics`: the scheme of `text`, if any, then `host:port`. Unix sockets stay as given.
-fn url(text: &str, authority: &str) -> String {
-    match text.split_once("://") {
-        _ if text.starts_with("unix") => text.to_owned(),
+/// The address for an endpoint's `/metrics`: the scheme of `endpoint_flag` (its value in `--endpoints`), if any, then `authority`
+/// (`host:port`). Unix sockets stay as given.
+fn metrics_url(endpoint_flag: &str, authority: &str) -> String {
+    match endpoint_flag.split_once("://") {
+        _ if endpoint_flag.starts_with("unix") => endpoint_flag.to_owned(),
         Some((scheme, _)) => format!("{scheme}://{authority}"),
         None => authority.to_owned(),
     }
 }
 
 impl Samples {
-    fn take(&mut self, url: &str, tls: &ClientTls) {
-        let taken = match http::send(url, tls, HttpRequest::new("GET", "/metrics"), TIMEOUTS) {
+    /// Reads the server's CPU time and memory from `/metrics`, and appends them. A failure appends `None`; the first error is
+    /// kept.
+    fn fetch_sample(&mut self, url: &str, tls: &ClientTls) {
+        let fetched = match http::send(url, tls, HttpRequest::new("GET", "/metrics"), TIMEOUTS) {
             Ok(answer) if answer.status == 200 => {
-                let page = String::from_utf8_lossy(&answer.body);
+                let metrics = String::from_utf8_lossy(&answer.body);
                 if self.program.is_empty() {
-                    self.program = program(&page);
+                    self.program = parse_program(&metrics);
                 }
-                sample(&page).ok_or_else(|| "/metrics has no process_cpu_seconds_total".to_owned())
+                parse_sample(&metrics)
+                    .ok_or_else(|| "/metrics has no process_cpu_seconds_total".to_owned())
             }
             Ok(answer) => Err(format!("/metrics: HTTP status {}", answer.status)),
             Err(error) => Err(format!("/metrics: {error}")),
         };
         // Timestamp the sample after the response of `/metrics`: the server measures shortly before it responds.
-        self.samples.push((Instant::now(), taken.as_ref().ok().copied()));
-        if let Err(error) = taken {
+        self.samples.push((Instant::now(), fetched.as_ref().ok().copied()));
+        if let Err(error) = fetched {
             self.error.get_or_insert(error);
         }
     }
 
-    fn member(self, endpoint: String, begin: Instant, timeline: &Timeline) -> ServerUsage {
-        let at = |seconds| self.at(begin + Duration::from_secs_f64(seconds));
-        let cpu_between = |begin: f64, end: f64| {
-            let used = at(end)?.cpu_seconds - at(begin)?.cpu_seconds;
+    /// Computes the server's CPU and memory use for each interval of `timeline`, which starts at `run_start`.
+    fn into_usage(self, endpoint: String, run_start: Instant, timeline: &Timeline) -> ServerUsage {
+        let sample_at = |seconds| self.interpolate(run_start + Duration::from_secs_f64(seconds));
+        let cpu_seconds_between = |begin: f64, end: f64| {
+            let used_seconds = sample_at(end)?.cpu_seconds - sample_at(begin)?.cpu_seconds;
             // Report no CPU time if the difference is negative: the server was restarted, and its counter began at 0 again.
-            if used >= 0.0 { Some(used) } else { None }
+            if used_seconds >= 0.0 { Some(used_seconds) } else { None }
         };
-        let cpu = timeline.spans().map(|(begin, end)| {
-            let used = cpu_between(begin, end)? / (end - begin).max(f64::EPSILON);
-            Some((used * 1000.0).round() / 1000.0)
+        let cpu = timeline.interval_bounds().map(|(begin, end)| {
+            let cores = cpu_seconds_between(begin, end)? / (end - begin).max(f64::EPSILON);
+            Some((cores * 1000.0).round() / 1000.0)
         });
-        let memory = timeline.spans().map(|(_, end)| Some(at(end)?.memory_bytes as u64));
+        let memory =
+            timeline.interval_bounds().map(|(_, end)| Some(sample_at(end)?.memory_bytes as u64));
         let has_answered = self.samples.iter().any(|(_, sample)| sample.is_some());
         ServerUsage {
             endpoint,
-            cpu_seconds: cpu_between(0.0, timeline.seconds),
+            cpu_seconds: cpu_seconds_between(0.0, timeline.seconds),
             cpu: cpu.collect(),
             memory_bytes: memory.collect(),
             program: self.program.clone(),
@@ -150,15 +159,17 @@ impl Samples {
     }
 
     /// The server's CPU time and memory at time `at`, interpolated between the samples around it. `None` if either has failed.
-    fn at(&self, at: Instant) -> Option<Sample> {
-        let next = self.samples.partition_point(|(time, _)| *time < at);
-        let (end, after) = *self.samples.get(next).or(self.samples.last())?;
-        let (begin, before) = self.samples[next.saturating_sub(1)];
+    fn interpolate(&self, at: Instant) -> Option<Sample> {
+        let next_index = self.samples.partition_point(|(time, _)| *time < at);
+        let (after_time, after) = *self.samples.get(next_index).or(self.samples.last())?;
+        let (before_time, before) = self.samples[next_index.saturating_sub(1)];
         let before = before?;
         let after = after?;
-        let length = end.saturating_duration_since(begin).as_secs_f64().max(f64::EPSILON);
-        let part = (at.saturating_duration_since(begin).as_secs_f64() / length).min(1.0);
-        let between = |before: f64, after: f64| before + (after - before) * part;
+        let gap_seconds =
+            after_time.saturating_duration_since(before_time).as_secs_f64().max(f64::EPSILON);
+        let fraction =
+            (at.saturating_duration_since(before_time).as_secs_f64() / gap_seconds).min(1.0);
+        let between = |before: f64, after: f64| before + (after - before) * fraction;
         Some(Sample {
             cpu_seconds: between(before.cpu_seconds, after.cpu_seconds),
             memory_bytes: between(before.memory_bytes, after.memory_bytes),
@@ -166,22 +177,23 @@ impl Samples {
     }
 }
 
-fn sample(page: &str) -> Option<Sample> {
-    let number = |name: &str| {
+/// Reads a process's CPU time and resident memory from `metrics`, in Prometheus' text format. `None` if one is missing.
+fn parse_sample(metrics: &str) -> Option<Sample> {
+    let metric = |name: &str| {
         let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok();
-        page.lines().find_map(value)
+        metrics.lines().find_map(value)
     };
     Some(Sample {
-        cpu_seconds: number("process_cpu_seconds_total")?,
-        memory_bytes: number("process_resident_memory_bytes")?,
+        cpu_seconds: metric("process_cpu_seconds_total")?,
+        memory_bytes: metric("process_resident_memory_bytes")?,
     })
 }
 
 /// The server's name and version, from its metrics. Urd has `etcd_server_version` too, with the version of etcd's API.
-fn program(page: &str) -> String {
-    let version = page.lines().find_map(|line| line.strip_prefix("etcd_server_version{"));
+fn parse_program(metrics: &str) -> String {
+    let version = metrics.lines().find_map(|line| line.strip_prefix("etcd_server_version{"));
     let version = version.and_then(|labels| labels.split('"').nth(1)).unwrap_or_default();
-    match page.lines().any(|line| line.starts_with("urd_")) {
+    match metrics.lines().any(|line| line.starts_with("urd_")) {
         true => format!("Urd with the API of etcd {version}"),
         false if version.is_empty() => String::new(),
         false => format!("etcd {version}"),
@@ -196,18 +208,18 @@ mod tests {
     fn metrics_name_the_program_and_its_use() {
         let page = "# HELP x\nprocess_cpu_seconds_total 1.5\nprocess_resident_memory_bytes 2.8e+07\n\
                     etcd_server_version{server_version=\"3.7.1\"} 1\n";
-        assert_eq!(sample(page), Some(Sample { cpu_seconds: 1.5, memory_bytes: 2.8e7 }));
-        assert_eq!(program(page), "etcd 3.7.1");
+        assert_eq!(parse_sample(page), Some(Sample { cpu_seconds: 1.5, memory_bytes: 2.8e7 }));
+        assert_eq!(parse_program(page), "etcd 3.7.1");
         let urd = format!("{page}urd_cluster_version 6\n");
-        assert_eq!(program(&urd), "Urd with the API of etcd 3.7.1");
-        assert_eq!((sample(""), program("")), (None, String::new()));
+        assert_eq!(parse_program(&urd), "Urd with the API of etcd 3.7.1");
+        assert_eq!((parse_sample(""), parse_program("")), (None, String::new()));
     }
 
     #[test]
     fn metrics_are_at_the_endpoint() {
-        assert_eq!(url("a", "a:2379"), "a:2379");
-        assert_eq!(url("https://a/", "a:2379"), "https://a:2379");
-        assert_eq!(url("unix://s", "s"), "unix://s");
+        assert_eq!(metrics_url("a", "a:2379"), "a:2379");
+        assert_eq!(metrics_url("https://a/", "a:2379"), "https://a:2379");
+        assert_eq!(metrics_url("unix://s", "s"), "unix://s");
     }
 
     #[test]
@@ -221,7 +233,7 @@ mod tests {
             let samples = samples.map(|(cpu, nth)| (at(nth * 1000), cpu.map(sample))).collect();
             let rate = vec![1.0; seconds.ceil() as usize];
             let timeline = Timeline { seconds, interval: 1, rate, ..Timeline::default() };
-            Samples { samples, ..Samples::default() }.member("a:1".into(), begin, &timeline)
+            Samples { samples, ..Samples::default() }.into_usage("a:1".into(), begin, &timeline)
         };
         let short = member(&[Some(10.0), Some(12.0)], 0.5);
         assert_eq!((short.cpu, short.cpu_seconds), (vec![Some(2.0)], Some(1.0)));

@@ -14,7 +14,7 @@ mod unit;
 
 use crate::args::{CommonArgs, PageArgs};
 use crate::run::FinishedRun;
-use document::Run;
+use document::ReportedRun;
 use members::UsageSampler;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -22,20 +22,20 @@ use timeline::{Latencies, Timeline};
 use urd_tools::grpc::endpoint::Endpoint;
 
 /// The HTML report of `--report`, which is written after the run.
-pub(crate) struct Page {
+pub(crate) struct HtmlReport {
     file: PathBuf,
     /// The earlier run that `--report-compare` names.
-    other: Option<Run>,
-    watch: UsageSampler,
+    earlier_run: Option<ReportedRun>,
+    usage_sampler: UsageSampler,
 }
 
-impl Page {
+impl HtmlReport {
     /// Prepares the HTML report, and starts sampling the servers. `None` without `--report`. Fails if its file is not writable,
     /// or if `--report-compare` is unusable.
     pub(crate) fn prepare(
         common: &CommonArgs,
         endpoints: &[Endpoint],
-    ) -> Result<Option<Page>, String> {
+    ) -> Result<Option<HtmlReport>, String> {
         let PageArgs { report, report_compare } = &common.page;
         let Some(file) = report.clone() else {
             return match report_compare {
@@ -43,28 +43,37 @@ impl Page {
                 None => Ok(None),
             };
         };
-        let read = |path: &PathBuf| {
-            let page = fs::read_to_string(path).map_err(|error| error.to_string());
-            let run = page.and_then(|page| Run::read(&page));
+        let read_earlier_run = |path: &PathBuf| {
+            let html = fs::read_to_string(path).map_err(|error| error.to_string());
+            let run = html.and_then(|html| ReportedRun::from_html(&html));
             run.map_err(|error| format!("--report-compare: {}: {error}", path.display()))
         };
-        let other = report_compare.as_ref().map(read).transpose()?;
+        let earlier_run = report_compare.as_ref().map(read_earlier_run).transpose()?;
         check_writable(&file).map_err(|error| cannot_write(&file, &error))?;
-        Ok(Some(Page { file, other, watch: UsageSampler::start(common, endpoints)? }))
+        Ok(Some(HtmlReport {
+            file,
+            earlier_run,
+            usage_sampler: UsageSampler::start(common, endpoints)?,
+        }))
     }
 
+    /// Stops sampling the servers, and writes the HTML report of the finished run, beside the earlier run if there is one.
     pub(crate) fn write(mut self, finished: FinishedRun) -> Result<(), String> {
-        let FinishedRun { report, latencies, begin } = finished;
+        let FinishedRun { report, latencies, started_at } = finished;
         let latencies = latencies.unwrap_or_else(Latencies::new);
         let timeline = Timeline::new(&report.over_time, latencies, report.seconds);
-        let members = self.watch.finish(begin, &timeline);
+        let server_usage = self.usage_sampler.finish(started_at, &timeline);
         let name = self.file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let run = Run::new(name, report, timeline, members);
-        if let Some(other) = self.other.as_mut().filter(|other| other.name == run.name) {
-            other.name.insert_str(0, "earlier ");
+        let run = ReportedRun::new(name, report, timeline, server_usage);
+        // Each run is named after its report's file. Keep the two apart if these names are equal.
+        if let Some(earlier_run) =
+            self.earlier_run.as_mut().filter(|earlier_run| earlier_run.name == run.name)
+        {
+            earlier_run.name.insert_str(0, "earlier ");
         }
-        let runs: Vec<&Run> = [&run].into_iter().chain(&self.other).collect();
-        fs::write(&self.file, page::page(&runs)?).map_err(|error| cannot_write(&self.file, &error))
+        let runs: Vec<&ReportedRun> = [&run].into_iter().chain(&self.earlier_run).collect();
+        fs::write(&self.file, page::render_page(&runs)?)
+            .map_err(|error| cannot_write(&self.file, &error))
     }
 }
 

@@ -1,22 +1,25 @@
 //! Renders the HTML report of one run, or of two runs side by side.
 
-use super::axis::{Across, Axis};
-use super::document::{self, BEGIN, Curve, END, POINTS_PER_NINE, Run};
-use super::plot::{Plot, Series, escaped};
-use super::unit::{Unit, grouped, seconds};
+use super::axis::{Axis, HorizontalAxis};
+use super::document::{
+    self, Curve, JSON_CLOSING_TAG, JSON_OPENING_TAG, POINTS_PER_NINE, ReportedRun,
+};
+use super::plot::{Plot, Series, html_escaped};
+use super::unit::{Unit, format_duration, with_commas};
 use std::collections::BTreeSet;
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
-/// Renders the HTML report. `runs` has the new run first, then the run from `--report-compare`, if any.
-pub(super) fn page(runs: &[&Run]) -> Result<String, String> {
+/// Renders the HTML report. `runs` has the new run first, then the run from `--report-compare`, if any. The page embeds the runs
+/// as JSON, for its script and for a later `--report-compare`.
+pub(super) fn render_page(runs: &[&ReportedRun]) -> Result<String, String> {
     let plots = [
-        throughput(runs),
-        percentiles_and_figures(runs),
-        latencies(runs),
-        servers(runs),
-        kinds(runs),
+        render_throughput(runs),
+        render_percentiles_and_figures(runs),
+        render_latencies_over_time(runs),
+        render_server_usage(runs),
+        render_request_kinds(runs),
     ];
     Ok(format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
@@ -25,160 +28,189 @@ pub(super) fn page(runs: &[&Run]) -> Result<String, String> {
          content=\"default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'\">\n\
          <title>{}</title>\n<style>\n{STYLE}</style>\n{}{}{}{}\
          <details id=\"values\"><summary>All values over time</summary></details>\n\
-         {BEGIN}{}{END}\n<script>\n{SCRIPT}</script>\n</html>\n",
-        escaped(&title(runs[0])),
-        header(runs),
+         {JSON_OPENING_TAG}{}{JSON_CLOSING_TAG}\n<script>\n{SCRIPT}</script>\n</html>\n",
+        html_escaped(&page_title(runs[0])),
+        render_header(runs),
         plots.concat(),
-        errors(runs),
-        setup(runs),
-        document::json(runs)?,
+        render_errors(runs),
+        render_setup(runs),
+        document::embedded_json(runs)?,
     ))
 }
 
-fn title(run: &Run) -> String {
+fn page_title(run: &ReportedRun) -> String {
     match run.report.requests {
         0 => format!("{}: no successful request", run.report.workload),
-        _ => format!("{}: {} requests a second", run.report.workload, rate(run)),
+        _ => format!("{}: {} requests a second", run.report.workload, format_request_rate(run)),
     }
 }
 
-fn rate(run: &Run) -> String {
-    Unit::PerSecond.show(run.report.requests_per_second)
+fn format_request_rate(run: &ReportedRun) -> String {
+    Unit::PerSecond.format_value(run.report.requests_per_second)
 }
 
-fn header(runs: &[&Run]) -> String {
+/// Renders the heading with the new run's throughput, and a line for each run with its servers, load, duration and start.
+fn render_header(runs: &[&ReportedRun]) -> String {
     let report = &runs[0].report;
     let headline = match report.requests {
         0 => "No successful request".to_owned(),
-        _ => format!("{} requests a second", rate(runs[0])),
+        _ => format!("{} requests a second", format_request_rate(runs[0])),
     };
-    let about = |(nth, run): (usize, &&Run)| {
+    let describe_run = |(nth, run): (usize, &&ReportedRun)| {
         let report = &run.report;
-        let programs: BTreeSet<&str> = run
+        let server_programs: BTreeSet<&str> = run
             .members
             .iter()
             .map(|member| &*member.program)
             .filter(|name| !name.is_empty())
             .collect();
-        let programs = programs.into_iter().collect::<Vec<_>>().join(", ");
+        let server_programs = server_programs.into_iter().collect::<Vec<_>>().join(", ");
         let mut parts = vec![
-            counted(report.conns as u64, "connection"),
-            counted(report.clients as u64, "client"),
-            seconds(report.seconds),
+            count_with_noun(report.conns as u64, "connection"),
+            count_with_noun(report.clients as u64, "client"),
+            format_duration(report.seconds),
             run.setup.started.clone(),
         ];
-        if !programs.is_empty() {
-            parts.insert(0, programs);
+        if !server_programs.is_empty() {
+            parts.insert(0, server_programs);
         }
         let name = match runs.len() {
             1 => String::new(),
-            _ => format!("<strong class=\"run{nth}\">{}</strong> ", escaped(&run.name)),
+            _ => format!("<strong class=\"run{nth}\">{}</strong> ", html_escaped(&run.name)),
         };
-        format!("<p>{name}{}</p>\n", escaped(&parts.join(" · ")))
+        format!("<p>{name}{}</p>\n", html_escaped(&parts.join(" · ")))
     };
-    let about: String = runs.iter().enumerate().map(about).collect();
+    let descriptions: String = runs.iter().enumerate().map(describe_run).collect();
     format!(
-        "<header>\n<p class=\"workload\">benchmark {}</p>\n<h1>{headline}</h1>\n{about}</header>\n",
-        escaped(&report.workload)
+        "<header>\n<p class=\"workload\">benchmark {}</p>\n<h1>{headline}</h1>\n{descriptions}</header>\n",
+        html_escaped(&report.workload)
     )
 }
 
-fn counted(number: u64, what: &str) -> String {
-    format!("{} {what}{}", grouped(number as f64), if number == 1 { "" } else { "s" })
+fn count_with_noun(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", with_commas(number as f64), if number == 1 { "" } else { "s" })
 }
 
-/// The points of a line in a plot over time, from one value for each interval of `run`. The plot ends at `end` seconds.
+/// The points of a line in a plot over time, from one value for each interval of `run`. Each point is a position from 0 to 1 and
+/// a value. The plot ends at `end_seconds`.
 fn points_over_time(
-    run: &Run,
-    end: f64,
+    run: &ReportedRun,
+    end_seconds: f64,
     values: impl IntoIterator<Item = Option<f64>>,
 ) -> Vec<(f64, Option<f64>)> {
-    let spans = run.timeline.spans();
-    let last = spans.len().saturating_sub(1);
+    let intervals = run.timeline.interval_bounds();
+    let last_index = intervals.len().saturating_sub(1);
     let mut points = Vec::new();
-    for ((nth, (from, to)), value) in spans.enumerate().zip(values) {
+    for ((nth, (from, to)), value) in intervals.enumerate().zip(values) {
         // Points are at the middle of their intervals, except the first and the last, so that the line covers the whole run.
         if nth == 0 {
-            points.push((from / end, value));
+            points.push((from / end_seconds, value));
         }
-        if nth > 0 && nth < last {
-            points.push(((from + to) / 2.0 / end, value));
+        if nth > 0 && nth < last_index {
+            points.push(((from + to) / 2.0 / end_seconds, value));
         }
-        if nth == last {
-            points.push((to / end, value));
+        if nth == last_index {
+            points.push((to / end_seconds, value));
         }
     }
     points
 }
 
 /// Duration of the longest run in seconds, at least 0.1.
-fn end(runs: &[&Run]) -> f64 {
+fn longest_run_seconds(runs: &[&ReportedRun]) -> f64 {
     const SECONDS_MIN: f64 = 0.1;
     runs.iter().map(|run| run.timeline.seconds).fold(SECONDS_MIN, f64::max)
 }
 
-fn values(series: &[Series]) -> impl Iterator<Item = f64> + Clone {
+fn all_values(series: &[Series]) -> impl Iterator<Item = f64> + Clone {
     series.iter().flat_map(Series::values)
 }
 
-fn throughput(runs: &[&Run]) -> String {
-    let end = end(runs);
-    let rate = |(nth, run): (usize, &&Run)| {
+/// Renders the plot of requests per second over time, with a line for each run and a dot for each interval with errors.
+fn render_throughput(runs: &[&ReportedRun]) -> String {
+    let end_seconds = longest_run_seconds(runs);
+    let series_of_run = |(nth, run): (usize, &&ReportedRun)| {
         let rates = run.timeline.rate.iter().map(|&rate| Some(rate));
-        let points = points_over_time(run, end, rates);
-        Series { run: nth, shade: 0, name: run.name.clone(), path: "timeline.rate".into(), points }
+        let points = points_over_time(run, end_seconds, rates);
+        Series {
+            run_index: nth,
+            shade: 0,
+            name: run.name.clone(),
+            json_path: "timeline.rate".into(),
+            points,
+        }
     };
-    let series: Vec<Series> = runs.iter().enumerate().map(rate).collect();
-    let mut errors = Vec::new();
+    let series: Vec<Series> = runs.iter().enumerate().map(series_of_run).collect();
+    let mut error_dots = Vec::new();
     for (nth, run) in runs.iter().enumerate() {
         let points = series[nth].points.iter();
         let failed = run.timeline.errors.iter().zip(points).filter(|(errors, _)| **errors > 0);
-        errors.extend(failed.map(|(_, &(across, rate))| (across, rate.unwrap_or(0.0))));
+        error_dots.extend(failed.map(|(_, &(x, rate))| (x, rate.unwrap_or(0.0))));
     }
     Plot {
         title: "Throughput".into(),
-        note: "successful requests a second".into(),
-        axis: Axis::linear(Unit::PerSecond, values(&series)),
-        across: Across::Seconds(end),
-        has_legend: runs.len() > 1 || !errors.is_empty(),
+        subtitle: "successful requests a second".into(),
+        y_axis: Axis::linear(Unit::PerSecond, all_values(&series)),
+        x_axis: HorizontalAxis::Seconds(end_seconds),
+        has_legend: runs.len() > 1 || !error_dots.is_empty(),
         series,
-        errors,
+        error_dots,
     }
-    .html()
+    .to_html()
 }
 
 /// Renders a plot of latencies over time for each run, all with the same axis.
-fn latencies(runs: &[&Run]) -> String {
-    let end = end(runs);
-    let latencies = |(nth, run): (usize, &&Run)| {
+fn render_latencies_over_time(runs: &[&ReportedRun]) -> String {
+    let end_seconds = longest_run_seconds(runs);
+    let series_of_run = |(nth, run): (usize, &&ReportedRun)| {
         let timeline = &run.timeline;
+        // For each line: the shade of its colour, its name, the path to its values in the embedded JSON, and the values.
         let lines = [
             (2, "slowest", "timeline.slowest", &timeline.slowest),
             (1, "99 %", "timeline.p99", &timeline.p99),
             (0, "50 %", "timeline.p50", &timeline.p50),
         ];
-        let line = |(shade, name, path, values): (usize, &str, &str, &Vec<Option<u64>>)| {
-            let values = values.iter().map(|value| value.map(|ns| ns as f64));
-            let points = points_over_time(run, end, values);
-            Series { run: nth, shade, name: name.into(), path: path.into(), points }
-        };
-        lines.into_iter().map(line).collect::<Vec<Series>>()
+        let to_series =
+            |(shade, name, json_path, values): (usize, &str, &str, &Vec<Option<u64>>)| {
+                let values = values.iter().map(|value| value.map(|ns| ns as f64));
+                let points = points_over_time(run, end_seconds, values);
+                Series {
+                    run_index: nth,
+                    shade,
+                    name: name.into(),
+                    json_path: json_path.into(),
+                    points,
+                }
+            };
+        lines.into_iter().map(to_series).collect::<Vec<Series>>()
     };
-    let all: Vec<Vec<Series>> = runs.iter().enumerate().map(latencies).collect();
-    let axis = Axis::logarithmic(Unit::Nanoseconds, all.iter().flat_map(|series| values(series)));
-    let plots = all.into_iter().zip(runs).filter(|(_, run)| run.report.requests > 0);
+    let series_by_run: Vec<Vec<Series>> = runs.iter().enumerate().map(series_of_run).collect();
+    let axis = Axis::logarithmic(
+        Unit::Nanoseconds,
+        series_by_run.iter().flat_map(|series| all_values(series)),
+    );
+    let plots = series_by_run.into_iter().zip(runs).filter(|(_, run)| run.report.requests > 0);
     let plots = plots.map(|(series, run)| {
         let title =
             if runs.len() > 1 { format!("Latency of {}", run.name) } else { "Latency".into() };
-        let note = "over time".into();
-        let across = Across::Seconds(end);
-        Plot { title, note, axis, across, series, errors: Vec::new(), has_legend: true }.html()
+        let subtitle = "over time".into();
+        let x_axis = HorizontalAxis::Seconds(end_seconds);
+        Plot {
+            title,
+            subtitle,
+            y_axis: axis,
+            x_axis,
+            series,
+            error_dots: Vec::new(),
+            has_legend: true,
+        }
+        .to_html()
     });
-    row(plots.collect())
+    render_row(plots.collect())
 }
 
 /// Wraps the HTML of `plots` in a row, which shows them side by side if the window is wide enough.
-fn row(plots: Vec<String>) -> String {
+fn render_row(plots: Vec<String>) -> String {
     match plots.len() {
         0 => String::new(),
         _ => format!("<div class=\"row\">{}</div>\n", plots.concat()),
@@ -186,19 +218,20 @@ fn row(plots: Vec<String>) -> String {
 }
 
 /// Renders the plot of latency by percentile, with the table of key figures beside it.
-fn percentiles_and_figures(runs: &[&Run]) -> String {
+fn render_percentiles_and_figures(runs: &[&ReportedRun]) -> String {
+    // For each run: its index, its name, the path to its curve in the embedded JSON, and the curve.
     let curves: Vec<(usize, String, String, &Curve)> = runs
         .iter()
         .enumerate()
         .map(|(nth, run)| (nth, run.name.clone(), "curve".to_owned(), &run.curve))
         .collect();
     let axis = latency_axis(curves.iter().map(|(.., curve)| *curve));
-    let mut blocks = vec![figures(runs)];
+    let mut blocks = vec![render_figures(runs)];
     if runs.iter().any(|run| !run.curve.is_empty()) {
-        let plot = distribution("Latency", "by percentile", axis, curves);
-        blocks.push(Plot { has_legend: runs.len() > 1, ..plot }.html());
+        let plot = percentile_plot("Latency", "by percentile", axis, curves);
+        blocks.push(Plot { has_legend: runs.len() > 1, ..plot }.to_html());
     }
-    row(blocks)
+    render_row(blocks)
 }
 
 fn latency_axis<'a>(curves: impl Iterator<Item = &'a Curve> + Clone) -> Axis {
@@ -206,77 +239,86 @@ fn latency_axis<'a>(curves: impl Iterator<Item = &'a Curve> + Clone) -> Axis {
     Axis::logarithmic(Unit::Nanoseconds, values)
 }
 
-fn distribution(
+/// A plot of latency by percentile. Each of `curves` has its run's index, its name, the path to it in the embedded JSON, and
+/// `POINTS_PER_NINE` latencies for each nine of the percentile (90, 99, 99.9 %).
+fn percentile_plot(
     title: &str,
-    note: &str,
+    subtitle: &str,
     axis: Axis,
     curves: Vec<(usize, String, String, &Curve)>,
 ) -> Plot {
-    let longest = curves.iter().map(|(.., curve)| curve.len()).max().unwrap_or(0);
-    let nines = (longest.saturating_sub(1) / POINTS_PER_NINE).max(1);
-    let series = curves.into_iter().map(|(run, name, path, curve)| {
-        let place = |nth: usize| nth as f64 / (nines * POINTS_PER_NINE) as f64;
+    let points_max = curves.iter().map(|(.., curve)| curve.len()).max().unwrap_or(0);
+    let nines = (points_max.saturating_sub(1) / POINTS_PER_NINE).max(1);
+    let series = curves.into_iter().map(|(run_index, name, json_path, curve)| {
+        let x_of_point = |nth: usize| nth as f64 / (nines * POINTS_PER_NINE) as f64;
         let points = curve.iter().enumerate();
         let mut points: Vec<_> =
-            points.map(|(nth, &latency)| (place(nth), Some(latency as f64))).collect();
+            points.map(|(nth, &latency)| (x_of_point(nth), Some(latency as f64))).collect();
         // Extend each curve to the right edge at its highest latency: a run with few requests lacks the top percentiles.
         points.extend(points.last().map(|&(_, slowest)| (1.0, slowest)));
-        Series { run, shade: 0, name, path, points }
+        Series { run_index, shade: 0, name, json_path, points }
     });
     Plot {
         title: title.into(),
-        note: note.into(),
-        axis,
-        across: Across::Nines(nines),
+        subtitle: subtitle.into(),
+        y_axis: axis,
+        x_axis: HorizontalAxis::Nines(nines),
         series: series.collect(),
-        errors: Vec::new(),
+        error_dots: Vec::new(),
         has_legend: false,
     }
 }
 
 /// Renders the table of throughput, latencies, errors and server load. With two runs, adds the ratio of the first to the second.
-fn figures(runs: &[&Run]) -> String {
-    type Figure = (&'static str, Unit, fn(&Run) -> Option<f64>);
-    fn latency(run: &Run, of: fn(&urd_tools::report::Latency) -> u64) -> Option<f64> {
+fn render_figures(runs: &[&ReportedRun]) -> String {
+    type Figure = (&'static str, Unit, fn(&ReportedRun) -> Option<f64>);
+    /// The percentile of the run's latencies that `select` picks. `None` without a successful request.
+    fn latency_ns(
+        run: &ReportedRun,
+        select: fn(&urd_tools::report::Latency) -> u64,
+    ) -> Option<f64> {
         if run.report.requests == 0 {
             return None;
         }
-        Some(of(&run.report.latency) as f64)
+        Some(select(&run.report.latency) as f64)
     }
     const FIGURES: [Figure; 10] = [
         ("requests a second", Unit::PerSecond, |run| Some(run.report.requests_per_second)),
-        ("latency, 50 %", Unit::Nanoseconds, |run| latency(run, |latency| latency.p50)),
-        ("90 %", Unit::Nanoseconds, |run| latency(run, |latency| latency.p90)),
-        ("99 %", Unit::Nanoseconds, |run| latency(run, |latency| latency.p99)),
-        ("99.9 %", Unit::Nanoseconds, |run| latency(run, |latency| latency.p99_9)),
-        ("99.99 %", Unit::Nanoseconds, |run| latency(run, |latency| latency.p99_99)),
-        ("slowest", Unit::Nanoseconds, |run| latency(run, |latency| latency.slowest)),
+        ("latency, 50 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p50)),
+        ("90 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p90)),
+        ("99 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p99)),
+        ("99.9 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p99_9)),
+        ("99.99 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p99_99)),
+        ("slowest", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.slowest)),
         ("errors", Unit::Count, |run| Some(run.report.errors as f64)),
-        ("server CPU a request", Unit::Nanoseconds, |run| Some(run.server_cpu_us()? * 1e3)),
-        ("server memory", Unit::Bytes, |run| Some(run.server_memory()? as f64)),
+        ("server CPU a request", Unit::Nanoseconds, |run| {
+            Some(run.server_cpu_us_per_request()? * 1e3)
+        }),
+        ("server memory", Unit::Bytes, |run| Some(run.server_memory_peak_bytes()? as f64)),
     ];
     let mut rows = String::new();
-    for (name, unit, value) in FIGURES {
-        let values: Vec<Option<f64>> = runs.iter().map(|run| value(run)).collect();
+    for (name, unit, value_of) in FIGURES {
+        let values: Vec<Option<f64>> = runs.iter().map(|run| value_of(run)).collect();
         if values.iter().all(Option::is_none) {
             continue;
         }
         rows += &format!("<tr><th scope=\"row\">{name}</th>");
         for value in &values {
-            let text = value.map_or("–".to_owned(), |value| unit.show(value));
+            let text = value.map_or("–".to_owned(), |value| unit.format_value(value));
             rows += &format!("<td>{text}</td>");
         }
         if let [first, second] = values[..] {
             let ratio = first.zip(second).filter(|(_, second)| *second > 0.0);
-            let ratio = ratio.map_or("–".to_owned(), |(first, second)| times(first / second));
+            let ratio =
+                ratio.map_or("–".to_owned(), |(first, second)| format_ratio(first / second));
             rows += &format!("<td>{ratio}</td>");
         }
         rows += "</tr>\n";
     }
     let heads = match runs {
         [first, second] => {
-            let head = |nth, run: &Run| {
-                format!("<th scope=\"col\" class=\"run{nth}\">{}</th>", escaped(&run.name))
+            let head = |nth, run: &ReportedRun| {
+                format!("<th scope=\"col\" class=\"run{nth}\">{}</th>", html_escaped(&run.name))
             };
             format!(
                 "<thead><tr><td></td>{}{}<th scope=\"col\">ratio</th></tr></thead>",
@@ -289,58 +331,68 @@ fn figures(runs: &[&Run]) -> String {
     format!("<table class=\"figures\">{heads}<tbody>\n{rows}</tbody></table>\n")
 }
 
-fn times(ratio: f64) -> String {
+/// Formats a ratio as a factor: with two decimals below about 10, and else as a whole number.
+fn format_ratio(ratio: f64) -> String {
     match ratio {
         ..9.95 => format!("{ratio:.2} ×"),
-        _ => format!("{} ×", grouped(ratio)),
+        _ => format!("{} ×", with_commas(ratio)),
     }
 }
 
 /// Renders the plots of the servers' CPU and memory use.
-fn servers(runs: &[&Run]) -> String {
-    let end = end(runs);
-    let mut cpu = Vec::new();
-    let mut memory = Vec::new();
+fn render_server_usage(runs: &[&ReportedRun]) -> String {
+    let end_seconds = longest_run_seconds(runs);
+    let mut cpu_series = Vec::new();
+    let mut memory_series = Vec::new();
     for (nth, run) in runs.iter().enumerate() {
-        for (member, of) in run.members.iter().enumerate().filter(|(_, of)| of.error.is_none()) {
+        for (member_index, usage) in
+            run.members.iter().enumerate().filter(|(_, usage)| usage.error.is_none())
+        {
             let name = match runs.len() {
-                1 => of.endpoint.clone(),
+                1 => usage.endpoint.clone(),
                 _ if run.members.len() == 1 => run.name.clone(),
-                _ => format!("{}: {}", run.name, of.endpoint),
+                _ => format!("{}: {}", run.name, usage.endpoint),
             };
-            let series = |path: &str, values: Vec<Option<f64>>| {
-                let path = format!("members.{member}.{path}");
-                let points = points_over_time(run, end, values);
-                Series { run: nth, shade: member.min(2), name: name.clone(), path, points }
+            let series = |field: &str, values: Vec<Option<f64>>| {
+                let json_path = format!("members.{member_index}.{field}");
+                let points = points_over_time(run, end_seconds, values);
+                // The style sheet has only the shades 0 to 2, so further members share the last one.
+                Series {
+                    run_index: nth,
+                    shade: member_index.min(2),
+                    name: name.clone(),
+                    json_path,
+                    points,
+                }
             };
-            cpu.push(series("cpu", of.cpu.clone()));
-            let bytes = of.memory_bytes.iter().map(|bytes| bytes.map(|bytes| bytes as f64));
-            memory.push(series("memory_bytes", bytes.collect()));
+            cpu_series.push(series("cpu", usage.cpu.clone()));
+            let bytes = usage.memory_bytes.iter().map(|bytes| bytes.map(|bytes| bytes as f64));
+            memory_series.push(series("memory_bytes", bytes.collect()));
         }
     }
-    if cpu.is_empty() {
+    if cpu_series.is_empty() {
         return String::new();
     }
-    let plot = |title: &str, note: &str, unit, series: Vec<Series>| {
+    let plot = |title: &str, subtitle: &str, unit, series: Vec<Series>| {
         Plot {
             title: title.into(),
-            note: note.into(),
-            axis: Axis::linear(unit, values(&series)),
-            across: Across::Seconds(end),
+            subtitle: subtitle.into(),
+            y_axis: Axis::linear(unit, all_values(&series)),
+            x_axis: HorizontalAxis::Seconds(end_seconds),
             has_legend: series.len() > 1,
             series,
-            errors: Vec::new(),
+            error_dots: Vec::new(),
         }
-        .html()
+        .to_html()
     };
-    row(vec![
-        plot("Server CPU", "CPUs in use", Unit::Cpus, cpu),
-        plot("Server memory", "resident", Unit::Bytes, memory),
+    render_row(vec![
+        plot("Server CPU", "CPUs in use", Unit::Cpus, cpu_series),
+        plot("Server memory", "resident", Unit::Bytes, memory_series),
     ])
 }
 
 /// Renders a small latency plot for each kind of request or event. Empty if there is only one kind.
-fn kinds(runs: &[&Run]) -> String {
+fn render_request_kinds(runs: &[&ReportedRun]) -> String {
     let mut names: Vec<&str> = Vec::new();
     for kind in runs.iter().flat_map(|run| &run.report.kinds) {
         if !names.contains(&&*kind.name) {
@@ -356,36 +408,38 @@ fn kinds(runs: &[&Run]) -> String {
         let mut curves = Vec::new();
         let mut counts = Vec::new();
         for (nth, run) in runs.iter().enumerate() {
-            let Some(at) = run.report.kinds.iter().position(|kind| kind.name == name) else {
+            let Some(kind_index) = run.report.kinds.iter().position(|kind| kind.name == name)
+            else {
                 continue;
             };
-            let kind = &run.report.kinds[at];
-            if let Some(curve) = run.kind_curves.get(at) {
-                curves.push((nth, run.name.clone(), format!("kind_curves.{at}"), curve));
+            let kind = &run.report.kinds[kind_index];
+            if let Some(curve) = run.kind_curves.get(kind_index) {
+                // The third element is the path to the curve in the page's embedded JSON.
+                curves.push((nth, run.name.clone(), format!("kind_curves.{kind_index}"), curve));
             }
             let errors =
                 if kind.errors > 0 { format!(", {} failed", kind.errors) } else { String::new() };
-            counts.push(format!("{}{errors}", grouped(kind.count as f64)));
+            counts.push(format!("{}{errors}", with_commas(kind.count as f64)));
         }
-        plots += &distribution(name, &counts.join(" / "), axis, curves).html();
+        plots += &percentile_plot(name, &counts.join(" / "), axis, curves).to_html();
     }
     format!("<h2>Latency of each kind</h2>\n<div class=\"kinds\">{plots}</div>\n")
 }
 
 /// Renders the table of each run's error texts with their counts.
-fn errors(runs: &[&Run]) -> String {
+fn render_errors(runs: &[&ReportedRun]) -> String {
     let mut html = String::new();
     for (nth, run) in runs.iter().enumerate() {
-        let survived = run.report.failover.iter().flat_map(|failover| &failover.error_counts);
-        let survived = survived.map(|(text, count)| (text, count, "tried again elsewhere: "));
+        let tolerated = run.report.failover.iter().flat_map(|failover| &failover.error_counts);
+        let tolerated = tolerated.map(|(text, count)| (text, count, "tried again elsewhere: "));
         let failed = run.report.error_counts.iter().map(|(text, count)| (text, count, ""));
-        for (text, count, what) in failed.chain(survived) {
+        for (text, count, prefix) in failed.chain(tolerated) {
             let name = if runs.len() > 1 { &*run.name } else { "" };
             html += &format!(
-                "<tr><td class=\"run{nth}\">{}</td><td>{}</td><td>{what}{}</td></tr>\n",
-                escaped(name),
-                grouped(*count as f64),
-                escaped(text)
+                "<tr><td class=\"run{nth}\">{}</td><td>{}</td><td>{prefix}{}</td></tr>\n",
+                html_escaped(name),
+                with_commas(*count as f64),
+                html_escaped(text)
             );
         }
     }
@@ -398,7 +452,7 @@ fn errors(runs: &[&Run]) -> String {
 }
 
 /// Renders the section with each run's command line, servers and machine.
-fn setup(runs: &[&Run]) -> String {
+fn render_setup(runs: &[&ReportedRun]) -> String {
     let mut html = String::new();
     for (nth, run) in runs.iter().enumerate() {
         let servers = run.members.iter().map(|member| match (&member.error, &*member.program) {
@@ -407,21 +461,22 @@ fn setup(runs: &[&Run]) -> String {
             (None, program) => format!("{}: {program}", member.endpoint),
         });
         let counters = run.report.counters.iter();
-        let counters = counters.map(|(name, count)| format!("{name}: {}", grouped(*count as f64)));
-        let load = format!("{:.2} µs of its CPU a request", run.report.cpu_us_per_request);
+        let counters =
+            counters.map(|(name, count)| format!("{name}: {}", with_commas(*count as f64)));
+        let generator_cpu = format!("{:.2} µs of its CPU a request", run.report.cpu_us_per_request);
         let rows = [
-            ("Command", format!("<code>{}</code>", escaped(&run.setup.command))),
-            ("Servers", servers.map(|line| escaped(&line)).collect::<Vec<_>>().join("<br>")),
-            ("Load generator", escaped(&format!("{}, {load}", run.setup.version))),
-            ("Its machine", escaped(&run.setup.machine)),
-            ("Started", escaped(&run.setup.started)),
-            ("Counted", counters.map(|line| escaped(&line)).collect::<Vec<_>>().join("<br>")),
+            ("Command", format!("<code>{}</code>", html_escaped(&run.setup.command))),
+            ("Servers", servers.map(|line| html_escaped(&line)).collect::<Vec<_>>().join("<br>")),
+            ("Load generator", html_escaped(&format!("{}, {generator_cpu}", run.setup.version))),
+            ("Its machine", html_escaped(&run.setup.machine)),
+            ("Started", html_escaped(&run.setup.started)),
+            ("Counted", counters.map(|line| html_escaped(&line)).collect::<Vec<_>>().join("<br>")),
         ];
         let rows = rows.iter().filter(|(_, text)| !text.is_empty());
         let rows = rows.map(|(name, text)| format!("<dt>{name}</dt><dd>{text}</dd>\n"));
         let name = match runs.len() {
             1 => String::new(),
-            _ => format!("<h3 class=\"run{nth}\">{}</h3>", escaped(&run.name)),
+            _ => format!("<h3 class=\"run{nth}\">{}</h3>", html_escaped(&run.name)),
         };
         html += &format!("<section>{name}<dl>\n{}</dl></section>\n", rows.collect::<String>());
     }
@@ -438,7 +493,7 @@ mod tests {
     };
 
     /// A run of `seconds` with a server. Its requests fail in the second second.
-    fn run(name: &str, seconds: u64) -> Run {
+    fn run(name: &str, seconds: u64) -> ReportedRun {
         let mut histogram = latency_histogram();
         let mut latencies = Latencies::new();
         let mut over_time = Vec::new();
@@ -486,12 +541,12 @@ mod tests {
             histogram: pairs,
             ..BenchmarkReport::default()
         };
-        Run::new(name.into(), report, timeline, vec![member])
+        ReportedRun::new(name.into(), report, timeline, vec![member])
     }
 
     #[test]
     fn page_needs_nothing_else() {
-        let page = page(&[&run("a", 3)]).unwrap();
+        let page = render_page(&[&run("a", 3)]).unwrap();
         for part in ["100 requests a second", "etcd 3.7.1", "Server CPU", "Throughput", "99.9 %"] {
             assert!(page.contains(part), "{part}: {page}");
         }
@@ -506,17 +561,21 @@ mod tests {
     fn two_runs_have_their_ratio() {
         let first = run("urd", 3);
         let second = run("etcd", 6);
-        let page = page(&[&first, &second]).unwrap();
+        let page = render_page(&[&first, &second]).unwrap();
         assert!(page.contains("<td>100</td><td>100</td><td>1.00 ×</td>"), "{page}");
         assert!(page.contains("Latency of urd") && page.contains("Latency of etcd"));
-        assert_eq!(Run::read(&page).unwrap().timeline, first.timeline, "the new run is the first");
+        assert_eq!(
+            ReportedRun::from_html(&page).unwrap().timeline,
+            first.timeline,
+            "the new run is the first"
+        );
     }
 
     #[test]
     fn runs_of_any_length_have_a_small_page() {
-        assert!(page(&[&run("hour", 3600)]).unwrap().len() < 1_000_000);
-        let nothing = Run { name: "nothing".into(), ..Run::default() };
-        let page = page(&[&nothing]).unwrap();
+        assert!(render_page(&[&run("hour", 3600)]).unwrap().len() < 1_000_000);
+        let nothing = ReportedRun { name: "nothing".into(), ..ReportedRun::default() };
+        let page = render_page(&[&nothing]).unwrap();
         assert!(page.contains("No successful request") && !page.contains("NaN"), "{page}");
     }
 }

@@ -3,24 +3,24 @@
 //! The drawing is stretched to the width that the page has, and its labels are text of the page. So it is sharp and
 //! readable on paper and on a phone, without a script. `page.js` shows the values under the pointer.
 
-use super::axis::{Across, Axis};
+use super::axis::{Axis, HorizontalAxis};
 use serde_json::json;
 
 /// Width of a plot's SVG `viewBox`. The browser stretches the drawing to the page.
 const WIDTH: f64 = 1000.0;
 const HEIGHT: f64 = 1000.0;
 /// A line with more points than this is drawn thin.
-const MANY: usize = 600;
+const THICK_LINE_POINTS_MAX: usize = 600;
 
 /// One line of a plot, with values of one run.
 pub(super) struct Series {
     /// The index of this line's benchmark run among the runs that the report compares. It determines the line's colour.
-    pub(super) run: usize,
+    pub(super) run_index: usize,
     /// The shade of this line's colour, which distinguishes the lines of one benchmark run; 0 is the darkest.
     pub(super) shade: usize,
     pub(super) name: String,
     /// Where `page.js` finds this line's values in the benchmark run's JSON: a path of keys, separated by dots.
-    pub(super) path: String,
+    pub(super) json_path: String,
     /// The line's points as `(x, value)`, with `x` from 0 to 1 across the plot. A value of `None` leaves a gap.
     pub(super) points: Vec<(f64, Option<f64>)>,
 }
@@ -31,20 +31,20 @@ impl Series {
     }
 
     /// The SVG path data of the series, with a gap where values are missing.
-    fn line(&self, axis: &Axis) -> String {
+    fn svg_path(&self, y_axis: &Axis) -> String {
         let mut path = String::new();
-        let mut is_first = true;
-        for &(across, value) in &self.points {
+        let mut begins_segment = true;
+        for &(x_fraction, value) in &self.points {
             let Some(value) = value else {
-                is_first = true;
+                begins_segment = true;
                 continue;
             };
             // Begin each segment with `h0`, a line of length 0, so that a lone point shows as a dot.
-            let (command, end) = if is_first { ("M", "h0") } else { ("L", "") };
-            let x = across * WIDTH;
-            let y = (1.0 - axis.place(value)) * HEIGHT;
-            path += &format!("{command}{x:.1} {y:.0}{end}");
-            is_first = false;
+            let (command, dot) = if begins_segment { ("M", "h0") } else { ("L", "") };
+            let x = x_fraction * WIDTH;
+            let y = (1.0 - y_axis.position(value)) * HEIGHT;
+            path += &format!("{command}{x:.1} {y:.0}{dot}");
+            begins_segment = false;
         }
         path
     }
@@ -53,41 +53,44 @@ impl Series {
 pub(super) struct Plot {
     pub(super) title: String,
     /// A short remark that is shown after the plot's title.
-    pub(super) note: String,
-    pub(super) axis: Axis,
-    pub(super) across: Across,
+    pub(super) subtitle: String,
+    pub(super) y_axis: Axis,
+    pub(super) x_axis: HorizontalAxis,
     pub(super) series: Vec<Series>,
     /// Dots that mark errors in the plot, as `(x, y)`: `x` from 0 to 1, and `y` in the unit of the vertical axis.
-    pub(super) errors: Vec<(f64, f64)>,
+    pub(super) error_dots: Vec<(f64, f64)>,
     pub(super) has_legend: bool,
 }
 
 impl Plot {
-    pub(super) fn html(&self) -> String {
+    /// Renders the plot as a `<figure>`: an SVG drawing of grid, lines and error dots, with the ticks' labels as HTML around it.
+    pub(super) fn to_html(&self) -> String {
         let mut drawing = String::new();
         let mut labels = String::new();
         let mut grid = String::new();
-        for (place, label) in self.axis.ticks() {
-            let down = 1.0 - place;
-            grid += &format!("M0 {:.0}h{WIDTH}", down * HEIGHT);
-            labels += &format!("<b style=\"top:{:.1}%\">{label}</b>", down * 100.0);
+        // The style sheet puts `<b>` labels left of the plot, and `<i>` labels below it. SVG's y counts from the top.
+        for (position, label) in self.y_axis.ticks() {
+            let from_top = 1.0 - position;
+            grid += &format!("M0 {:.0}h{WIDTH}", from_top * HEIGHT);
+            labels += &format!("<b style=\"top:{:.1}%\">{label}</b>", from_top * 100.0);
         }
-        for (place, label) in self.across.ticks() {
-            labels += &format!("<i style=\"left:{:.1}%\">{label}</i>", place * 100.0);
+        for (position, label) in self.x_axis.ticks() {
+            labels += &format!("<i style=\"left:{:.1}%\">{label}</i>", position * 100.0);
         }
         drawing += &format!("<path class=\"grid\" d=\"{grid}\"/>");
         for series in &self.series {
-            let run = series.run;
+            let run_index = series.run_index;
             let shade = series.shade;
-            let line = series.line(&self.axis);
-            let many = if series.points.len() > MANY { " many" } else { "" };
-            let class = format_args!("run{run} shade{shade}{many}");
+            let line = series.svg_path(&self.y_axis);
+            let thin_class = if series.points.len() > THICK_LINE_POINTS_MAX { " many" } else { "" };
+            let class = format_args!("run{run_index} shade{shade}{thin_class}");
             drawing += &format!("<path class=\"{class}\" d=\"{line}\"/>");
         }
         let mut dots = String::new();
-        for &(across, value) in &self.errors {
-            let y = (1.0 - self.axis.place(value)) * HEIGHT;
-            dots += &format!("M{:.1} {y:.0}h0", across * WIDTH);
+        for &(x_fraction, value) in &self.error_dots {
+            let y = (1.0 - self.y_axis.position(value)) * HEIGHT;
+            // `h0` is a line of length 0, which shows as a dot.
+            dots += &format!("M{:.1} {y:.0}h0", x_fraction * WIDTH);
         }
         if !dots.is_empty() {
             drawing += &format!("<path class=\"errors\" d=\"{dots}\"/>");
@@ -97,33 +100,35 @@ impl Plot {
              <div class=\"plot\" tabindex=\"0\" role=\"img\" aria-label=\"{}\" data-plot=\"{}\">\
              <svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" preserveAspectRatio=\"none\" aria-hidden=\"true\">{drawing}</svg>\
              {labels}</div></figure>\n",
-            escaped(&self.title),
-            escaped(&self.note),
-            self.legend(),
-            escaped(&self.summary()),
-            escaped(&self.for_script())
+            html_escaped(&self.title),
+            html_escaped(&self.subtitle),
+            self.legend_html(),
+            html_escaped(&self.text_summary()),
+            html_escaped(&self.json_for_script())
         )
     }
 
-    fn legend(&self) -> String {
+    /// Renders the legend: the lines' names if there are several, and an entry for the error dots if there are any.
+    fn legend_html(&self) -> String {
         if !self.has_legend {
             return String::new();
         }
-        let named = if self.series.len() > 1 { &self.series[..] } else { &[] };
+        let named_series = if self.series.len() > 1 { &self.series[..] } else { &[] };
         let entry = |series: &Series| {
-            let Series { run, shade, name, .. } = series;
-            format!("<li class=\"run{run} shade{shade}\">{}</li>", escaped(name))
+            let Series { run_index, shade, name, .. } = series;
+            format!("<li class=\"run{run_index} shade{shade}\">{}</li>", html_escaped(name))
         };
-        let errors = if self.errors.is_empty() { "" } else { "<li class=\"errors\">errors</li>" };
-        format!("<ul>{}{errors}</ul>", named.iter().map(entry).collect::<String>())
+        let errors =
+            if self.error_dots.is_empty() { "" } else { "<li class=\"errors\">errors</li>" };
+        format!("<ul>{}{errors}</ul>", named_series.iter().map(entry).collect::<String>())
     }
 
     /// A text alternative of the drawing, for screen readers.
-    fn summary(&self) -> String {
+    fn text_summary(&self) -> String {
         let range = |series: &Series| {
             let lowest = series.values().fold(f64::INFINITY, f64::min);
             let highest = series.values().fold(0.0, f64::max);
-            let show = |value| self.axis.unit.show(value);
+            let show = |value| self.y_axis.unit.format_value(value);
             match lowest.is_finite() {
                 true => format!("{} from {} to {}", series.name, show(lowest), show(highest)),
                 false => format!("{} without values", series.name),
@@ -133,19 +138,23 @@ impl Plot {
         format!("{}: {}", self.title, ranges.join("; "))
     }
 
-    fn for_script(&self) -> String {
-        let series = |series: &Series| json!([series.run, series.shade, series.name, series.path]);
-        let series: Vec<_> = self.series.iter().map(series).collect();
-        let end = match self.across {
-            Across::Seconds(end) => json!({ "seconds": end }),
-            Across::Nines(nines) => json!({ "nines": nines }),
+    /// The JSON from which `page.js` shows the values under the pointer: the unit, the horizontal axis, and each line's source.
+    fn json_for_script(&self) -> String {
+        let describe = |series: &Series| {
+            json!([series.run_index, series.shade, series.name, series.json_path])
         };
-        json!({ "unit": self.axis.unit.name(), "across": end, "series": series }).to_string()
+        let series: Vec<_> = self.series.iter().map(describe).collect();
+        let x_axis_end = match self.x_axis {
+            HorizontalAxis::Seconds(end) => json!({ "seconds": end }),
+            HorizontalAxis::Nines(nines) => json!({ "nines": nines }),
+        };
+        json!({ "unit": self.y_axis.unit.name(), "across": x_axis_end, "series": series })
+            .to_string()
     }
 }
 
 /// Escapes `text` for use in HTML content or in a double-quoted attribute.
-pub(super) fn escaped(text: &str) -> String {
+pub(super) fn html_escaped(text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     text.replace('"', "&quot;")
 }

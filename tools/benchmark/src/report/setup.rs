@@ -20,22 +20,25 @@ pub(crate) struct RunSetup {
 }
 
 impl RunSetup {
+    /// Describes this process for the report: its command line, its version, its machine, and when the run started.
     pub(crate) fn new(started_unix_seconds: u64) -> RunSetup {
         let started = i64::try_from(started_unix_seconds).unwrap_or_default();
         let started = DateTime::from_timestamp(started, 0).unwrap_or_default();
         RunSetup {
-            command: command(std::env::args_os().map(|word| word.to_string_lossy().into_owned())),
+            command: command_line_without_secrets(
+                std::env::args_os().map(|word| word.to_string_lossy().into_owned()),
+            ),
             version: format!("benchmark {}", env!("CARGO_PKG_VERSION")),
-            machine: machine(),
+            machine: describe_machine(),
             started: started.format("%-d %B %Y, %H:%M UTC").to_string(),
         }
     }
 }
 
 /// Joins the command line, quoted for a shell, without passwords and without the directory of the program.
-fn command(words: impl Iterator<Item = String>) -> String {
+fn command_line_without_secrets(words: impl Iterator<Item = String>) -> String {
     let mut line = Vec::new();
-    let mut before = String::new();
+    let mut previous_word = String::new();
     for (nth, word) in words.enumerate() {
         let shown = match word.split_once('=') {
             _ if nth == 0 => {
@@ -44,10 +47,11 @@ fn command(words: impl Iterator<Item = String>) -> String {
             Some((flag, value)) if flag.starts_with("--") => {
                 format!("{flag}={}", without_secret(flag, value))
             }
-            _ => without_secret(&before, &word),
+            // In `--password secret`, the flag is the previous word.
+            _ => without_secret(&previous_word, &word),
         };
-        line.push(quoted(&shown));
-        before = word;
+        line.push(shell_quoted(&shown));
+        previous_word = word;
     }
     line.join(" ")
 }
@@ -61,7 +65,8 @@ fn without_secret(flag: &str, value: &str) -> String {
     }
 }
 
-fn quoted(word: &str) -> String {
+/// Puts `word` in single quotes for a shell, unless it has only letters, digits and common punctuation.
+fn shell_quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "-_=./:,@%+*[]".contains(letter);
     match !word.is_empty() && word.chars().all(is_plain) {
         true => word.into(),
@@ -70,19 +75,20 @@ fn quoted(word: &str) -> String {
 }
 
 /// CPUs, memory and kernel, as far as `/proc` has them.
-fn machine() -> String {
-    let value = |file: &str, name: &str| {
+fn describe_machine() -> String {
+    let read_field = |file: &str, name: &str| {
         let text = fs::read_to_string(file).unwrap_or_default();
         let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
         line.trim_start_matches([' ', '\t', ':']).trim().to_owned()
     };
     let cores = thread::available_parallelism().map_or(0, usize::from);
-    let model = value("/proc/cpuinfo", "model name");
+    let model = read_field("/proc/cpuinfo", "model name");
     let model = if model.is_empty() { std::env::consts::ARCH.to_owned() } else { model };
-    let memory = value("/proc/meminfo", "MemTotal:").trim_end_matches(" kB").parse::<f64>();
-    let memory = memory.unwrap_or_default() / f64::from(1 << 20);
-    let kernel = value("/proc/sys/kernel/osrelease", "");
-    format!("{cores} × {model}, {memory:.0} GiB of memory, Linux {kernel}")
+    let memory_kib =
+        read_field("/proc/meminfo", "MemTotal:").trim_end_matches(" kB").parse::<f64>();
+    let memory_gib = memory_kib.unwrap_or_default() / f64::from(1 << 20);
+    let kernel = read_field("/proc/sys/kernel/osrelease", "");
+    format!("{cores} × {model}, {memory_gib:.0} GiB of memory, Linux {kernel}")
 }
 
 #[cfg(test)]
@@ -90,7 +96,7 @@ mod tests {
     use super::*;
 
     fn shown(words: &[&str]) -> String {
-        command(words.iter().map(|&word| word.to_owned()))
+        command_line_without_secrets(words.iter().map(|&word| word.to_owned()))
     }
 
     #[test]
@@ -103,6 +109,6 @@ mod tests {
 
     #[test]
     fn machine_is_described() {
-        assert!(machine().contains("memory, Linux "), "{}", machine());
+        assert!(describe_machine().contains("memory, Linux "), "{}", describe_machine());
     }
 }

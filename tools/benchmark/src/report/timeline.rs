@@ -7,84 +7,95 @@ use urd_tools::report::Second;
 /// Maximum number of intervals in a timeline. A longer run gets longer intervals.
 const INTERVALS_MAX: usize = 3600;
 /// A timeline's last interval is merged into the previous one if it is shorter than this: its request rate would be mere noise.
-const SECONDS_MIN: f64 = 0.25;
+const LAST_INTERVAL_SECONDS_MIN: f64 = 0.25;
 
 /// A histogram of request latencies for each time interval of a benchmark run.
 #[derive(Debug)]
 pub(crate) struct Latencies {
     /// The number of seconds that each latency histogram covers: a power of two.
-    interval: usize,
-    spreads: Vec<Spread>,
+    interval_seconds: usize,
+    histograms: Vec<LatencyCounts>,
 }
 
 /// A histogram: the count of each latency, in nanoseconds rounded to 1 %.
 #[derive(Clone, Debug, Default)]
-struct Spread(BTreeMap<u64, u64>);
+struct LatencyCounts {
+    counts_by_latency_ns: BTreeMap<u64, u64>,
+}
 
-impl Spread {
-    fn add(&mut self, other: &Spread) {
-        for (&latency, count) in &other.0 {
-            *self.0.entry(latency).or_default() += count;
+impl LatencyCounts {
+    /// Adds the count of each latency in `other`.
+    fn merge_counts(&mut self, other: &LatencyCounts) {
+        for (&latency_ns, count) in &other.counts_by_latency_ns {
+            *self.counts_by_latency_ns.entry(latency_ns).or_default() += count;
         }
     }
 
+    /// The lowest latency in nanoseconds at or below which the fraction `quantile` of the counted latencies lies. `None` if
+    /// empty.
     fn quantile(&self, quantile: f64) -> Option<u64> {
-        let wanted = (self.0.values().sum::<u64>() as f64 * quantile).ceil() as u64;
-        let mut seen = 0;
-        let mut reached = self.0.iter().filter(|(_, count)| {
-            seen += *count;
-            seen >= wanted
+        let rank =
+            (self.counts_by_latency_ns.values().sum::<u64>() as f64 * quantile).ceil() as u64;
+        let mut cumulative_count = 0;
+        let mut reached = self.counts_by_latency_ns.iter().filter(|(_, count)| {
+            cumulative_count += *count;
+            cumulative_count >= rank
         });
-        reached.next().map(|(&latency, _)| latency)
+        reached.next().map(|(&latency_ns, _)| latency_ns)
     }
 }
 
 /// Keeps the seven highest bits of `number`, and sets the lower bits to the middle of their range.
-fn rounded(number: u64) -> u64 {
-    let dropped = (u64::BITS - number.leading_zeros()).saturating_sub(7);
-    (number >> dropped << dropped) + ((1 << dropped) >> 1)
+fn round_to_seven_bits(number: u64) -> u64 {
+    let dropped_bits = (u64::BITS - number.leading_zeros()).saturating_sub(7);
+    (number >> dropped_bits << dropped_bits) + ((1 << dropped_bits) >> 1)
 }
 
 impl Latencies {
     pub(crate) fn new() -> Latencies {
-        Latencies { interval: 1, spreads: Vec::new() }
+        Latencies { interval_seconds: 1, histograms: Vec::new() }
     }
 
-    /// Adds a latency that was measured in second `second` of the run.
+    /// Adds a latency that was measured in second `second` of the run. Lengthens the intervals if there would be too many.
     pub(crate) fn record(&mut self, second: usize, latency_ns: u64) {
-        while second / self.interval >= INTERVALS_MAX {
-            self.double();
+        while second / self.interval_seconds >= INTERVALS_MAX {
+            self.double_interval();
         }
-        let nth = second / self.interval;
-        if nth >= self.spreads.len() {
-            self.spreads.resize(nth + 1, Spread::default());
+        let interval_index = second / self.interval_seconds;
+        if interval_index >= self.histograms.len() {
+            self.histograms.resize(interval_index + 1, LatencyCounts::default());
         }
-        *self.spreads[nth].0.entry(rounded(latency_ns)).or_default() += 1;
+        *self.histograms[interval_index]
+            .counts_by_latency_ns
+            .entry(round_to_seven_bits(latency_ns))
+            .or_default() += 1;
     }
 
-    fn double(&mut self) {
-        self.interval *= 2;
-        let pairs = self.spreads.chunks(2).map(|pair| {
+    /// Doubles the length of the intervals, by merging the histograms in pairs.
+    fn double_interval(&mut self) {
+        self.interval_seconds *= 2;
+        let merged = self.histograms.chunks(2).map(|pair| {
             let mut sum = pair[0].clone();
-            if let Some(second) = pair.get(1) {
-                sum.add(second);
+            if let Some(later) = pair.get(1) {
+                sum.merge_counts(later);
             }
             sum
         });
-        self.spreads = pairs.collect();
+        self.histograms = merged.collect();
     }
 
+    /// Adds another thread's latencies, after giving both the same length of intervals.
     pub(crate) fn merge(&mut self, mut other: Latencies) {
-        while self.interval < other.interval {
-            self.double();
+        while self.interval_seconds < other.interval_seconds {
+            self.double_interval();
         }
-        while other.interval < self.interval {
-            other.double();
+        while other.interval_seconds < self.interval_seconds {
+            other.double_interval();
         }
-        let length = self.spreads.len().max(other.spreads.len());
-        self.spreads.resize(length, Spread::default());
-        for (spread, other) in self.spreads.iter_mut().zip(&other.spreads) {
-            spread.add(other);
+        let length = self.histograms.len().max(other.histograms.len());
+        self.histograms.resize(length, LatencyCounts::default());
+        for (histogram, other) in self.histograms.iter_mut().zip(&other.histograms) {
+            histogram.merge_counts(other);
         }
     }
 }
@@ -107,31 +118,36 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// Builds the timeline of a benchmark run of `duration` seconds. `seconds` has each second's counts of requests and errors.
-    pub(crate) fn new(seconds: &[Second], mut latencies: Latencies, duration: f64) -> Timeline {
-        while seconds.len().div_ceil(latencies.interval) > INTERVALS_MAX {
-            latencies.double();
+    /// Builds the timeline of a benchmark run of `run_seconds`. `seconds` has each second's counts of requests and errors.
+    pub(crate) fn new(seconds: &[Second], mut latencies: Latencies, run_seconds: f64) -> Timeline {
+        while seconds.len().div_ceil(latencies.interval_seconds) > INTERVALS_MAX {
+            latencies.double_interval();
         }
-        let Latencies { interval, spreads } = latencies;
-        let mut count = seconds.len().div_ceil(interval);
-        if count > 1 && duration - ((count - 1) * interval) as f64 <= SECONDS_MIN {
-            count -= 1;
+        let Latencies { interval_seconds: interval, histograms } = latencies;
+        let mut interval_count = seconds.len().div_ceil(interval);
+        // Merge a very short last interval into the previous one: its request rate would be mere noise.
+        if interval_count > 1
+            && run_seconds - ((interval_count - 1) * interval) as f64 <= LAST_INTERVAL_SECONDS_MIN
+        {
+            interval_count -= 1;
         }
-        let mut timeline = Timeline { seconds: duration, interval, ..Timeline::default() };
-        for nth in 0..count {
-            let rest = |interval| if nth + 1 == count { usize::MAX } else { interval };
-            let rows = seconds.iter().skip(nth * interval).take(rest(interval));
-            let mut spread = Spread::default();
-            for other in spreads.iter().skip(nth).take(rest(1)) {
-                spread.add(other);
+        let mut timeline = Timeline { seconds: run_seconds, interval, ..Timeline::default() };
+        for nth in 0..interval_count {
+            // The last interval takes everything that is left, including such a short end.
+            let or_all_if_last =
+                |length| if nth + 1 == interval_count { usize::MAX } else { length };
+            let rows = seconds.iter().skip(nth * interval).take(or_all_if_last(interval));
+            let mut histogram = LatencyCounts::default();
+            for other in histograms.iter().skip(nth).take(or_all_if_last(1)) {
+                histogram.merge_counts(other);
             }
             let requests: u64 = rows.clone().map(|row| row.requests).sum();
-            let (begin, end) = timeline.span(nth, count);
+            let (begin, end) = timeline.bounds_of_interval(nth, interval_count);
             let rate = requests as f64 / (end - begin).max(f64::EPSILON);
             timeline.rate.push((rate * 10.0).round() / 10.0);
             timeline.errors.push(rows.clone().map(|row| row.errors).sum());
-            timeline.p50.push(spread.quantile(0.5));
-            timeline.p99.push(spread.quantile(0.99));
+            timeline.p50.push(histogram.quantile(0.5));
+            timeline.p99.push(histogram.quantile(0.99));
             let slowest = if requests > 0 { rows.map(|row| row.slowest_ns).max() } else { None };
             timeline.slowest.push(slowest);
         }
@@ -139,16 +155,16 @@ impl Timeline {
     }
 
     /// Start and end of interval `nth` in a timeline of `count` intervals, in seconds since the start of the benchmark run.
-    fn span(&self, nth: usize, count: usize) -> (f64, f64) {
+    fn bounds_of_interval(&self, nth: usize, count: usize) -> (f64, f64) {
         let begin = (nth * self.interval) as f64;
         let end = if nth + 1 == count { self.seconds } else { begin + self.interval as f64 };
         (begin, end)
     }
 
     /// Start and end of each interval of the timeline, in seconds since the start of the benchmark run.
-    pub(crate) fn spans(&self) -> impl ExactSizeIterator<Item = (f64, f64)> {
+    pub(crate) fn interval_bounds(&self) -> impl ExactSizeIterator<Item = (f64, f64)> {
         let count = self.rate.len();
-        (0..count).map(move |nth| self.span(nth, count))
+        (0..count).map(move |nth| self.bounds_of_interval(nth, count))
     }
 }
 
@@ -169,8 +185,12 @@ mod tests {
     #[test]
     fn latencies_are_rounded_to_a_hundredth() {
         for number in [0, 1, 63, 64, 100, 12_345, 987_654_321, u64::from(u32::MAX)] {
-            let difference = rounded(number).abs_diff(number) as f64;
-            assert!(difference <= number as f64 / 100.0, "{number}: {}", rounded(number));
+            let difference = round_to_seven_bits(number).abs_diff(number) as f64;
+            assert!(
+                difference <= number as f64 / 100.0,
+                "{number}: {}",
+                round_to_seven_bits(number)
+            );
         }
     }
 
@@ -181,7 +201,7 @@ mod tests {
         latencies.record(1, 1_000_000);
         let timeline = Timeline::new(&rows(&[100, 50, 1]), latencies, 2.02);
         assert_eq!(timeline.rate, [100.0, 50.0]);
-        assert_eq!(timeline.spans().last(), Some((1.0, 2.02)));
+        assert_eq!(timeline.interval_bounds().last(), Some((1.0, 2.02)));
         let p50 = timeline.p50[0].unwrap();
         assert!((48_000..51_000).contains(&p50), "{p50}");
         assert!(timeline.p99[1].unwrap().abs_diff(1_000_000) < 20_000);
@@ -193,7 +213,7 @@ mod tests {
         let timeline = Timeline::new(&rows(&[0, 0, 0]), Latencies::new(), 3.0);
         assert_eq!((timeline.rate, timeline.p50), (vec![0.0; 3], vec![None; 3]));
         let empty = Timeline::new(&[], Latencies::new(), 0.0);
-        assert_eq!(empty.spans().len(), 0);
+        assert_eq!(empty.interval_bounds().len(), 0);
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! run without limits makes 10,000 connections.
 
 use super::RequestScenario;
-use super::site::{LoadClient, ScenarioThread};
+use super::thread::{LoadClient, ScenarioThread};
 use crate::args::Amount;
 use clap::Args;
 use std::time::Instant;
@@ -26,13 +26,14 @@ impl RequestScenario for ConnectArgs {
         "connection"
     }
 
+    /// Opens a new connection to the server of `client`, and closes it at once. Returns when the connection was ready.
     async fn send(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         client: &LoadClient,
         _: u64,
     ) -> Result<Instant, String> {
-        let mut dial = site.dial(client).clone();
+        let mut dial = thread.dial(client).clone();
         if !self.resume {
             dial.encryption = dial.encryption.map(|tls| tls.without_resumption());
         }

@@ -4,11 +4,11 @@
 //! (`put-alone`, `put-beside`) and the lists. The lists have a thread of their own, which drops the bytes as they arrive.
 
 use super::messages::{put, put_op};
-use super::site::{Method, ScenarioThread};
+use super::thread::{Method, ScenarioThread};
 use super::{Scenario, ScenarioFuture};
 use crate::args::{Consistency, LoadLimits};
-use crate::arrivals::Arrival;
-use crate::generate::value;
+use crate::generate::random_letters;
+use crate::schedule::ScheduledRequest;
 use crate::start::{executor, try_join};
 use bytes::Bytes;
 use clap::Args;
@@ -30,18 +30,18 @@ use urd_tools::grpc::unary::framed;
 use urd_tools::process::proc_number;
 use urd_tools::runtime::{self, Timer};
 
-const ALONE: &str = "put-alone";
-const BESIDE: &str = "put-beside";
-const LIST: &str = "list";
+const KIND_PUT_ALONE: &str = "put-alone";
+const KIND_PUT_BESIDE: &str = "put-beside";
+const KIND_LIST: &str = "list";
 /// Prefix of the keys that are listed.
 const PREFIX: &str = "fairness/";
 const PUT_KEY: &str = "fairness-put";
 /// Puts per transaction when the keys to list are written before the run.
-const FILL_OPS: u64 = 64;
+const PUTS_PER_FILL_TXN: u64 = 64;
 /// Concurrent clients that write the keys to list before the run.
 const FILL_CLIENTS: u64 = 16;
 /// Interval at which the listing clients check whether to begin or stop.
-const STOP_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which the server's resident memory size is sampled.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -81,33 +81,34 @@ pub(crate) struct Fairness {
     args: FairnessArgs,
     value: Bytes,
     /// Whether the clients that list all keys may begin.
-    lists_begin: AtomicBool,
+    listers_may_begin: AtomicBool,
     /// Whether these clients are to stop.
-    lists_stop: AtomicBool,
+    listers_must_stop: AtomicBool,
 }
 
 /// The thread of the clients that list all keys in a loop.
-type Listers = JoinHandle<Result<Lists, String>>;
+type Listers = JoinHandle<Result<ListResults, String>>;
 
 /// The start and end time of each finished list, and the errors of failed lists.
 #[derive(Default)]
-struct Lists {
-    ended: Vec<(Instant, Instant)>,
+struct ListResults {
+    begins_and_ends: Vec<(Instant, Instant)>,
     errors: Vec<String>,
-    bytes: u64,
+    received_bytes: u64,
 }
 
 impl Fairness {
     pub(crate) fn new(args: &FairnessArgs, seed: u64) -> Fairness {
         Fairness {
             args: args.clone(),
-            value: value(seed, args.val_size),
-            lists_begin: AtomicBool::new(false),
-            lists_stop: AtomicBool::new(false),
+            value: random_letters(seed, args.val_size),
+            listers_may_begin: AtomicBool::new(false),
+            listers_must_stop: AtomicBool::new(false),
         }
     }
 
-    fn list(&self) -> RangeRequest {
+    /// A range request for all keys under `PREFIX`.
+    fn list_request(&self) -> RangeRequest {
         RangeRequest {
             key: PREFIX.into(),
             range_end: prefix_end(PREFIX.as_bytes()),
@@ -117,165 +118,187 @@ impl Fairness {
     }
 
     /// Writes the keys to list, unless exactly `--keys` exist already.
-    async fn fill(self: &Arc<Self>, site: &Rc<ScenarioThread>) -> Result<(), String> {
-        let count = RangeRequest { count_only: true, ..self.list() };
-        let channel = site.channel(0);
-        let (found, _): (RangeResponse, _) = site.call(&channel, Method::Range, &count).await?;
+    async fn write_listed_keys(
+        self: &Arc<Self>,
+        thread: &Rc<ScenarioThread>,
+    ) -> Result<(), String> {
+        let count_request = RangeRequest { count_only: true, ..self.list_request() };
+        let channel = thread.channel(0);
+        let (found, _): (RangeResponse, _) =
+            thread.call(&channel, Method::Range, &count_request).await?;
         if u64::try_from(found.count) == Ok(self.args.keys) {
             return Ok(());
         }
-        let fill = |client: u64| {
+        // Each writer puts `PUTS_PER_FILL_TXN` keys in a transaction, and then skips the keys of the other writers.
+        let spawn_writer = |client: u64| {
             let this = self.clone();
-            let site = site.clone();
+            let thread = thread.clone();
             let channel = channel.clone();
             runtime::spawn_local(async move {
-                let step = (FILL_CLIENTS * FILL_OPS) as usize;
-                for first in (client * FILL_OPS..this.args.keys).step_by(step) {
-                    let keys = first..this.args.keys.min(first + FILL_OPS);
-                    let pair = |nth| put(format!("{PREFIX}{nth:010}").into(), this.value.clone());
-                    let success = keys.map(|nth| put_op(pair(nth))).collect();
+                let step = (FILL_CLIENTS * PUTS_PER_FILL_TXN) as usize;
+                for first_key in (client * PUTS_PER_FILL_TXN..this.args.keys).step_by(step) {
+                    let key_numbers = first_key..this.args.keys.min(first_key + PUTS_PER_FILL_TXN);
+                    let put_key =
+                        |nth| put(format!("{PREFIX}{nth:010}").into(), this.value.clone());
+                    let success = key_numbers.map(|nth| put_op(put_key(nth))).collect();
                     let puts = TxnRequest { success, ..TxnRequest::default() };
-                    let _: (TxnResponse, _) = site.call(&channel, Method::Txn, &puts).await?;
+                    let _: (TxnResponse, _) = thread.call(&channel, Method::Txn, &puts).await?;
                 }
                 Ok::<_, String>(())
             })
         };
-        try_join((0..FILL_CLIENTS).map(fill)).await.map(drop)
+        try_join((0..FILL_CLIENTS).map(spawn_writer)).await.map(drop)
     }
 
-    /// Connects the clients that list all keys in a loop, and runs them from `lists_begin` until `lists_stop`.
-    async fn run_listers(self: Arc<Self>, dial: Dial) -> Result<Lists, String> {
-        let lists = Rc::new(RefCell::new(Lists::default()));
-        let mut listing = Vec::new();
+    /// Connects the clients that list all keys in a loop, and runs them from `listers_may_begin` until `listers_must_stop`.
+    async fn run_listers(self: Arc<Self>, dial: Dial) -> Result<ListResults, String> {
+        let lists = Rc::new(RefCell::new(ListResults::default()));
+        let mut tasks = Vec::new();
         for _ in 0..self.args.listers {
             let connected = Channel::connect(dial.clone()).await;
             let channel = connected.map_err(|error| error.to_string())?;
             let this = self.clone();
             let lists = lists.clone();
-            listing.push(runtime::spawn_local(async move {
-                is_set(&this.lists_begin).await;
-                is_set(&this.lists_stop).or(this.list_again_and_again(&channel, &lists)).await;
-                lists.borrow_mut().bytes += channel.traffic().1;
+            tasks.push(runtime::spawn_local(async move {
+                wait_until_set(&this.listers_may_begin).await;
+                wait_until_set(&this.listers_must_stop)
+                    .or(this.list_in_loop(&channel, &lists))
+                    .await;
+                // `traffic` returns the sent and the received bytes.
+                lists.borrow_mut().received_bytes += channel.traffic().1;
             }));
         }
-        for listing in listing {
-            listing.await;
+        for task in tasks {
+            task.await;
         }
         Ok(lists.take())
     }
 
-    async fn list_again_and_again(&self, channel: &Channel, lists: &RefCell<Lists>) {
-        let request = framed(&self.list());
+    /// Lists all keys again and again, and adds the times and errors to `lists`. Returns only if the connection is lost for good.
+    async fn list_in_loop(&self, channel: &Channel, lists: &RefCell<ListResults>) {
+        let request = framed(&self.list_request());
         loop {
             let begin = Instant::now();
-            let answer = channel.call(Method::Range.path(), request.clone(), Keep::Nothing).await;
+            let answer =
+                channel.call(Method::Range.path_index(), request.clone(), Keep::Nothing).await;
             match answer.outcome {
-                Ok(_) => lists.borrow_mut().ended.push((begin, answer.at)),
+                Ok(_) => lists.borrow_mut().begins_and_ends.push((begin, answer.at)),
                 Err(error) => {
                     lists.borrow_mut().errors.push(error.to_string());
                     if channel.is_dead() {
                         return;
                     }
-                    Timer::new(STOP_INTERVAL).await;
+                    Timer::new(POLL_INTERVAL).await;
                 }
             }
         }
     }
 
-    async fn put(&self, site: &ScenarioThread, request: Arrival) {
-        let kind = if self.is_alone(&request) { ALONE } else { BESIDE };
+    /// Sends one measured put, and records it under the half of the run in which it was due: without or with listing clients.
+    async fn put(&self, thread: &ScenarioThread, request: ScheduledRequest) {
+        let kind = if self.is_in_first_half(&request) { KIND_PUT_ALONE } else { KIND_PUT_BESIDE };
         let put = put(PUT_KEY.into(), request.number.to_string().into());
-        let answered = site.call::<_, PutResponse>(&site.channel(0), Method::Put, &put).await;
-        match answered {
-            Ok((_, at)) => site.answered(kind, &request, at),
-            Err(error) => site.failed(kind, error),
+        let outcome = thread.call::<_, PutResponse>(&thread.channel(0), Method::Put, &put).await;
+        match outcome {
+            Ok((_, at)) => thread.record_response(kind, &request, at),
+            Err(error) => thread.record_error(kind, error),
         }
     }
 
     /// Whether a put is due in the first half of the run, in which no client lists.
-    fn is_alone(&self, request: &Arrival) -> bool {
+    fn is_in_first_half(&self, request: &ScheduledRequest) -> bool {
         u128::from(request.due_ns) < self.args.half.as_nanos()
     }
 
     /// Records the server's peak resident memory, separately for the time without and with listing clients. Runs until cancelled.
-    async fn watch_memory(self: Arc<Self>, site: Rc<ScenarioThread>) {
+    async fn record_peak_memory(self: Arc<Self>, thread: Rc<ScenarioThread>) {
         let Some(pid) = self.args.server_pid else { return };
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        let mut peaks = [0_u64; 2];
+        let mut peak_bytes = [0_u64; 2];
         loop {
             let kib = process.and_then(|process| proc_number(process, "status", "VmRSS:").ok());
             let Some(bytes) = kib.map(|kib| kib << 10) else {
                 let error = format!("--server-pid={pid}: there is no such process");
-                return site.failed(BESIDE, error);
+                return thread.record_error(KIND_PUT_BESIDE, error);
             };
-            let half = usize::from(self.lists_begin.load(Ordering::SeqCst));
-            let name = ["server-bytes-alone", "server-bytes-beside"][half];
-            // `ScenarioThread::count` adds to a counter in the report. Add only the growth of the peak memory, so that the sum is
-            // the peak.
-            site.count(name, bytes.saturating_sub(peaks[half]));
-            peaks[half] = peaks[half].max(bytes);
+            let half_index = usize::from(self.listers_may_begin.load(Ordering::SeqCst));
+            let counter = ["server-bytes-alone", "server-bytes-beside"][half_index];
+            // Add only the growth of the peak memory, so that the counter's sum is the peak.
+            thread.add_to_counter(counter, bytes.saturating_sub(peak_bytes[half_index]));
+            peak_bytes[half_index] = peak_bytes[half_index].max(bytes);
             Timer::new(MEMORY_INTERVAL).await;
         }
     }
 
     /// Stops the listing clients, and records their latencies and errors.
-    async fn finish_listers(&self, listers: Listers, site: &ScenarioThread) -> Result<(), String> {
-        self.lists_stop.store(true, Ordering::SeqCst);
-        self.lists_begin.store(true, Ordering::SeqCst);
+    async fn finish_listers(
+        &self,
+        listers: Listers,
+        thread: &ScenarioThread,
+    ) -> Result<(), String> {
+        self.listers_must_stop.store(true, Ordering::SeqCst);
+        // Also release listing clients that still wait to begin, so that they see the stop.
+        self.listers_may_begin.store(true, Ordering::SeqCst);
+        // Poll instead of blocking in `join`: this thread's open puts must go on.
         while !listers.is_finished() {
-            Timer::new(STOP_INTERVAL / 4).await;
+            Timer::new(POLL_INTERVAL / 4).await;
         }
         let joined = listers.join().map_err(|_| "the thread of the lists panicked")?;
-        let Lists { ended, errors, bytes } = joined?;
-        for (begin, end) in ended {
-            site.ended(LIST, begin, end);
+        let ListResults { begins_and_ends, errors, received_bytes } = joined?;
+        for (begin, end) in begins_and_ends {
+            thread.record_latency(KIND_LIST, begin, end);
         }
         for error in errors {
-            site.failed(LIST, error);
+            thread.record_error(KIND_LIST, error);
         }
-        site.count("list-bytes", bytes);
+        thread.add_to_counter("list-bytes", received_bytes);
         Ok(())
     }
 }
 
-async fn is_set(flag: &AtomicBool) {
+async fn wait_until_set(flag: &AtomicBool) {
     while !flag.load(Ordering::SeqCst) {
-        Timer::new(STOP_INTERVAL).await;
+        Timer::new(POLL_INTERVAL).await;
     }
 }
 
 impl Scenario for Fairness {
-    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
+    /// Sends puts at a fixed rate: alone in the first half of the run, and beside clients that list all keys in the second.
+    fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            if site.thread > 0 {
+            if thread.index > 0 {
                 // Thread 0 runs the whole scenario. The other threads only join the start barrier, so that the run can begin.
-                return site.begin();
+                return thread.begin_load();
             }
-            self.fill(&site).await?;
-            let client = site.clients().first().ok_or("no client")?;
-            let listing = self.clone();
-            let dial = site.dial(client).clone();
-            let listers = std::thread::spawn(move || executor()?.run(listing.run_listers(dial)));
-            if let Err(error) = site.begin() {
-                return self.finish_listers(listers, &site).await.and(Err(error));
+            self.write_listed_keys(&thread).await?;
+            let client = thread.clients().first().ok_or("no client")?;
+            let scenario = self.clone();
+            let dial = thread.dial(client).clone();
+            let listers = std::thread::spawn(move || executor()?.run(scenario.run_listers(dial)));
+            if let Err(error) = thread.begin_load() {
+                return self.finish_listers(listers, &thread).await.and(Err(error));
             }
-            let memory = runtime::spawn_local(self.clone().watch_memory(site.clone()));
+            let memory_sampler =
+                runtime::spawn_local(self.clone().record_peak_memory(thread.clone()));
             let mut puts = Vec::new();
-            while let Some(request) = site.next().await {
-                if !self.is_alone(&request) {
-                    self.lists_begin.store(true, Ordering::SeqCst);
+            while let Some(request) = thread.next_due_request().await {
+                if !self.is_in_first_half(&request) {
+                    self.listers_may_begin.store(true, Ordering::SeqCst);
                 }
                 let this = self.clone();
-                let there = site.clone();
-                puts.push(runtime::spawn_local(async move { this.put(&there, request).await }));
+                let shared_thread = thread.clone();
+                // Each put has a task, so that a slow one does not delay the next.
+                puts.push(runtime::spawn_local(
+                    async move { this.put(&shared_thread, request).await },
+                ));
             }
             // Stop the listing clients before awaiting the puts: a put that they starve would otherwise prolong the run. That
             // put's latency still includes its whole wait.
-            self.finish_listers(listers, &site).await?;
+            self.finish_listers(listers, &thread).await?;
             for put in puts {
                 put.await;
             }
-            memory.cancel().await;
+            memory_sampler.cancel().await;
             Ok(())
         })
     }
@@ -290,11 +313,11 @@ mod tests {
     #[test]
     fn both_halves_have_as_many_puts() {
         let cli = parsed("fairness --half=2s --rate=50");
-        assert_eq!((cli.rate(), cli.total()), (50, Some(200)));
+        assert_eq!((cli.rate(), cli.total_requests()), (50, Some(200)));
         let WorkloadArgs::Fairness(args) = &cli.workload else { panic!("not fairness") };
         let fairness = Fairness::new(args, 1);
-        let request = |due_ns| Arrival { number: 0, due_ns };
-        assert!(fairness.is_alone(&request(1_999_999_999)));
-        assert!(!fairness.is_alone(&request(2_000_000_000)));
+        let request = |due_ns| ScheduledRequest { number: 0, due_ns };
+        assert!(fairness.is_in_first_half(&request(1_999_999_999)));
+        assert!(!fairness.is_in_first_half(&request(2_000_000_000)));
     }
 }

@@ -1,7 +1,7 @@
 //! `gateway`: puts or ranges as JSON over HTTP/1.1, through the server's JSON gateway. Each client keeps its own
 //! connection, without TLS.
 
-use super::site::{LoadClient, ScenarioThread, within};
+use super::thread::{LoadClient, ScenarioThread, with_timeout};
 use super::{Scenario, ScenarioFuture};
 use crate::args::{Amount, CommonArgs};
 use base64::Engine as _;
@@ -61,12 +61,13 @@ impl Gateway {
         HttpRequest { body: body.into(), ..HttpRequest::new("POST", path) }
     }
 
+    /// Opens a plain HTTP/1.1 connection to the server of `client`. Its keys begin at the client's number.
     async fn connect(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         client: &LoadClient,
     ) -> Result<Connection, String> {
-        let dial = site.dial(client);
+        let dial = thread.dial(client);
         let ResolvedAddress::Tcp(address) = dial.address else {
             return Err("the gateway is measured over TCP only".into());
         };
@@ -75,10 +76,13 @@ impl Gateway {
         }
         let connected =
             async { TcpStream::connect(address).await.map_err(|error| error.to_string()) };
-        let stream = within(self.timeout, "a connection for each client", connected).await?;
+        let stream = with_timeout(self.timeout, "a connection for each client", connected).await?;
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
         let session = HttpSession::new(stream);
-        Ok(Connection { session: Cell::new(Some(session)), sent: Cell::new(client.number) })
+        Ok(Connection {
+            session: Cell::new(Some(session)),
+            next_key_number: Cell::new(client.number),
+        })
     }
 }
 
@@ -86,13 +90,15 @@ struct Connection {
     /// The client's HTTP/1.1 connection while it is idle. `None` during a request, and after a failed one.
     session: Cell<Option<HttpSession<TcpStream>>>,
     /// The number that selects the key of this connection's next request.
-    sent: Cell<u64>,
+    next_key_number: Cell<u64>,
 }
 
 impl Connection {
-    async fn ask(&self, request: HttpRequest) -> io::Result<Instant> {
+    /// Sends `request`, and returns the time of its response. After any error the connection stays closed.
+    async fn send(&self, request: HttpRequest) -> io::Result<Instant> {
         let mut session =
             self.session.take().ok_or_else(|| io::Error::other("the connection was lost"))?;
+        // "benchmark" is the Host header. The response may have any size.
         let answer = session.send(&request.encode("benchmark")?, usize::MAX).await?;
         if answer.status != 200 {
             let body = String::from_utf8_lossy(&answer.body);
@@ -104,23 +110,32 @@ impl Connection {
 }
 
 impl Scenario for Gateway {
-    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
+    /// Opens an HTTP/1.1 connection for each client, then sends JSON puts or ranges over them until the run ends.
+    fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let mut connections = Vec::new();
-            for client in site.clients() {
-                connections.push(self.connect(&site, client).await?);
+            for client in thread.clients() {
+                connections.push(self.connect(&thread, client).await?);
             }
             let kind = match self.args.operation {
                 Operation::Put => "gateway-put",
                 Operation::Range => "gateway-range",
             };
-            site.begin()?;
-            site.drive(async move |_: &ScenarioThread, client: &LoadClient, _| {
-                let connection = &connections[client.nth];
-                let number = connection.sent.replace(connection.sent.get() + 1);
-                (kind, connection.ask(self.request(number)).await.map_err(|it| it.to_string()))
-            })
-            .await;
+            thread.begin_load()?;
+            thread
+                .run_clients(async move |_: &ScenarioThread, client: &LoadClient, _| {
+                    let connection = &connections[client.index_in_thread];
+                    let key_number =
+                        connection.next_key_number.replace(connection.next_key_number.get() + 1);
+                    (
+                        kind,
+                        connection
+                            .send(self.request(key_number))
+                            .await
+                            .map_err(|error| error.to_string()),
+                    )
+                })
+                .await;
             Ok(())
         })
     }

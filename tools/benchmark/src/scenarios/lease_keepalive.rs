@@ -3,10 +3,10 @@
 //! Each client has a stream and a part of the leases, which take turns. The grants are a kind of their own in the
 //! report. One keepalive per client precedes the load and is not in the report.
 
-use super::site::{LoadClient, Method, ScenarioThread, within};
+use super::thread::{LoadClient, Method, ScenarioThread, with_timeout};
 use super::{Scenario, ScenarioFuture};
 use crate::args::{Amount, CommonArgs};
-use crate::generate::share;
+use crate::generate::even_share;
 use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
@@ -44,15 +44,15 @@ pub(crate) struct LeaseKeepalive {
 }
 
 /// The leases of one benchmark client, and the `LeaseKeepAlive` stream on which it renews them.
-struct Keeper {
+struct ClientLeases {
     leases: Vec<i64>,
-    /// Keepalives sent.
-    sent: Cell<usize>,
+    keepalives_sent: Cell<usize>,
     channel: Rc<Channel>,
     stream: RefCell<Rc<CallStream>>,
 }
 
 impl LeaseKeepalive {
+    /// Checks the flags: each client needs at least one lease. `--leases=0` means one per client.
     pub(crate) fn new(args: &LeaseKeepaliveArgs, common: &CommonArgs) -> Result<Self, String> {
         let clients = u64::from(common.clients);
         let leases = if args.leases == 0 { clients } else { args.leases };
@@ -62,30 +62,40 @@ impl LeaseKeepalive {
         Ok(LeaseKeepalive { leases, clients, ttl: args.ttl, timeout: common.dial_timeout() })
     }
 
-    async fn grant(&self, site: &ScenarioThread, client: &LoadClient) -> Result<Keeper, String> {
+    /// Grants the client's share of the leases, and opens the stream on which it renews them.
+    async fn prepare_client(
+        &self,
+        thread: &ScenarioThread,
+        client: &LoadClient,
+    ) -> Result<ClientLeases, String> {
         let mut leases = Vec::new();
-        for _ in 0..share(self.leases, self.clients, client.number) {
+        for _ in 0..even_share(self.leases, self.clients, client.number) {
             let begin = Instant::now();
-            leases.push(grant(site, client, self.ttl).await?);
-            site.ended("lease-grant", begin, Instant::now());
+            leases.push(grant_lease(thread, client, self.ttl).await?);
+            thread.record_latency("lease-grant", begin, Instant::now());
         }
         let channel = client.channel.clone();
-        let stream = RefCell::new(Rc::new(open(&channel)));
-        let keeper = Keeper { leases, sent: Cell::new(0), channel, stream };
+        let stream = RefCell::new(Rc::new(open_keepalive_stream(&channel)));
+        let client_leases = ClientLeases { leases, keepalives_sent: Cell::new(0), channel, stream };
         // Test the client's stream with one keepalive and a timeout: a stream beyond the server's stream limit would hang.
-        within(self.timeout, "a stream for each client", keeper.ask(keeper.leases[0])).await?;
-        Ok(keeper)
+        with_timeout(
+            self.timeout,
+            "a stream for each client",
+            client_leases.renew(client_leases.leases[0]),
+        )
+        .await?;
+        Ok(client_leases)
     }
 }
 
-/// Grants a lease and returns its id.
-pub(super) async fn grant(
-    site: &ScenarioThread,
+/// Grants a lease and returns its id, which the server chooses.
+pub(super) async fn grant_lease(
+    thread: &ScenarioThread,
     client: &LoadClient,
-    ttl: i64,
+    ttl_seconds: i64,
 ) -> Result<i64, String> {
-    let request = LeaseGrantRequest { ttl, id: 0 };
-    let granted = site.call(&client.channel, Method::LeaseGrant, &request).await;
+    let request = LeaseGrantRequest { ttl: ttl_seconds, id: 0 };
+    let granted = thread.call(&client.channel, Method::LeaseGrant, &request).await;
     let (response, _): (LeaseGrantResponse, _) =
         granted.map_err(|error| format!("granting a lease: {error}"))?;
     match response.error.is_empty() {
@@ -94,34 +104,35 @@ pub(super) async fn grant(
     }
 }
 
-fn open(channel: &Channel) -> CallStream {
-    channel.open(Method::LeaseKeepAlive.path())
+fn open_keepalive_stream(channel: &Channel) -> CallStream {
+    channel.open(Method::LeaseKeepAlive.path_index())
 }
 
-impl Keeper {
+impl ClientLeases {
     /// Renews one of this client's leases, round robin. Returns the arrival time of the response.
-    async fn keep_alive(&self) -> Result<Instant, String> {
-        let lease = self.leases[self.sent.get() % self.leases.len()];
-        self.sent.update(|sent| sent + 1);
-        let kept = self.ask(lease).await;
-        if kept.is_err() {
+    async fn renew_next_lease(&self) -> Result<Instant, String> {
+        let lease = self.leases[self.keepalives_sent.get() % self.leases.len()];
+        self.keepalives_sent.update(|keepalives_sent| keepalives_sent + 1);
+        let renewed = self.renew(lease).await;
+        if renewed.is_err() {
             // Open a new stream after an error, so that a delayed response is not matched with the next keepalive.
-            self.stream.replace(Rc::new(open(&self.channel)));
+            self.stream.replace(Rc::new(open_keepalive_stream(&self.channel)));
         }
-        kept
+        renewed
     }
 
-    async fn ask(&self, lease: i64) -> Result<Instant, String> {
+    /// Sends one keepalive for `lease`, and checks the response. Returns its arrival time.
+    async fn renew(&self, lease: i64) -> Result<Instant, String> {
         let stream = self.stream.borrow().clone();
         stream.send(&framed(&LeaseKeepAliveRequest { id: lease }));
         let message = stream.next().await.map_err(|error| error.to_string())?;
         let message = message.ok_or("the server ended the stream")?;
-        let answer = LeaseKeepAliveResponse::decode(Bytes::from(message.bytes));
-        let answer = answer.map_err(|error| format!("malformed response: {error}"))?;
-        if answer.id != lease {
+        let response = LeaseKeepAliveResponse::decode(Bytes::from(message.bytes));
+        let response = response.map_err(|error| format!("malformed response: {error}"))?;
+        if response.id != lease {
             return Err("another lease was kept alive than was asked for".into());
         }
-        if answer.ttl <= 0 {
+        if response.ttl <= 0 {
             return Err("the lease had expired".into());
         }
         Ok(message.at)
@@ -129,20 +140,22 @@ impl Keeper {
 }
 
 impl Scenario for LeaseKeepalive {
-    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
+    /// Grants each client's leases, then lets the clients renew them until the run ends.
+    fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            let grant = |client: &LoadClient| {
+            let spawn_preparation = |client: &LoadClient| {
                 let this = self.clone();
-                let site = site.clone();
+                let thread = thread.clone();
                 let client = client.clone();
-                runtime::spawn_local(async move { this.grant(&site, &client).await })
+                runtime::spawn_local(async move { this.prepare_client(&thread, &client).await })
             };
-            let keepers = try_join(site.clients().iter().map(grant)).await?;
-            site.begin()?;
-            site.drive(async move |_: &ScenarioThread, client: &LoadClient, _| {
-                ("keepalive", keepers[client.nth].keep_alive().await)
-            })
-            .await;
+            let leases_by_client = try_join(thread.clients().iter().map(spawn_preparation)).await?;
+            thread.begin_load()?;
+            thread
+                .run_clients(async move |_: &ScenarioThread, client: &LoadClient, _| {
+                    ("keepalive", leases_by_client[client.index_in_thread].renew_next_lease().await)
+                })
+                .await;
             Ok(())
         })
     }
@@ -159,7 +172,7 @@ mod tests {
         let cli = parsed(line);
         let WorkloadArgs::LeaseKeepalive(args) = &cli.workload else { panic!("{line}") };
         let LeaseKeepalive { leases, clients, .. } = LeaseKeepalive::new(args, &cli.common)?;
-        Ok((0..clients).map(|nth| share(leases, clients, nth)).collect())
+        Ok((0..clients).map(|nth| even_share(leases, clients, nth)).collect())
     }
 
     #[test]

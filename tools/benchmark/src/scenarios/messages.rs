@@ -29,17 +29,17 @@ pub(super) fn delete_op(key: Bytes) -> RequestOp {
 }
 
 /// A compare that holds if the key's mod revision is `revision`. 0: the key does not exist.
-pub(super) fn unchanged_since(key: Bytes, revision: i64) -> Compare {
+pub(super) fn mod_revision_equals(key: Bytes, revision: i64) -> Compare {
     compare_mod_revision(key, compare::CompareResult::Equal, revision)
 }
 
 /// A compare that holds if the key's mod revision is lower than `revision`, or the key does not exist.
-pub(super) fn changed_before(key: Bytes, revision: i64) -> Compare {
+pub(super) fn mod_revision_below(key: Bytes, revision: i64) -> Compare {
     compare_mod_revision(key, compare::CompareResult::Less, revision)
 }
 
 /// A compare that holds if the key's version is `version`. 0: the key does not exist.
-pub(super) fn written_times(key: Bytes, version: i64) -> Compare {
+pub(super) fn version_equals(key: Bytes, version: i64) -> Compare {
     Compare {
         key,
         result: compare::CompareResult::Equal.into(),
@@ -60,7 +60,7 @@ fn compare_mod_revision(key: Bytes, result: compare::CompareResult, revision: i6
 }
 
 /// The key-value pair that a transaction's single-key range has returned. `None` if the key does not exist.
-pub(super) fn pair_read(response: &ResponseOp) -> Result<Option<&KeyValue>, String> {
+pub(super) fn first_pair_of_range(response: &ResponseOp) -> Result<Option<&KeyValue>, String> {
     match &response.response {
         Some(response_op::Response::ResponseRange(range)) => Ok(range.kvs.first()),
         _ => Err("a transaction answered a range with something else".into()),

@@ -11,8 +11,8 @@ pub(crate) mod lease_keepalive;
 mod messages;
 pub(crate) mod range;
 mod server_memory;
-pub(crate) mod site;
 pub(crate) mod stm;
+pub(crate) mod thread;
 pub(crate) mod txn_mixed;
 pub(crate) mod txn_put;
 pub(crate) mod watch;
@@ -20,20 +20,20 @@ pub(crate) mod watch_get;
 pub(crate) mod watch_latency;
 pub(crate) mod watching;
 
-use site::{LoadClient, ScenarioThread};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
+use thread::{LoadClient, ScenarioThread};
 
 /// The future that runs one thread's part of a scenario.
 pub(crate) type ScenarioFuture = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 pub(crate) trait Scenario: Send + Sync {
-    /// Prepares this thread's part of the scenario, calls [`ScenarioThread::begin`], and runs the load.
+    /// Prepares this thread's part of the scenario, calls [`ScenarioThread::begin_load`], and runs the load.
     ///
     /// Errors during the load are recorded for the report. Only errors that prevent its start are returned.
-    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture;
+    fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture;
 }
 
 /// A scenario without preparation: its clients only send requests.
@@ -44,20 +44,22 @@ pub(crate) trait RequestScenario: Send + Sync + 'static {
     /// Sends request `number`. Returns the time of the response.
     async fn send(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         client: &LoadClient,
         number: u64,
     ) -> Result<Instant, String>;
 }
 
 impl<R: RequestScenario> Scenario for R {
-    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
+    /// Waits for the other threads, then lets this thread's clients send requests until the run ends.
+    fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            site.begin()?;
-            site.drive(async move |site: &ScenarioThread, client: &LoadClient, request| {
-                (self.kind(request.number), self.send(site, client, request.number).await)
-            })
-            .await;
+            thread.begin_load()?;
+            thread
+                .run_clients(async move |thread: &ScenarioThread, client: &LoadClient, request| {
+                    (self.kind(request.number), self.send(thread, client, request.number).await)
+                })
+                .await;
             Ok(())
         })
     }

@@ -1,7 +1,7 @@
 //! `range --paginate` and `range --stream`: a whole range as one request.
 
 use super::RequestScenario;
-use super::site::{LoadClient, Method, ScenarioThread};
+use super::thread::{LoadClient, Method, ScenarioThread};
 use crate::args::RangeArgs;
 use crate::workload::range_request;
 use bytes::Bytes;
@@ -25,11 +25,12 @@ pub(super) struct RangeTotals {
     /// Number of pages or `RangeStream` chunks in which the range has arrived.
     pub(super) parts: u64,
     pub(super) revision: i64,
-    pub(super) at: Instant,
+    /// When the last page or chunk arrived.
+    pub(super) finished_at: Instant,
 }
 
 /// A callback that receives each key-value pair of a range.
-pub(super) type Take<'a> = &'a mut dyn FnMut(KeyValue);
+pub(super) type OnPair<'a> = &'a mut dyn FnMut(KeyValue);
 
 /// Error text for a broken `RangeStream`. With `--survive-failover`, the range is then read again.
 pub(super) const INTERRUPTED: &str = "the stream was interrupted";
@@ -48,90 +49,108 @@ impl RequestScenario for Range {
         if self.stream { "range-stream" } else { "range-pages" }
     }
 
+    /// Reads the whole range, as a stream or in pages, and drops its pairs. Returns the time of the last response.
     async fn send(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         client: &LoadClient,
         _: u64,
     ) -> Result<Instant, String> {
-        let (counter, read) = match self.stream {
-            true => ("chunks", stream(site, &client.channel, &self.request, &mut drop).await?),
-            false => ("pages", pages(site, &client.channel, &self.request, &mut drop).await?),
+        let (counter, totals) = match self.stream {
+            true => {
+                ("chunks", read_stream(thread, &client.channel, &self.request, &mut drop).await?)
+            }
+            false => {
+                ("pages", read_pages(thread, &client.channel, &self.request, &mut drop).await?)
+            }
         };
-        site.count("keys", read.keys);
-        site.count(counter, read.parts);
-        Ok(read.at)
+        thread.add_to_counter("keys", totals.keys);
+        thread.add_to_counter(counter, totals.parts);
+        Ok(totals.finished_at)
     }
 }
 
-/// Reads a range in pages of `request.limit` keys, all at the revision of the first page.
-pub(super) async fn pages(
-    site: &ScenarioThread,
+/// Reads a range in pages of `request.limit` keys, all at the revision of the first page. Calls `on_pair` for each key-value
+/// pair.
+pub(super) async fn read_pages(
+    thread: &ScenarioThread,
     channel: &Channel,
     request: &RangeRequest,
-    take: Take<'_>,
+    on_pair: OnPair<'_>,
 ) -> Result<RangeTotals, String> {
     let mut request = request.clone();
     let mut keys = 0;
     let mut parts = 0;
     loop {
-        let (page, at): (RangeResponse, _) = site.call(channel, Method::Range, &request).await?;
+        let (page, at): (RangeResponse, _) = thread.call(channel, Method::Range, &request).await?;
         parts += 1;
         keys += page.kvs.len() as u64;
         if request.revision == 0 {
             request.revision = page.header.map_or(0, |header| header.revision);
         }
-        let next = match page.kvs.last() {
-            Some(last) if page.more => Some(after(&last.key)),
+        let next_key = match page.kvs.last() {
+            Some(last) if page.more => Some(key_after(&last.key)),
             _ => None,
         };
         for pair in page.kvs {
-            take(pair);
+            on_pair(pair);
         }
-        match next {
+        match next_key {
             Some(key) => request.key = key,
-            None => return Ok(RangeTotals { keys, parts, revision: request.revision, at }),
+            None => {
+                return Ok(RangeTotals {
+                    keys,
+                    parts,
+                    revision: request.revision,
+                    finished_at: at,
+                });
+            }
         }
     }
 }
 
 /// The next possible key after `key`.
-fn after(key: &[u8]) -> Bytes {
+fn key_after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
-/// Reads all chunks of a RangeStream.
-pub(super) async fn stream(
-    site: &ScenarioThread,
+/// Reads all chunks of a RangeStream, and calls `on_pair` for each key-value pair. Fails with `INTERRUPTED` after an error that
+/// `--survive-failover` tolerates, so that the caller can begin again.
+pub(super) async fn read_stream(
+    thread: &ScenarioThread,
     channel: &Channel,
     request: &RangeRequest,
-    take: Take<'_>,
+    on_pair: OnPair<'_>,
 ) -> Result<RangeTotals, String> {
-    let stream = channel.stream(Method::RangeStream.path(), framed(request));
-    let mut read = RangeTotals { keys: 0, parts: 0, revision: 0, at: Instant::now() };
+    let stream = channel.stream(Method::RangeStream.path_index(), framed(request));
+    let mut totals = RangeTotals { keys: 0, parts: 0, revision: 0, finished_at: Instant::now() };
     loop {
         let message = match stream.next().await {
             Ok(Some(message)) => message,
-            Ok(None) => return Ok(read),
+            Ok(None) => return Ok(totals),
             Err(error) => {
-                site.survive(channel, error).await.map_err(explained)?;
+                thread
+                    .tolerate_transient_error(channel, error)
+                    .await
+                    .map_err(range_stream_error_text)?;
                 return Err(INTERRUPTED.into());
             }
         };
-        let chunk: RangeStreamResponse = site.decode(message.bytes, "response")?;
+        let chunk: RangeStreamResponse = thread.decode(message.bytes, "response")?;
         let part = chunk.range_response.unwrap_or_default();
-        read.keys += part.kvs.len() as u64;
-        read.parts += 1;
+        totals.keys += part.kvs.len() as u64;
+        totals.parts += 1;
         // Take the revision from the last chunk, the only one with a header.
-        read.revision = part.header.map_or(read.revision, |header| header.revision);
-        read.at = message.at;
+        totals.revision = part.header.map_or(totals.revision, |header| header.revision);
+        totals.finished_at = message.at;
         for pair in part.kvs {
-            take(pair);
+            on_pair(pair);
         }
     }
 }
 
-fn explained(error: CallError) -> String {
+/// The text of a failed RangeStream call. It begins with `NO_RANGE_STREAM` if the server lacks that method.
+fn range_stream_error_text(error: CallError) -> String {
     match &error {
         CallError::Status { code, .. } if *code == UNIMPLEMENTED => {
             format!("{NO_RANGE_STREAM} (etcd has it since 3.7): {error}")
@@ -148,8 +167,8 @@ mod tests {
 
     #[test]
     fn next_page_begins_after_the_last_key() {
-        assert_eq!(after(b"a"), &b"a\0"[..]);
-        assert_eq!(after(b"a\xff"), &b"a\xff\0"[..]);
+        assert_eq!(key_after(b"a"), &b"a\0"[..]);
+        assert_eq!(key_after(b"a\xff"), &b"a\xff\0"[..]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! `--server-pid` of the workloads with many watchers: the server's memory per watcher.
 
-use super::site::ScenarioThread;
+use super::thread::ScenarioThread;
 use clap::Args;
 use rustix::process::Pid;
 use urd_tools::process::anonymous_bytes;
@@ -12,25 +12,33 @@ pub(crate) struct ServerMemoryArgs {
     server_pid: Option<u32>,
 }
 
-/// The server's process id, and its anonymous memory in bytes before any watcher was created. `None` without `--server-pid`.
-pub(super) struct ServerMemory(Option<(Pid, u64)>);
+pub(super) struct ServerMemory {
+    /// The server's process id, and its anonymous memory in bytes before any watcher was created. `None` without `--server-pid`.
+    baseline: Option<(Pid, u64)>,
+}
 
 impl ServerMemory {
+    /// With `--server-pid`, reads the server's anonymous memory before any watcher exists, as the baseline for its growth.
     pub(super) fn new(args: ServerMemoryArgs) -> Result<ServerMemory, String> {
-        let Some(pid) = args.server_pid else { return Ok(ServerMemory(None)) };
+        let Some(pid) = args.server_pid else { return Ok(ServerMemory { baseline: None }) };
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        let before = process.and_then(|process| Some((process, anonymous_bytes(process).ok()?)));
-        let before = before.ok_or_else(|| format!("--server-pid={pid}: there is no such process"));
-        Ok(ServerMemory(Some(before?)))
+        let baseline = process.and_then(|process| Some((process, anonymous_bytes(process).ok()?)));
+        let baseline =
+            baseline.ok_or_else(|| format!("--server-pid={pid}: there is no such process"));
+        Ok(ServerMemory { baseline: Some(baseline?) })
     }
 
-    /// Reports the growth of the server's memory divided by `watchers`. Call it once all watchers exist.
-    pub(super) fn count(&self, site: &ScenarioThread, watchers: u64) {
-        if let Some((pid, before)) = self.0
-            && site.thread == 0
-            && let Ok(now) = anonymous_bytes(pid)
+    /// Reports the growth of the server's memory divided by `watchers`. Call it once all watchers exist. Only thread 0 reports,
+    /// as the counters of all threads are summed up.
+    pub(super) fn record_bytes_per_watcher(&self, thread: &ScenarioThread, watchers: u64) {
+        if let Some((pid, bytes_before)) = self.baseline
+            && thread.index == 0
+            && let Ok(bytes_now) = anonymous_bytes(pid)
         {
-            site.count("server-bytes-per-watcher", now.saturating_sub(before) / watchers.max(1));
+            thread.add_to_counter(
+                "server-bytes-per-watcher",
+                bytes_now.saturating_sub(bytes_before) / watchers.max(1),
+            );
         }
     }
 }

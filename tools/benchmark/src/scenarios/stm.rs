@@ -15,10 +15,12 @@
 //! etcd's lockers (`--stm-locker=lock-client`, `lock-rpc`) are not supported.
 
 use super::RequestScenario;
-use super::messages::{changed_before, get, pair_read, put, put_op, range_op, unchanged_since};
-use super::site::{LoadClient, Method, ScenarioThread};
+use super::messages::{
+    first_pair_of_range, get, mod_revision_below, mod_revision_equals, put, put_op, range_op,
+};
+use super::thread::{LoadClient, Method, ScenarioThread};
 use crate::args::Amount;
-use crate::generate::{below, key, mixed, value};
+use crate::generate::{numbered_key, random_letters, scale_below, seeded_random};
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use std::collections::BTreeSet;
@@ -111,66 +113,70 @@ impl Stm {
         if args.stm_locker != Locker::Stm {
             return Err("--stm-locker: locks are not supported yet; only stm is".into());
         }
-        Ok(Stm { args: args.clone(), seed, value: value(seed, args.val_size) })
+        Ok(Stm { args: args.clone(), seed, value: random_letters(seed, args.val_size) })
     }
 
     /// The distinct pseudo-random keys that the benchmark's transaction `number` reads, in order.
     fn keys(&self, number: u64) -> Vec<Bytes> {
-        let wanted = self.args.keys_per_txn;
-        let seed = mixed(self.seed, number);
+        let key_count = self.args.keys_per_txn;
+        let seed = seeded_random(self.seed, number);
         let mut chosen = BTreeSet::new();
         let choose = |nth| {
             // Draw a random key. If this transaction already has it, take the next unused one: drawing again could take long.
-            let drawn = below(mixed(seed, nth), self.args.keys);
-            let near = (0..wanted).map(|step| (drawn + step) % self.args.keys);
-            let mut free = near.filter(|&number| chosen.insert(number));
-            free.next().map(|number| key(number, KEY_SIZE))
+            let drawn_number = scale_below(seeded_random(seed, nth), self.args.keys);
+            let candidates = (0..key_count).map(|step| (drawn_number + step) % self.args.keys);
+            let mut unused = candidates.filter(|&key_number| chosen.insert(key_number));
+            unused.next().map(|key_number| numbered_key(key_number, KEY_SIZE))
         };
-        (0..wanted).filter_map(choose).collect()
+        (0..key_count).filter_map(choose).collect()
     }
 
     /// Builds the `Txn` that commits an STM transaction: its puts, guarded by the compares that the isolation level needs.
-    fn commit(&self, keys: &[Bytes], read: &ReadSet) -> TxnRequest {
+    fn commit_request(&self, keys: &[Bytes], read_set: &ReadSet) -> TxnRequest {
         let isolation = self.args.isolation;
-        let written = &keys[..keys.len() * self.args.txn_wr_percent as usize / 100];
+        let written_keys = &keys[..keys.len() * self.args.txn_wr_percent as usize / 100];
         let mut transaction = TxnRequest::default();
         if isolation != Isolation::ReadCommitted {
-            let read = keys.iter().zip(&read.mod_revisions);
-            transaction
-                .compare
-                .extend(read.map(|(key, &revision)| unchanged_since(key.clone(), revision)));
+            let revisions_read = keys.iter().zip(&read_set.mod_revisions);
+            transaction.compare.extend(
+                revisions_read.map(|(key, &revision)| mod_revision_equals(key.clone(), revision)),
+            );
         }
         if isolation == Isolation::SerializableSnapshot {
-            let unwritten = |key: &Bytes| changed_before(key.clone(), read.revision + 1);
-            transaction.compare.extend(written.iter().map(unwritten));
+            let unchanged_since_first_read =
+                |key: &Bytes| mod_revision_below(key.clone(), read_set.revision + 1);
+            transaction.compare.extend(written_keys.iter().map(unchanged_since_first_read));
         }
         let write = |key: &Bytes| put_op(put(key.clone(), self.value.clone()));
-        transaction.success.extend(written.iter().map(write));
+        transaction.success.extend(written_keys.iter().map(write));
+        // On a conflict, read all keys in the same transaction, so that the retry need not read them.
         if isolation.pins_revision() {
             transaction.failure.extend(keys.iter().map(|key| range_op(get(key.clone()))));
         }
         transaction
     }
 
-    async fn read(
+    /// Reads `keys` one by one, and returns their mod revisions. If the isolation level pins the revision, all reads after the
+    /// first are serializable reads at the first one's revision.
+    async fn read_keys(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         client: &LoadClient,
         keys: &[Bytes],
     ) -> Result<ReadSet, String> {
-        let mut read = ReadSet::default();
+        let mut read_set = ReadSet::default();
         for (nth, key) in keys.iter().enumerate() {
-            let pinned = nth > 0 && self.args.isolation.pins_revision();
-            let revision = if pinned { read.revision } else { 0 };
-            let request = RangeRequest { revision, serializable: pinned, ..get(key.clone()) };
+            let is_pinned = nth > 0 && self.args.isolation.pins_revision();
+            let revision = if is_pinned { read_set.revision } else { 0 };
+            let request = RangeRequest { revision, serializable: is_pinned, ..get(key.clone()) };
             let (response, _): (RangeResponse, _) =
-                site.call(&client.channel, Method::Range, &request).await?;
+                thread.call(&client.channel, Method::Range, &request).await?;
             if nth == 0 {
-                read.revision = response.header.map_or(0, |header| header.revision);
+                read_set.revision = response.header.map_or(0, |header| header.revision);
             }
-            read.mod_revisions.push(response.kvs.first().map_or(0, |pair| pair.mod_revision));
+            read_set.mod_revisions.push(response.kvs.first().map_or(0, |pair| pair.mod_revision));
         }
-        Ok(read)
+        Ok(read_set)
     }
 }
 
@@ -182,26 +188,26 @@ impl RequestScenario for Stm {
     /// Repeats STM transaction `number` until it commits, at most `ATTEMPTS_MAX` times. Returns the time of the last response.
     async fn send(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         client: &LoadClient,
         number: u64,
     ) -> Result<Instant, String> {
         let keys = self.keys(number);
-        let mut read = None;
+        let mut read_at_conflict = None;
         for retries in 0..ATTEMPTS_MAX {
-            let known = match read.take() {
-                Some(read) => read,
-                None => self.read(site, client, &keys).await?,
+            let read_set = match read_at_conflict.take() {
+                Some(read_set) => read_set,
+                None => self.read_keys(thread, client, &keys).await?,
             };
-            let transaction = self.commit(&keys, &known);
+            let transaction = self.commit_request(&keys, &read_set);
             let (response, at): (TxnResponse, _) =
-                site.call(&client.channel, Method::Txn, &transaction).await?;
+                thread.call(&client.channel, Method::Txn, &transaction).await?;
             if response.succeeded {
-                site.count("retries", retries as u64);
+                thread.add_to_counter("retries", retries as u64);
                 return Ok(at);
             }
             if self.args.isolation.pins_revision() {
-                read = Some(read_by(&response)?);
+                read_at_conflict = Some(read_set_after_conflict(&response)?);
             }
         }
         Err(format!("no success in {ATTEMPTS_MAX} attempts"))
@@ -209,11 +215,10 @@ impl RequestScenario for Stm {
 }
 
 /// Extracts the keys' current mod revisions from the response to a conflicting STM commit, so that the retry need not read them.
-fn read_by(response: &TxnResponse) -> Result<ReadSet, String> {
-    let revisions = response
-        .responses
-        .iter()
-        .map(|response| pair_read(response).map(|pair| pair.map_or(0, |pair| pair.mod_revision)));
+fn read_set_after_conflict(response: &TxnResponse) -> Result<ReadSet, String> {
+    let revisions = response.responses.iter().map(|response| {
+        first_pair_of_range(response).map(|pair| pair.map_or(0, |pair| pair.mod_revision))
+    });
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     Ok(ReadSet { mod_revisions: revisions.collect::<Result<_, _>>()?, revision })
 }
@@ -249,7 +254,7 @@ mod tests {
             let stm =
                 stm(&format!("stm --isolation={isolation} --keys=9 --keys-per-txn=4")).unwrap();
             let read = ReadSet { mod_revisions: vec![3, 0, 2, 1], revision: 3 };
-            let txn = stm.commit(&stm.keys(0), &read);
+            let txn = stm.commit_request(&stm.keys(0), &read);
             let counts = (txn.compare.len(), txn.success.len(), txn.failure.len());
             assert_eq!(counts, expected, "{isolation}");
         }

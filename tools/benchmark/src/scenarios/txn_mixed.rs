@@ -2,21 +2,21 @@
 
 use super::RequestScenario;
 use super::messages::{put, put_op, range_op};
-use super::site::{LoadClient, Method, ScenarioThread};
+use super::thread::{LoadClient, Method, ScenarioThread};
 use crate::args::{Amount, Consistency, Pairs};
-use crate::generate::{below, mixed};
+use crate::generate::{scale_below, seeded_random};
 use bytes::Bytes;
 use clap::Args;
 use std::time::Instant;
 use urd_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, TxnResponse};
 
-/// etcd's `range_end` for a range without an upper bound.
-const FROM_HERE_ON: &str = "\0";
+/// As etcd's `range_end`, no upper bound. As a range's first key, the lowest key.
+const OPEN_BOUND: &str = "\0";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TxnMixedArgs {
     /// First key that each range request reads; the lowest key by default
-    #[arg(id = "mixed-key", value_name = "KEY", default_value = FROM_HERE_ON, hide_default_value = true)]
+    #[arg(id = "mixed-key", value_name = "KEY", default_value = OPEN_BOUND, hide_default_value = true)]
     begin: String,
     #[command(flatten)]
     pub(crate) amount: Amount,
@@ -47,7 +47,7 @@ pub(crate) struct TxnMixed {
 
 impl TxnMixed {
     pub(crate) fn new(args: &TxnMixedArgs, seed: u64) -> Result<TxnMixed, String> {
-        args.pairs.check()?;
+        args.pairs.check_key_size()?;
         if !args.rw_ratio.is_finite() || args.rw_ratio < 0.0 {
             return Err(format!("--rw-ratio={} is not a number from 0 on", args.rw_ratio));
         }
@@ -56,18 +56,20 @@ impl TxnMixed {
 
     /// Whether request `number` is a range. The result depends only on the seed, the number and `--rw-ratio`.
     fn is_range(&self, number: u64) -> bool {
-        const PARTS: u64 = 1 << 32;
-        let ranges = self.args.rw_ratio / (1.0 + self.args.rw_ratio) * PARTS as f64;
-        (below(mixed(self.seed, number), PARTS) as f64) < ranges
+        // Draw one of `DRAWS` numbers. The lowest `range_draws` of them mean a range.
+        const DRAWS: u64 = 1 << 32;
+        let range_draws = self.args.rw_ratio / (1.0 + self.args.rw_ratio) * DRAWS as f64;
+        (scale_below(seeded_random(self.seed, number), DRAWS) as f64) < range_draws
     }
 
+    /// The only operation of transaction `number`: the range that the flags describe, or a put.
     fn operation(&self, number: u64) -> RequestOp {
         let args = &self.args;
         if self.is_range(number) {
             let end = args.end.as_ref().or(args.end_key.as_ref());
             let range = RangeRequest {
                 key: args.begin.clone().into(),
-                range_end: end.map_or(FROM_HERE_ON.into(), |end| end.clone().into()),
+                range_end: end.map_or(OPEN_BOUND.into(), |end| end.clone().into()),
                 limit: args.limit,
                 serializable: args.consistency == Consistency::Serializable,
                 ..RangeRequest::default()
@@ -84,16 +86,17 @@ impl RequestScenario for TxnMixed {
         if self.is_range(number) { "txn-range" } else { "txn-put" }
     }
 
+    /// Sends transaction `number`, which has one range or one put. Returns the time of the response.
     async fn send(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         client: &LoadClient,
         number: u64,
     ) -> Result<Instant, String> {
         let success = vec![self.operation(number)];
         let transaction = TxnRequest { success, ..TxnRequest::default() };
         let (_, at): (TxnResponse, _) =
-            site.call(&client.channel, Method::Txn, &transaction).await?;
+            thread.call(&client.channel, Method::Txn, &transaction).await?;
         Ok(at)
     }
 }

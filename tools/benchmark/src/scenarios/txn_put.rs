@@ -4,7 +4,7 @@
 
 use super::RequestScenario;
 use super::messages::{put, put_op};
-use super::site::{LoadClient, Method, ScenarioThread};
+use super::thread::{LoadClient, Method, ScenarioThread};
 use crate::args::{Amount, Pairs};
 use bytes::Bytes;
 use clap::Args;
@@ -29,7 +29,7 @@ pub(crate) struct TxnPut {
 
 impl TxnPut {
     pub(crate) fn new(args: &TxnPutArgs, seed: u64) -> Result<TxnPut, String> {
-        args.pairs.check()?;
+        args.pairs.check_key_size()?;
         if args.txn_ops > args.pairs.key_space_size {
             return Err(format!(
                 "--txn-ops={} needs as many different keys: --key-space-size={} is too small",
@@ -39,6 +39,7 @@ impl TxnPut {
         Ok(TxnPut { args: args.clone(), value: args.pairs.value(seed) })
     }
 
+    /// Transaction `number`: `--txn-ops` puts of consecutive keys, which continue where the previous transaction's keys end.
     fn transaction(&self, number: u64) -> TxnRequest {
         let TxnPutArgs { txn_ops, pairs, .. } = &self.args;
         let key = |nth| pairs.key(number.wrapping_mul(*txn_ops).wrapping_add(nth));
@@ -52,16 +53,17 @@ impl RequestScenario for TxnPut {
         "txn"
     }
 
+    /// Sends transaction `number`, and counts its puts. Returns the time of the response.
     async fn send(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         client: &LoadClient,
         number: u64,
     ) -> Result<Instant, String> {
         let transaction = self.transaction(number);
         let (response, at): (TxnResponse, _) =
-            site.call(&client.channel, Method::Txn, &transaction).await?;
-        site.count("puts", response.responses.len() as u64);
+            thread.call(&client.channel, Method::Txn, &transaction).await?;
+        thread.add_to_counter("puts", response.responses.len() as u64);
         Ok(at)
     }
 }

@@ -2,13 +2,14 @@
 
 use super::messages::put;
 use super::server_memory::{ServerMemory, ServerMemoryArgs};
-use super::site::{LoadClient, ScenarioThread};
+use super::thread::{LoadClient, ScenarioThread};
 use super::watching::{
-    Feed, Following, Measure, VALUE_BYTES_MIN, WatcherPlan, WatchingArgs, Writes, value_due,
+    EventReceivers, Measure, VALUE_BYTES_MIN, WatchStream, WatchedWrites, WatcherPlan,
+    WatchingArgs, value_with_due_time,
 };
 use super::{Scenario, ScenarioFuture};
 use crate::args::LoadLimits;
-use crate::generate::{below, check_key_size, key, mixed, value};
+use crate::generate::{check_key_size, numbered_key, random_letters, scale_below, seeded_random};
 use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
@@ -73,7 +74,7 @@ pub(crate) struct Watch {
     value: Bytes,
     /// The watched keys, each with its index among the distinct keys.
     keys: Vec<(Bytes, usize)>,
-    writes: Arc<Writes>,
+    writes: Arc<WatchedWrites>,
     memory: ServerMemory,
 }
 
@@ -81,39 +82,47 @@ impl Watch {
     /// The prefix of all watched keys. It keeps other keys of the store out of prefix watches.
     const PREFIX: &str = "benchmark-watch/";
 
+    /// Checks the flags, and chooses the watched keys. Keys from a key space may repeat, so each gets its index among the
+    /// distinct keys, under which its writes are counted.
     pub(crate) fn new(args: &WatchArgs, seed: u64) -> Result<Watch, String> {
-        let total = u64::from(args.watched_key_total);
-        let space = if args.key_space_size == 0 { total } else { args.key_space_size };
-        check_key_size(args.key_size, space)?;
-        let number = |nth| match args.key_space_size == 0 || args.sequential_keys {
-            true => nth % space,
-            false => below(mixed(seed, nth), space),
+        let key_count = u64::from(args.watched_key_total);
+        let key_space_size = if args.key_space_size == 0 { key_count } else { args.key_space_size };
+        check_key_size(args.key_size, key_space_size)?;
+        let key_number = |nth| match args.key_space_size == 0 || args.sequential_keys {
+            true => nth % key_space_size,
+            false => scale_below(seeded_random(seed, nth), key_space_size),
         };
-        let mut different = BTreeMap::new();
-        let watched = |nth| {
-            let key = [Self::PREFIX.as_bytes(), &key(number(nth), args.key_size)].concat();
-            let next = different.len();
-            (key.clone().into(), *different.entry(key).or_insert(next))
+        let mut index_by_key = BTreeMap::new();
+        let key_with_index = |nth| {
+            let key =
+                [Self::PREFIX.as_bytes(), &numbered_key(key_number(nth), args.key_size)].concat();
+            let new_index = index_by_key.len();
+            (key.clone().into(), *index_by_key.entry(key).or_insert(new_index))
         };
-        let keys: Vec<(Bytes, usize)> = (0..total).map(watched).collect();
-        let targets = if args.prefix { 1 } else { different.len() };
-        let writes = Arc::new(Writes::new(targets, Measure::FromPutToo));
-        let value = value(seed, args.val_size);
+        let keys: Vec<(Bytes, usize)> = (0..key_count).map(key_with_index).collect();
+        // With `--prefix` every watcher gets every event, so one counter of writes serves all.
+        let target_count = if args.prefix { 1 } else { index_by_key.len() };
+        let writes = Arc::new(WatchedWrites::new(target_count, Measure::FromPutToo));
+        let value = random_letters(seed, args.val_size);
         let memory = ServerMemory::new(args.memory)?;
         Ok(Watch { args: args.clone(), value, keys, writes, memory })
     }
 
-    fn key(&self, nth: u64) -> (Bytes, usize) {
+    /// The key of put or watcher `nth`, round-robin, and the index of the counter for its writes.
+    fn key_and_target(&self, nth: u64) -> (Bytes, usize) {
         let (key, target) = &self.keys[(nth % self.keys.len() as u64) as usize];
         (key.clone(), if self.args.prefix { 0 } else { *target })
     }
 
-    /// The watchers of stream `stream`.
-    fn watchers(self: &Arc<Self>, stream: u64) -> impl Iterator<Item = WatcherPlan> + use<> {
+    /// The watchers to create on the watch stream `stream_number`. Each watches one key, or with `--prefix` all of them.
+    fn watcher_plans(
+        self: &Arc<Self>,
+        stream_number: u64,
+    ) -> impl Iterator<Item = WatcherPlan> + use<> {
         let this = self.clone();
         let per_stream = self.args.watch_per_stream;
-        (stream * per_stream..(stream + 1) * per_stream).map(move |nth| {
-            let (key, target) = this.key(nth);
+        (stream_number * per_stream..(stream_number + 1) * per_stream).map(move |nth| {
+            let (key, target) = this.key_and_target(nth);
             let (key, range_end) = match this.args.prefix {
                 true => (Self::PREFIX.into(), prefix_end(Self::PREFIX.as_bytes())),
                 false => (key, Bytes::new()),
@@ -131,25 +140,33 @@ impl Watch {
 }
 
 impl Scenario for Watch {
-    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
+    /// Creates the watchers, puts the watched keys until the run ends, and then checks that every watcher got every event.
+    fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            self.writes.writer_comes();
-            let plans = |stream| self.watchers(stream);
-            let opening =
-                Feed::open_all(&site, &self.writes, self.args.streams, self.args.watching, plans);
-            let feeds = try_join(opening).await?;
-            site.begin()?;
-            self.memory.count(&site, self.args.streams * self.args.watch_per_stream);
-            let following = Following::begin(&site, &self.writes, feeds);
+            self.writes.register_writer();
+            let plans = |stream| self.watcher_plans(stream);
+            let opening = WatchStream::open_all(
+                &thread,
+                &self.writes,
+                self.args.streams,
+                self.args.watching,
+                plans,
+            );
+            let watch_streams = try_join(opening).await?;
+            thread.begin_load()?;
+            self.memory
+                .record_bytes_per_watcher(&thread, self.args.streams * self.args.watch_per_stream);
+            let receivers = EventReceivers::spawn(&thread, &self.writes, watch_streams);
             let this = self.clone();
-            site.drive(async move |site: &ScenarioThread, client: &LoadClient, request| {
-                let (key, target) = this.key(request.number);
-                let put = put(key, value_due(request.due_ns, &this.value));
-                ("put", this.writes.put(site, &client.channel, target, &put).await)
-            })
-            .await;
-            self.writes.writer_goes();
-            following.finish(&site, &self.writes, self.args.watching.event_timeout).await;
+            thread
+                .run_clients(async move |thread: &ScenarioThread, client: &LoadClient, request| {
+                    let (key, target) = this.key_and_target(request.number);
+                    let put = put(key, value_with_due_time(request.due_ns, &this.value));
+                    ("put", this.writes.put(thread, &client.channel, target, &put).await)
+                })
+                .await;
+            self.writes.finish_writer();
+            receivers.finish(&thread, &self.writes, self.args.watching.event_timeout).await;
             Ok(())
         })
     }
@@ -174,10 +191,10 @@ mod tests {
     #[test]
     fn defaults_equal_those_of_etcds_tool() {
         let cli = parsed("watch");
-        assert_eq!((cli.rate(), cli.total()), (0, Some(1000)));
-        assert_eq!(parsed("watch --duration=3s").total(), None);
+        assert_eq!((cli.rate(), cli.total_requests()), (0, Some(1000)));
+        assert_eq!(parsed("watch --duration=3s").total_requests(), None);
         let watch = watch("watch").unwrap();
-        assert_eq!((watch.args.streams, watch.watchers(0).count()), (10, 100));
+        assert_eq!((watch.args.streams, watch.watcher_plans(0).count()), (10, 100));
         assert_eq!(watch.keys.len(), 1);
     }
 
@@ -186,9 +203,9 @@ mod tests {
         let watch = watch("watch --watched-key-total=30 --watch-per-stream=20").unwrap();
         assert_eq!(different_keys(&watch), 30);
         let targets: Vec<usize> =
-            (0..3).flat_map(|stream| watch.watchers(stream)).map(|plan| plan.target).collect();
+            (0..3).flat_map(|stream| watch.watcher_plans(stream)).map(|plan| plan.target).collect();
         assert_eq!(targets, (0..60).map(|nth| nth % 30).collect::<Vec<_>>());
-        assert_eq!(watch.key(31), watch.key(1));
+        assert_eq!(watch.key_and_target(31), watch.key_and_target(1));
     }
 
     #[test]
@@ -206,14 +223,14 @@ mod tests {
     fn prefix_is_one_target_for_all() {
         let watch =
             watch("watch --prefix --watched-key-total=5 --prevkv --progress-notify").unwrap();
-        for plan in watch.watchers(0) {
+        for plan in watch.watcher_plans(0) {
             assert_eq!(plan.target, 0);
             assert!(plan.request.prev_kv && plan.request.progress_notify);
             for (key, _) in &watch.keys {
                 assert!(plan.request.key <= *key && *key < plan.request.range_end);
             }
         }
-        assert_eq!(watch.key(4).1, 0);
+        assert_eq!(watch.key_and_target(4).1, 0);
     }
 
     #[test]

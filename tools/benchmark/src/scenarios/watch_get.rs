@@ -5,11 +5,14 @@
 //! the time from each watcher's creation to its last event (catch-up).
 
 use super::messages::{get, put};
-use super::site::{LoadClient, Method, ScenarioThread};
-use super::watching::{CREATE, Feed, Following, Measure, WatcherPlan, WatchingArgs, Writes};
+use super::thread::{LoadClient, Method, ScenarioThread};
+use super::watching::{
+    EventReceivers, KIND_WATCH_CREATE, Measure, WatchStream, WatchedWrites, WatcherPlan,
+    WatchingArgs,
+};
 use super::{Scenario, ScenarioFuture};
 use crate::args::LoadLimits;
-use crate::generate::share;
+use crate::generate::even_share;
 use clap::Args;
 use std::iter::repeat_n;
 use std::rc::Rc;
@@ -52,79 +55,88 @@ impl WatchGetArgs {
 
 pub(crate) struct WatchGet {
     args: WatchGetArgs,
-    writes: Arc<Writes>,
+    writes: Arc<WatchedWrites>,
     /// Revision of the first event, at which the watchers start.
-    revision: AtomicI64,
+    first_event_revision: AtomicI64,
 }
 
 impl WatchGet {
     pub(crate) fn new(args: &WatchGetArgs) -> WatchGet {
-        let writes = Arc::new(Writes::new(1, Measure::CatchingUp));
-        WatchGet { args: args.clone(), writes, revision: AtomicI64::new(0) }
+        let writes = Arc::new(WatchedWrites::new(1, Measure::CatchingUp));
+        WatchGet { args: args.clone(), writes, first_event_revision: AtomicI64::new(0) }
     }
 
-    async fn put_events(&self, site: &ScenarioThread, channel: &Channel) -> Result<(), String> {
+    /// Puts the watched key `--events` times before the run: these are the events that the watchers catch up with.
+    async fn put_events(&self, thread: &ScenarioThread, channel: &Channel) -> Result<(), String> {
         for nth in 0..self.args.events {
             let put = put(WATCHED_KEY.into(), nth.to_string().into());
-            let (response, _): (PutResponse, _) = site.call(channel, Method::Put, &put).await?;
+            let (response, _): (PutResponse, _) = thread.call(channel, Method::Put, &put).await?;
             let revision = response.header.map_or(0, |header| header.revision);
             if nth == 0 {
-                self.revision.store(revision, Ordering::SeqCst);
+                self.first_event_revision.store(revision, Ordering::SeqCst);
             }
-            self.writes.acknowledged(0, revision, 0);
+            // The only watched key has the index 0. The time is 0, as this scenario does not measure the delays of events.
+            self.writes.record_acknowledged(0, revision, 0);
         }
         Ok(())
     }
 
     /// The number of watchers on stream `stream`.
-    fn watchers_of(&self, stream: u64) -> u64 {
-        share(self.args.watchers, self.args.streams, stream)
+    fn watcher_count_of(&self, stream: u64) -> u64 {
+        even_share(self.args.watchers, self.args.streams, stream)
     }
 
-    /// Creates this thread's watchers and waits until they have all events.
-    async fn catch_up(self: Arc<Self>, site: Rc<ScenarioThread>) {
+    /// Creates this thread's watchers and waits until they have all events. Then ends the thread's gets.
+    async fn catch_up(self: Arc<Self>, thread: Rc<ScenarioThread>) {
         let request = WatchCreateRequest {
             key: WATCHED_KEY.into(),
-            start_revision: self.revision.load(Ordering::SeqCst),
+            start_revision: self.first_event_revision.load(Ordering::SeqCst),
             ..WatchCreateRequest::default()
         };
         let plan = WatcherPlan { request, target: 0 };
-        let plans = |stream| repeat_n(plan.clone(), self.watchers_of(stream) as usize);
-        let mut feeds = Vec::new();
-        for created in
-            Feed::open_all(&site, &self.writes, self.args.streams, self.args.watching, plans)
-        {
+        let plans = |stream| repeat_n(plan.clone(), self.watcher_count_of(stream) as usize);
+        let mut watch_streams = Vec::new();
+        for created in WatchStream::open_all(
+            &thread,
+            &self.writes,
+            self.args.streams,
+            self.args.watching,
+            plans,
+        ) {
             match created.await {
-                Ok(feed) => feeds.push(feed),
-                Err(error) => site.failed(CREATE, error),
+                Ok(watch_stream) => watch_streams.push(watch_stream),
+                Err(error) => thread.record_error(KIND_WATCH_CREATE, error),
             }
         }
-        let following = Following::begin(&site, &self.writes, feeds);
-        following.finish(&site, &self.writes, self.args.watching.event_timeout).await;
-        site.stop();
+        let receivers = EventReceivers::spawn(&thread, &self.writes, watch_streams);
+        receivers.finish(&thread, &self.writes, self.args.watching.event_timeout).await;
+        thread.stop_load();
     }
 
-    async fn get(&self, site: &ScenarioThread, channel: &Channel) -> Result<Instant, String> {
+    /// Sends one serializable get of `--get-key`. Returns the time of the response.
+    async fn get(&self, thread: &ScenarioThread, channel: &Channel) -> Result<Instant, String> {
         let get = RangeRequest { serializable: true, ..get(self.args.get_key.clone().into()) };
-        let (_, at): (RangeResponse, _) = site.call(channel, Method::Range, &get).await?;
+        let (_, at): (RangeResponse, _) = thread.call(channel, Method::Range, &get).await?;
         Ok(at)
     }
 }
 
 impl Scenario for WatchGet {
-    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
+    /// Writes some events, then measures gets while new watchers catch up with these events.
+    fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            let gets = site.another_channel().await?;
-            if site.thread == 0 {
-                self.put_events(&site, &gets).await?;
+            let get_channel = thread.open_extra_channel().await?;
+            if thread.index == 0 {
+                self.put_events(&thread, &get_channel).await?;
             }
-            site.begin()?;
-            let watching = runtime::spawn_local(self.clone().catch_up(site.clone()));
-            site.drive(async move |site: &ScenarioThread, _: &LoadClient, _| {
-                ("get", self.get(site, &gets).await)
-            })
-            .await;
-            watching.await;
+            thread.begin_load()?;
+            let catching_up = runtime::spawn_local(self.clone().catch_up(thread.clone()));
+            thread
+                .run_clients(async move |thread: &ScenarioThread, _: &LoadClient, _| {
+                    ("get", self.get(thread, &get_channel).await)
+                })
+                .await;
+            catching_up.await;
             Ok(())
         })
     }
@@ -139,10 +151,10 @@ mod tests {
     #[test]
     fn watchers_are_spread_over_the_streams() {
         let cli = parsed("watch-get --watchers=10 --streams=4");
-        assert_eq!((cli.rate(), cli.total()), (0, None));
+        assert_eq!((cli.rate(), cli.total_requests()), (0, None));
         let WorkloadArgs::WatchGet(args) = &cli.workload else { panic!("not watch-get") };
         let watch_get = WatchGet::new(args);
-        let counts: Vec<u64> = (0..4).map(|stream| watch_get.watchers_of(stream)).collect();
+        let counts: Vec<u64> = (0..4).map(|stream| watch_get.watcher_count_of(stream)).collect();
         assert_eq!((counts, args.events), (vec![3, 3, 2, 2], 8));
     }
 }

@@ -5,13 +5,14 @@
 
 use super::messages::put;
 use super::server_memory::{ServerMemory, ServerMemoryArgs};
-use super::site::ScenarioThread;
+use super::thread::ScenarioThread;
 use super::watching::{
-    EVENT, Feed, Following, Measure, VALUE_BYTES_MIN, WatcherPlan, WatchingArgs, Writes, value_due,
+    EventReceivers, KIND_EVENT, Measure, VALUE_BYTES_MIN, WatchStream, WatchedWrites, WatcherPlan,
+    WatchingArgs, value_with_due_time,
 };
 use super::{Scenario, ScenarioFuture};
 use crate::args::LoadLimits;
-use crate::generate::value;
+use crate::generate::random_letters;
 use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
@@ -23,11 +24,11 @@ use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_tools::grpc::channel::Channel;
 use urd_tools::runtime::Timer;
 
-const PUT: &str = "put";
+const KIND_PUT: &str = "put";
 /// The report's name for the time from when a put was due until all watchers have its event.
-const ALL_EVENTS: &str = "all-events";
+const KIND_ALL_EVENTS: &str = "all-events";
 /// Pause between checks whether all events of a put have arrived. Latencies are taken when events arrive.
-const LOOK: Duration = Duration::from_micros(100);
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchLatencyArgs {
@@ -68,20 +69,22 @@ pub(crate) struct WatchLatency {
     args: WatchLatencyArgs,
     key: Bytes,
     value: Bytes,
-    writes: Arc<Writes>,
+    writes: Arc<WatchedWrites>,
     memory: ServerMemory,
 }
 
 impl WatchLatency {
+    /// Prepares the scenario: all watchers watch the same key, and all puts write it.
     pub(crate) fn new(args: &WatchLatencyArgs, seed: u64) -> Result<WatchLatency, String> {
-        let writes = Arc::new(Writes::new(1, Measure::FromPutToo));
-        let key = value(seed, args.key_size);
-        let value = value(seed, args.val_size);
+        let writes = Arc::new(WatchedWrites::new(1, Measure::FromPutToo));
+        let key = random_letters(seed, args.key_size);
+        let value = random_letters(seed, args.val_size);
         let memory = ServerMemory::new(args.memory)?;
         Ok(WatchLatency { args: args.clone(), key, value, writes, memory })
     }
 
-    fn watchers(&self) -> impl Iterator<Item = WatcherPlan> + use<> {
+    /// The watchers to create on one stream. All watch the same key, so they share the counter of writes with the index 0.
+    fn watcher_plans(&self) -> impl Iterator<Item = WatcherPlan> + use<> {
         let key = self.key.clone();
         let prev_kv = self.args.prevkv;
         let request = WatchCreateRequest { key, prev_kv, ..WatchCreateRequest::default() };
@@ -89,52 +92,71 @@ impl WatchLatency {
     }
 
     /// Sends the benchmark's puts on schedule, each only after all watchers have received the previous put's event.
-    async fn put_all(&self, site: &ScenarioThread, channel: &Channel, following: &Following) {
+    async fn put_all(
+        &self,
+        thread: &ScenarioThread,
+        channel: &Channel,
+        receivers: &EventReceivers,
+    ) {
         let events_per_put = self.args.streams * self.args.watchers_per_stream;
-        let mut expected = 0;
-        while let Some(request) = site.next().await {
-            let put = put(self.key.clone(), value_due(request.due_ns, &self.value));
-            match self.writes.put(site, channel, 0, &put).await {
-                Ok(at) => site.answered(PUT, &request, at),
+        let mut expected_events = 0;
+        while let Some(request) = thread.next_due_request().await {
+            let put = put(self.key.clone(), value_with_due_time(request.due_ns, &self.value));
+            // The only watched key has the index 0.
+            match self.writes.put(thread, channel, 0, &put).await {
+                Ok(at) => thread.record_response(KIND_PUT, &request, at),
                 // Stop after a failed put: it may have been applied or not, so the number of events to expect is unknown.
-                Err(error) => return site.failed(PUT, error),
+                Err(error) => return thread.record_error(KIND_PUT, error),
             }
-            expected += events_per_put;
+            expected_events += events_per_put;
             let deadline = Instant::now() + self.args.watching.event_timeout;
-            while self.writes.received() < expected {
-                if following.is_broken() || Instant::now() > deadline {
+            while self.writes.received_events() < expected_events {
+                if receivers.has_failed() || Instant::now() > deadline {
                     let error = "watch: not all events of a put arrived".into();
-                    return site.failed(EVENT, error);
+                    return thread.record_error(KIND_EVENT, error);
                 }
-                Timer::new(LOOK).await;
+                Timer::new(POLL_INTERVAL).await;
             }
-            site.ended(ALL_EVENTS, site.arrivals.due_at(&request), Instant::now());
+            thread.record_latency(
+                KIND_ALL_EVENTS,
+                thread.schedule.due_at(&request),
+                Instant::now(),
+            );
         }
     }
 }
 
 impl Scenario for WatchLatency {
-    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
+    /// Creates the watchers on all threads. Thread 0 then puts the key, one put at a time. Checks that every event has arrived.
+    fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            let puts = match site.thread {
-                0 => Some(site.another_channel().await?),
+            let put_channel = match thread.index {
+                0 => Some(thread.open_extra_channel().await?),
                 _ => None,
             };
-            if puts.is_some() {
-                self.writes.writer_comes();
+            if put_channel.is_some() {
+                self.writes.register_writer();
             }
-            let plans = |_| self.watchers();
-            let opening =
-                Feed::open_all(&site, &self.writes, self.args.streams, self.args.watching, plans);
-            let feeds = try_join(opening).await?;
-            site.begin()?;
-            self.memory.count(&site, self.args.streams * self.args.watchers_per_stream);
-            let following = Following::begin(&site, &self.writes, feeds);
-            if let Some(channel) = puts {
-                self.put_all(&site, &channel, &following).await;
-                self.writes.writer_goes();
+            let plans = |_| self.watcher_plans();
+            let opening = WatchStream::open_all(
+                &thread,
+                &self.writes,
+                self.args.streams,
+                self.args.watching,
+                plans,
+            );
+            let watch_streams = try_join(opening).await?;
+            thread.begin_load()?;
+            self.memory.record_bytes_per_watcher(
+                &thread,
+                self.args.streams * self.args.watchers_per_stream,
+            );
+            let receivers = EventReceivers::spawn(&thread, &self.writes, watch_streams);
+            if let Some(channel) = put_channel {
+                self.put_all(&thread, &channel, &receivers).await;
+                self.writes.finish_writer();
             }
-            following.finish(&site, &self.writes, self.args.watching.event_timeout).await;
+            receivers.finish(&thread, &self.writes, self.args.watching.event_timeout).await;
             Ok(())
         })
     }
@@ -149,10 +171,10 @@ mod tests {
     #[test]
     fn defaults_equal_those_of_etcds_tool() {
         let cli = parsed("watch-latency");
-        assert_eq!((cli.rate(), cli.total()), (100, Some(1000)));
+        assert_eq!((cli.rate(), cli.total_requests()), (100, Some(1000)));
         let WorkloadArgs::WatchLatency(args) = &cli.workload else { panic!("not watch-latency") };
         let latency = WatchLatency::new(args, 1).unwrap();
-        assert_eq!((args.streams, latency.watchers().count()), (10, 10));
+        assert_eq!((args.streams, latency.watcher_plans().count()), (10, 10));
         assert_eq!((latency.key.len(), latency.value.len()), (32, 32));
     }
 }

@@ -1,12 +1,12 @@
 //! Watchers, and checks that each gets every event once and in order.
 //!
-//! Writers record each acknowledged write by its revision ([`Writes`]). A watcher looks up there when an event's write
+//! Writers record each acknowledged write by its revision ([`WatchedWrites`]). A watcher looks up there when an event's write
 //! was acknowledged, on any thread.
 //!
 //! Every write has its own revision. So the events of a watcher must have ascending revisions, and their number must equal
 //! the number of acknowledged writes to its key or prefix.
 
-use super::site::{Method, ScenarioThread, within};
+use super::thread::{Method, ScenarioThread, with_timeout};
 use bytes::Bytes;
 use clap::Args;
 use std::cell::{Cell, RefCell};
@@ -25,15 +25,15 @@ use urd_tools::grpc::unary::framed;
 use urd_tools::runtime::{self, Timer};
 
 /// The report's name for the delay from a write's response to the arrival of its event.
-pub(super) const EVENT: &str = "event";
+pub(super) const KIND_EVENT: &str = "event";
 /// The report's name for the time that creating a watcher takes.
-pub(super) const CREATE: &str = "watch-create";
+pub(super) const KIND_WATCH_CREATE: &str = "watch-create";
 /// Minimum size of a put's value, which begins with the put's due time as a `u64`.
 pub(super) const VALUE_BYTES_MIN: usize = size_of::<u64>();
 /// Polling interval while the benchmark waits for its last writes to end, and for their watch events.
-pub(super) const LOOK: Duration = Duration::from_millis(5);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time to wait for surplus events once all expected events have arrived.
-const SETTLE: Duration = Duration::from_millis(20);
+const SURPLUS_EVENTS_WAIT: Duration = Duration::from_millis(20);
 
 /// Flags of all workloads with watchers.
 #[derive(Clone, Copy, Debug, Args)]
@@ -55,74 +55,79 @@ pub(super) enum Measure {
 }
 
 /// The writes to watched keys, shared by all threads.
-pub(super) struct Writes {
+pub(super) struct WatchedWrites {
     measure: Measure,
     /// The number of acknowledged writes to each watched key or prefix.
-    acknowledged: Vec<AtomicU64>,
+    acknowledged_by_target: Vec<AtomicU64>,
     /// Number of benchmark threads that may still write to watched keys.
-    writing: AtomicUsize,
+    active_writers: AtomicUsize,
     /// Events that the watchers of all threads have received.
-    received: AtomicU64,
-    times: Times,
+    received_events: AtomicU64,
+    acknowledgement_times: AcknowledgementTimes,
 }
 
-impl Writes {
-    /// Creates the write counters for `targets` different watched keys or prefixes.
-    pub(super) fn new(targets: usize, measure: Measure) -> Writes {
-        Writes {
+impl WatchedWrites {
+    /// Creates the write counters for `target_count` different watched keys or prefixes.
+    pub(super) fn new(target_count: usize, measure: Measure) -> WatchedWrites {
+        WatchedWrites {
             measure,
-            acknowledged: (0..targets).map(|_| AtomicU64::new(0)).collect(),
-            writing: AtomicUsize::new(0),
-            received: AtomicU64::new(0),
-            times: Times::new(),
+            acknowledged_by_target: (0..target_count).map(|_| AtomicU64::new(0)).collect(),
+            active_writers: AtomicUsize::new(0),
+            received_events: AtomicU64::new(0),
+            acknowledgement_times: AcknowledgementTimes::new(),
         }
     }
 
     /// Registers a thread that will put watched keys, so that watchers wait for its writes. Call it before the load begins.
-    pub(super) fn writer_comes(&self) {
-        self.writing.fetch_add(1, Ordering::SeqCst);
+    pub(super) fn register_writer(&self) {
+        self.active_writers.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Records that the calling thread has no write to a watched key in flight, and will not start another.
-    pub(super) fn writer_goes(&self) {
-        self.writing.fetch_sub(1, Ordering::SeqCst);
+    pub(super) fn finish_writer(&self) {
+        self.active_writers.fetch_sub(1, Ordering::SeqCst);
     }
 
-    pub(super) fn acknowledged(&self, target: usize, revision: i64, at_ns: u64) {
-        self.times.record(revision, at_ns);
-        self.acknowledged[target].fetch_add(1, Ordering::SeqCst);
+    /// Records a write that was acknowledged `at_ns` after the start of the run. `target` is the index of its watched key or
+    /// prefix.
+    pub(super) fn record_acknowledged(&self, target: usize, revision: i64, at_ns: u64) {
+        self.acknowledgement_times.record(revision, at_ns);
+        self.acknowledged_by_target[target].fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Sends a put, and records that the watchers of `target` must get one more event. Returns the time of the response.
+    /// Sends a put, and records that the watchers of `target`, the index of a watched key or prefix, must get one more event.
+    /// Returns the time of the response.
     pub(super) async fn put(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         channel: &Channel,
         target: usize,
         put: &PutRequest,
     ) -> Result<Instant, String> {
-        let (response, at): (PutResponse, _) = site.call(channel, Method::Put, put).await?;
+        let (response, at): (PutResponse, _) = thread.call(channel, Method::Put, put).await?;
         let revision = response.header.map_or(0, |header| header.revision);
-        self.acknowledged(target, revision, site.arrivals.ns_of(at));
+        self.record_acknowledged(target, revision, thread.schedule.ns_since_start(at));
         Ok(at)
     }
 
-    pub(super) fn received(&self) -> u64 {
-        self.received.load(Ordering::SeqCst)
+    pub(super) fn received_events(&self) -> u64 {
+        self.received_events.load(Ordering::SeqCst)
     }
 
-    fn expected(&self, target: usize) -> u64 {
-        self.acknowledged[target].load(Ordering::SeqCst)
+    fn expected_events(&self, target: usize) -> u64 {
+        self.acknowledged_by_target[target].load(Ordering::SeqCst)
     }
 
-    pub(super) fn all_written(&self) -> bool {
-        self.writing.load(Ordering::SeqCst) == 0
+    pub(super) fn all_writers_finished(&self) -> bool {
+        self.active_writers.load(Ordering::SeqCst) == 0
     }
 }
 
 /// A ring buffer of the times at which the last million revisions were acknowledged. Each slot packs the time and the ring's lap
 /// number into one atomic, so that readers always see both.
-struct Times(Vec<AtomicU64>);
+struct AcknowledgementTimes {
+    slots: Vec<AtomicU64>,
+}
 
 #[derive(Debug, PartialEq, Eq)]
 enum Acknowledged {
@@ -132,41 +137,45 @@ enum Acknowledged {
     Forgotten,
 }
 
-impl Times {
+impl AcknowledgementTimes {
     const SLOTS: u64 = 1 << 20;
     /// Bits of a ring buffer slot that hold a write's acknowledgement time in nanoseconds: enough for 78 hours.
     const TIME_BITS: u32 = 48;
 
-    fn new() -> Times {
-        Times((0..Self::SLOTS).map(|_| AtomicU64::new(0)).collect())
+    fn new() -> AcknowledgementTimes {
+        AcknowledgementTimes { slots: (0..Self::SLOTS).map(|_| AtomicU64::new(0)).collect() }
     }
 
     /// The slot of `revision` in the ring buffer, and the ring's lap number. Laps count from 1, so 0 marks an empty slot.
-    fn place(&self, revision: i64) -> (&AtomicU64, u64) {
+    fn slot_and_lap(&self, revision: i64) -> (&AtomicU64, u64) {
         let revision = revision.unsigned_abs();
-        let slot = &self.0[(revision % Self::SLOTS) as usize];
+        let slot = &self.slots[(revision % Self::SLOTS) as usize];
+        // The lap number wraps around, to fit in the slot's bits above the time.
         (slot, (revision / Self::SLOTS + 1) % (1 << (u64::BITS - Self::TIME_BITS)))
     }
 
+    /// Stores when `revision` was acknowledged: in its slot of the ring buffer, with the ring's lap number in the upper bits.
     fn record(&self, revision: i64, at_ns: u64) {
-        let (slot, round) = self.place(revision);
-        let time = at_ns % (1 << Self::TIME_BITS);
-        slot.store(round << Self::TIME_BITS | time, Ordering::SeqCst);
+        let (slot, lap) = self.slot_and_lap(revision);
+        let time_ns = at_ns % (1 << Self::TIME_BITS);
+        slot.store(lap << Self::TIME_BITS | time_ns, Ordering::SeqCst);
     }
 
-    fn of(&self, revision: i64) -> Acknowledged {
-        let (slot, round) = self.place(revision);
-        let held = slot.load(Ordering::SeqCst);
-        match (held >> Self::TIME_BITS).cmp(&round) {
+    /// When `revision` was acknowledged. Its slot in the ring buffer has a lap number in the upper bits and a time in the lower
+    /// ones. An earlier lap means that the time is not stored yet, and a later one that it was overwritten.
+    fn lookup(&self, revision: i64) -> Acknowledged {
+        let (slot, lap) = self.slot_and_lap(revision);
+        let packed = slot.load(Ordering::SeqCst);
+        match (packed >> Self::TIME_BITS).cmp(&lap) {
             std::cmp::Ordering::Less => Acknowledged::NotYet,
-            std::cmp::Ordering::Equal => Acknowledged::AtNs(held % (1 << Self::TIME_BITS)),
+            std::cmp::Ordering::Equal => Acknowledged::AtNs(packed % (1 << Self::TIME_BITS)),
             std::cmp::Ordering::Greater => Acknowledged::Forgotten,
         }
     }
 }
 
 /// A put's value: `letters` with the first 8 bytes replaced by `due_ns`, from which watchers compute the event's delay.
-pub(super) fn value_due(due_ns: u64, letters: &Bytes) -> Bytes {
+pub(super) fn value_with_due_time(due_ns: u64, letters: &Bytes) -> Bytes {
     [&due_ns.to_be_bytes(), &letters[VALUE_BYTES_MIN..]].concat().into()
 }
 
@@ -178,46 +187,50 @@ pub(super) struct WatcherPlan {
 }
 
 /// The watchers of one stream.
-pub(super) struct Feed {
+pub(super) struct WatchStream {
     stream: CallStream,
     watchers: RefCell<Vec<Watcher>>,
 }
 
 struct Watcher {
+    /// The index of the watched key or prefix.
     target: usize,
-    created: Instant,
-    events: u64,
+    created_at: Instant,
+    received_events: u64,
     /// Revision of the watcher's last event.
-    revision: i64,
+    last_revision: i64,
 }
 
-impl Feed {
-    /// Opens this thread's share of the run's watch streams, each in a task that creates the watchers of `plans(stream)`.
+impl WatchStream {
+    /// Opens this thread's share of the run's watch streams, each in a task that creates the watchers of `plans(stream_number)`.
     pub(super) fn open_all<P: Iterator<Item = WatcherPlan> + 'static>(
-        site: &Rc<ScenarioThread>,
-        writes: &Arc<Writes>,
-        streams: u64,
+        thread: &Rc<ScenarioThread>,
+        writes: &Arc<WatchedWrites>,
+        stream_count: u64,
         args: WatchingArgs,
         plans: impl Fn(u64) -> P,
-    ) -> Vec<runtime::Task<Result<Feed, String>>> {
-        let open = |(nth, stream): (usize, u64)| {
-            let site = site.clone();
+    ) -> Vec<runtime::Task<Result<WatchStream, String>>> {
+        let spawn_stream = |(index_in_thread, stream_number): (usize, u64)| {
+            let thread = thread.clone();
             let writes = writes.clone();
-            let plans = plans(stream);
+            let plans = plans(stream_number);
             runtime::spawn_local(async move {
-                let stream = site.channel(nth).open(Method::Watch.path());
-                let feed = Feed { stream, watchers: RefCell::default() };
-                feed.create(&site, &writes, plans, args.event_timeout).await.map(|()| feed)
+                let stream = thread.channel(index_in_thread).open(Method::Watch.path_index());
+                let watch_stream = WatchStream { stream, watchers: RefCell::default() };
+                watch_stream
+                    .create_watchers(&thread, &writes, plans, args.event_timeout)
+                    .await
+                    .map(|()| watch_stream)
             })
         };
-        site.share(streams).enumerate().map(open).collect()
+        thread.own_indexes(stream_count).enumerate().map(spawn_stream).collect()
     }
 
     /// Creates a watcher on this stream for each of `plans`, one at a time, and records how long each creation takes.
-    async fn create(
+    async fn create_watchers(
         &self,
-        site: &ScenarioThread,
-        writes: &Writes,
+        thread: &ScenarioThread,
+        writes: &WatchedWrites,
         plans: impl Iterator<Item = WatcherPlan>,
         timeout: Duration,
     ) -> Result<(), String> {
@@ -228,48 +241,61 @@ impl Feed {
             let request =
                 WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
             let begin = Instant::now();
-            let watcher = Watcher { target: plan.target, created: begin, events: 0, revision: 0 };
+            let watcher = Watcher {
+                target: plan.target,
+                created_at: begin,
+                received_events: 0,
+                last_revision: 0,
+            };
             self.watchers.borrow_mut().push(watcher);
             self.stream.send(&framed(&request));
-            let created = async {
+            // Wait for the response that confirms this watcher. Events of earlier watchers may come first.
+            let confirmation = async {
                 loop {
-                    let message = self.next().await?;
+                    let message = self.next_message().await?;
                     let at = message.at;
-                    if self.absorb(site, writes, message)? == Some(watch_id) {
+                    if self.handle_response(thread, writes, message)? == Some(watch_id) {
                         return Ok(at);
                     }
                 }
             };
-            let at = within(timeout, "creating a watcher", created).await?;
-            site.ended(CREATE, begin, at);
+            let at = with_timeout(timeout, "creating a watcher", confirmation).await?;
+            thread.record_latency(KIND_WATCH_CREATE, begin, at);
         }
         Ok(())
     }
 
     /// Receives watch events until the stream ends or a check fails, such as for a duplicate event. Returns the error text.
-    pub(super) async fn receive_events(&self, site: &ScenarioThread, writes: &Writes) -> String {
+    pub(super) async fn receive_events(
+        &self,
+        thread: &ScenarioThread,
+        writes: &WatchedWrites,
+    ) -> String {
         loop {
-            let taken = self.next().await.and_then(|message| self.absorb(site, writes, message));
-            if let Err(error) = taken {
+            let handled = self
+                .next_message()
+                .await
+                .and_then(|message| self.handle_response(thread, writes, message));
+            if let Err(error) = handled {
                 return error;
             }
         }
     }
 
-    async fn next(&self) -> Result<StreamMessage, String> {
+    async fn next_message(&self) -> Result<StreamMessage, String> {
         let next = self.stream.next().await.map_err(|error| format!("watch: {error}"))?;
         next.ok_or_else(|| "watch: the server ended the stream".into())
     }
 
     /// Checks and times the events of a watch response. Returns the watch id if the response confirms a creation.
-    fn absorb(
+    fn handle_response(
         &self,
-        site: &ScenarioThread,
-        writes: &Writes,
+        thread: &ScenarioThread,
+        writes: &WatchedWrites,
         message: StreamMessage,
     ) -> Result<Option<i64>, String> {
         let StreamMessage { at, bytes } = message;
-        let response: WatchResponse = site.decode(bytes, "watch response")?;
+        let response: WatchResponse = thread.decode(bytes, "watch response")?;
         if response.canceled {
             return Err(format!("watch: canceled by the server: {}", response.cancel_reason));
         }
@@ -277,142 +303,163 @@ impl Feed {
             return Ok(Some(response.watch_id));
         }
         if response.events.is_empty() {
-            site.count("progress-notifications", 1);
+            thread.add_to_counter("progress-notifications", 1);
             return Ok(None);
         }
-        if !site.has_begun() {
+        if !thread.has_load_begun() {
             return Err("watch: an event before the first write: somebody else writes there".into());
         }
         let mut watchers = self.watchers.borrow_mut();
-        let place = usize::try_from(response.watch_id - 1).ok();
-        let watcher = place.and_then(|place| watchers.get_mut(place));
+        // A watch id is the watcher's index plus 1.
+        let index = usize::try_from(response.watch_id - 1).ok();
+        let watcher = index.and_then(|index| watchers.get_mut(index));
         let watcher = watcher.ok_or("watch: events of a watcher that does not exist")?;
         for event in &response.events {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-            if revision <= watcher.revision {
+            if revision <= watcher.last_revision {
                 return Err("watch: an event came twice, or after a later one".into());
             }
-            watcher.revision = revision;
-            watcher.events += 1;
+            watcher.last_revision = revision;
+            watcher.received_events += 1;
             match writes.measure {
+                // For a watcher that catches up, measure only the time from its creation to its last event.
                 Measure::CatchingUp => {
-                    if watcher.events == writes.expected(watcher.target) {
-                        site.ended("catch-up", watcher.created, at);
+                    if watcher.received_events == writes.expected_events(watcher.target) {
+                        thread.record_latency("catch-up", watcher.created_at, at);
                     }
                 }
-                _ => time(site, writes, event, at),
+                _ => record_event_delay(thread, writes, event, at),
             }
         }
-        writes.received.fetch_add(response.events.len() as u64, Ordering::SeqCst);
+        writes.received_events.fetch_add(response.events.len() as u64, Ordering::SeqCst);
         Ok(None)
     }
 }
 
-/// Records the delay from a write's response until its event arrived at `at`; with `FromPutToo`, also from the put's due time.
-pub(super) fn time(site: &ScenarioThread, writes: &Writes, event: &Event, at: Instant) {
+/// Records the delay from a write's response until its event arrived at `at`. With `FromPutToo`, also records the delay from the
+/// put's due time, which is in the value's first 8 bytes.
+pub(super) fn record_event_delay(
+    thread: &ScenarioThread,
+    writes: &WatchedWrites,
+    event: &Event,
+    at: Instant,
+) {
     let Some(pair) = &event.kv else { return };
-    let moment = |ns| site.arrivals.start() + Duration::from_nanos(ns);
-    match writes.times.of(pair.mod_revision) {
-        Acknowledged::AtNs(ns) => site.ended(EVENT, moment(ns).min(at), at),
+    let to_instant = |ns| thread.schedule.start_time() + Duration::from_nanos(ns);
+    match writes.acknowledgement_times.lookup(pair.mod_revision) {
+        Acknowledged::AtNs(ns) => thread.record_latency(KIND_EVENT, to_instant(ns).min(at), at),
+        // The event has overtaken the write's response, so its delay counts as 0.
         Acknowledged::NotYet => {
-            site.ended(EVENT, at, at);
-            site.count("events-before-acknowledgement", 1);
+            thread.record_latency(KIND_EVENT, at, at);
+            thread.add_to_counter("events-before-acknowledgement", 1);
         }
-        Acknowledged::Forgotten => site.count("events-too-late-to-time", 1),
+        // A later revision has overwritten the response's time in the ring buffer.
+        Acknowledged::Forgotten => thread.add_to_counter("events-too-late-to-time", 1),
     }
     if writes.measure == Measure::FromPutToo
         && let Some(due_ns) = pair.value.first_chunk()
     {
-        site.ended("event-from-put", moment(u64::from_be_bytes(*due_ns)), at);
+        thread.record_latency("event-from-put", to_instant(u64::from_be_bytes(*due_ns)), at);
     }
 }
 
 /// The tasks that receive the events of a thread's watch streams.
-pub(super) struct Following {
-    feeds: Vec<Rc<Feed>>,
+pub(super) struct EventReceivers {
+    watch_streams: Vec<Rc<WatchStream>>,
     tasks: Vec<runtime::Task<()>>,
     /// Whether a watch stream has failed or delivered a wrong event.
-    broken: Rc<Cell<bool>>,
+    has_failed: Rc<Cell<bool>>,
 }
 
-impl Following {
-    pub(super) fn begin(
-        site: &Rc<ScenarioThread>,
-        writes: &Arc<Writes>,
-        feeds: Vec<Feed>,
-    ) -> Following {
-        let feeds: Vec<_> = feeds.into_iter().map(Rc::new).collect();
-        let broken = Rc::new(Cell::new(false));
-        let follow = |feed: &Rc<Feed>| {
-            let site = site.clone();
+impl EventReceivers {
+    /// Starts a task for each stream that receives and checks its events. A task ends at its first error, which it counts.
+    pub(super) fn spawn(
+        thread: &Rc<ScenarioThread>,
+        writes: &Arc<WatchedWrites>,
+        watch_streams: Vec<WatchStream>,
+    ) -> EventReceivers {
+        let watch_streams: Vec<_> = watch_streams.into_iter().map(Rc::new).collect();
+        let has_failed = Rc::new(Cell::new(false));
+        let spawn_receiver = |watch_stream: &Rc<WatchStream>| {
+            let thread = thread.clone();
             let writes = writes.clone();
-            let feed = feed.clone();
-            let broken = broken.clone();
+            let watch_stream = watch_stream.clone();
+            let has_failed = has_failed.clone();
             runtime::spawn_local(async move {
-                let error = feed.receive_events(&site, &writes).await;
-                broken.set(true);
-                site.failed(EVENT, error);
+                let error = watch_stream.receive_events(&thread, &writes).await;
+                has_failed.set(true);
+                thread.record_error(KIND_EVENT, error);
             })
         };
-        let tasks = feeds.iter().map(follow).collect();
-        Following { feeds, tasks, broken }
+        let tasks = watch_streams.iter().map(spawn_receiver).collect();
+        EventReceivers { watch_streams, tasks, has_failed }
     }
 
     /// Whether a watch stream has failed, so that waiting for its events is pointless.
-    pub(super) fn is_broken(&self) -> bool {
-        self.broken.get()
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.get()
     }
 
     /// Waits for the events of all writes, until none has arrived for `timeout`. Then checks each watcher's number of events.
-    pub(super) async fn finish(self, site: &ScenarioThread, writes: &Writes, timeout: Duration) {
-        let mut before = 0;
+    pub(super) async fn finish(
+        self,
+        thread: &ScenarioThread,
+        writes: &WatchedWrites,
+        timeout: Duration,
+    ) {
+        let mut events_before = 0;
         let mut deadline = Instant::now() + timeout;
-        while !self.broken.get() {
-            let events = self.events();
-            let written = writes.all_written();
-            if written && events >= self.expected(writes) {
+        while !self.has_failed.get() {
+            let events = self.received_events();
+            let writers_finished = writes.all_writers_finished();
+            if writers_finished && events >= self.expected_events(writes) {
                 break;
             }
-            if events != before || !written {
-                before = events;
+            if events != events_before || !writers_finished {
+                events_before = events;
                 deadline = Instant::now() + timeout;
             }
             if Instant::now() > deadline {
                 break;
             }
-            Timer::new(LOOK).await;
+            Timer::new(POLL_INTERVAL).await;
         }
-        Timer::new(SETTLE).await;
-        site.count("events-expected", self.expected(writes));
-        site.count("events-received", self.events());
+        Timer::new(SURPLUS_EVENTS_WAIT).await;
+        thread.add_to_counter("events-expected", self.expected_events(writes));
+        thread.add_to_counter("events-received", self.received_events());
         // Check the numbers of events only if no watch stream has failed. A stream's failure is already counted.
-        if !self.broken.get()
-            && let Some(error) = self.judge(writes, timeout)
+        if !self.has_failed.get()
+            && let Some(error) = self.event_count_error(writes, timeout)
         {
-            site.failed(EVENT, error);
+            thread.record_error(KIND_EVENT, error);
         }
         for task in self.tasks {
             task.cancel().await;
         }
     }
 
-    fn watchers<T: Sum>(&self, of: impl Fn(&Watcher) -> T) -> T {
-        self.feeds.iter().map(|feed| feed.watchers.borrow().iter().map(&of).sum()).sum()
+    fn sum_over_watchers<T: Sum>(&self, value_of: impl Fn(&Watcher) -> T) -> T {
+        self.watch_streams
+            .iter()
+            .map(|watch_stream| watch_stream.watchers.borrow().iter().map(&value_of).sum())
+            .sum()
     }
 
-    fn events(&self) -> u64 {
-        self.watchers(|watcher| watcher.events)
+    fn received_events(&self) -> u64 {
+        self.sum_over_watchers(|watcher| watcher.received_events)
     }
 
-    fn expected(&self, writes: &Writes) -> u64 {
-        self.watchers(|watcher| writes.expected(watcher.target))
+    fn expected_events(&self, writes: &WatchedWrites) -> u64 {
+        self.sum_over_watchers(|watcher| writes.expected_events(watcher.target))
     }
 
     /// An error text if any watcher has received fewer or more events than there were acknowledged writes.
-    fn judge(&self, writes: &Writes, timeout: Duration) -> Option<String> {
-        let expected = |watcher: &Watcher| writes.expected(watcher.target);
-        let missing = self.watchers(|w| expected(w).saturating_sub(w.events));
-        let surplus = self.watchers(|w| w.events.saturating_sub(expected(w)));
+    fn event_count_error(&self, writes: &WatchedWrites, timeout: Duration) -> Option<String> {
+        let expected = |watcher: &Watcher| writes.expected_events(watcher.target);
+        let missing = self
+            .sum_over_watchers(|watcher| expected(watcher).saturating_sub(watcher.received_events));
+        let surplus = self
+            .sum_over_watchers(|watcher| watcher.received_events.saturating_sub(expected(watcher)));
         match (missing, surplus) {
             (0, 0) => None,
             (0, surplus) => Some(format!("watch: {surplus} events more than acknowledged writes")),
@@ -429,35 +476,35 @@ mod tests {
 
     #[test]
     fn times_belong_to_one_revision() {
-        let times = Times::new();
-        let slots = Times::SLOTS as i64;
-        assert_eq!(times.of(5), Acknowledged::NotYet);
+        let times = AcknowledgementTimes::new();
+        let slots = AcknowledgementTimes::SLOTS as i64;
+        assert_eq!(times.lookup(5), Acknowledged::NotYet);
         times.record(5, 0);
-        assert_eq!(times.of(5), Acknowledged::AtNs(0), "the first nanosecond is a time");
-        assert_eq!(times.of(6), Acknowledged::NotYet);
-        assert_eq!(times.of(5 + slots), Acknowledged::NotYet);
+        assert_eq!(times.lookup(5), Acknowledged::AtNs(0), "the first nanosecond is a time");
+        assert_eq!(times.lookup(6), Acknowledged::NotYet);
+        assert_eq!(times.lookup(5 + slots), Acknowledged::NotYet);
         times.record(5 + slots, 1 << 40);
-        assert_eq!(times.of(5 + slots), Acknowledged::AtNs(1 << 40));
-        assert_eq!(times.of(5), Acknowledged::Forgotten);
+        assert_eq!(times.lookup(5 + slots), Acknowledged::AtNs(1 << 40));
+        assert_eq!(times.lookup(5), Acknowledged::Forgotten);
     }
 
     #[test]
     fn values_keep_their_length() {
-        assert_eq!(value_due(1, &Bytes::from("12345678")), &b"\0\0\0\0\0\0\0\x01"[..]);
-        assert_eq!(value_due(2, &Bytes::from("123456789")), &b"\0\0\0\0\0\0\0\x029"[..]);
+        assert_eq!(value_with_due_time(1, &Bytes::from("12345678")), &b"\0\0\0\0\0\0\0\x01"[..]);
+        assert_eq!(value_with_due_time(2, &Bytes::from("123456789")), &b"\0\0\0\0\0\0\0\x029"[..]);
     }
 
     #[test]
     fn writes_end_with_their_last_writer() {
-        let writes = Writes::new(2, Measure::FromAcknowledgement);
-        writes.writer_comes();
-        writes.writer_comes();
-        writes.acknowledged(1, 7, 100);
-        writes.writer_goes();
-        assert!(!writes.all_written());
-        writes.writer_goes();
-        assert!(writes.all_written());
-        assert_eq!((writes.expected(0), writes.expected(1)), (0, 1));
-        assert_eq!(writes.times.of(7), Acknowledged::AtNs(100));
+        let writes = WatchedWrites::new(2, Measure::FromAcknowledgement);
+        writes.register_writer();
+        writes.register_writer();
+        writes.record_acknowledged(1, 7, 100);
+        writes.finish_writer();
+        assert!(!writes.all_writers_finished());
+        writes.finish_writer();
+        assert!(writes.all_writers_finished());
+        assert_eq!((writes.expected_events(0), writes.expected_events(1)), (0, 1));
+        assert_eq!(writes.acknowledgement_times.lookup(7), Acknowledged::AtNs(100));
     }
 }

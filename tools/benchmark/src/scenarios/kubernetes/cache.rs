@@ -10,8 +10,8 @@
 use super::plan::{Kubernetes, Listing};
 use crate::failover;
 use crate::scenarios::range::RangeTotals;
-use crate::scenarios::site::{Method, ScenarioThread, within};
-use crate::scenarios::watching::{self, CREATE, LOOK};
+use crate::scenarios::thread::{Method, ScenarioThread, with_timeout};
+use crate::scenarios::watching::{self, KIND_WATCH_CREATE, POLL_INTERVAL};
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use std::cell::{Cell, RefCell};
@@ -51,21 +51,21 @@ pub(super) struct Contents {
 
 pub(super) struct Cache {
     plan: Arc<Kubernetes>,
-    site: Rc<ScenarioThread>,
+    thread: Rc<ScenarioThread>,
     channel: Rc<Channel>,
     listing: Listing,
     contents: RefCell<Contents>,
     /// The cache's watch ended with an error, which is already counted. The cache is no longer updated.
-    broken: Cell<bool>,
+    has_failed: Cell<bool>,
 }
 
 /// Why a watch ended.
-enum Ended {
+enum WatchEnd {
     /// The watch cannot resume, because its next revision is compacted. The cache must list all objects again.
     Compacted,
     Lost(CallError),
     /// The server sent an invalid message, cancelled the watch, or ended the stream.
-    Wrong(String),
+    Invalid(String),
 }
 
 impl Entry {
@@ -80,6 +80,7 @@ impl Entry {
 }
 
 impl Contents {
+    /// Applies a watch event to the cache. Fails if its revision is not newer, or if an earlier event of its object is missing.
     fn apply(&mut self, event: &Event) -> Result<(), String> {
         let pair = event.kv.as_ref().ok_or("an event without a key")?;
         let name = String::from_utf8_lossy(&pair.key);
@@ -88,29 +89,30 @@ impl Contents {
             return Err(format!("the event at {revision} comes after revision {}", self.revision));
         }
         self.revision = revision;
-        let deletes = event.r#type() == EventType::Delete;
-        let before = match deletes {
+        let is_delete = event.r#type() == EventType::Delete;
+        let cached = match is_delete {
             true => self.entries.remove(&pair.key),
             false => self.entries.insert(pair.key.clone(), Entry::new(pair)),
         };
-        let follows = match before {
+        let follows_cached = match cached {
             // A delete event has no version, so check its `prev_kv` against the cache, unless a compaction has removed it.
-            Some(before) if deletes => {
-                event.prev_kv.as_ref().is_none_or(|pair| pair.mod_revision == before.modified)
+            Some(cached) if is_delete => {
+                event.prev_kv.as_ref().is_none_or(|pair| pair.mod_revision == cached.modified)
             }
-            Some(before) => {
-                (pair.create_revision, pair.version) == (before.created, before.version + 1)
+            Some(cached) => {
+                (pair.create_revision, pair.version) == (cached.created, cached.version + 1)
             }
-            None => !deletes && (pair.create_revision, pair.version) == (revision, 1),
+            // An object that the cache lacks must have been created by this event.
+            None => !is_delete && (pair.create_revision, pair.version) == (revision, 1),
         };
-        match follows {
+        match follows_cached {
             true => Ok(()),
-            false => Err(format!("an event of {name} is missing before {revision}: {before:?}")),
+            false => Err(format!("an event of {name} is missing before {revision}: {cached:?}")),
         }
     }
 
     /// Handles a progress notification: all events up to `revision` have arrived.
-    fn progress(&mut self, revision: i64) -> Result<(), String> {
+    fn apply_progress(&mut self, revision: i64) -> Result<(), String> {
         if revision < self.revision {
             return Err(format!("progress at {revision} comes after revision {}", self.revision));
         }
@@ -137,53 +139,57 @@ impl Cache {
     /// Opens a connection for a new cache, and fills the cache with a list of all objects.
     pub(super) async fn open(
         plan: &Arc<Kubernetes>,
-        site: &Rc<ScenarioThread>,
-        nth: u64,
+        thread: &Rc<ScenarioThread>,
+        cache_number: u64,
     ) -> Result<Rc<Cache>, String> {
         // Odd-numbered caches prefer to list over RangeStream, as Kubernetes does since 1.37. The others follow `--list-stream`.
-        let listing = if nth % 2 == 1 { Listing::Stream } else { plan.listing() };
+        let listing = if cache_number % 2 == 1 { Listing::Stream } else { plan.listing() };
         let cache = Cache {
             plan: plan.clone(),
-            site: site.clone(),
-            channel: site.channel_to_endpoint(nth as usize).await?,
+            thread: thread.clone(),
+            channel: thread.open_channel_to_endpoint(cache_number as usize).await?,
             listing,
             contents: RefCell::default(),
-            broken: Cell::new(false),
+            has_failed: Cell::new(false),
         };
-        cache.list().await?;
+        cache.reload().await?;
         Ok(Rc::new(cache))
     }
 
-    async fn list(&self) -> Result<(), String> {
-        let (entries, read) = self.plan.list_all(&self.site, &self.channel, self.listing).await?;
-        self.contents.replace(Contents { entries, revision: read.revision });
+    /// Replaces the cache's contents by a new list of all objects.
+    async fn reload(&self) -> Result<(), String> {
+        let (entries, totals) =
+            self.plan.list_all(&self.thread, &self.channel, self.listing).await?;
+        self.contents.replace(Contents { entries, revision: totals.revision });
         Ok(())
     }
 
     /// Watches the objects and applies their events to the cache, until an error ends that. Returns the error.
     pub(super) async fn keep_updated(&self) -> String {
         loop {
-            let gone_on = match self.watch().await {
-                Ended::Compacted => {
-                    self.site.count("lists-after-compaction", 1);
-                    self.list().await
+            let recovered = match self.watch_until_end().await {
+                WatchEnd::Compacted => {
+                    self.thread.add_to_counter("lists-after-compaction", 1);
+                    self.reload().await
                 }
-                Ended::Lost(error) => {
-                    self.site.count("watches-lost", 1);
-                    let survived = self.site.survive(&self.channel, error).await;
-                    survived.map_err(|error| format!("watch: {error}"))
+                WatchEnd::Lost(error) => {
+                    self.thread.add_to_counter("watches-lost", 1);
+                    let tolerated =
+                        self.thread.tolerate_transient_error(&self.channel, error).await;
+                    tolerated.map_err(|error| format!("watch: {error}"))
                 }
-                Ended::Wrong(error) => Err(format!("watch: {error}")),
+                WatchEnd::Invalid(error) => Err(format!("watch: {error}")),
             };
-            if let Err(error) = gone_on {
-                self.broken.set(true);
+            if let Err(error) = recovered {
+                self.has_failed.set(true);
                 return error;
             }
         }
     }
 
-    async fn watch(&self) -> Ended {
-        let stream = self.channel.open(Method::Watch.path());
+    /// Watches the objects from the cache's revision on, and applies their events. Returns why the watch ended.
+    async fn watch_until_end(&self) -> WatchEnd {
+        let stream = self.channel.open(Method::Watch.path_index());
         let prefix = &self.plan.args.prefix;
         let create = WatchCreateRequest {
             key: prefix.clone().into(),
@@ -194,19 +200,23 @@ impl Cache {
             ..WatchCreateRequest::default()
         };
         send(&stream, RequestUnion::CreateRequest(create));
-        let begin = Instant::now();
+        let requested_at = Instant::now();
         let receive = async {
             loop {
-                let taken = self.next(&stream).await.and_then(|message| self.take(message, begin));
-                if let Err(ended) = taken {
-                    return ended;
+                let handled = self
+                    .next_message(&stream)
+                    .await
+                    .and_then(|message| self.handle_response(message, requested_at));
+                if let Err(watch_end) = handled {
+                    return watch_end;
                 }
             }
         };
-        receive.or(self.ask_for_progress(&stream)).await
+        receive.or(self.request_progress_periodically(&stream)).await
     }
 
-    async fn ask_for_progress(&self, stream: &CallStream) -> Ended {
+    /// Requests a progress notification at every `--progress-interval`. Never returns: the caller races it against the watch.
+    async fn request_progress_periodically(&self, stream: &CallStream) -> WatchEnd {
         let interval = self.plan.args.progress_interval;
         if interval.is_zero() {
             return std::future::pending().await;
@@ -218,54 +228,60 @@ impl Cache {
     }
 
     /// The next watch response. With `--survive-failover`, switches to another member if even progress requests get no response.
-    async fn next(&self, stream: &CallStream) -> Result<StreamMessage, Ended> {
-        let next = async {
+    async fn next_message(&self, stream: &CallStream) -> Result<StreamMessage, WatchEnd> {
+        let message_or_end = async {
             match stream.next().await {
                 Ok(Some(message)) => Ok(message),
-                Ok(None) => Err(Ended::Wrong("the server ended the stream".into())),
-                Err(error) => Err(Ended::Lost(error)),
+                Ok(None) => Err(WatchEnd::Invalid("the server ended the stream".into())),
+                Err(error) => Err(WatchEnd::Lost(error)),
             }
         };
-        if self.plan.args.progress_interval.is_zero() || !self.site.survives() {
-            return next.await;
+        if self.plan.args.progress_interval.is_zero() || !self.thread.survives_failover() {
+            return message_or_end.await;
         }
         let silence = async {
             Timer::new(failover::SILENCE_MAX).await;
             self.channel.leave();
             let error = format!("watch: silent for {:?}", failover::SILENCE_MAX);
-            Err(Ended::Lost(CallError::Lost(error)))
+            Err(WatchEnd::Lost(CallError::Lost(error)))
         };
-        next.or(silence).await
+        message_or_end.or(silence).await
     }
 
-    fn take(&self, message: StreamMessage, begin: Instant) -> Result<(), Ended> {
+    /// Applies a watch response to the cache, and records its measurements. `requested_at` is when the watch was requested. Fails
+    /// if the watch has ended, or an event is wrong.
+    fn handle_response(
+        &self,
+        message: StreamMessage,
+        requested_at: Instant,
+    ) -> Result<(), WatchEnd> {
         let StreamMessage { at, bytes } = message;
         let response: WatchResponse =
-            self.site.decode(bytes, "watch response").map_err(Ended::Wrong)?;
+            self.thread.decode(bytes, "watch response").map_err(WatchEnd::Invalid)?;
         if response.compact_revision != 0 {
-            return Err(Ended::Compacted);
+            return Err(WatchEnd::Compacted);
         }
         if response.canceled {
             let reason = response.cancel_reason;
-            return Err(Ended::Wrong(format!("canceled by the server: {reason}")));
+            return Err(WatchEnd::Invalid(format!("canceled by the server: {reason}")));
         }
         if response.created {
-            self.site.ended(CREATE, begin, at);
+            self.thread.record_latency(KIND_WATCH_CREATE, requested_at, at);
             return Ok(());
         }
         let mut contents = self.contents.borrow_mut();
         if response.events.is_empty() {
-            self.site.count("progress-notifications", 1);
+            self.thread.add_to_counter("progress-notifications", 1);
             let revision = response.header.map_or(0, |header| header.revision);
-            return contents.progress(revision).map_err(Ended::Wrong);
+            return contents.apply_progress(revision).map_err(WatchEnd::Invalid);
         }
         // Count and time only the events of the measured writes, not those from creating the initial objects.
-        let first = self.plan.revision.load(Ordering::SeqCst) + 1;
+        let first_measured_revision = self.plan.revision_before_load.load(Ordering::SeqCst) + 1;
         for event in &response.events {
-            contents.apply(event).map_err(Ended::Wrong)?;
-            if self.site.has_begun() && contents.revision >= first {
-                self.site.count("events-received", 1);
-                watching::time(&self.site, &self.plan.writes, event, at);
+            contents.apply(event).map_err(WatchEnd::Invalid)?;
+            if self.thread.has_load_begun() && contents.revision >= first_measured_revision {
+                self.thread.add_to_counter("events-received", 1);
+                watching::record_event_delay(&self.thread, &self.plan.writes, event, at);
             }
         }
         Ok(())
@@ -274,15 +290,15 @@ impl Cache {
     /// Waits until the cache reaches `revision`, and compares it with that revision's objects, `listed`. Writes must be over.
     pub(super) async fn check(&self, listed: &Entries, revision: i64) -> Result<(), String> {
         let timeout = self.plan.args.watching.event_timeout;
-        let as_new = async {
-            while !self.broken.get() && self.contents.borrow().revision < revision {
-                Timer::new(LOOK).await;
+        let caught_up = async {
+            while !self.has_failed.get() && self.contents.borrow().revision < revision {
+                Timer::new(POLL_INTERVAL).await;
             }
             Ok(())
         };
-        within(timeout, "a cache's progress to the last revision", as_new).await?;
+        with_timeout(timeout, "a cache's progress to the last revision", caught_up).await?;
         // Do not compare the cache with the listed objects if its watch has failed: that error is already counted.
-        if self.broken.get() { Ok(()) } else { self.contents.borrow().compare(listed) }
+        if self.has_failed.get() { Ok(()) } else { self.contents.borrow().compare(listed) }
     }
 }
 
@@ -291,16 +307,17 @@ fn send(stream: &CallStream, request: RequestUnion) {
 }
 
 impl Kubernetes {
+    /// Lists all objects over `channel`. Returns them by key, without values, with the list's revision and counts.
     pub(super) async fn list_all(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         channel: &Channel,
         listing: Listing,
     ) -> Result<(Entries, RangeTotals), String> {
-        let take = |entries: &mut Entries, pair: KeyValue| {
+        let insert = |entries: &mut Entries, pair: KeyValue| {
             entries.insert(pair.key.clone(), Entry::new(&pair));
         };
-        self.list_with(site, channel, listing, take).await
+        self.list_with(thread, channel, listing, insert).await
     }
 }
 
@@ -361,8 +378,8 @@ mod tests {
     #[test]
     fn progress_covers_all_events_before_it() {
         let mut contents = apply(&[put(2, 2, 1)]).unwrap();
-        contents.progress(7).unwrap();
-        assert!(contents.progress(6).is_err());
+        contents.apply_progress(7).unwrap();
+        assert!(contents.apply_progress(6).is_err());
         assert!(contents.apply(&put(2, 7, 2)).is_err(), "it comes too late");
         contents.apply(&put(2, 8, 2)).unwrap();
     }

@@ -4,60 +4,73 @@
 //! compacts, up to the revision of one interval ago, so clients have an interval to finish their reads.
 
 use super::plan::Kubernetes;
-use crate::scenarios::messages::{get, pair_read, put, put_op, range_op, written_times};
-use crate::scenarios::site::{LoadClient, Method, ScenarioThread};
+use crate::scenarios::messages::{first_pair_of_range, get, put, put_op, range_op, version_equals};
+use crate::scenarios::thread::{LoadClient, Method, ScenarioThread};
 use bytes::Bytes;
 use std::time::Duration;
 use urd_proto::etcdserverpb::{CompactionRequest, CompactionResponse, TxnRequest, TxnResponse};
 use urd_tools::runtime::Timer;
 
-const KEY: Bytes = Bytes::from_static(b"compact_rev_key");
+const COMPACT_REV_KEY: Bytes = Bytes::from_static(b"compact_rev_key");
 
 /// The result of the compactor's last transaction on `compact_rev_key`.
 #[derive(Clone, Copy, Default)]
-struct Last {
+struct LastRound {
     /// The version of `compact_rev_key`, which counts the compactions.
     version: i64,
+    /// The store's revision at that transaction. The next round compacts up to it.
     revision: i64,
 }
 
 /// Compacts at every `interval` until a request fails. Returns that error.
-pub(super) async fn run(site: &ScenarioThread, client: &LoadClient, interval: Duration) -> String {
-    let mut last = Last::default();
+pub(super) async fn compact_periodically(
+    thread: &ScenarioThread,
+    client: &LoadClient,
+    interval: Duration,
+) -> String {
+    let mut previous = LastRound::default();
     loop {
         Timer::new(interval).await;
-        match compact(site, client, last).await {
-            Ok(next) => last = next,
+        match compact_round(thread, client, previous).await {
+            Ok(next) => previous = next,
             Err(error) => return format!("compaction: {error}"),
         }
     }
 }
 
-async fn compact(site: &ScenarioThread, client: &LoadClient, last: Last) -> Result<Last, String> {
-    let Last { version, revision } = last;
+/// One round of an API server's compactor. API servers compete by a transaction that increases the version of `compact_rev_key`.
+/// The winner compacts up to the revision of its `previous` round. Returns the state for the next round.
+async fn compact_round(
+    thread: &ScenarioThread,
+    client: &LoadClient,
+    previous: LastRound,
+) -> Result<LastRound, String> {
+    let LastRound { version, revision } = previous;
     let transaction = TxnRequest {
-        compare: vec![written_times(KEY, version)],
-        success: vec![put_op(put(KEY, revision.to_string().into()))],
-        failure: vec![range_op(get(KEY))],
+        compare: vec![version_equals(COMPACT_REV_KEY, version)],
+        success: vec![put_op(put(COMPACT_REV_KEY, revision.to_string().into()))],
+        failure: vec![range_op(get(COMPACT_REV_KEY))],
     };
     let (response, _): (TxnResponse, _) =
-        site.call(&client.channel, Method::Txn, &transaction).await?;
-    let now = response.header.map_or(0, |header| header.revision);
+        thread.call(&client.channel, Method::Txn, &transaction).await?;
+    let current_revision = response.header.map_or(0, |header| header.revision);
     if !response.succeeded {
+        // The key has another version than expected, so do not compact. Use that version in the next round.
         let read = response.responses.first().ok_or("the failure branch read nothing")?;
-        let version = pair_read(read)?.map_or(0, |pair| pair.version);
-        return Ok(Last { version, revision: now });
+        let version = first_pair_of_range(read)?.map_or(0, |pair| pair.version);
+        return Ok(LastRound { version, revision: current_revision });
     }
+    // The first round has no earlier revision to compact to.
     if revision > 0 {
         let request = CompactionRequest { revision, ..CompactionRequest::default() };
         let compacted: Result<(CompactionResponse, _), _> =
-            site.call(&client.channel, Method::Compact, &request).await;
+            thread.call(&client.channel, Method::Compact, &request).await;
         match compacted {
             // After a failover, "compacted" counts as success: the first attempt compacted, and its response was lost.
-            Err(error) if site.survives() && Kubernetes::is_compacted(&error) => {}
+            Err(error) if thread.survives_failover() && Kubernetes::is_compacted(&error) => {}
             compacted => drop(compacted?),
         }
-        site.count("compactions", 1);
+        thread.add_to_counter("compactions", 1);
     }
-    Ok(Last { version: version + 1, revision: now })
+    Ok(LastRound { version: version + 1, revision: current_revision })
 }

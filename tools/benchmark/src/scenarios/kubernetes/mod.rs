@@ -26,13 +26,15 @@ mod values;
 pub(crate) use self::plan::{Kubernetes, KubernetesArgs};
 
 use self::plan::Operation;
-use super::lease_keepalive::grant;
-use super::messages::{delete_op, get, pair_read, put, put_op, range_op, unchanged_since};
-use super::site::{LoadClient, Method, ScenarioThread};
-use super::watching::{EVENT, LOOK};
+use super::lease_keepalive::grant_lease;
+use super::messages::{
+    delete_op, first_pair_of_range, get, mod_revision_equals, put, put_op, range_op,
+};
+use super::thread::{LoadClient, Method, ScenarioThread};
+use super::watching::{KIND_EVENT, POLL_INTERVAL};
 use super::{Scenario, ScenarioFuture};
-use crate::arrivals::Arrival;
-use crate::generate::mixed;
+use crate::generate::seeded_random;
+use crate::schedule::ScheduledRequest;
 use crate::start::try_join;
 use bytes::Bytes;
 use cache::Cache;
@@ -63,37 +65,37 @@ enum Change {
 }
 
 /// One thread's part of the Kubernetes scenario.
-struct Part {
+struct KubernetesThread {
     plan: Arc<Kubernetes>,
-    site: Rc<ScenarioThread>,
+    thread: Rc<ScenarioThread>,
     objects: RefCell<Objects>,
-    lease: Cell<Option<Lease>>,
+    event_lease: Cell<Option<Lease>>,
 }
 
 /// The lease for new Event objects.
 #[derive(Clone, Copy)]
 struct Lease {
     id: i64,
-    granted: Instant,
-    objects: u64,
+    granted_at: Instant,
+    attached_objects: u64,
 }
 
 impl Lease {
-    fn is_good(&self) -> bool {
-        self.objects < LEASE_OBJECTS_MAX && self.granted.elapsed() < LEASE_SHARED_FOR
+    fn is_reusable(&self) -> bool {
+        self.attached_objects < LEASE_OBJECTS_MAX && self.granted_at.elapsed() < LEASE_SHARED_FOR
     }
 }
 
 /// A transaction that runs `operation` if the mod revision of `key` is `revision`, and else reads the key.
-fn optimistic(key: Bytes, revision: i64, operation: RequestOp) -> TxnRequest {
+fn optimistic_txn(key: Bytes, revision: i64, operation: RequestOp) -> TxnRequest {
     TxnRequest {
-        compare: vec![unchanged_since(key.clone(), revision)],
+        compare: vec![mod_revision_equals(key.clone(), revision)],
         success: vec![operation],
         failure: vec![range_op(get(key))],
     }
 }
 
-impl Part {
+impl KubernetesThread {
     /// Runs `transaction`. Returns `Ok(its revision)`, or `Err(the key's mod revision)` if the compare failed, together with the
     /// time of the response.
     async fn transact(
@@ -102,42 +104,44 @@ impl Part {
         transaction: &TxnRequest,
     ) -> Result<(Result<i64, i64>, Instant), String> {
         let (response, at): (TxnResponse, _) =
-            self.site.call(&client.channel, Method::Txn, transaction).await?;
+            self.thread.call(&client.channel, Method::Txn, transaction).await?;
         if response.succeeded {
             return Ok((Ok(response.header.map_or(0, |header| header.revision)), at));
         }
         let read = response.responses.first().ok_or("the failure branch read nothing")?;
-        Ok((Err(pair_read(read)?.map_or(0, |pair| pair.mod_revision)), at))
+        Ok((Err(first_pair_of_range(read)?.map_or(0, |pair| pair.mod_revision)), at))
     }
 
-    /// Changes `object`. If its revision is outdated, retries with the current one. Returns the time of the response.
-    async fn change(
+    /// Puts or deletes `object` if its key has `expected_revision` (0: does not exist), and sets the object's new revision. After
+    /// a conflict, retries with the key's current revision. Returns the time of the response.
+    async fn write_object(
         &self,
         client: &LoadClient,
         object: &mut Object,
-        mut revision: i64,
+        mut expected_revision: i64,
         change: Change,
     ) -> Result<Instant, String> {
         let key = self.plan.key(object.number);
         for _ in 0..ATTEMPTS_MAX {
             let operation = match change {
-                Change::Put => {
-                    put_op(put(key.clone(), self.plan.values.object(object.number, revision)))
-                }
+                Change::Put => put_op(put(
+                    key.clone(),
+                    self.plan.values.object_value(object.number, expected_revision),
+                )),
                 Change::Delete => delete_op(key.clone()),
             };
-            let transaction = optimistic(key.clone(), revision, operation);
+            let transaction = optimistic_txn(key.clone(), expected_revision, operation);
             match self.transact(client, &transaction).await? {
-                (Ok(made), at) => {
-                    object.revision = made;
-                    self.plan.newest.fetch_max(made, Ordering::SeqCst);
+                (Ok(new_revision), at) => {
+                    object.revision = new_revision;
+                    self.plan.last_write_revision.fetch_max(new_revision, Ordering::SeqCst);
                     return Ok(at);
                 }
                 // No other client deletes this object. So if it is gone, an earlier attempt succeeded and its response was lost.
                 (Err(0), at) if change == Change::Delete => return Ok(at),
-                (Err(found), _) => {
-                    self.site.count("conflicts", 1);
-                    revision = found;
+                (Err(current_revision), _) => {
+                    self.thread.add_to_counter("conflicts", 1);
+                    expected_revision = current_revision;
                 }
             }
         }
@@ -145,106 +149,121 @@ impl Part {
     }
 
     /// Writes this thread's initial objects. Objects that an earlier run has left are overwritten.
-    async fn fill(self: Rc<Self>, client: LoadClient) -> Result<(), String> {
+    async fn create_initial_objects(self: Rc<Self>, client: LoadClient) -> Result<(), String> {
         loop {
-            let absent = self.objects.borrow_mut().take_absent_below(self.plan.args.objects);
+            let absent = self.objects.borrow_mut().take_initial_below(self.plan.args.objects);
             let Some(mut object) = absent else { return Ok(()) };
-            self.change(&client, &mut object, 0, Change::Put).await?;
-            self.plan.revision.fetch_max(object.revision, Ordering::SeqCst);
-            self.objects.borrow_mut().give_present(object);
+            self.write_object(&client, &mut object, 0, Change::Put).await?;
+            self.plan.revision_before_load.fetch_max(object.revision, Ordering::SeqCst);
+            self.objects.borrow_mut().return_existing(object);
         }
     }
 
-    async fn operate(
+    /// Runs the operation that the mix assigns to `request`. Returns its name in the report, and the time of its response.
+    async fn run_operation(
         &self,
         client: &LoadClient,
-        request: Arrival,
+        request: ScheduledRequest,
     ) -> (&'static str, Result<Instant, String>) {
-        let random = mixed(!self.plan.seed, request.number);
-        let operation = self.objects.borrow().possible(self.plan.operation(request.number));
-        let at = match operation {
+        // Invert the seed, so that the choice of the object is independent of the choice of the operation.
+        let random = seeded_random(!self.plan.seed, request.number);
+        let operation =
+            self.objects.borrow().feasible_operation(self.plan.operation(request.number));
+        let outcome = match operation {
             Operation::Create => self.create(client).await,
             Operation::Update => self.update(client, random).await,
             Operation::Delete => self.delete(client, random).await,
             Operation::Get => self.get(client, random).await,
             Operation::List => self.list(client).await,
-            Operation::Record => self.record(client, request.number).await,
+            Operation::CreateEvent => self.create_event_object(client, request.number).await,
         };
-        (operation.kind(), at)
+        (operation.kind(), outcome)
     }
 
-    fn written(&self, object: &Object, at: Instant) {
-        let at_ns = self.site.arrivals.ns_of(at);
-        self.plan.writes.acknowledged(0, object.revision, at_ns);
+    /// Records when the last write of `object` was acknowledged, so that the caches can measure the delay of its event.
+    fn record_write(&self, object: &Object, at: Instant) {
+        let at_ns = self.thread.schedule.ns_since_start(at);
+        self.plan.writes.record_acknowledged(0, object.revision, at_ns);
     }
 
     async fn create(&self, client: &LoadClient) -> Result<Instant, String> {
-        let object = self.objects.borrow_mut().take_absent();
-        self.store(client, object, 0).await
+        let object = self.objects.borrow_mut().take_for_creation();
+        self.put_object(client, object, 0).await
     }
 
+    /// Puts a new value of a random existing object. For `--conflict-percent` of the updates, the first attempt expects an
+    /// outdated revision, to cause a conflict. Returns the time of the response.
     async fn update(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
-        let object = self.objects.borrow_mut().take_present(random);
-        let outdated = random % 100 < self.plan.args.conflict_percent;
-        let revision = object.revision - i64::from(outdated);
-        self.store(client, object, revision).await
+        let object = self.objects.borrow_mut().take_existing(random);
+        let is_outdated = random % 100 < self.plan.args.conflict_percent;
+        let expected_revision = object.revision - i64::from(is_outdated);
+        self.put_object(client, object, expected_revision).await
     }
 
-    /// Puts a new value of `object`, which is expected at `revision`, and returns the object to the existing ones.
-    async fn store(
+    /// Puts a new value of `object`, whose key should have `expected_revision`. Then returns the object to the thread's pool,
+    /// from which the caller has taken it. Returns the time of the response.
+    async fn put_object(
         &self,
         client: &LoadClient,
         mut object: Object,
-        revision: i64,
+        expected_revision: i64,
     ) -> Result<Instant, String> {
-        let stored = self.change(client, &mut object, revision, Change::Put).await;
+        let stored = self.write_object(client, &mut object, expected_revision, Change::Put).await;
         if let Ok(at) = stored {
-            self.written(&object, at);
+            self.record_write(&object, at);
         }
         // Treat the object as existing even after an error: its creation may have been applied nevertheless.
-        self.objects.borrow_mut().give_present(object);
+        self.objects.borrow_mut().return_existing(object);
         stored
     }
 
+    /// Deletes a random existing object, whose number a later creation reuses. After an error the object counts as existing.
     async fn delete(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
-        let mut object = self.objects.borrow_mut().take_present(random);
+        let mut object = self.objects.borrow_mut().take_existing(random);
         let revision = object.revision;
-        let deleted = self.change(client, &mut object, revision, Change::Delete).await;
+        let deleted = self.write_object(client, &mut object, revision, Change::Delete).await;
         match deleted {
             Ok(at) => {
-                self.written(&object, at);
-                self.objects.borrow_mut().give_absent(object);
+                self.record_write(&object, at);
+                self.objects.borrow_mut().return_deleted(object);
             }
-            Err(_) => self.objects.borrow_mut().give_present(object),
+            Err(_) => self.objects.borrow_mut().return_existing(object),
         }
         deleted
     }
 
+    /// Reads a random existing object. Returns the time of the response.
     async fn get(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
-        let number = self.objects.borrow().present(random);
+        let number = self.objects.borrow().pick_existing_number(random);
         let request = RangeRequest { limit: 1, ..get(self.plan.key(number)) };
         let (_, at): (RangeResponse, _) =
-            self.site.call(&client.channel, Method::Range, &request).await?;
+            self.thread.call(&client.channel, Method::Range, &request).await?;
         Ok(at)
     }
 
+    /// Lists all objects, and only counts them. Returns the time of the last response.
     async fn list(&self, client: &LoadClient) -> Result<Instant, String> {
         let listing = self.plan.listing();
-        let ((), read) =
-            self.plan.list_with(&self.site, &client.channel, listing, |(), _| ()).await?;
-        self.site.count("listed-objects", read.keys);
-        self.site.count("list-parts", read.parts);
-        Ok(read.at)
+        let ((), totals) =
+            self.plan.list_with(&self.thread, &client.channel, listing, |(), _| ()).await?;
+        self.thread.add_to_counter("listed-objects", totals.keys);
+        self.thread.add_to_counter("list-parts", totals.parts);
+        Ok(totals.finished_at)
     }
 
     /// Creates a Kubernetes Event object. Returns the time of the response.
-    async fn record(&self, client: &LoadClient, number: u64) -> Result<Instant, String> {
-        let lease = self.lease(client).await?;
-        let name = format!("{}{:x}.{number:x}", self.plan.args.event_prefix, self.plan.run);
+    async fn create_event_object(
+        &self,
+        client: &LoadClient,
+        number: u64,
+    ) -> Result<Instant, String> {
+        let lease = self.lease_for_event(client).await?;
+        let name = format!("{}{:x}.{number:x}", self.plan.args.event_prefix, self.plan.run_id);
         let key = Bytes::from(name);
-        let put = PutRequest { lease, ..put(key.clone(), self.plan.values.record(number)) };
-        match self.transact(client, &optimistic(key, 0, put_op(put))).await? {
-            (Err(_), _) if !self.site.survives() => {
+        let put = PutRequest { lease, ..put(key.clone(), self.plan.values.event_value(number)) };
+        // Put only if the key does not exist (mod revision 0). The inner `Err` means that it does.
+        match self.transact(client, &optimistic_txn(key, 0, put_op(put))).await? {
+            (Err(_), _) if !self.thread.survives_failover() => {
                 Err("an Event object of this run exists already".into())
             }
             // With `--survive-failover`, an existing Event object counts as created by an attempt whose response was lost.
@@ -253,38 +272,38 @@ impl Part {
     }
 
     /// The lease id for a new Kubernetes Event object. Grants a new lease once the shared one is full or a minute old.
-    async fn lease(&self, client: &LoadClient) -> Result<i64, String> {
-        let lease = match self.lease.get().filter(Lease::is_good) {
+    async fn lease_for_event(&self, client: &LoadClient) -> Result<i64, String> {
+        let lease = match self.event_lease.get().filter(Lease::is_reusable) {
             Some(lease) => lease,
             None => {
                 let begin = Instant::now();
-                let id = grant(&self.site, client, LEASE_TTL_SECONDS).await?;
-                self.site.ended("lease-grant", begin, Instant::now());
-                Lease { id, granted: begin, objects: 0 }
+                let id = grant_lease(&self.thread, client, LEASE_TTL_SECONDS).await?;
+                self.thread.record_latency("lease-grant", begin, Instant::now());
+                Lease { id, granted_at: begin, attached_objects: 0 }
             }
         };
-        self.lease.set(Some(Lease { objects: lease.objects + 1, ..lease }));
+        self.event_lease.set(Some(Lease { attached_objects: lease.attached_objects + 1, ..lease }));
         Ok(lease.id)
     }
 
     /// Lists all objects after the last write, and compares them with the watch caches and with this thread's writes.
-    async fn check(&self, caches: &[Rc<Cache>]) -> Result<(), String> {
-        while !self.plan.writes.all_written() {
-            Timer::new(LOOK).await;
+    async fn check_final_state(&self, caches: &[Rc<Cache>]) -> Result<(), String> {
+        while !self.plan.writes.all_writers_finished() {
+            Timer::new(POLL_INTERVAL).await;
         }
-        let channel = self.site.channel(0);
+        let channel = self.thread.channel(0);
         let listing = self.plan.listing();
-        let (listed, read) = self.plan.list_all(&self.site, &channel, listing).await?;
+        let (listed, totals) = self.plan.list_all(&self.thread, &channel, listing).await?;
         // The revision that the watch caches must reach: the final list's, or without progress notifications the last write's.
-        let newest = match self.plan.args.progress_interval.is_zero() {
-            true => self.plan.newest.load(Ordering::SeqCst),
-            false => read.revision,
+        let final_revision = match self.plan.args.progress_interval.is_zero() {
+            true => self.plan.last_write_revision.load(Ordering::SeqCst),
+            false => totals.revision,
         };
         for cache in caches {
-            cache.check(&listed, newest).await?;
+            cache.check(&listed, final_revision).await?;
         }
         // Skip the check of the writes if any request failed: it is unknown whether a failed write was applied.
-        if !self.site.record.borrow().error_counts.is_empty() {
+        if !self.thread.measurements.borrow().error_counts.is_empty() {
             return Ok(());
         }
         self.objects
@@ -293,22 +312,22 @@ impl Part {
     }
 
     /// Starts the background tasks that update the watch caches and compact periodically. Each ends at its first error.
-    fn accompany(&self, caches: &[Rc<Cache>]) -> Vec<runtime::Task<()>> {
-        let follow = |cache: &Rc<Cache>| {
-            let site = self.site.clone();
+    fn spawn_background_tasks(&self, caches: &[Rc<Cache>]) -> Vec<runtime::Task<()>> {
+        let spawn_cache_updater = |cache: &Rc<Cache>| {
+            let thread = self.thread.clone();
             let cache = cache.clone();
             runtime::spawn_local(async move {
-                site.failed(EVENT, cache.keep_updated().await);
+                thread.record_error(KIND_EVENT, cache.keep_updated().await);
             })
         };
-        let mut tasks: Vec<_> = caches.iter().map(follow).collect();
+        let mut tasks: Vec<_> = caches.iter().map(spawn_cache_updater).collect();
         let interval = self.plan.args.compaction_interval;
-        if self.site.thread == 0 && !interval.is_zero() {
-            let site = self.site.clone();
-            let client = self.site.clients()[0].clone();
+        if self.thread.index == 0 && !interval.is_zero() {
+            let thread = self.thread.clone();
+            let client = self.thread.clients()[0].clone();
             tasks.push(runtime::spawn_local(async move {
-                let error = compactor::run(&site, &client, interval).await;
-                site.failed("compaction", error);
+                let error = compactor::compact_periodically(&thread, &client, interval).await;
+                thread.record_error("compaction", error);
             }));
         }
         tasks
@@ -316,38 +335,44 @@ impl Part {
 }
 
 impl Scenario for Kubernetes {
-    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
+    /// Creates this thread's objects and watch caches, runs the mix of operations, and then checks caches and writes against a
+    /// list.
+    fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            self.writes.writer_comes();
+            self.writes.register_writer();
             // Divide the Kubernetes objects among the threads that have a client. There may be fewer clients than threads.
-            let sharing = site.threads.min(self.clients) as u64;
-            let part = Rc::new(Part {
+            let threads_with_clients = thread.thread_count.min(self.clients) as u64;
+            let kubernetes_thread = Rc::new(KubernetesThread {
                 plan: self.clone(),
-                site: site.clone(),
-                objects: RefCell::new(Objects::new(site.thread as u64, sharing)),
-                lease: Cell::new(None),
+                thread: thread.clone(),
+                objects: RefCell::new(Objects::new(thread.index as u64, threads_with_clients)),
+                event_lease: Cell::new(None),
             });
-            let fill =
-                |client: &LoadClient| runtime::spawn_local(part.clone().fill(client.clone()));
-            try_join(site.clients().iter().map(fill)).await?;
+            let spawn_fill = |client: &LoadClient| {
+                runtime::spawn_local(
+                    kubernetes_thread.clone().create_initial_objects(client.clone()),
+                )
+            };
+            try_join(thread.clients().iter().map(spawn_fill)).await?;
             let mut caches = Vec::new();
-            for nth in site.share(self.args.watchers) {
-                caches.push(Cache::open(&self, &site, nth).await?);
+            for nth in thread.own_indexes(self.args.watchers) {
+                caches.push(Cache::open(&self, &thread, nth).await?);
             }
             // Reset the counters, so that the preparation's conflicts with objects of earlier runs are not reported.
-            site.record.borrow_mut().counters.clear();
-            site.begin()?;
-            let beside = part.accompany(&caches);
-            let there = part.clone();
-            site.drive(async move |_: &ScenarioThread, client: &LoadClient, request| {
-                there.operate(client, request).await
-            })
-            .await;
-            self.writes.writer_goes();
-            if let Err(error) = part.check(&caches).await {
-                site.failed(EVENT, error);
+            thread.measurements.borrow_mut().counters.clear();
+            thread.begin_load()?;
+            let background_tasks = kubernetes_thread.spawn_background_tasks(&caches);
+            let for_clients = kubernetes_thread.clone();
+            thread
+                .run_clients(async move |_: &ScenarioThread, client: &LoadClient, request| {
+                    for_clients.run_operation(client, request).await
+                })
+                .await;
+            self.writes.finish_writer();
+            if let Err(error) = kubernetes_thread.check_final_state(&caches).await {
+                thread.record_error(KIND_EVENT, error);
             }
-            for task in beside {
+            for task in background_tasks {
                 task.cancel().await;
             }
             Ok(())
@@ -403,12 +428,12 @@ mod tests {
     fn transactions_equal_those_of_kubernetes() {
         let kubernetes = kubernetes("kubernetes").unwrap();
         let key = kubernetes.key(7);
-        let value = kubernetes.values.object(7, 42);
+        let value = kubernetes.values.object_value(7, 42);
         assert!(key.starts_with(b"/registry/benchmark/pods/"));
-        let txn = optimistic(key.clone(), 42, put_op(put(key.clone(), value)));
+        let txn = optimistic_txn(key.clone(), 42, put_op(put(key.clone(), value)));
         assert_eq!((txn.compare.len(), txn.success.len(), txn.failure.len()), (1, 1, 1));
-        assert_eq!(txn.compare[0], unchanged_since(key, 42));
-        let list = kubernetes.list(kubernetes.listing());
+        assert_eq!(txn.compare[0], mod_revision_equals(key, 42));
+        let list = kubernetes.list_request(kubernetes.listing());
         assert_eq!((list.limit, &*list.range_end), (500, &b"/registry/benchmark/pods0"[..]));
     }
 

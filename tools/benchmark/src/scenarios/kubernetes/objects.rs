@@ -9,75 +9,85 @@ pub(super) struct Object {
     pub(super) revision: i64,
 }
 
-/// The simulated Kubernetes objects that one benchmark thread owns: every `step`th object number, so that threads share none.
+/// The simulated Kubernetes objects that one thread owns: every `number_step`th object number, so that threads share none.
 pub(super) struct Objects {
-    present: Vec<Object>,
+    existing: Vec<Object>,
     /// The numbers of deleted Kubernetes objects, which later creations reuse.
-    absent: Vec<u64>,
+    deleted_numbers: Vec<u64>,
     /// The lowest object number of this thread that was never used.
-    next: u64,
-    step: u64,
+    next_number: u64,
+    number_step: u64,
 }
 
 impl Objects {
-    pub(super) fn new(first: u64, step: u64) -> Objects {
-        Objects { present: Vec::new(), absent: Vec::new(), next: first, step }
+    pub(super) fn new(first: u64, number_step: u64) -> Objects {
+        Objects {
+            existing: Vec::new(),
+            deleted_numbers: Vec::new(),
+            next_number: first,
+            number_step,
+        }
     }
 
     /// Returns `wanted`, or `Create` if `wanted` needs an existing Kubernetes object and this thread has no idle one.
-    pub(super) fn possible(&self, wanted: Operation) -> Operation {
-        let needs_one = matches!(wanted, Operation::Update | Operation::Delete | Operation::Get);
-        if needs_one && self.present.is_empty() { Operation::Create } else { wanted }
+    pub(super) fn feasible_operation(&self, wanted: Operation) -> Operation {
+        let needs_existing_object =
+            matches!(wanted, Operation::Update | Operation::Delete | Operation::Get);
+        if needs_existing_object && self.existing.is_empty() { Operation::Create } else { wanted }
     }
 
     /// Takes an object for a client to create: a deleted one, or else one with a new number.
-    pub(super) fn take_absent(&mut self) -> Object {
-        let number = self.absent.pop().unwrap_or_else(|| {
-            self.next += self.step;
-            self.next - self.step
+    pub(super) fn take_for_creation(&mut self) -> Object {
+        let number = self.deleted_numbers.pop().unwrap_or_else(|| {
+            // Threads interleave their numbers, so this thread's next one is `number_step` higher.
+            self.next_number += self.number_step;
+            self.next_number - self.number_step
         });
         Object { number, revision: 0 }
     }
 
     /// Takes the next Kubernetes object to create as the benchmark's initial data. `None` once the object numbers reach `end`.
-    pub(super) fn take_absent_below(&mut self, end: u64) -> Option<Object> {
-        if self.next >= end {
+    pub(super) fn take_initial_below(&mut self, end: u64) -> Option<Object> {
+        if self.next_number >= end {
             return None;
         }
-        Some(self.take_absent())
+        Some(self.take_for_creation())
     }
 
     /// Takes a random existing Kubernetes object out of the pool, for one operation's exclusive use. Panics if there is none.
-    pub(super) fn take_present(&mut self, random: u64) -> Object {
-        let nth = random % self.present.len() as u64;
-        self.present.swap_remove(nth as usize)
+    pub(super) fn take_existing(&mut self, random: u64) -> Object {
+        let nth = random % self.existing.len() as u64;
+        self.existing.swap_remove(nth as usize)
     }
 
     /// Picks a random existing Kubernetes object without reserving it, and returns its number. Panics if there is none.
-    pub(super) fn present(&self, random: u64) -> u64 {
-        self.present[(random % self.present.len() as u64) as usize].number
+    pub(super) fn pick_existing_number(&self, random: u64) -> u64 {
+        self.existing[(random % self.existing.len() as u64) as usize].number
     }
 
-    /// Checks that each object's last acknowledged revision is the mod revision that `changed_at` returns (0 if deleted).
-    pub(super) fn check(&self, changed_at: impl Fn(u64) -> i64) -> Result<(), String> {
-        let absent = self.absent.iter().map(|&number| Object { number, revision: 0 });
-        for Object { number, revision } in self.present.iter().copied().chain(absent) {
-            let found = changed_at(number);
-            if found != revision {
+    /// Checks that each object's last acknowledged revision is the one that `mod_revision_of` returns for its number (0 if
+    /// deleted).
+    pub(super) fn check(&self, mod_revision_of: impl Fn(u64) -> i64) -> Result<(), String> {
+        let deleted = self.deleted_numbers.iter().map(|&number| Object { number, revision: 0 });
+        for Object { number, revision } in self.existing.iter().copied().chain(deleted) {
+            let listed_revision = mod_revision_of(number);
+            if listed_revision != revision {
                 return Err(format!(
-                    "object {number} was written at {revision}, and is of {found}"
+                    "object {number} was written at {revision}, and is of {listed_revision}"
                 ));
             }
         }
         Ok(())
     }
 
-    pub(super) fn give_present(&mut self, object: Object) {
-        self.present.push(object);
+    /// Returns an object to the pool after an operation, as one that exists.
+    pub(super) fn return_existing(&mut self, object: Object) {
+        self.existing.push(object);
     }
 
-    pub(super) fn give_absent(&mut self, object: Object) {
-        self.absent.push(object.number);
+    /// Returns a deleted object to the pool, so that a later creation reuses its number.
+    pub(super) fn return_deleted(&mut self, object: Object) {
+        self.deleted_numbers.push(object.number);
     }
 }
 
@@ -90,9 +100,9 @@ mod tests {
         let mut threads = [Objects::new(0, 2), Objects::new(1, 2)];
         let mut numbers: Vec<u64> = Vec::new();
         for objects in &mut threads {
-            while let Some(object) = objects.take_absent_below(7) {
+            while let Some(object) = objects.take_initial_below(7) {
                 numbers.push(object.number);
-                objects.give_present(object);
+                objects.return_existing(object);
             }
         }
         numbers.sort_unstable();
@@ -102,22 +112,22 @@ mod tests {
     #[test]
     fn objects_are_deleted_and_created_again() {
         let mut objects = Objects::new(0, 1);
-        assert_eq!(objects.possible(Operation::Delete), Operation::Create);
-        assert_eq!(objects.possible(Operation::List), Operation::List);
-        let object = objects.take_absent();
-        objects.give_present(Object { revision: 5, ..object });
+        assert_eq!(objects.feasible_operation(Operation::Delete), Operation::Create);
+        assert_eq!(objects.feasible_operation(Operation::List), Operation::List);
+        let object = objects.take_for_creation();
+        objects.return_existing(Object { revision: 5, ..object });
         assert_eq!(
-            (objects.possible(Operation::Delete), objects.present(9)),
+            (objects.feasible_operation(Operation::Delete), objects.pick_existing_number(9)),
             (Operation::Delete, 0)
         );
-        let taken = objects.take_present(9);
+        let taken = objects.take_existing(9);
         assert_eq!(taken, Object { number: 0, revision: 5 });
-        assert_eq!(objects.possible(Operation::Update), Operation::Create, "it is taken");
-        objects.give_absent(taken);
+        assert_eq!(objects.feasible_operation(Operation::Update), Operation::Create, "it is taken");
+        objects.return_deleted(taken);
         objects.check(|_| 0).unwrap();
         let error = objects.check(|_| 5).unwrap_err();
         assert_eq!(error, "object 0 was written at 0, and is of 5");
-        assert_eq!(objects.take_absent(), Object { number: 0, revision: 0 });
-        assert_eq!(objects.take_absent().number, 1);
+        assert_eq!(objects.take_for_creation(), Object { number: 0, revision: 0 });
+        assert_eq!(objects.take_for_creation().number, 1);
     }
 }

@@ -14,11 +14,11 @@ use urd_tools::grpc::channel::Channel;
 
 use super::values::Values;
 use crate::args::{Amount, CommonArgs};
-use crate::generate::{below, mixed};
+use crate::generate::{scale_below, seeded_random};
 use crate::scenarios::messages::get;
-use crate::scenarios::range::{INTERRUPTED, NO_RANGE_STREAM, RangeTotals, pages, stream};
-use crate::scenarios::site::ScenarioThread;
-use crate::scenarios::watching::{Measure, WatchingArgs, Writes};
+use crate::scenarios::range::{INTERRUPTED, NO_RANGE_STREAM, RangeTotals, read_pages, read_stream};
+use crate::scenarios::thread::ScenarioThread;
+use crate::scenarios::watching::{Measure, WatchedWrites, WatchingArgs};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct KubernetesArgs {
@@ -85,7 +85,7 @@ pub(super) enum Operation {
     Delete,
     Get,
     List,
-    Record,
+    CreateEvent,
 }
 
 impl Operation {
@@ -96,7 +96,7 @@ impl Operation {
             Operation::Delete => "delete",
             Operation::Get => "get",
             Operation::List => "list",
-            Operation::Record => "record",
+            Operation::CreateEvent => "record",
         }
     }
 }
@@ -114,29 +114,31 @@ pub(crate) struct Kubernetes {
     pub(super) seed: u64,
     pub(super) values: Values,
     /// The start time in Unix nanoseconds. It is part of the keys of Event objects, which therefore differ between runs.
-    pub(super) run: u128,
-    pub(super) writes: Arc<Writes>,
+    pub(super) run_id: u128,
+    pub(super) writes: Arc<WatchedWrites>,
     /// The store's revision after the initial objects were created, before the load.
-    pub(super) revision: AtomicI64,
+    pub(super) revision_before_load: AtomicI64,
     /// The last revision that changed an object.
-    pub(super) newest: AtomicI64,
+    pub(super) last_write_revision: AtomicI64,
 }
 
 impl Kubernetes {
+    /// Checks the flags, and creates the state that all threads share. Event objects must lie outside the watched `--prefix`.
     pub(crate) fn new(args: &KubernetesArgs, common: &CommonArgs) -> Result<Kubernetes, String> {
         if args.prefix.is_empty() || args.event_prefix.starts_with(&args.prefix) {
             return Err("--prefix must not be empty, nor begin --event-prefix".into());
         }
-        let run = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        // The keys of Event objects contain this id, so that they differ between runs.
+        let run_id = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let kubernetes = Kubernetes {
             args: args.clone(),
             clients: common.clients as usize,
             seed: common.seed,
             values: Values::new(common.seed, args.val_size),
-            run,
-            writes: Arc::new(Writes::new(1, Measure::FromAcknowledgement)),
-            revision: AtomicI64::new(0),
-            newest: AtomicI64::new(0),
+            run_id,
+            writes: Arc::new(WatchedWrites::new(1, Measure::FromAcknowledgement)),
+            revision_before_load: AtomicI64::new(0),
+            last_write_revision: AtomicI64::new(0),
         };
         match kubernetes.weights().iter().all(|(weight, _)| *weight == 0) {
             true => Err("all weights of the mix are 0".into()),
@@ -144,6 +146,7 @@ impl Kubernetes {
         }
     }
 
+    /// Each operation's relative share of the requests.
     fn weights(&self) -> [(u32, Operation); 6] {
         let args = &self.args;
         [
@@ -152,15 +155,15 @@ impl Kubernetes {
             (args.delete_weight, Operation::Delete),
             (args.get_weight, Operation::Get),
             (args.list_weight, Operation::List),
-            (args.event_weight, Operation::Record),
+            (args.event_weight, Operation::CreateEvent),
         ]
     }
 
     /// The operation of request `number`. It does not depend on timing or threads.
     pub(super) fn operation(&self, number: u64) -> Operation {
         let weights = self.weights();
-        let all = weights.iter().map(|(weight, _)| u64::from(*weight)).sum();
-        let mut drawn = below(mixed(self.seed, number), all);
+        let total_weight = weights.iter().map(|(weight, _)| u64::from(*weight)).sum();
+        let mut drawn = scale_below(seeded_random(self.seed, number), total_weight);
         for (weight, operation) in weights {
             match drawn.checked_sub(weight.into()) {
                 Some(rest) => drawn = rest,
@@ -179,8 +182,8 @@ impl Kubernetes {
         if self.args.list_stream { Listing::Stream } else { Listing::Pages }
     }
 
-    /// A range request that lists the Kubernetes objects under `--prefix`.
-    pub(super) fn list(&self, listing: Listing) -> RangeRequest {
+    /// A range request that lists the Kubernetes objects under `--prefix`. It has a limit only for a list in pages.
+    pub(super) fn list_request(&self, listing: Listing) -> RangeRequest {
         let range_end = prefix_end(self.args.prefix.as_bytes());
         let limit = if listing == Listing::Stream { 0 } else { self.args.page };
         RangeRequest { range_end, limit, ..get(self.args.prefix.clone().into()) }
@@ -191,38 +194,41 @@ impl Kubernetes {
         error.contains("required revision has been compacted")
     }
 
-    /// Lists all objects over `channel`, and folds them into a `T` with `take`. Returns it with the list's revision and counts.
+    /// Lists all objects over `channel`, and folds them into a `T` with `fold`. Returns it with the list's revision and counts.
+    /// Begins again after a failover or a compaction, and uses pages if the server lacks RangeStream, unless `--list-stream` is
+    /// set.
     pub(super) async fn list_with<T: Default>(
         &self,
-        site: &ScenarioThread,
+        thread: &ScenarioThread,
         channel: &Channel,
         mut listing: Listing,
-        take: impl Fn(&mut T, KeyValue),
+        fold: impl Fn(&mut T, KeyValue),
     ) -> Result<(T, RangeTotals), String> {
-        let mut request = self.list(listing);
+        let mut request = self.list_request(listing);
         loop {
-            let mut taken = T::default();
-            let mut take = |pair| take(&mut taken, pair);
-            let read = match listing {
-                Listing::Stream => stream(site, channel, &request, &mut take).await,
-                Listing::Pages => pages(site, channel, &request, &mut take).await,
+            let mut folded = T::default();
+            let mut on_pair = |pair| fold(&mut folded, pair);
+            let outcome = match listing {
+                Listing::Stream => read_stream(thread, channel, &request, &mut on_pair).await,
+                Listing::Pages => read_pages(thread, channel, &request, &mut on_pair).await,
             };
-            match read {
-                Ok(read) => return Ok((taken, read)),
+            match outcome {
+                Ok(totals) => return Ok((folded, totals)),
                 Err(error) if error == INTERRUPTED => {}
                 // The list's revision was compacted meanwhile. Retry with all objects in one response, as Kubernetes' clients do.
                 Err(error) if Self::is_compacted(&error) => {
                     listing = Listing::Pages;
-                    request = self.list(Listing::Stream);
+                    // The request for a stream has no limit, so its first page has all objects.
+                    request = self.list_request(Listing::Stream);
                 }
                 Err(error) if !self.args.list_stream && error.starts_with(NO_RANGE_STREAM) => {
                     listing = Listing::Pages;
-                    request = self.list(Listing::Pages);
+                    request = self.list_request(Listing::Pages);
                     continue;
                 }
                 Err(error) => return Err(error),
             }
-            site.count("lists-begun-anew", 1);
+            thread.add_to_counter("lists-begun-anew", 1);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! text in one place.
 
 use super::manifests;
-use crate::generate::mixed;
+use crate::generate::seeded_random;
 use bytes::Bytes;
 
 /// Most objects in a real cluster have sizes from `BYTES_MIN` to `BYTES_MAX`. Small ones are more frequent.
@@ -15,55 +15,65 @@ const MANIFESTS: usize = 256;
 pub(super) struct Values {
     seed: u64,
     /// A fixed size for the values of all Kubernetes objects. `None` gives each object a pseudo-random size.
-    bytes: Option<u32>,
+    fixed_bytes: Option<u32>,
     /// Generated Kubernetes manifests in the range of value sizes, smallest first. Each value is one of them, cut to size.
     manifests: Vec<Vec<u8>>,
 }
 
 impl Values {
-    pub(super) fn new(seed: u64, bytes: Option<u32>) -> Values {
+    /// Generates `MANIFESTS` Kubernetes objects of increasing size, from which all values are cut. `fixed_bytes` is `--val-size`.
+    pub(super) fn new(seed: u64, fixed_bytes: Option<u32>) -> Values {
         let manifest = |nth: usize| {
-            let bytes_min =
-                bytes.map_or_else(|| size((nth + 1) as f64 / MANIFESTS as f64), |it| it as usize);
+            let bytes_min = fixed_bytes.map_or_else(
+                || size_at_quantile((nth + 1) as f64 / MANIFESTS as f64),
+                |bytes| bytes as usize,
+            );
             manifests::object(seed, nth as u64, bytes_min)
         };
-        Values { seed, bytes, manifests: (0..MANIFESTS).map(manifest).collect() }
+        Values { seed, fixed_bytes, manifests: (0..MANIFESTS).map(manifest).collect() }
     }
 
     /// Generates the value for the next write of Kubernetes object `number`. Its last `revision` makes each write differ.
-    pub(super) fn object(&self, number: u64, revision: i64) -> Bytes {
+    pub(super) fn object_value(&self, number: u64, revision: i64) -> Bytes {
         // Derive the size from the object's number alone, so that it stays the same across updates.
-        let drawn = self.drawn(number);
-        let bytes = self.bytes.map_or_else(|| size(drawn), |bytes| bytes as usize);
-        self.value(bytes, drawn, mixed(number, revision.unsigned_abs()))
+        let quantile = self.size_quantile(number);
+        let bytes =
+            self.fixed_bytes.map_or_else(|| size_at_quantile(quantile), |bytes| bytes as usize);
+        self.cut_from_manifest(bytes, quantile, seeded_random(number, revision.unsigned_abs()))
     }
 
     /// The value of Kubernetes Event object `number`: 1 KiB, or `--val-size` if given.
-    pub(super) fn record(&self, number: u64) -> Bytes {
-        let bytes = self.bytes.unwrap_or(BYTES_MIN as u32);
-        self.value(bytes as usize, self.drawn(number), mixed(!self.seed, number))
+    pub(super) fn event_value(&self, number: u64) -> Bytes {
+        let bytes = self.fixed_bytes.unwrap_or(BYTES_MIN as u32);
+        self.cut_from_manifest(
+            bytes as usize,
+            self.size_quantile(number),
+            seeded_random(!self.seed, number),
+        )
     }
 
     /// A pseudo-random number from 0 to 1 that selects the size and the manifest of object `number`.
-    fn drawn(&self, number: u64) -> f64 {
-        mixed(self.seed, number) as f64 / u64::MAX as f64
+    fn size_quantile(&self, number: u64) -> f64 {
+        seeded_random(self.seed, number) as f64 / u64::MAX as f64
     }
 
-    fn value(&self, bytes: usize, drawn: f64, random: u64) -> Bytes {
-        let nth = (drawn * MANIFESTS as f64) as usize;
-        let mut value = self.manifests[nth.min(MANIFESTS - 1)][..bytes].to_vec();
+    /// A value of `bytes` bytes: the start of the manifest at `quantile` (0 to 1) of the sizes, with `random` written in
+    /// hexadecimal over its middle, so that each write differs.
+    fn cut_from_manifest(&self, bytes: usize, quantile: f64, random: u64) -> Bytes {
+        let index = (quantile * MANIFESTS as f64) as usize;
+        let mut value = self.manifests[index.min(MANIFESTS - 1)][..bytes].to_vec();
         let text = format!("{random:016x}");
-        let begin = bytes.saturating_sub(text.len()) / 2;
-        for (byte, new) in value.iter_mut().skip(begin).zip(text.bytes()) {
+        let text_offset = bytes.saturating_sub(text.len()) / 2;
+        for (byte, new) in value.iter_mut().skip(text_offset).zip(text.bytes()) {
             *byte = new;
         }
         value.into()
     }
 }
 
-/// Maps `drawn`, from 0 to 1, to a size in bytes with a log-uniform distribution.
-fn size(drawn: f64) -> usize {
-    (BYTES_MIN * (BYTES_MAX / BYTES_MIN).powf(drawn)) as usize
+/// Maps `quantile`, from 0 to 1, to a size in bytes with a log-uniform distribution.
+fn size_at_quantile(quantile: f64) -> usize {
+    (BYTES_MIN * (BYTES_MAX / BYTES_MIN).powf(quantile)) as usize
 }
 
 #[cfg(test)]
@@ -74,7 +84,7 @@ mod tests {
     fn objects_have_1_to_20_kb() {
         let values = Values::new(1, None);
         let mut sizes: Vec<usize> =
-            (0..10_000).map(|number| values.object(number, 0).len()).collect();
+            (0..10_000).map(|number| values.object_value(number, 0).len()).collect();
         sizes.sort_unstable();
         assert!(sizes[0] >= 1024 && sizes[9999] <= 20 * 1024, "{} {}", sizes[0], sizes[9999]);
         assert!((4000..5200).contains(&sizes[5000]), "half of them are small: {}", sizes[5000]);
@@ -84,13 +94,13 @@ mod tests {
     #[test]
     fn every_write_has_a_new_value_of_the_same_size() {
         let values = Values::new(1, None);
-        let one = values.object(7, 5);
-        let other = values.object(7, 6);
+        let one = values.object_value(7, 5);
+        let other = values.object_value(7, 6);
         assert_eq!(one.len(), other.len());
         assert_ne!(one, other);
         let values = Values::new(1, Some(100));
-        assert_eq!((values.object(7, 5).len(), values.record(7).len()), (100, 100));
-        assert!(Values::new(1, Some(0)).object(7, 5).is_empty());
+        assert_eq!((values.object_value(7, 5).len(), values.event_value(7).len()), (100, 100));
+        assert!(Values::new(1, Some(0)).object_value(7, 5).is_empty());
     }
 
     #[test]

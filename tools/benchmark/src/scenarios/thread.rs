@@ -1,9 +1,9 @@
-//! A scenario's state on one thread: channels, clients, the schedule, and the record.
+//! A scenario's state on one thread: channels, clients, the schedule, and the measurements.
 
-use crate::arrivals::{Arrival, Arrivals, Claim};
-use crate::failover::{self, FailoverPlan, TryElsewhere};
+use crate::failover::{self, FailoverPlan, MaybeTransient};
 use crate::record::LoadMeasurements;
-use crate::start::{Gate, LinePlan, connect_all, round_robin};
+use crate::schedule::{Claim, Schedule, ScheduledRequest};
+use crate::start::{ConnectionPlan, StartBarrier, connect_all, round_robin};
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::Message;
@@ -46,33 +46,35 @@ impl Method {
     ];
 
     /// The method's index in [`PATHS`](Self::PATHS).
-    pub(crate) fn path(self) -> usize {
+    pub(crate) fn path_index(self) -> usize {
         self as usize
     }
 }
 
 /// The connections and settings with which one load thread starts.
 pub(crate) struct ThreadPlan {
-    pub(crate) thread: usize,
-    pub(crate) threads: usize,
+    pub(crate) thread_index: usize,
+    pub(crate) thread_count: usize,
     /// The number of connections of all threads together.
     pub(crate) conns: usize,
-    pub(crate) lines: Vec<LinePlan>,
+    pub(crate) connections: Vec<ConnectionPlan>,
     /// The settings for `--survive-failover`. `None`: failed requests are not repeated at another member.
     pub(crate) failover: Option<FailoverPlan>,
     /// Collects the latencies, errors and counters of the load thread. It starts empty.
-    pub(crate) record: LoadMeasurements,
+    pub(crate) measurements: LoadMeasurements,
 }
 
+/// One load thread of a scenario: its connections, its clients, and its measurements.
 pub(crate) struct ScenarioThread {
-    pub(crate) thread: usize,
-    pub(crate) threads: usize,
-    pub(crate) arrivals: Arc<Arrivals>,
-    pub(crate) record: RefCell<LoadMeasurements>,
-    gate: Arc<Gate>,
-    begun: Cell<Begun>,
+    /// The thread's index among the load threads.
+    pub(crate) index: usize,
+    pub(crate) thread_count: usize,
+    pub(crate) schedule: Arc<Schedule>,
+    pub(crate) measurements: RefCell<LoadMeasurements>,
+    start_barrier: Arc<StartBarrier>,
+    start_state: Cell<StartState>,
     /// Whether the scenario has ended this thread's load, so that its clients start no more requests.
-    stopped: Cell<bool>,
+    is_stopped: Cell<bool>,
     failover: Option<FailoverPlan>,
     /// The server of each of the thread's connections.
     dials: Vec<Dial>,
@@ -81,18 +83,18 @@ pub(crate) struct ScenarioThread {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Begun {
-    NotYet,
-    Yes,
+enum StartState {
+    Preparing,
+    Started,
     /// The load will not start, because another thread failed to prepare.
-    Never,
+    Cancelled,
 }
 
 /// A client, which has one open request at a time.
 #[derive(Clone)]
 pub(crate) struct LoadClient {
     /// The client's index among the clients of its load thread.
-    pub(crate) nth: usize,
+    pub(crate) index_in_thread: usize,
     /// The client's number in the whole run.
     pub(crate) number: u64,
     pub(crate) channel: Rc<Channel>,
@@ -102,69 +104,76 @@ impl ScenarioThread {
     /// Opens the thread's connections, and distributes its clients over them.
     pub(crate) async fn open(
         plan: ThreadPlan,
-        arrivals: Arc<Arrivals>,
-        gate: Arc<Gate>,
+        schedule: Arc<Schedule>,
+        start_barrier: Arc<StartBarrier>,
     ) -> Result<Rc<ScenarioThread>, String> {
-        let ThreadPlan { thread, threads, conns, lines, failover, record } = plan;
-        let channels = connect_all(&lines, |dial| connect(dial, failover.clone())).await?;
+        let ThreadPlan { thread_index, thread_count, conns, connections, failover, measurements } =
+            plan;
+        let channels = connect_all(&connections, |dial| connect(dial, failover.clone())).await?;
         let channels: Vec<Rc<Channel>> = channels.into_iter().map(Rc::new).collect();
         let mut clients = Vec::new();
-        for (round, line) in round_robin(lines.iter().map(|line| line.clients)) {
-            let number = (thread + line * threads + round * conns) as u64;
+        for (index_in_connection, connection_index) in
+            round_robin(connections.iter().map(|plan| plan.clients))
+        {
+            // The client's number in the whole run: connections are dealt round-robin to threads, and clients to connections.
+            let number = (thread_index
+                + connection_index * thread_count
+                + index_in_connection * conns) as u64;
             clients.push(LoadClient {
-                nth: clients.len(),
+                index_in_thread: clients.len(),
                 number,
-                channel: channels[line].clone(),
+                channel: channels[connection_index].clone(),
             });
         }
         Ok(Rc::new(ScenarioThread {
-            thread,
-            threads,
-            arrivals,
-            record: RefCell::new(record),
-            gate,
-            begun: Cell::new(Begun::NotYet),
-            stopped: Cell::new(false),
+            index: thread_index,
+            thread_count,
+            schedule,
+            measurements: RefCell::new(measurements),
+            start_barrier,
+            start_state: Cell::new(StartState::Preparing),
+            is_stopped: Cell::new(false),
             failover,
-            dials: lines.into_iter().map(|line| line.dial).collect(),
+            dials: connections.into_iter().map(|plan| plan.dial).collect(),
             channels: RefCell::new(channels),
             clients,
         }))
     }
 
     /// Runs this thread's part of a scenario and returns its results. `None` if another thread could not start.
-    pub(crate) async fn run(
+    pub(crate) async fn run_and_measure(
         &self,
-        part: impl Future<Output = Result<(), String>>,
+        scenario: impl Future<Output = Result<(), String>>,
     ) -> Result<Option<LoadMeasurements>, String> {
-        let outcome = part.await;
-        match self.begun.get() {
-            Begun::NotYet => {
-                self.gate.fail();
+        let outcome = scenario.await;
+        match self.start_state.get() {
+            StartState::Preparing => {
+                // The scenario failed during its preparation. Release the other threads, which wait for it at the start barrier.
+                self.start_barrier.cancel_run();
                 return Err(outcome.err().unwrap_or_else(|| "the load did not begin".into()));
             }
-            Begun::Never => return Ok(None),
-            Begun::Yes => outcome?,
+            StartState::Cancelled => return Ok(None),
+            StartState::Started => outcome?,
         }
-        let mut record = self.record.replace(LoadMeasurements::new());
+        let mut measurements = self.measurements.replace(LoadMeasurements::new());
         for channel in self.channels.borrow().iter() {
-            let (sent, received) = channel.traffic();
-            record.bytes_sent += sent;
-            record.bytes_received += received;
+            let (sent_bytes, received_bytes) = channel.traffic();
+            measurements.bytes_sent += sent_bytes;
+            measurements.bytes_received += received_bytes;
         }
-        Ok(Some(record))
+        Ok(Some(measurements))
     }
 
     /// Waits until all load threads have prepared their scenario, then starts the measured run. Fails if one of them has failed.
-    pub(crate) fn begin(&self) -> Result<(), String> {
-        let passed = self.gate.pass(&self.arrivals);
-        self.begun.set(if passed { Begun::Yes } else { Begun::Never });
-        if passed { Ok(()) } else { Err("another thread failed".into()) }
+    pub(crate) fn begin_load(&self) -> Result<(), String> {
+        let has_started = self.start_barrier.wait_and_start(&self.schedule);
+        self.start_state.set(if has_started { StartState::Started } else { StartState::Cancelled });
+        if has_started { Ok(()) } else { Err("another thread failed".into()) }
     }
 
     /// Whether the preparation is over and the measured load has started.
-    pub(crate) fn has_begun(&self) -> bool {
-        self.begun.get() == Begun::Yes
+    pub(crate) fn has_load_begun(&self) -> bool {
+        self.start_state.get() == StartState::Started
     }
 
     /// The gRPC connection for the load thread's stream number `nth`. Streams use the thread's connections round-robin.
@@ -174,20 +183,22 @@ impl ScenarioThread {
     }
 
     /// Opens an additional connection to the server of the thread's first connection.
-    pub(crate) async fn another_channel(&self) -> Result<Rc<Channel>, String> {
-        self.channel_to(self.dials[0].clone()).await
+    pub(crate) async fn open_extra_channel(&self) -> Result<Rc<Channel>, String> {
+        self.open_channel(self.dials[0].clone()).await
     }
 
     /// Opens another connection: with `--survive-failover` to endpoint `nth` (round-robin), else to the thread's first server.
-    pub(crate) async fn channel_to_endpoint(&self, nth: usize) -> Result<Rc<Channel>, String> {
+    pub(crate) async fn open_channel_to_endpoint(&self, nth: usize) -> Result<Rc<Channel>, String> {
         let dial = match &self.failover {
-            Some(failover) => &failover.places[nth % failover.places.len()].1,
+            // The list has pairs of an endpoint and its dial (address and connection settings).
+            Some(failover) => &failover.endpoints[nth % failover.endpoints.len()].1,
             None => &self.dials[0],
         };
-        self.channel_to(dial.clone()).await
+        self.open_channel(dial.clone()).await
     }
 
-    async fn channel_to(&self, dial: Dial) -> Result<Rc<Channel>, String> {
+    /// Opens an additional connection, and adds it to the thread's connections, whose traffic the report sums up.
+    async fn open_channel(&self, dial: Dial) -> Result<Rc<Channel>, String> {
         let connected = connect(dial, self.failover.clone()).await;
         let channel = Rc::new(connected.map_err(|error| error.to_string())?);
         self.channels.borrow_mut().push(channel.clone());
@@ -196,12 +207,12 @@ impl ScenarioThread {
 
     /// The address and connection settings of the server that `client` uses.
     pub(crate) fn dial(&self, client: &LoadClient) -> &Dial {
-        &self.dials[client.nth % self.dials.len()]
+        &self.dials[client.index_in_thread % self.dials.len()]
     }
 
-    /// Divides `all` items, such as watchers, round-robin among the load threads. Returns the indexes of this thread's items.
-    pub(crate) fn share(&self, all: u64) -> impl Iterator<Item = u64> + use<> {
-        (self.thread as u64..all).step_by(self.threads)
+    /// Divides `count` items, such as watchers, round-robin among the load threads. Returns the indexes of this thread's items.
+    pub(crate) fn own_indexes(&self, count: u64) -> impl Iterator<Item = u64> + use<> {
+        (self.index as u64..count).step_by(self.thread_count)
     }
 
     pub(crate) fn clients(&self) -> &[LoadClient] {
@@ -209,97 +220,99 @@ impl ScenarioThread {
     }
 
     /// Whether `--survive-failover` is set, so that requests are retried at another member after a transient error.
-    pub(crate) fn survives(&self) -> bool {
+    pub(crate) fn survives_failover(&self) -> bool {
         self.failover.is_some()
     }
 
     /// With `--survive-failover`, tolerates a transient error: counts it, moves the channel to another member, and pauses before
     /// the caller retries. Returns any other error.
-    pub(crate) async fn survive(
+    pub(crate) async fn tolerate_transient_error(
         &self,
         channel: &Channel,
         error: CallError,
     ) -> Result<(), CallError> {
         let Some(failover) = &self.failover else { return Err(error) };
         // Record errors from before the measured load at time 0: calling `now_ns` would start the measurement's clock.
-        let now_ns = if self.has_begun() { self.arrivals.now_ns() } else { 0 };
-        let hopeless = channel.is_dead() || failover.served.is_hopeless(now_ns);
-        if hopeless || !error.means_try_elsewhere() {
+        let now_ns = if self.has_load_begun() { self.schedule.now_ns() } else { 0 };
+        let is_given_up = channel.is_dead() || failover.response_gaps.is_outage_too_long(now_ns);
+        if is_given_up || !error.is_transient() {
             return Err(error);
         }
-        self.record.borrow_mut().survived(now_ns, error.to_string());
+        self.measurements.borrow_mut().record_tolerated_error(now_ns, error.to_string());
+        // After an error status the connection is still open. Drop it, so that the channel connects to the next member.
         if matches!(error, CallError::Status { .. }) {
             channel.leave();
         }
-        Timer::new(failover::PAUSE).await;
+        Timer::new(failover::RETRY_PAUSE).await;
         Ok(())
     }
 
     /// One attempt at a call. With `--survive-failover`, disconnects from a member that is silent for too long.
-    async fn answer(
+    async fn call_once(
         &self,
         channel: &Channel,
         method: Method,
         request: &impl Message,
     ) -> CallAnswer {
-        let answer = channel.call(method.path(), framed(request), Keep::Message);
+        let answer = channel.call(method.path_index(), framed(request), Keep::Message);
         let Some(failover) = &self.failover else { return answer.await };
-        let silence = async {
-            let waited = until_silent(channel).await;
+        let timeout = async {
+            let waited = wait_for_timeout(channel).await;
             channel.leave();
             let error = format!("no response within {waited:?}");
             CallAnswer { at: Instant::now(), outcome: Err(CallError::Lost(error)) }
         };
-        let answer = answer.or(silence).await;
-        if answer.outcome.is_ok() && self.has_begun() {
-            failover.served.record(self.arrivals.ns_of(answer.at));
+        let answer = answer.or(timeout).await;
+        if answer.outcome.is_ok() && self.has_load_begun() {
+            failover.response_gaps.record_response(self.schedule.ns_since_start(answer.at));
         }
         answer
     }
 
     /// Takes the next request that the benchmark has to send, and waits until it is due. `None` once the load has ended.
-    pub(crate) async fn next(&self) -> Option<Arrival> {
+    pub(crate) async fn next_due_request(&self) -> Option<ScheduledRequest> {
         // At a fixed request rate (open loop), an idle client may take a request that is due only in the future.
-        let due_before =
-            if self.arrivals.is_open_loop() { u64::MAX } else { self.arrivals.now_ns() };
-        if self.stopped.get() {
+        let claim_until_ns =
+            if self.schedule.is_open_loop() { u64::MAX } else { self.schedule.now_ns() };
+        if self.is_stopped.get() {
             return None;
         }
-        let Claim::Taken(request) = self.arrivals.claim(due_before) else { return None };
-        let due = self.arrivals.due_at(&request);
-        let wait = due.saturating_duration_since(Instant::now());
+        let Claim::Taken(request) = self.schedule.claim(claim_until_ns) else { return None };
+        let due_at = self.schedule.due_at(&request);
+        let wait = due_at.saturating_duration_since(Instant::now());
         if !wait.is_zero() {
             Timer::new(wait).await;
         }
-        if self.stopped.get() { None } else { Some(request) }
+        if self.is_stopped.get() { None } else { Some(request) }
     }
 
-    /// Ends the thread's load: [`next`](Self::next) returns `None` from now on.
-    pub(crate) fn stop(&self) {
-        self.stopped.set(true);
+    /// Ends the thread's load: [`next_due_request`](Self::next_due_request) returns `None` from now on.
+    pub(crate) fn stop_load(&self) {
+        self.is_stopped.set(true);
     }
 
     /// Lets all clients of the thread run `operation` for each request, and records the results. `operation` returns the kind of
     /// the request, and the time of the response or an error.
-    pub(crate) async fn drive<F>(self: &Rc<Self>, operation: F)
+    pub(crate) async fn run_clients<F>(self: &Rc<Self>, operation: F)
     where
         F: AsyncFn(
                 &ScenarioThread,
                 &LoadClient,
-                Arrival,
+                ScheduledRequest,
             ) -> (&'static str, Result<Instant, String>)
             + 'static,
     {
         let operation = Rc::new(operation);
-        let drive = |client: LoadClient| {
-            let site = self.clone();
+        let spawn_client = |client: LoadClient| {
+            let thread = self.clone();
             let operation = operation.clone();
             runtime::spawn_local(async move {
-                while let Some(request) = site.next().await {
-                    match operation(&site, &client, request).await {
-                        (kind, Ok(at)) => site.answered(kind, &request, at),
+                while let Some(request) = thread.next_due_request().await {
+                    match operation(&thread, &client, request).await {
+                        (kind, Ok(at)) => thread.record_response(kind, &request, at),
                         (kind, Err(error)) => {
-                            site.failed(kind, error);
+                            thread.record_error(kind, error);
+                            // End this client if its connection is lost for good.
                             if client.channel.is_dead() {
                                 return;
                             }
@@ -308,32 +321,40 @@ impl ScenarioThread {
                 }
             })
         };
-        let clients: Vec<_> = self.clients.iter().cloned().map(drive).collect();
-        for client in clients {
-            client.await;
+        let tasks: Vec<_> = self.clients.iter().cloned().map(spawn_client).collect();
+        for task in tasks {
+            task.await;
         }
     }
 
     /// Records the latency of a successful request: from when it was due until its response arrived at `at`.
-    pub(crate) fn answered(&self, kind: &'static str, request: &Arrival, at: Instant) {
-        let mut record = self.record.borrow_mut();
-        record.answered(self.arrivals.ns_of(at), request.due_ns, 0);
-        record.kind(kind).ended(self.arrivals.due_at(request), at);
+    pub(crate) fn record_response(
+        &self,
+        kind: &'static str,
+        request: &ScheduledRequest,
+        at: Instant,
+    ) {
+        let mut measurements = self.measurements.borrow_mut();
+        // No message bytes are added here: `decode` counts them.
+        measurements.record_response(self.schedule.ns_since_start(at), request.due_ns, 0);
+        measurements.kind_mut(kind).record_latency(self.schedule.due_at(request), at);
     }
 
     /// Records under `kind` the duration of a successful operation outside the scheduled load, such as a lease grant.
-    pub(crate) fn ended(&self, kind: &'static str, begin: Instant, end: Instant) {
-        self.record.borrow_mut().kind(kind).ended(begin, end);
+    pub(crate) fn record_latency(&self, kind: &'static str, begin: Instant, end: Instant) {
+        self.measurements.borrow_mut().kind_mut(kind).record_latency(begin, end);
     }
 
-    pub(crate) fn count(&self, counter: &'static str, more: u64) {
-        self.record.borrow_mut().count(counter, more);
+    /// Adds `amount` to the report's counter with the name `counter`.
+    pub(crate) fn add_to_counter(&self, counter: &'static str, amount: u64) {
+        self.measurements.borrow_mut().add_to_counter(counter, amount);
     }
 
-    pub(crate) fn failed(&self, kind: &'static str, error: String) {
-        let mut record = self.record.borrow_mut();
-        record.failed(self.arrivals.now_ns(), error);
-        record.kind(kind).failed();
+    /// Counts an error in the run's totals, and under `kind`, the name of the failed operation in the report.
+    pub(crate) fn record_error(&self, kind: &'static str, error: String) {
+        let mut measurements = self.measurements.borrow_mut();
+        measurements.record_error(self.schedule.now_ns(), error);
+        measurements.kind_mut(kind).count_error();
     }
 
     /// Calls `method`, and returns the response with its arrival time. With `--survive-failover`, retries after transient errors,
@@ -345,11 +366,13 @@ impl ScenarioThread {
         request: &Q,
     ) -> Result<(R, Instant), String> {
         let (at, response) = loop {
-            let CallAnswer { at, outcome } = self.answer(channel, method, request).await;
+            let CallAnswer { at, outcome } = self.call_once(channel, method, request).await;
             match outcome {
                 Ok(response) => break (at, response),
                 Err(error) => {
-                    self.survive(channel, error).await.map_err(|error| error.to_string())?;
+                    self.tolerate_transient_error(channel, error)
+                        .await
+                        .map_err(|error| error.to_string())?;
                 }
             }
         };
@@ -362,19 +385,19 @@ impl ScenarioThread {
         bytes: Vec<u8>,
         what: &str,
     ) -> Result<R, String> {
-        self.record.borrow_mut().message_bytes += bytes.len() as u64;
+        self.measurements.borrow_mut().message_bytes += bytes.len() as u64;
         R::decode(Bytes::from(bytes)).map_err(|error| format!("malformed {what}: {error}"))
     }
 }
 
 /// The timeout of a call: returns once `channel` has received nothing for [`failover::SILENCE_MAX`], or after
 /// [`failover::REQUEST_MAX`] even if a large response is still arriving. The result is the limit that was reached.
-async fn until_silent(channel: &Channel) -> Duration {
+async fn wait_for_timeout(channel: &Channel) -> Duration {
     let begin = Instant::now();
-    let mut received = None;
+    let mut previous_bytes = None;
     while begin.elapsed() < failover::REQUEST_MAX {
-        let (_, bytes) = channel.traffic();
-        if received.replace(bytes) == Some(bytes) {
+        let (_, received_bytes) = channel.traffic();
+        if previous_bytes.replace(received_bytes) == Some(received_bytes) {
             return failover::SILENCE_MAX;
         }
         Timer::new(failover::SILENCE_MAX).await;
@@ -385,14 +408,14 @@ async fn until_silent(channel: &Channel) -> Duration {
 /// Connects to the endpoint of `dial`. If that fails, tries the next endpoints in the list of `failover`, if given.
 async fn connect(dial: Dial, failover: Option<FailoverPlan>) -> Result<Channel, TransportError> {
     let Some(failover) = failover else { return Channel::connect(dial).await };
-    let mut dials: Vec<Dial> = failover.places.into_iter().map(|(_, dial)| dial).collect();
-    let first = dials.iter().position(|other| other.address == dial.address).unwrap_or(0);
-    dials.rotate_left(first);
-    Channel::connect_to_any(dials, failover::HOPELESS_AFTER).await
+    let mut dials: Vec<Dial> = failover.endpoints.into_iter().map(|(_, dial)| dial).collect();
+    let own_index = dials.iter().position(|other| other.address == dial.address).unwrap_or(0);
+    dials.rotate_left(own_index);
+    Channel::connect_to_any(dials, failover::OUTAGE_MAX).await
 }
 
-/// The result of `future`, or an error after `timeout`.
-pub(crate) async fn within<T>(
+/// The result of `future`, or an error after `timeout`. `what` names the awaited step in that error.
+pub(crate) async fn with_timeout<T>(
     timeout: Duration,
     what: &str,
     future: impl Future<Output = Result<T, String>>,
@@ -422,7 +445,7 @@ mod tests {
         ];
         assert_eq!(names.len(), Method::PATHS.len());
         for (method, name) in names {
-            assert_eq!(Method::PATHS[method.path()].rsplit('/').next(), Some(name));
+            assert_eq!(Method::PATHS[method.path_index()].rsplit('/').next(), Some(name));
         }
     }
 }

@@ -1,0 +1,199 @@
+//! The schedule of requests.
+//!
+//! All threads share one counter. Closed loop: a client takes the next request as soon as it has its response. Open
+//! loop (`--rate`): request *n* is due *n* / rate seconds after the start, whether or not the server keeps up. Its
+//! latency begins at that time.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+/// One request of a benchmark run, assigned to the client that will send it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ScheduledRequest {
+    /// The request's number in the run, from 0.
+    pub(crate) number: u64,
+    /// When the request was due to be sent, in nanoseconds since the benchmark run began.
+    pub(crate) due_ns: u64,
+}
+
+/// The next step of a benchmark client: send a request, wait until one is due, or stop because the run is over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Claim {
+    Taken(ScheduledRequest),
+    /// No request is due yet. The next is due this many nanoseconds after the benchmark run began.
+    NotBefore(u64),
+    /// The benchmark run has reached its total of requests or its duration.
+    Exhausted,
+}
+
+/// The schedule that decides when each request of a benchmark run is due. All threads share it.
+#[derive(Debug)]
+pub(crate) struct Schedule {
+    start: OnceLock<Instant>,
+    /// The number of the next request that a client claims.
+    next_number: AtomicU64,
+    total_requests: u64,
+    /// 0 means a closed loop: each client sends its next request when it has a response.
+    requests_per_second: u64,
+    duration_ns: u64,
+}
+
+impl Schedule {
+    /// The schedule of a run that ends at `total_requests` or after `duration`. `None` and a zero duration are no limit. With
+    /// `requests_per_second` 0, each client sends its next request when it has a response.
+    pub(crate) fn new(
+        total_requests: Option<u64>,
+        requests_per_second: u64,
+        duration: Duration,
+    ) -> Schedule {
+        let duration_ns = if duration.is_zero() { u64::MAX } else { nanoseconds(duration) };
+        let total_requests = total_requests.unwrap_or(u64::MAX);
+        Schedule {
+            start: OnceLock::new(),
+            next_number: AtomicU64::new(0),
+            total_requests,
+            requests_per_second,
+            duration_ns,
+        }
+    }
+
+    /// Returns the start time of the run. The first call, on any thread, starts the clock.
+    pub(crate) fn start_time(&self) -> Instant {
+        *self.start.get_or_init(Instant::now)
+    }
+
+    /// When a request was due.
+    pub(crate) fn due_at(&self, request: &ScheduledRequest) -> Instant {
+        self.start_time() + Duration::from_nanos(request.due_ns)
+    }
+
+    /// Converts `at` to nanoseconds since the benchmark run began.
+    pub(crate) fn ns_since_start(&self, at: Instant) -> u64 {
+        nanoseconds(at.saturating_duration_since(self.start_time()))
+    }
+
+    /// Nanoseconds since the benchmark run began.
+    pub(crate) fn now_ns(&self) -> u64 {
+        nanoseconds(self.start_time().elapsed())
+    }
+
+    pub(crate) fn is_open_loop(&self) -> bool {
+        self.requests_per_second > 0
+    }
+
+    /// Whether the run's `--duration` is over at `now_ns`.
+    pub(crate) fn is_duration_over(&self, now_ns: u64) -> bool {
+        now_ns >= self.duration_ns
+    }
+
+    /// The number of requests that clients have claimed so far.
+    pub(crate) fn claimed_requests(&self) -> u64 {
+        self.next_number.load(Ordering::Relaxed).min(self.total_requests)
+    }
+
+    /// The finished fraction of the benchmark run, from 0 to 1. Calling it before the run begins does not set the start time.
+    pub(crate) fn progress(&self) -> f64 {
+        let elapsed_ns = self.start.get().map_or(0, |start| nanoseconds(start.elapsed()));
+        let request_fraction = self.claimed_requests() as f64 / self.total_requests as f64;
+        let time_fraction = elapsed_ns as f64 / self.duration_ns as f64;
+        // The run ends at the limit that it reaches first. A missing limit is `u64::MAX`, so its fraction is about 0.
+        request_fraction.max(time_fraction).min(1.0)
+    }
+
+    /// Assigns the run's next request to the calling client, if that request is due by `now_ns`.
+    pub(crate) fn claim(&self, now_ns: u64) -> Claim {
+        // Without `--rate` (closed loop), a request is due as soon as a client is free.
+        if !self.is_open_loop() {
+            if self.is_duration_over(now_ns) {
+                return Claim::Exhausted;
+            }
+            let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+            return match number < self.total_requests {
+                true => Claim::Taken(ScheduledRequest { number, due_ns: now_ns }),
+                false => Claim::Exhausted,
+            };
+        }
+        // With `--rate`, advance the counter only for a request that is due. Retry if another thread has claimed it first.
+        let mut number = self.next_number.load(Ordering::Relaxed);
+        loop {
+            let due_ns = self.due_ns(number);
+            if number >= self.total_requests || due_ns >= self.duration_ns {
+                return Claim::Exhausted;
+            }
+            if due_ns > now_ns {
+                return Claim::NotBefore(due_ns);
+            }
+            let exchanged = self.next_number.compare_exchange_weak(
+                number,
+                number + 1,
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            );
+            match exchanged {
+                Ok(_) => return Claim::Taken(ScheduledRequest { number, due_ns }),
+                Err(current_number) => number = current_number,
+            }
+        }
+    }
+
+    /// When request `number` is due with `--rate`, in nanoseconds since the start of the run. The rate must not be 0.
+    fn due_ns(&self, number: u64) -> u64 {
+        const SECOND_NS: u128 = 1_000_000_000;
+        let due_ns = u128::from(number) * SECOND_NS / u128::from(self.requests_per_second);
+        u64::try_from(due_ns).unwrap_or(u64::MAX)
+    }
+}
+
+fn nanoseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn taken(number: u64, due_ns: u64) -> Claim {
+        Claim::Taken(ScheduledRequest { number, due_ns })
+    }
+
+    #[test]
+    fn closed_loop_requests_are_due_when_claimed() {
+        let schedule = Schedule::new(Some(2), 0, Duration::ZERO);
+        assert_eq!(schedule.claim(10), taken(0, 10));
+        assert_eq!(schedule.claim(17), taken(1, 17));
+        assert_eq!(schedule.claim(18), Claim::Exhausted);
+        assert_eq!(schedule.claimed_requests(), 2);
+    }
+
+    #[test]
+    fn open_loop_requests_are_due_on_schedule() {
+        let schedule = Schedule::new(Some(4), 1000, Duration::ZERO);
+        assert_eq!(schedule.claim(0), taken(0, 0));
+        assert_eq!(schedule.claim(999_999), Claim::NotBefore(1_000_000));
+        // The server stalled for five milliseconds, which count.
+        assert_eq!(schedule.claim(5_000_000), taken(1, 1_000_000));
+        assert_eq!(schedule.claim(5_000_000), taken(2, 2_000_000));
+        assert_eq!(schedule.claim(5_000_000), taken(3, 3_000_000));
+        assert_eq!(schedule.claim(5_000_000), Claim::Exhausted);
+    }
+
+    #[test]
+    fn progress_does_not_start_the_clock() {
+        let schedule = Schedule::new(None, 0, Duration::from_secs(1));
+        assert!(schedule.progress() == 0.0 && schedule.start.get().is_none());
+    }
+
+    #[test]
+    fn duration_ends_both_loops() {
+        let second = Duration::from_secs(1);
+        let closed = Schedule::new(None, 0, second);
+        assert_eq!(closed.claim(999_999_999), taken(0, 999_999_999));
+        assert_eq!(closed.claim(1_000_000_000), Claim::Exhausted);
+
+        let open = Schedule::new(None, 2, second);
+        assert_eq!(open.claim(u64::MAX), taken(0, 0));
+        assert_eq!(open.claim(u64::MAX), taken(1, 500_000_000));
+        assert_eq!(open.claim(u64::MAX), Claim::Exhausted, "due at the end is after it");
+    }
+}
