@@ -13,8 +13,8 @@ use urd_formats::archive::{ArchiveSource, UtcTime};
 use urd_server::start::new_member::NewMember;
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::archive_list::list;
-use crate::archive_location::{ArchiveArgs, open, warn_of_skipped};
+use crate::archive_list::print_ranges;
+use crate::archive_location::{ArchiveArgs, open_archive, warn_of_skipped};
 use crate::failure::{Failure, complain};
 use crate::output::Format;
 use crate::target::NewMemberArgs;
@@ -67,40 +67,43 @@ pub(crate) struct RestoreArgs {
     target: NewMemberArgs,
 }
 
+/// Runs a subcommand of `urdutl archive`.
 pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
-        Command::List(args) => list(&args.location.open()?, format, out),
+        Command::List(args) => print_ranges(&args.location.open()?, format, out),
         Command::Log(args) => archive_log::run(args, format, out),
         Command::Verify(args) => archive_verify::run(args, out),
     }
 }
 
+/// `urdutl restore`: creates a member's data directory from an archive, as of a revision, a time, or its newest state.
 pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
     let archive =
-        open(&args.archive, args.identity.as_deref())?.with_timeline(args.timeline.clone());
+        open_archive(&args.archive, args.identity.as_deref())?.with_timeline(args.timeline.clone());
     if args.list {
-        return list(&archive, Format::Simple, out);
+        return print_ranges(&archive, Format::Simple, out);
     }
-    let moment = match (args.to_revision, args.to_time) {
+    let restore_point = match (args.to_revision, args.to_time) {
         (Some(revision), _) => catalogue::RestoreTarget::Revision(Revision(revision)),
         (None, Some(time)) => catalogue::RestoreTarget::Time(check_time(&archive, time)?),
         (None, None) => catalogue::RestoreTarget::Newest,
     };
     // Check that the archive has the revision or time before any directory is created.
-    plan(&archive, moment)?;
+    plan(&archive, restore_point)?;
     warn_of_skipped(&archive);
     let target = args.target.resolve()?;
-    let place = target.data_dir.display().to_string();
+    let data_dir = target.data_dir.display().to_string();
+    // The directory is built in a temporary place, and `finish` moves it to `--data-dir`.
     let member = NewMember::begin(target)?;
-    let tree_dir = member.engine_dir();
-    let disk = PlainDisk::open(&tree_dir)
-        .map_err(|error| Failure::Unusable(format!("open {}: {error}", tree_dir.display())))?;
-    let restored = block_on(restore(&archive, moment, disk))?;
+    let engine_dir = member.engine_dir();
+    let disk = PlainDisk::open(&engine_dir)
+        .map_err(|error| Failure::Unusable(format!("open {}: {error}", engine_dir.display())))?;
+    let restored = block_on(restore(&archive, restore_point, disk))?;
     let revision = restored.moment.revision;
     let time = restored.moment.time;
     let keys = restored.store.view().live_keys();
     member.finish(restored.store)?;
-    Ok(writeln!(out, "restored revision {revision} of {time} with {keys} keys to {place}")?)
+    Ok(writeln!(out, "restored revision {revision} of {time} with {keys} keys to {data_dir}")?)
 }
 
 /// Refuses a time in the future, and warns of one after the end of the archive.
@@ -110,6 +113,7 @@ fn check_time(archive: &ArchiveSource, time: UtcTime) -> Result<UtcTime, Failure
     }
     if let Some(end) = archive.newest_span().map(|span| span.end().time)
         && end < time
+        // Warn only if the newest state can be restored.
         && plan(archive, catalogue::RestoreTarget::Newest).is_ok()
     {
         complain(&format!("warning: the archive ends at {end}: restoring its newest state"));

@@ -14,7 +14,7 @@ use crate::output::Format;
 
 /// A range of revisions and times that can be restored without a gap.
 #[derive(Serialize)]
-struct Listed {
+struct ListedRange {
     first_revision: i64,
     last_revision: i64,
     first_time: String,
@@ -30,34 +30,49 @@ struct Listed {
     is_default: bool,
 }
 
-impl Listed {
-    /// The ranges of `series`. `counted` is the highest `timeline` of the series before it.
-    fn all(series: &Series, counted: u64, default: Option<SeriesId>) -> Vec<Self> {
+impl ListedRange {
+    /// The gapless ranges that can be restored from `series`, the archive's files of one timeline. `timelines_before` is the
+    /// highest `timeline` of the series before it. `default_series` is the one that a restore takes without `--timeline`.
+    fn of_series(
+        series: &Series,
+        timelines_before: u64,
+        default_series: Option<SeriesId>,
+    ) -> Vec<Self> {
         let id = series.id();
         let descent = series.descent().unwrap_or_default();
         let spans = series.spans();
-        let of_span = |span: &RestorableSpan| {
-            let newest = span.newest();
-            let is_passed = Some(span) != spans.last() && series.rival_of(span).is_some();
+        let to_range = |span: &RestorableSpan| {
+            let newest_file = span.newest();
+            // A side branch: two members have uploaded at once, and the other member's file goes past this range. Its name
+            // includes the hash of its last entry (`link`), so that `--timeline` can select it.
+            let is_side_branch = Some(span) != spans.last() && series.rival_of(span).is_some();
             Self {
                 first_revision: span.begin().revision.0,
-                last_revision: newest.end.revision.0,
+                last_revision: newest_file.end.revision.0,
                 first_time: span.begin().time.to_string(),
-                last_time: newest.end.time.to_string(),
-                timeline: counted + newest.number.max(1),
-                name: if is_passed { format!("{id}-{}", newest.link) } else { id.to_string() },
+                last_time: newest_file.end.time.to_string(),
+                // Files of releases up to 0.2.0 number their timelines from 1. In later files `number` is 0.
+                timeline: timelines_before + newest_file.number.max(1),
+                name: if is_side_branch {
+                    format!("{id}-{}", newest_file.link)
+                } else {
+                    id.to_string()
+                },
                 origin: if id.origin.0 == 0 { None } else { Some(id.origin.to_string()) },
                 parent: descent.parent.map(|parent| match parent {
+                    // The series continues files of a release up to 0.2.0, which name no timeline.
                     UNNAMED => SeriesId::NUMBERED.to_string(),
                     parent => parent.to_string(),
                 }),
                 branch_index: descent.parent.map(|_| descent.branch.0),
-                is_default: default == Some(id) && !is_passed,
+                is_default: default_series == Some(id) && !is_side_branch,
             }
         };
-        spans.iter().map(of_span).collect()
+        spans.iter().map(to_range).collect()
     }
 
+    /// The line that `urdutl archive list` prints before a timeline's ranges: its name, where it comes from, and whether it is
+    /// the default or has no writes of clients.
     fn heading(&self, series: &Series) -> String {
         let mut heading = format!("timeline {}", self.name);
         if let Some(origin) = &self.origin {
@@ -76,40 +91,50 @@ impl Listed {
     }
 }
 
-pub(crate) fn list(
+/// `urdutl archive list`: prints the revisions and times that can be restored from each timeline. Fails afterwards if a file is
+/// missing or cut short.
+pub(crate) fn print_ranges(
     archive: &ArchiveSource,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let choice = archive.choice();
-    let default = choice.as_ref().ok().map(|choice| choice.series.id());
-    let mut lines: Vec<(&Series, Listed)> = Vec::new();
+    // A series has the archive's files of one timeline. `choice` is the series that a restore would take.
+    let default_choice = archive.choice();
+    let default_series =
+        default_choice.as_ref().ok().map(|default_choice| default_choice.series.id());
+    let mut ranges: Vec<(&Series, ListedRange)> = Vec::new();
     for series in archive.catalogue().series() {
-        let counted = lines.last().map_or(0, |(_, line)| line.timeline);
-        lines.extend(Listed::all(series, counted, default).into_iter().map(|line| (series, line)));
+        let timelines_before = ranges.last().map_or(0, |(_, range)| range.timeline);
+        ranges.extend(
+            ListedRange::of_series(series, timelines_before, default_series)
+                .into_iter()
+                .map(|range| (series, range)),
+        );
     }
     if format == Format::Json {
-        let lines: Vec<&Listed> = lines.iter().map(|(_, line)| line).collect();
-        writeln!(out, "{}", serde_json::to_string(&lines).map_err(io::Error::from)?)?;
+        let ranges: Vec<&ListedRange> = ranges.iter().map(|(_, range)| range).collect();
+        writeln!(out, "{}", serde_json::to_string(&ranges).map_err(io::Error::from)?)?;
         return Ok(check_files(archive)?);
     }
-    let Some((_, first)) = lines.first() else {
+    let Some((_, first_range)) = ranges.first() else {
         return Err(Failure::unusable(NotArchived::Nothing));
     };
-    let has_headings = lines.iter().any(|(_, it)| it.name != first.name || it.parent.is_some());
-    let mut name = None;
-    for (series, line) in &lines {
-        if has_headings && name.replace(&line.name) != Some(&line.name) {
-            writeln!(out, "{}", line.heading(series))?;
+    // Name the timelines only if there are several, or if one has branched from another.
+    let has_headings =
+        ranges.iter().any(|(_, range)| range.name != first_range.name || range.parent.is_some());
+    let mut previous_name = None;
+    for (series, range) in &ranges {
+        if has_headings && previous_name.replace(&range.name) != Some(&range.name) {
+            writeln!(out, "{}", range.heading(series))?;
         }
-        let Listed { first_revision, last_revision, first_time, last_time, .. } = line;
+        let ListedRange { first_revision, last_revision, first_time, last_time, .. } = range;
         writeln!(
             out,
             "revisions {first_revision} to {last_revision}, {first_time} to {last_time}"
         )?;
     }
     check_files(archive)?;
-    if let Err(error) = choice {
+    if let Err(error) = default_choice {
         out.flush()?;
         complain(&format!("warning: {error}"));
     }

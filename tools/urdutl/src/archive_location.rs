@@ -25,11 +25,16 @@ pub(crate) struct ArchiveArgs {
 
 impl ArchiveArgs {
     pub(crate) fn open(&self) -> Result<ArchiveSource, Failure> {
-        Ok(open(&self.archive, self.identity.as_deref())?.with_timeline(self.timeline.clone()))
+        Ok(open_archive(&self.archive, self.identity.as_deref())?
+            .with_timeline(self.timeline.clone()))
     }
 }
 
-pub(crate) fn open(archive: &Path, identity: Option<&Path>) -> Result<ArchiveSource, Failure> {
+/// Opens the archive in a directory or at a URL. `identity` is the file with the key that decrypts it.
+pub(crate) fn open_archive(
+    archive: &Path,
+    identity: Option<&Path>,
+) -> Result<ArchiveSource, Failure> {
     Ok(ArchiveSource::open(archive, identity).map_err(RestoreError::File)?)
 }
 
@@ -41,6 +46,7 @@ pub(crate) fn warn_of_skipped(archive: &ArchiveSource) {
 }
 
 impl From<RestoreError> for Failure {
+    /// Reports damage if a file of the archive is damaged or missing, or if the engine refuses the snapshot in it.
     fn from(error: RestoreError) -> Failure {
         match error {
             RestoreError::File(Error::Damaged { .. })

@@ -58,9 +58,11 @@ pub(crate) struct Args {
     values: bool,
 }
 
+/// `urdutl archive log`: prints the changes of keys within the requested revisions and times, and warns of gaps in the archive.
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let window = args.window()?;
+    let window = args.requested_window()?;
     let archive = args.location.open()?;
+    // The gapless ranges of the timeline that `--timeline` names, or of the default one.
     let spans = match archive.choice() {
         Err(NotArchived::Nothing) => Vec::new(),
         choice => choice.map_err(Failure::unusable)?.spans(),
@@ -73,24 +75,30 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
             NotArchived::Nothing
         )));
     }
-    let scratch = create_scratch().map_err(unusable)?;
-    let mut last = None::<&RestorableSpan>;
+    let scratch = create_scratch().map_err(scratch_failure)?;
+    let mut previous_span = None::<&RestorableSpan>;
     for span in spans.iter().filter(|span| window.overlaps(span)) {
-        let begin = span.begin().revision;
-        if last.is_none() && begin > Revision(1) && !window.begins_after(span.begin()) {
-            complain(&format!("warning: the archive lacks the changes up to revision {begin}"));
-        }
-        if let Some(last) = last.replace(span) {
-            out.flush()?;
-            let end = last.end().revision;
+        let begin_revision = span.begin().revision;
+        // Only the changes after a range's first snapshot are replayed, so earlier ones cannot be printed.
+        if previous_span.is_none()
+            && begin_revision > Revision(1)
+            && !window.begins_after(span.begin())
+        {
             complain(&format!(
-                "warning: the archive breaks off at revision {end}, and begins again after revision {begin}"
+                "warning: the archive lacks the changes up to revision {begin_revision}"
             ));
         }
-        let directory = tempfile::tempdir_in(&scratch).map_err(unusable)?;
+        if let Some(previous_span) = previous_span.replace(span) {
+            out.flush()?;
+            let end_revision = previous_span.end().revision;
+            complain(&format!(
+                "warning: the archive breaks off at revision {end_revision}, and begins again after revision {begin_revision}"
+            ));
+        }
+        let directory = tempfile::tempdir_in(&scratch).map_err(scratch_failure)?;
         print_span(args, &archive, span, &window, directory.path(), format, out)?;
     }
-    if last.is_none() {
+    if previous_span.is_none() {
         complain("warning: the archive has no change in that range: see `urdutl archive list`");
     }
     Ok(check_files(&archive)?)
@@ -113,11 +121,14 @@ pub(crate) fn create_scratch() -> io::Result<TempDir> {
     Ok(scratch)
 }
 
-pub(crate) fn unusable(error: io::Error) -> Failure {
-    let place = std::env::temp_dir();
-    Failure::Unusable(format!("create a directory in {}: {error}; set TMPDIR", place.display()))
+/// The failure for an I/O error in the temporary directory.
+pub(crate) fn scratch_failure(error: io::Error) -> Failure {
+    let temp_dir = std::env::temp_dir();
+    Failure::Unusable(format!("create a directory in {}: {error}; set TMPDIR", temp_dir.display()))
 }
 
+/// Replays `span`, a gapless range of the archive, in the directory `scratch`. Prints the changes in `window` of the keys that
+/// `args` select.
 fn print_span(
     args: &Args,
     archive: &ArchiveSource,
@@ -127,24 +138,25 @@ fn print_span(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let disk = PlainDisk::open(scratch).map_err(unusable)?;
+    let disk = PlainDisk::open(scratch).map_err(scratch_failure)?;
     let print = |time, change: StoredVersion<'_>| {
-        if !args.has(&change.key) {
+        if !args.selects_key(&change.key) {
             return ControlFlow::Continue(());
         }
         let line = if format == Format::Json {
-            object(time, &change, args.values)
+            change_as_json(time, &change, args.values)
         } else {
-            text(time, &change, args.values)
+            change_as_text(time, &change, args.values)
         };
         writeln!(out, "{line}").map_or_else(ControlFlow::Break, ControlFlow::Continue)
     };
-    let failed = block_on(for_each_change(archive, span, window, disk, print))?;
-    failed.map_or(Ok(()), |error| Err(error.into()))
+    let write_error = block_on(for_each_change(archive, span, window, disk, print))?;
+    write_error.map_or(Ok(()), |error| Err(error.into()))
 }
 
 impl Args {
-    fn window(&self) -> Result<ChangeWindow, Failure> {
+    /// The revisions and times that the `--from-` and `--to-` flags select. Fails if a range ends before it begins.
+    fn requested_window(&self) -> Result<ChangeWindow, Failure> {
         let first = self.from_revision.unwrap_or(1);
         let last = self.to_revision.unwrap_or(i64::MAX);
         let times = self.from_time.unwrap_or_default()..=self.to_time.unwrap_or(UtcTime(u64::MAX));
@@ -156,24 +168,27 @@ impl Args {
         Ok(ChangeWindow { revisions: Revision(first)..=Revision(last), times })
     }
 
-    fn has(&self, key: &[u8]) -> bool {
+    /// Whether the changes of `key` are printed: it matches the KEY argument, as a prefix with `--prefix`, or none is given.
+    fn selects_key(&self, key: &[u8]) -> bool {
         let wanted = self.key.as_ref().map(|wanted| wanted.as_encoded_bytes());
         wanted
             .is_none_or(|wanted| if self.prefix { key.starts_with(wanted) } else { key == wanted })
     }
 }
 
-fn text(time: UtcTime, change: &StoredVersion<'_>, values: bool) -> String {
+/// One line for a put or a deletion. It has the quoted value if `shows_values`, and else its size.
+fn change_as_text(time: UtcTime, change: &StoredVersion<'_>, shows_values: bool) -> String {
     let revision = change.mod_revision;
     let key = quote(&change.key);
     match change.value.map(|record| record.value) {
         None => format!("{time} {revision} DELETE {key}"),
-        Some(value) if values => format!("{time} {revision} PUT {key} {}", value.with(quote)),
+        Some(value) if shows_values => format!("{time} {revision} PUT {key} {}", value.with(quote)),
         Some(value) => format!("{time} {revision} PUT {key} ({} bytes)", value.len()),
     }
 }
 
-fn object(time: UtcTime, change: &StoredVersion<'_>, values: bool) -> String {
+/// A JSON object for a put or a deletion, with the key in base64. It has the value only if `shows_values`.
+fn change_as_json(time: UtcTime, change: &StoredVersion<'_>, shows_values: bool) -> String {
     let mut object = json!({
         "time": time.to_string(),
         "revision": change.mod_revision.0,
@@ -183,7 +198,7 @@ fn object(time: UtcTime, change: &StoredVersion<'_>, values: bool) -> String {
     if let Some(record) = change.value {
         object["bytes"] = record.value.len().into();
         object["lease"] = record.lease.0.into();
-        if values {
+        if shows_values {
             object["value"] = record.value.with(|value| BASE64_STANDARD.encode(value)).into();
         }
     }

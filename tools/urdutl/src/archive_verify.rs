@@ -18,7 +18,7 @@ use urd_tools::login::{ClientCredentials, Secret, ask_password};
 use urd_wal::disk::plain::PlainDisk;
 
 use crate::archive_location::{ArchiveArgs, warn_of_skipped};
-use crate::archive_log::{create_scratch, unusable};
+use crate::archive_log::{create_scratch, scratch_failure};
 use crate::failure::Failure;
 use crate::member::check_store;
 
@@ -36,7 +36,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     location: ArchiveArgs,
     /// Client URLs of the cluster to compare the archive with [default: no comparison]
-    #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = endpoint)]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = parse_endpoint)]
     endpoints: Vec<Url>,
     /// A file with the CA certificates to trust for the cluster at --endpoints
     #[arg(long, value_name = "FILE", requires = "endpoints")]
@@ -58,50 +58,59 @@ pub(crate) struct Args {
     password_file: Option<PathBuf>,
 }
 
-fn endpoint(text: &str) -> Result<Url, String> {
+fn parse_endpoint(text: &str) -> Result<Url, String> {
     let whole = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
     Url::parse(&whole)
 }
 
+/// `urdutl archive verify`: restores the archive's newest state in a temporary directory and checks it. With `--endpoints`,
+/// compares its HashKV with the cluster's at the same revision.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let source = args.location.open()?;
+    let archive = args.location.open()?;
     let client = args.connect()?;
-    warn_of_skipped(&source);
+    warn_of_skipped(&archive);
     // Request the cluster's hash first, since the cluster may compact the archive's newest revision during the restore.
-    let newest = source.newest_span().map(|span| span.end().revision.0);
-    let theirs =
-        client.as_ref().zip(newest).map(|(client, revision)| request_hash(client, revision));
-    let scratch = create_scratch().map_err(unusable)?;
-    let disk = PlainDisk::open(scratch.path()).map_err(unusable)?;
-    let mut restored = block_on(restore(&source, RestoreTarget::Newest, disk))?;
+    let newest_revision = archive.newest_span().map(|span| span.end().revision.0);
+    let cluster_hash = client
+        .as_ref()
+        .zip(newest_revision)
+        .map(|(client, revision)| request_hash(client, revision));
+    let scratch = create_scratch().map_err(scratch_failure)?;
+    let disk = PlainDisk::open(scratch.path()).map_err(scratch_failure)?;
+    let mut restored = block_on(restore(&archive, RestoreTarget::Newest, disk))?;
     check_store(&restored.store)?;
     let revision = restored.moment.revision.0;
     let time = restored.moment.time;
     let keys = restored.store.view().live_keys();
     writeln!(out, "restored revision {revision} of {time} with {keys} keys")?;
-    let Some((client, mut theirs)) = client.zip(theirs.transpose()?) else {
+    let Some((client, mut cluster_hash)) = client.zip(cluster_hash.transpose()?) else {
+        // There is no cluster to compare with. Revision 0 means the newest.
         let hash = restored.store.view().hash_kv(Revision(0))??.hash;
         return Ok(writeln!(out, "HashKV is {hash}; --endpoints compares it with the cluster")?);
     };
-    if theirs.compact_revision < restored.store.view().compacted().0 {
+    if cluster_hash.compact_revision < restored.store.view().compacted().0 {
         // The archive has a later compaction than the cluster's HashKV response, so the hashes would differ. Request a new one.
-        theirs = request_hash(&client, 0)?;
-        if theirs.hash_revision != revision {
+        // Revision 0 means the cluster's newest, which must still be the archive's.
+        cluster_hash = request_hash(&client, 0)?;
+        if cluster_hash.hash_revision != revision {
             let reason = format!("the cluster has compacted revision {revision}: try again");
             return Err(Failure::Unusable(reason));
         }
     }
-    compact(&mut restored.store, theirs.compact_revision)?;
-    let own = restored.store.view().hash_kv(Revision(revision))??;
-    if (own.hash, own.compact_revision.0) != (theirs.hash, theirs.compact_revision) {
+    compact(&mut restored.store, cluster_hash.compact_revision)?;
+    let archive_hash = restored.store.view().hash_kv(Revision(revision))??;
+    if (archive_hash.hash, archive_hash.compact_revision.0)
+        != (cluster_hash.hash, cluster_hash.compact_revision)
+    {
         return Err(Failure::damaged(format!(
             "HashKV of revision {revision} is {} in the archive, and {} in the cluster",
-            own.hash, theirs.hash
+            archive_hash.hash, cluster_hash.hash
         )));
     }
-    Ok(writeln!(out, "HashKV is {}, as in the cluster", own.hash)?)
+    Ok(writeln!(out, "HashKV is {}, as in the cluster", archive_hash.hash)?)
 }
 
+/// Requests the cluster's HashKV up to `revision`; 0 means its newest.
 fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse, Failure> {
     let path = "/etcdserverpb.Maintenance/HashKV";
     let request = HashKvRequest { revision };
@@ -114,6 +123,7 @@ fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse, Failur
 /// Compacts the restored `store` to the live cluster's compacted `revision`, so that their hashes are comparable.
 fn compact(store: &mut Store, revision: i64) -> Checked<()> {
     if revision > store.view().compacted().0 {
+        // Apply the compaction as a raft entry after the store's last one.
         let mut batch = BatchBuilder::default();
         batch.append_command(&Command::Compaction(CompactionRequest { revision, physical: false }));
         let batch = Batch::decode(batch.finish()).expect("invariant: it was built here");
@@ -124,24 +134,26 @@ fn compact(store: &mut Store, revision: i64) -> Checked<()> {
 }
 
 impl Args {
+    /// A client for the cluster at `--endpoints`. `None` without that flag.
     fn connect(&self) -> Result<Option<Client>, Failure> {
         if self.endpoints.is_empty() {
             return Ok(None);
         }
         let tls = tls::Settings {
-            trusted_ca_file: or_variable(self.cacert.as_ref(), "CACERT"),
-            cert_file: or_variable(self.cert.as_ref(), "CERT"),
-            key_file: or_variable(self.key.as_ref(), "KEY"),
+            trusted_ca_file: flag_or_etcdctl_env(self.cacert.as_ref(), "CACERT"),
+            cert_file: flag_or_etcdctl_env(self.cert.as_ref(), "CERT"),
+            key_file: flag_or_etcdctl_env(self.key.as_ref(), "KEY"),
             ..tls::Settings::default()
         };
-        let login = self.login()?;
-        let source =
+        let login = self.credentials()?;
+        let cluster =
             SourceCluster { endpoints: self.endpoints.clone(), tls, login, ca_flag: "cacert" };
-        Client::start(&source).map(Some).map_err(Failure::unusable)
+        Client::start(&cluster).map(Some).map_err(Failure::unusable)
     }
 
-    fn login(&self) -> Result<ClientCredentials, Failure> {
-        let user = or_variable(self.user.as_ref(), "USER").unwrap_or_default();
+    /// The user and password from the flags, or from `ETCDCTL_USER` and `ETCDCTL_PASSWORD`. Prompts for a missing password.
+    fn credentials(&self) -> Result<ClientCredentials, Failure> {
+        let user = flag_or_etcdctl_env(self.user.as_ref(), "USER").unwrap_or_default();
         if user.is_empty() && (self.password.is_some() || self.password_file.is_some()) {
             return Err(Failure::Arguments("a password needs --user".to_owned()));
         }
@@ -151,14 +163,14 @@ impl Args {
                 path: file.clone(),
             });
         }
-        let password = or_variable(self.password.as_ref(), "PASSWORD").unwrap_or_default();
+        let password = flag_or_etcdctl_env(self.password.as_ref(), "PASSWORD").unwrap_or_default();
         ClientCredentials::of_user(&user, &password, || ask_password("Password: "))
             .map_err(Failure::unusable)
     }
 }
 
 /// The value of a flag, or else that of urdctl's variable for it.
-fn or_variable<T: Clone + From<String>>(flag: Option<&T>, name: &str) -> Option<T> {
+fn flag_or_etcdctl_env<T: Clone + From<String>>(flag: Option<&T>, name: &str) -> Option<T> {
     let variable = std::env::var(format!("ETCDCTL_{name}")).ok().filter(|value| !value.is_empty());
     flag.cloned().or(variable.map(T::from))
 }

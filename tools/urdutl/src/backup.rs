@@ -18,35 +18,38 @@ use crate::member::{Directories, OfflineMember, check_store};
 
 /// Opens a backup, or a member's data, as an etcd database. `accepts_loss` allows a checkpoint without its log, with a warning.
 pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure> {
-    let error = match Database::open(file) {
+    let not_etcd_error = match Database::open(file) {
         Err(error @ etcd::Error::NotEtcd(_)) => error,
-        opened => return opened.map_err(|error| failure(file, error)),
+        opened => return opened.map_err(|error| file_failure(file, error)),
     };
+    // The file is not in etcd's format. In a member of Urd, `member/snap/db` is a link to its checkpoint.
     let directory = file.parent().filter(|parent| *parent != Path::new(""));
     let directory = directory.unwrap_or(Path::new("."));
     let data_dir = directory.join("../..");
-    let is_of_member = file.is_symlink() && file.ends_with("db") && is_beside_member(directory);
+    let is_member_link = file.is_symlink() && file.ends_with("db") && is_beside_member(directory);
     let directories = Directories { data_dir, wal_dir: None };
-    let member = if is_of_member { Some(OfflineMember::open(&directories)?) } else { None };
+    let member = if is_member_link { Some(OfflineMember::open(&directories)?) } else { None };
     let has_log = |member: &OfflineMember| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
     let mut store = match member.as_ref() {
-        Some(member) if has_log(member) => member.replayed()?,
-        Some(member) => without_log(file, member.store()?, accepts_loss)?,
+        Some(member) if has_log(member) => member.replayed_store()?,
+        Some(member) => accept_without_log(file, member.checkpoint_store()?, accepts_loss)?,
         None => {
+            // A copy of a checkpoint file has all data only if an earlier release wrote it. Otherwise it only lists other files.
             let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let disk = ReadOnlyDisk::new(directory);
             match block_on(storage::read_checkpoint_file(&disk, name))? {
                 CheckpointFile::Whole(engine) => {
-                    without_log(file, Store::open(*engine)?, accepts_loss)?
+                    accept_without_log(file, Store::open(*engine)?, accepts_loss)?
                 }
-                CheckpointFile::List => return Err(only_a_list(file)),
-                CheckpointFile::Unknown => return Err(failure(file, error)),
+                CheckpointFile::List => return Err(manifest_only_failure(file)),
+                CheckpointFile::Unknown => return Err(file_failure(file, not_etcd_error)),
             }
         }
     };
     check_store(&store)?;
+    // Convert the data to etcd's format in memory.
     let bytes = export::to_bytes(store.publish()).map_err(Failure::damaged)?;
-    Database::from_bytes(bytes).map_err(|error| failure(file, error))
+    Database::from_bytes(bytes).map_err(|error| file_failure(file, error))
 }
 
 /// Whether the directory `snap` has a member's state directory in it, or beside it as in release 0.2.0.
@@ -54,7 +57,8 @@ fn is_beside_member(snap: &Path) -> bool {
     ["urd", "../urd"].iter().any(|state| snap.join(state).exists())
 }
 
-fn without_log(file: &Path, store: Store, accepts_loss: bool) -> Result<Store, Failure> {
+/// Handles a checkpoint whose log is missing: returns `store` with a warning if `accepts_loss`, and else fails.
+fn accept_without_log(file: &Path, store: Store, accepts_loss: bool) -> Result<Store, Failure> {
     let file = file.display();
     let revision = store.view().revision();
     let text = format!(
@@ -70,7 +74,8 @@ fn without_log(file: &Path, store: Store, accepts_loss: bool) -> Result<Store, F
     Ok(store)
 }
 
-fn only_a_list(file: &Path) -> Failure {
+/// The failure for a copy of a checkpoint's manifest, which has no data without the files that it lists.
+fn manifest_only_failure(file: &Path) -> Failure {
     Failure::Unusable(format!(
         "{} is a checkpoint of Urd, which only lists other files. For a backup, use `etcdctl snapshot save`, or copy \
          member/snap and member/wal of a stopped member",
@@ -78,7 +83,8 @@ fn only_a_list(file: &Path) -> Failure {
     ))
 }
 
-pub(crate) fn failure(file: &Path, error: etcd::Error) -> Failure {
+/// Converts an error of reading the etcd database `file` to a failure that names the file. Most such errors mean damage.
+pub(crate) fn file_failure(file: &Path, error: etcd::Error) -> Failure {
     let text = format!("{}: {error}", file.display());
     match error {
         etcd::Error::InUse => Failure::InUse(text),

@@ -11,7 +11,9 @@ use urd_store::{Stamp, Store};
 use urd_wal::LogSummary;
 
 use crate::failure::Failure;
-use crate::member::{Directories, OfflineLog, OfflineMember, check_store, replay, verified};
+use crate::member::{
+    Directories, OfflineLog, OfflineMember, check_store, open_verified_store, replay,
+};
 
 /// Verify checkpoint and log in full, and print what is damaged
 ///
@@ -24,56 +26,60 @@ pub(crate) struct Args {
     directories: Directories,
 }
 
+/// `urdutl check`: verifies the checkpoint and the log separately, then applies the log in memory. Reports all damage at the end.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let member = OfflineMember::open(&args.directories)?;
     let mut faults = Faults::default();
-    let identity = faults.record(member.identity())?;
+    // `record_damage` adds damage to `faults` and returns `None`, so that the check goes on.
+    let identity = faults.record_damage(member.identity())?;
     if let Some(None) = identity {
         let directory = args.directories.data_dir.display();
         faults.add(format!("{directory}: no identity.json, without which no server starts here"));
     }
-    let checkpoint = faults.record(member.checkpoint())?;
-    let log = faults.record(member.log())?;
+    let checkpoint = faults.record_damage(member.unverified_checkpoint())?;
+    let log = faults.record_damage(member.open_log())?;
     let store = match checkpoint {
-        Some(engine) => faults.record(check_checkpoint(engine, out))?,
+        Some(engine) => faults.record_damage(check_checkpoint(engine, out))?,
         None => None,
     };
-    let stamp = store.as_ref().map(|store| store.view().stamp());
+    let checkpoint_end = store.as_ref().map(|store| store.view().stamp());
     if let Some(log) = &log {
         describe_log(log, out)?;
-        let checked = check_entries(log, stamp.unwrap_or_default(), &mut faults);
-        faults.record(checked)?;
+        let checked = check_entries(log, checkpoint_end.unwrap_or_default(), &mut faults);
+        faults.record_damage(checked)?;
     }
     // Apply the log only if no damage was found: on damaged data the result would mean nothing.
-    if faults.0.is_empty()
+    if faults.lines.is_empty()
         && let (Some(mut store), Some(log)) = (store, log)
     {
         let replayed = replay(identity.flatten().as_ref(), &log, &mut store)
             .and_then(|()| check_store(&store));
-        if faults.record(replayed)?.is_some() {
+        if faults.record_damage(replayed)?.is_some() {
             let view = store.view();
             writeln!(out, "both: revision {}, {} live keys", view.revision(), view.live_keys())?;
         }
     }
-    Failure::unless_sound(&faults.0)?;
+    Failure::damaged_if_any(&faults.lines)?;
     Ok(writeln!(out, "clean")?)
 }
 
 /// The damage found so far.
 #[derive(Default)]
-struct Faults(Vec<String>);
+struct Faults {
+    lines: Vec<String>,
+}
 
 impl Faults {
     fn add(&mut self, fault: String) {
-        self.0.push(fault);
+        self.lines.push(fault);
     }
 
     /// If `result` reports damaged data, records that and returns `Ok(None)`, so that the check continues. Returns other errors.
-    fn record<T>(&mut self, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    fn record_damage<T>(&mut self, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(Failure::Damaged(lines)) => {
-                self.0.extend(lines);
+                self.lines.extend(lines);
                 Ok(None)
             }
             Err(unusable) => Err(unusable),
@@ -86,43 +92,49 @@ fn describe_log(log: &OfflineLog, out: &mut impl Write) -> Result<(), Failure> {
     Ok(writeln!(out, "log: entries {first} to {last}, {writes} writes, {segments} segments")?)
 }
 
-/// Checks every page of a checkpoint, the structure of its files, and its tables.
+/// Checks every page of a checkpoint, the structure of its files, and its tables. Prints its size, and returns its store.
 fn check_checkpoint(engine: Engine, out: &mut impl Write) -> Result<Store, Failure> {
-    let sizes = engine.statistics();
-    let store = verified(engine)?;
-    let number = sizes.checkpoint;
-    let index = store.applied();
-    let pages = sizes.bytes.div_ceil(4096);
-    match sizes.records {
+    let statistics = engine.statistics();
+    let store = open_verified_store(engine)?;
+    let checkpoint_number = statistics.checkpoint;
+    let applied_index = store.applied();
+    let pages = statistics.bytes.div_ceil(4096);
+    match statistics.records {
         0 => writeln!(out, "checkpoint: none")?,
         records => writeln!(
             out,
-            "checkpoint: {number} of entry {index}, {records} records, {pages} pages"
+            "checkpoint: {checkpoint_number} of entry {applied_index}, {records} records, {pages} pages"
         )?,
     }
     check_store(&store).map(|()| store)
 }
 
-/// Decodes every entry. Checks that terms never fall, and that the log agrees with `stamp`, the checkpoint's last index and term.
-fn check_entries(log: &OfflineLog, stamp: Stamp, faults: &mut Faults) -> Result<(), Failure> {
+/// Decodes every entry. Checks that terms never fall, and that the log agrees with `checkpoint_end`, the index and term of the
+/// checkpoint's last entry. Adds the damage that it finds to `faults`.
+fn check_entries(
+    log: &OfflineLog,
+    checkpoint_end: Stamp,
+    faults: &mut Faults,
+) -> Result<(), Failure> {
     let entries = log.entries();
-    let mut last_term = 0;
+    let mut previous_term = 0;
     for_each_entry(&entries, entries.first(), entries.last(), |entry| {
         let index = entry.index;
         let term = entry.term;
-        if index == stamp.index.0 + 1 {
-            last_term = last_term.max(stamp.term.0);
+        // The log may lack the checkpoint's last entry. Its term is still a lower bound for the next one.
+        if index == checkpoint_end.index.0 + 1 {
+            previous_term = previous_term.max(checkpoint_end.term.0);
         }
-        if term < last_term {
-            faults.add(format!("entry {index}: term {term} after term {last_term}"));
+        if term < previous_term {
+            faults.add(format!("entry {index}: term {term} after term {previous_term}"));
         }
-        if index == stamp.index.0 && term != stamp.term.0 {
+        if index == checkpoint_end.index.0 && term != checkpoint_end.term.0 {
             faults.add(format!(
                 "entry {index}: term {term}, the checkpoint that ends with it says {}",
-                stamp.term
+                checkpoint_end.term
             ));
         }
-        last_term = term;
-        faults.record(decode_batch(entry).map_err(Failure::from)).map(drop)
+        previous_term = term;
+        faults.record_damage(decode_batch(entry).map_err(Failure::from)).map(drop)
     })
 }

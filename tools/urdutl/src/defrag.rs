@@ -21,23 +21,28 @@ pub(crate) struct Args {
     data_dir: PathBuf,
 }
 
+/// `urdutl defrag`: merges the files of a stopped member's store, which frees the space of compacted data.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let place = args.data_dir.display();
-    let member = OfflineMember::of(DataDir::open_existing(&args.data_dir)?, None);
+    let data_dir = args.data_dir.display();
+    let member = OfflineMember::from_locked_dir(DataDir::open_existing(&args.data_dir)?, None);
     if member.identity()?.is_none() {
+        // No member of Urd is here. Fail unless the directory has a readable database of etcd.
         let database = args.data_dir.join(MEMBER).join("snap/db");
-        Database::open(&database).map_err(|error| crate::backup::failure(&database, error))?;
+        Database::open(&database).map_err(|error| crate::backup::file_failure(&database, error))?;
         complain(&format!(
-            "warning: {place} has data of etcd, and is unchanged: Urd copies them without free pages when it starts on them"
+            "warning: {data_dir} has data of etcd, and is unchanged: Urd copies them without free pages when it starts on them"
         ));
         return Ok(());
     }
-    if member.store()?.applied().0 == 0 {
+    // Verify the files first. A store without an applied entry has nothing to defragment.
+    if member.checkpoint_store()?.applied().0 == 0 {
         return Ok(());
     }
     member.change_store(async |disk| {
+        // `u64::MAX` is the free space to assume if an earlier release's data must be converted.
         let mut store = Store::open(storage::open(disk, u64::MAX).await?)?;
         store.set_defragmenting(true);
+        // `settle` does all background work, including the defragmentation, and writes a checkpoint.
         Ok(store.settle(disk).await?)
     })
 }

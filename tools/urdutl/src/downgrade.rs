@@ -22,31 +22,33 @@ pub(crate) struct Args {
     directories: Directories,
 }
 
+/// `urdutl downgrade`: gives a stopped member's files the format and the places that earlier releases of Urd need.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let Directories { data_dir, wal_dir } = &args.directories;
-    let place = data_dir.display();
-    let member = OfflineMember::of(DataDir::open_existing(data_dir)?, wal_dir.as_deref());
+    let shown_dir = data_dir.display();
+    let member =
+        OfflineMember::from_locked_dir(DataDir::open_existing(data_dir)?, wal_dir.as_deref());
     if member.identity()?.is_none() {
-        return Err(Failure::Unusable(format!("{place} has no member of Urd")));
+        return Err(Failure::Unusable(format!("{shown_dir} has no member of Urd")));
     }
-    if block_on(storage::is_downgraded(&ReadOnlyDisk::new(&member.tree_dir)))? {
+    if block_on(storage::is_downgraded(&ReadOnlyDisk::new(&member.engine_dir)))? {
         // The store already has the earlier release's format. Remove newer-format files that an interrupted downgrade has left.
         member.change_store(async |disk| Ok(urd_engine::remove_files(disk).await?))?;
     } else {
-        let version = member.replayed()?.members().version();
-        if version > PREVIOUS_RELEASE {
+        let cluster_version = member.replayed_store()?.members().version();
+        if cluster_version > PREVIOUS_RELEASE {
             return Err(Failure::Unusable(format!(
-                "{place} has cluster version {version}, which no earlier release understands. Nothing was changed. To go back, use \
+                "{shown_dir} has cluster version {cluster_version}, which no earlier release understands. Nothing was changed. To go back, use \
                  a copy of the data from before the upgrade"
             )));
         }
-        let store = member.store()?;
+        let store = member.checkpoint_store()?;
         check_store(&store)?;
         // Only release 0.1.0 needs its format, and only in place of a checkpoint. Without one, all data are in the log.
-        if !version.has(Feature::FileSnapshots) && store.statistics().checkpoint > 0 {
+        if !cluster_version.has(Feature::FileSnapshots) && store.statistics().checkpoint > 0 {
             member.change_store(async |disk| Ok(storage::downgrade(disk, &store.view()).await?))?;
         }
     }
-    member.move_back()?;
-    Ok(writeln!(out, "{place} has the format of earlier releases")?)
+    member.move_to_earlier_layout()?;
+    Ok(writeln!(out, "{shown_dir} has the format of earlier releases")?)
 }

@@ -43,28 +43,30 @@ pub(crate) struct Args {
     initial_advertise_peer_urls: Option<String>,
 }
 
+/// `urdutl export`: writes the data of a stopped member as an etcd data directory, for a member of a new cluster.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let member = OfflineMember::open(&args.directories)?;
-    let mut store = member.replayed()?;
+    let mut store = member.replayed_store()?;
     check_store(&store)?;
-    let own = member.identity()?.map_or(0, |identity| identity.member_id);
+    let exported_id = member.identity()?.map_or(0, |identity| identity.member_id);
     let members = store.members().to_vec();
-    let own = members.iter().find(|member| member.id == own);
-    let is_alone = members.len() == 1;
+    let exported = members.iter().find(|member| member.id == exported_id);
+    let is_only_member = members.len() == 1;
     let Args { name, initial_cluster, initial_advertise_peer_urls: urls, .. } = args;
-    let is_given = name.is_some() && initial_cluster.is_some() && urls.is_some();
-    if !is_given && !is_alone {
+    let has_cluster_flags = name.is_some() && initial_cluster.is_some() && urls.is_some();
+    if !has_cluster_flags && !is_only_member {
         return Err(Failure::Unusable(format!(
             "the member belongs to a cluster of {}, and its data begin a new one: give --name, --initial-cluster and \
              --initial-advertise-peer-urls, as for a first start of etcd",
             members.len()
         )));
     }
-    let own = own.cloned().unwrap_or_default();
-    let name = name.clone().unwrap_or_else(|| own.name.clone());
-    let urls = urls.clone().unwrap_or_else(|| own.peer_ur_ls.join(","));
+    let exported = exported.cloned().unwrap_or_default();
+    let name = name.clone().unwrap_or_else(|| exported.name.clone());
+    let urls = urls.clone().unwrap_or_else(|| exported.peer_ur_ls.join(","));
     let cluster = initial_cluster.clone().unwrap_or_else(|| cluster_of_one(&name, &urls));
-    let identity = NewMemberArgs {
+    // Compute the ids of the new member and its cluster from these flags, as a first start does.
+    let new_identity = NewMemberArgs {
         data_dir: Some(args.to.clone()),
         wal_dir: None,
         name,
@@ -74,22 +76,24 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     }
     .resolve()?
     .identity;
-    let first = identity.initial_members.iter().map(|first| members::Member {
-        id: first.id,
-        name: first.name.clone(),
-        peer_ur_ls: first.peer_urls.clone(),
+    let new_members = new_identity.initial_members.iter().map(|initial| members::Member {
+        id: initial.id,
+        name: initial.name.clone(),
+        peer_ur_ls: initial.peer_urls.clone(),
         ..members::Member::default()
     });
-    let mut first: Vec<members::Member> = first.collect();
-    if let Some(same) = first.iter_mut().find(|member| member.id == own.id) {
-        same.client_ur_ls.clone_from(&own.client_ur_ls);
+    let mut new_members: Vec<members::Member> = new_members.collect();
+    // If the exported member keeps its id in the new cluster, it also keeps its client URLs.
+    if let Some(same_member) = new_members.iter_mut().find(|member| member.id == exported.id) {
+        same_member.client_ur_ls.clone_from(&exported.client_ur_ls);
     }
-    store.begin_cluster(&first)?;
-    let owner = Owner { member: identity.member_id, cluster: identity.cluster_id };
+    // Replace the members in the store, in memory only.
+    store.begin_cluster(&new_members)?;
+    let owner = Owner { member: new_identity.member_id, cluster: new_identity.cluster_id };
     let view = store.view();
     new_member::write(&view, owner, !args.without_v2, &args.to).map_err(Failure::unusable)?;
     let revision = view.revision();
     let keys = view.live_keys();
-    let place = args.to.display();
-    Ok(writeln!(out, "exported revision {revision} with {keys} keys to {place}")?)
+    let target_dir = args.to.display();
+    Ok(writeln!(out, "exported revision {revision} with {keys} keys to {target_dir}")?)
 }

@@ -34,7 +34,7 @@ impl Failure {
     }
 
     /// Fails with a line for each of `faults`, if there are any.
-    pub(crate) fn unless_sound(faults: &[impl ToString]) -> Result<(), Failure> {
+    pub(crate) fn damaged_if_any(faults: &[impl ToString]) -> Result<(), Failure> {
         if faults.is_empty() {
             return Ok(());
         }
@@ -45,7 +45,8 @@ impl Failure {
         Failure::Unusable(why.to_string())
     }
 
-    pub(crate) fn lines(&self) -> &[String] {
+    /// The lines to print to standard error. A closed pipe has none.
+    pub(crate) fn message_lines(&self) -> &[String] {
         match self {
             Failure::Damaged(lines) => lines,
             Failure::Closed => &[],
@@ -56,6 +57,7 @@ impl Failure {
         }
     }
 
+    /// 1 for damaged data and 2 for any other failure. When run under the name `etcdutl`, the codes of that tool instead.
     pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Failure::Damaged(_) => 1,
@@ -78,6 +80,7 @@ impl From<io::Error> for Failure {
 }
 
 impl From<DataDirError> for Failure {
+    /// A bad identity file, a log without one, or a log that has lost its end is damage. A held lock means `InUse`.
     fn from(error: DataDirError) -> Failure {
         match error {
             DataDirError::InUse(_) => Failure::InUse(error.to_string()),
@@ -113,6 +116,7 @@ impl From<urd_wal::OpenError> for Failure {
 }
 
 impl From<Fatal> for Failure {
+    /// Converts an error of replaying the log. It means damage, except for an I/O error or an entry of a newer release.
     fn from(error: Fatal) -> Failure {
         match error {
             Fatal::Damaged(damage) => damage.into(),
@@ -124,6 +128,7 @@ impl From<Fatal> for Failure {
 }
 
 impl From<StoreFault> for Failure {
+    /// Converts an error of reading the store. It means damage, unless a newer release has written the data.
     fn from(fault: StoreFault) -> Failure {
         match fault.is_newer() {
             true => Failure::unusable(fault),
@@ -138,14 +143,16 @@ impl From<Rejected> for Failure {
     }
 }
 
+/// Whether this binary was started under the name `etcdutl`, for example through a link.
 pub(crate) fn is_etcdutl() -> bool {
     is_called("etcdutl")
 }
 
+/// Prints an error or a warning to standard error. Under the name `etcdutl`, errors begin with "Error".
 pub(crate) fn complain(text: &str) {
-    let name = if is_etcdutl() && !text.starts_with("warning: ") { "Error" } else { "urdutl" };
+    let prefix = if is_etcdutl() && !text.starts_with("warning: ") { "Error" } else { "urdutl" };
     // A failed write to standard error is ignored: the exit code still reports the error.
-    writeln!(io::stderr(), "{name}: {text}").ok();
+    writeln!(io::stderr(), "{prefix}: {text}").ok();
 }
 
 impl From<Box<Damage>> for Failure {

@@ -34,40 +34,46 @@ pub(crate) struct Args {
     checkpoint_only: bool,
 }
 
+/// `urdutl hashkv`: prints HashKV of a backup file, or of a stopped member's data directory.
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     if let Some(file) = &args.file {
-        return Ok(of_file(file, args.rev)?.print(format, out)?);
+        return Ok(hash_of_backup(file, args.rev)?.print(format, out)?);
     }
-    let format = format.of_document()?;
+    let format = format.require_simple_or_json()?;
     let data_dir = args.data_dir.clone().expect("invariant: clap requires it without a file");
     let member = OfflineMember::open(&Directories { data_dir, wal_dir: args.wal_dir.clone() })?;
-    let store = if args.checkpoint_only { member.store()? } else { member.replayed()? };
+    let store =
+        if args.checkpoint_only { member.checkpoint_store()? } else { member.replayed_store()? };
     check_store(&store)?;
-    let found = store.view().hash_kv(Revision(args.rev))??;
-    let hash = json!({
-        "hash": found.hash,
-        "hash_revision": found.revision.0,
-        "compact_revision": found.compact_revision.0,
+    let hash_kv = store.view().hash_kv(Revision(args.rev))??;
+    let document = json!({
+        "hash": hash_kv.hash,
+        "hash_revision": hash_kv.revision.0,
+        "compact_revision": hash_kv.compact_revision.0,
     });
-    Ok(output::print(&hash, format, out)?)
+    Ok(output::print(&document, format, out)?)
 }
 
-fn of_file(file: &Path, rev: i64) -> Result<Row, Failure> {
+/// Loads the backup `file` into memory, and returns its HashKV up to revision `rev` (0: the newest) as a row to print.
+fn hash_of_backup(file: &Path, rev: i64) -> Result<Row, Failure> {
+    // Refuse a checkpoint without its log (`false`), and add nothing to the revision (0).
     let store = restore::read(&backup::open(file, false)?, 0);
-    let found =
-        store.map_err(|error| backup::failure(file, error))?.view().hash_kv(Revision(rev))??;
-    let hash = found.hash;
-    let revision = found.revision;
-    let compacted = found.compact_revision;
-    let named = |names: [&'static str; 3]| {
-        let values = [hash.to_string(), revision.to_string(), compacted.to_string()];
+    let hash_kv = store
+        .map_err(|error| backup::file_failure(file, error))?
+        .view()
+        .hash_kv(Revision(rev))??;
+    let hash = hash_kv.hash;
+    let revision = hash_kv.revision;
+    let compact_revision = hash_kv.compact_revision;
+    let label_values = |names: [&'static str; 3]| {
+        let values = [hash.to_string(), revision.to_string(), compact_revision.to_string()];
         names.into_iter().zip(values).collect()
     };
     Ok(Row {
-        columns: named(["HASH", "HASH REVISION", "COMPACT REVISION"]),
-        fields: named(["Hash", "Hash revision", "Compact revision"]),
+        columns: label_values(["HASH", "HASH REVISION", "COMPACT REVISION"]),
+        fields: label_values(["Hash", "Hash revision", "Compact revision"]),
         json: format!(
-            r#"{{"hash":{hash},"hashRevision":{revision},"compactRevision":{compacted}}}"#
+            r#"{{"hash":{hash},"hashRevision":{revision},"compactRevision":{compact_revision}}}"#
         ),
     })
 }

@@ -47,6 +47,7 @@ pub(crate) struct Args {
     initial_advertise_peer_urls: Option<String>,
 }
 
+/// `urdutl import`: creates a member of Urd from the database, the v2 keys and the log of a stopped etcd member.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     new_member::check_place(&args.data_dir, args.wal_dir.as_deref())?;
     let source = EtcdFiles::open(&args.from, args.from_wal_dir.as_deref())?;
@@ -56,44 +57,53 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
             torn.file, torn.offset
         ));
     }
+    // Load etcd's database into memory, and add nothing (0) to its revision.
     let store = restore::read(&source.database, 0);
     let mut store = store.map_err(|error| Error::database(&source.path, error))?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now = i64::try_from(now.as_nanos()).unwrap_or(i64::MAX);
-    let report = source.complete(&mut store, now)?;
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now_unix_ns = i64::try_from(since_epoch.as_nanos()).unwrap_or(i64::MAX);
+    // Apply etcd's `.snap` file and its log on top of the database.
+    let report = source.complete(&mut store, now_unix_ns)?;
+    // If the database records a timeline of Urd, the new member's timeline branches from it.
     history::restore(&source.database, &mut store)
         .map_err(|error| Error::database(&source.path, error))?;
-    let member = NewMember::begin(target(args, source.log.owner.member, &report)?.resolve()?)?;
+    let member =
+        NewMember::begin(new_member_args(args, source.log.owner.member, &report)?.resolve()?)?;
     let view = store.view();
     let revision = view.revision();
     let keys = view.live_keys();
-    let index = view.v2_index();
+    let v2_index = view.v2_index();
     let mut v2_nodes = 0_u64;
     view.v2_for_each_node(|_| v2_nodes += 1)?;
     drop(view);
     member.finish(store)?;
-    let place = args.data_dir.display();
-    writeln!(out, "imported revision {revision} with {keys} keys to {place}")?;
+    let data_dir = args.data_dir.display();
+    writeln!(out, "imported revision {revision} with {keys} keys to {data_dir}")?;
     if v2_nodes > 0 {
-        writeln!(out, "imported {v2_nodes} nodes of v2's API, at index {index}")?;
+        writeln!(out, "imported {v2_nodes} nodes of v2's API, at index {v2_index}")?;
     }
     Ok(())
 }
 
-/// The new member's settings. Its name and URLs default to those of the etcd member with the id `own`, if that was the only one.
-fn target(args: &Args, own: u64, report: &ReplayReport) -> Result<NewMemberArgs, Failure> {
+/// The new member's settings. Its name and URLs default to those of the etcd member `etcd_member_id`, if that was the only one.
+fn new_member_args(
+    args: &Args,
+    etcd_member_id: u64,
+    report: &ReplayReport,
+) -> Result<NewMemberArgs, Failure> {
     let Args { name, initial_cluster, initial_advertise_peer_urls: urls, .. } = args;
     let members = &report.members;
-    let own = members.get(&own);
-    let is_given = name.is_some() && initial_cluster.is_some() && urls.is_some();
-    let is_alone = members.len() == 1 && own.is_some_and(|own| !own.peer_urls.is_empty());
-    if !is_given && !is_alone {
-        return Err(Failure::Unusable(flags_needed(own, report)));
+    let etcd_member = members.get(&etcd_member_id);
+    let has_cluster_flags = name.is_some() && initial_cluster.is_some() && urls.is_some();
+    let is_only_member = members.len() == 1
+        && etcd_member.is_some_and(|etcd_member| !etcd_member.peer_urls.is_empty());
+    if !has_cluster_flags && !is_only_member {
+        return Err(Failure::Unusable(missing_flags_message(etcd_member, report)));
     }
-    let own = own.cloned().unwrap_or_default();
-    let own_name = if own.name.is_empty() { "default" } else { &own.name };
-    let name = name.clone().unwrap_or_else(|| own_name.to_owned());
-    let urls = urls.clone().unwrap_or_else(|| own.peer_urls.join(","));
+    let etcd_member = etcd_member.cloned().unwrap_or_default();
+    let default_name = if etcd_member.name.is_empty() { "default" } else { &etcd_member.name };
+    let name = name.clone().unwrap_or_else(|| default_name.to_owned());
+    let urls = urls.clone().unwrap_or_else(|| etcd_member.peer_urls.join(","));
     let cluster = initial_cluster.clone().unwrap_or_else(|| cluster_of_one(&name, &urls));
     Ok(NewMemberArgs {
         // Rebuild the path from its components, to drop a trailing slash.
@@ -112,33 +122,36 @@ pub(crate) fn cluster_of_one(name: &str, urls: &str) -> String {
     members.join(",")
 }
 
-fn flags_needed(own: Option<&Member>, report: &ReplayReport) -> String {
-    let members = report.members.len();
-    let last = report.last;
+/// The error text for an import that needs the new cluster's flags. It suggests flags for `etcd_member` alone, and shows the end
+/// of its log, by which the user can find the member with the newest data.
+fn missing_flags_message(etcd_member: Option<&Member>, report: &ReplayReport) -> String {
+    let member_count = report.members.len();
+    let last_entry = report.last;
     let mut text = format!(
-        "the member belonged to a cluster of {members}, and its data begin a new one: give --name, --initial-cluster and \
+        "the member belonged to a cluster of {member_count}, and its data begin a new one: give --name, --initial-cluster and \
          --initial-advertise-peer-urls, as for a first start"
     );
-    if let Some(own) = own.filter(|own| !own.peer_urls.is_empty()) {
-        let urls = own.peer_urls.join(",");
-        let cluster = cluster_of_one(&own.name, &urls);
+    if let Some(etcd_member) = etcd_member.filter(|etcd_member| !etcd_member.peer_urls.is_empty()) {
+        let urls = etcd_member.peer_urls.join(",");
+        let cluster = cluster_of_one(&etcd_member.name, &urls);
         text += &format!(
             ". For a cluster that begins with this member alone: --name={} --initial-cluster={cluster} \
              --initial-advertise-peer-urls={urls}",
-            own.name
+            etcd_member.name
         );
     }
-    if members > 1 {
+    if member_count > 1 {
         text += &format!(
             ". Its log ends with entry {} of term {}: of all members, the one with the highest term, and then the highest \
              entry, has all acknowledged writes",
-            last.index, last.term
+            last_entry.index, last_entry.term
         );
     }
     text
 }
 
 impl From<Error> for Failure {
+    /// Converts an error of reading etcd's files.
     fn from(error: Error) -> Failure {
         match error.is_damage() {
             true => Failure::damaged(error),

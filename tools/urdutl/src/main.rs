@@ -121,16 +121,16 @@ enum TreeCommand {
 }
 
 fn main() -> ExitCode {
-    let cli = parse();
+    let cli = parse_command_line();
     let mut out = BufWriter::new(io::stdout().lock());
-    let ran = run_when_unlocked(&cli, &mut out);
+    let outcome = run_when_unlocked(&cli, &mut out);
     // If only the end of the output meets a closed pipe, the work is done, and the exit code is its result.
-    match ran.and_then(|()| Ok(UntilClosed(&mut out).flush()?)) {
+    match outcome.and_then(|()| Ok(UntilClosed(&mut out).flush()?)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // Flush the output so far, so that it appears before the error.
             out.flush().ok();
-            for line in failure.lines() {
+            for line in failure.message_lines() {
                 complain(line);
             }
             failure.exit_code()
@@ -139,30 +139,36 @@ fn main() -> ExitCode {
 }
 
 /// Parses the command line, or exits.
-fn parse() -> Cli {
-    let line = commands_first(&accept_go_flags(Cli::command()), std::env::args_os().collect());
-    flags::try_parse(line.clone(), accept_go_flags).unwrap_or_else(|error| {
+fn parse_command_line() -> Cli {
+    // Accept etcdutl's grammar: flags before a command's name, and Go's forms such as `--flag=false`.
+    let arguments = commands_first(&accept_go_flags(Cli::command()), std::env::args_os().collect());
+    flags::try_parse(arguments.clone(), accept_go_flags).unwrap_or_else(|error| {
+        // Let clap print and exit, except for errors under the name `etcdutl`, which get that tool's exit codes.
         if !is_etcdutl() || !error.use_stderr() {
             error.exit();
         }
+        // Under that name, a missing subcommand prints the help to standard output, and is no error.
         if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             write!(io::stdout(), "{}", error.render()).ok();
             exit(0);
         }
         error.print().ok();
-        exit(code_of_etcdutl(&error, &line))
+        exit(etcdutl_exit_code(&error, &arguments))
     })
 }
 
-/// etcdutl's exit code for a wrong command line.
-fn code_of_etcdutl(error: &clap::Error, line: &[OsString]) -> i32 {
-    let named = error.get(clap::error::ContextKind::InvalidArg).map(ToString::to_string);
-    let named = named.unwrap_or_default();
-    let is_snapshot = line.get(1).is_some_and(|word| word.as_encoded_bytes().starts_with(b"sn"));
+/// etcdutl's exit code for a wrong command line: 4 for an unknown output format, 128 if a `snapshot` command has too few or too
+/// many positional arguments, and else 1.
+fn etcdutl_exit_code(error: &clap::Error, arguments: &[OsString]) -> i32 {
+    let invalid_argument = error.get(clap::error::ContextKind::InvalidArg).map(ToString::to_string);
+    let invalid_argument = invalid_argument.unwrap_or_default();
+    // The command may be abbreviated, and "sn" is the shortest form of `snapshot`.
+    let is_snapshot =
+        arguments.get(1).is_some_and(|word| word.as_encoded_bytes().starts_with(b"sn"));
     match error.kind() {
-        ErrorKind::InvalidValue if named.starts_with("--write-out") => 4,
+        ErrorKind::InvalidValue if invalid_argument.starts_with("--write-out") => 4,
         ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument
-            if is_snapshot && !named.starts_with('-') =>
+            if is_snapshot && !invalid_argument.starts_with('-') =>
         {
             128
         }
@@ -170,25 +176,26 @@ fn code_of_etcdutl(error: &clap::Error, line: &[OsString]) -> i32 {
     }
 }
 
-/// Repeats the command while a server has its data locked, until `--timeout`.
+/// Repeats the command while a server has its data locked, until `--timeout`. A timeout of 0 means for ever.
 fn run_when_unlocked(cli: &Cli, out: &mut impl Write) -> Result<(), Failure> {
     let timeout = match cli.timeout {
         None if is_etcdutl() => Some(LOCK_TIMEOUT),
         given => given,
     };
-    let begun = Instant::now();
-    let may_wait = || timeout.is_some_and(|limit| limit.is_zero() || begun.elapsed() < limit);
+    let started_at = Instant::now();
+    let may_wait = || timeout.is_some_and(|limit| limit.is_zero() || started_at.elapsed() < limit);
     loop {
         match run(&cli.command, cli.write_out, out) {
             Err(Failure::InUse(_)) if may_wait() => std::thread::sleep(LOCK_RETRY),
-            ran => return ran,
+            outcome => return outcome,
         }
     }
 }
 
+/// Runs one subcommand, which prints its result to `out`.
 fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
-        Command::Status(args) => status::run(args, format.of_document()?, out),
+        Command::Status(args) => status::run(args, format.require_simple_or_json()?, out),
         Command::Check(args) => check::run(args, out),
         Command::Defrag(args) => defrag::run(args),
         Command::Downgrade(args) => downgrade::run(args, out),
@@ -198,14 +205,14 @@ fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Fa
         Command::Revert(args) => revert::run(args, out),
         Command::Snapshot(command) => snapshot::run(command, format, out),
         Command::Restore(args) => archive::run_restore(args, out),
-        Command::Archive(command) => archive::run(command, format.of_document()?, out),
+        Command::Archive(command) => archive::run(command, format.require_simple_or_json()?, out),
         Command::Wal(WalCommand::Dump(args)) => wal_dump::run(args, out),
         Command::Tree(TreeCommand::Dump(args)) => tree_dump::run(args, out),
         Command::Migrate(MigrateArgs { data_dir, target_version, .. }) => {
-            let place = data_dir.display();
+            let shown_dir = data_dir.display();
             Err(Failure::Unusable(format!(
-                "{place} is unchanged: Urd has no storage version of etcd. For etcd {target_version}, create a data directory \
-                 with `urdutl export --data-dir {place} --to NEW`. For data of etcd, use etcd's own etcdutl"
+                "{shown_dir} is unchanged: Urd has no storage version of etcd. For etcd {target_version}, create a data directory \
+                 with `urdutl export --data-dir {shown_dir} --to NEW`. For data of etcd, use etcd's own etcdutl"
             )))
         }
         Command::Version => {

@@ -32,7 +32,7 @@ pub(crate) struct Directories {
 }
 
 /// Maximum number of damaged pages that are reported.
-const DAMAGES_MAX: usize = 1000;
+const DAMAGED_PAGES_MAX: usize = 1000;
 
 pub(crate) type OfflineLog = Offline<ReadOnlyDisk>;
 
@@ -40,29 +40,37 @@ pub(crate) type OfflineLog = Offline<ReadOnlyDisk>;
 pub(crate) struct OfflineMember {
     data_dir: DataDir,
     /// The directory that has `identity.json`.
-    path: PathBuf,
+    state_dir: PathBuf,
     wal_dir: Option<PathBuf>,
     pub(crate) log_dir: PathBuf,
-    pub(crate) tree_dir: PathBuf,
+    pub(crate) engine_dir: PathBuf,
 }
 
 impl OfflineMember {
+    /// Opens a stopped member's data directory for reading, and locks it against a server.
     pub(crate) fn open(directories: &Directories) -> Result<OfflineMember, Failure> {
-        Ok(OfflineMember::of(
+        Ok(OfflineMember::from_locked_dir(
             DataDir::open_read_only(&directories.data_dir)?,
             directories.wal_dir.as_deref(),
         ))
     }
 
-    pub(crate) fn of(data_dir: DataDir, wal_dir: Option<&Path>) -> OfflineMember {
-        let path = data_dir.state_dir();
+    /// Finds the directories of the member's identity, log and store in a data directory that the caller has locked.
+    pub(crate) fn from_locked_dir(data_dir: DataDir, wal_dir: Option<&Path>) -> OfflineMember {
+        let state_dir = data_dir.state_dir();
         let log_dir = data_dir.log_dir(wal_dir);
-        let tree_dir = urd_config::engine_dir(&path);
-        OfflineMember { data_dir, path, wal_dir: wal_dir.map(Path::to_owned), log_dir, tree_dir }
+        let engine_dir = urd_config::engine_dir(&state_dir);
+        OfflineMember {
+            data_dir,
+            state_dir,
+            wal_dir: wal_dir.map(Path::to_owned),
+            log_dir,
+            engine_dir,
+        }
     }
 
     /// Moves the member's files to where earlier releases find them.
-    pub(crate) fn move_back(mut self) -> Result<(), Failure> {
+    pub(crate) fn move_to_earlier_layout(mut self) -> Result<(), Failure> {
         Ok(self.data_dir.move_back(self.wal_dir.as_deref())?)
     }
 
@@ -72,9 +80,9 @@ impl OfflineMember {
     }
 
     /// The newest checkpoint, whose files have not been verified. A checkpoint of an earlier release is converted in memory.
-    pub(crate) fn checkpoint(&self) -> Result<Engine, Failure> {
+    pub(crate) fn unverified_checkpoint(&self) -> Result<Engine, Failure> {
         let mut warnings = Vec::new();
-        let engine = block_on(storage::read(&ReadOnlyDisk::new(&self.tree_dir), &mut warnings));
+        let engine = block_on(storage::read(&ReadOnlyDisk::new(&self.engine_dir), &mut warnings));
         for warning in &warnings {
             warn(warning);
         }
@@ -86,10 +94,10 @@ impl OfflineMember {
         &self,
         change: impl AsyncFnOnce(&PlainDisk) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let directory = &self.tree_dir;
-        let failed = |error| Failure::Unusable(format!("{}: {error}", directory.display()));
-        let changed = block_on(change(&PlainDisk::open(directory).map_err(failed)?));
-        let give = || {
+        let directory = &self.engine_dir;
+        let io_failure = |error| Failure::Unusable(format!("{}: {error}", directory.display()));
+        let changed = block_on(change(&PlainDisk::open(directory).map_err(io_failure)?));
+        let chown_files = || {
             let owner = fs::metadata(directory)?;
             for file in fs::read_dir(directory)? {
                 let file = file?;
@@ -99,15 +107,19 @@ impl OfflineMember {
             }
             Ok(())
         };
-        changed.and(give().map_err(failed))
+        changed.and(chown_files().map_err(io_failure))
     }
 
-    pub(crate) fn log(&self) -> Result<OfflineLog, Failure> {
+    /// Opens and verifies the raft log, and prints its warnings. Fails if the log ends before the position that the file
+    /// `log-end` records as durable.
+    pub(crate) fn open_log(&self) -> Result<OfflineLog, Failure> {
         self.data_dir.check_log(self.wal_dir.as_deref())?;
-        let known_end = log_end::read(&self.path).inspect_err(|warning| warn(warning));
+        let known_end = log_end::read(&self.state_dir).inspect_err(|warning| warn(warning));
         let disk = ReadOnlyDisk::new(&self.log_dir);
         let log = match block_on(Offline::open_reaching(disk, known_end.unwrap_or_default())) {
-            Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(&self.path, lost).into()),
+            Err(OpenError::LostEnd(lost)) => {
+                return Err(log_end::lost(&self.state_dir, lost).into());
+            }
             opened => opened?,
         };
         for warning in log.warnings() {
@@ -117,41 +129,46 @@ impl OfflineMember {
     }
 
     /// The data of the newest checkpoint, after its files were verified.
-    pub(crate) fn store(&self) -> Result<Store, Failure> {
-        verified(self.checkpoint()?)
+    pub(crate) fn checkpoint_store(&self) -> Result<Store, Failure> {
+        open_verified_store(self.unverified_checkpoint()?)
     }
 
     /// The store after the log was applied: the data of a server after its start.
-    pub(crate) fn replayed(&self) -> Result<Store, Failure> {
-        let mut store = self.store()?;
-        let log = self.log()?;
-        self.found(&log, &mut store)?;
+    pub(crate) fn replayed_store(&self) -> Result<Store, Failure> {
+        let mut store = self.checkpoint_store()?;
+        let log = self.open_log()?;
+        self.apply_founding_state(&log, &mut store)?;
         replay(self.identity()?.as_ref(), &log, &mut store)?;
         Ok(store)
     }
 
-    /// Gives a store what a start gives it before the log: the first members, and the history on which the founders have agreed.
-    pub(crate) fn found(&self, log: &OfflineLog, store: &mut Store) -> Result<(), Failure> {
+    /// Adds to `store` what a server's first start adds without a log entry: the initial members, and the id of the log and the
+    /// history on which they have agreed. A store that has these stays as it is.
+    pub(crate) fn apply_founding_state(
+        &self,
+        log: &OfflineLog,
+        store: &mut Store,
+    ) -> Result<(), Failure> {
         if let Some(identity) = self.identity()? {
             bootstrap::begin(store, &identity, &log.entries())?;
         }
-        if let Some(record) = disk_file::read(&self.path)? {
-            record.found(store)?;
+        if let Some(disk_record) = disk_file::read(&self.state_dir)? {
+            disk_record.found(store)?;
         }
         Ok(())
     }
 }
 
 /// Verifies all files before the store is opened: reading a damaged page would end the process.
-pub(crate) fn verified(engine: Engine) -> Result<Store, Failure> {
-    Failure::unless_sound(&engine.damaged_pages(DAMAGES_MAX))?;
+pub(crate) fn open_verified_store(engine: Engine) -> Result<Store, Failure> {
+    Failure::damaged_if_any(&engine.damaged_pages(DAMAGED_PAGES_MAX))?;
     engine.check().map_err(Failure::damaged)?;
     Ok(Store::open(engine)?)
 }
 
 /// Checks the contents of the store's tables. The checksums of its files must have been verified.
 pub(crate) fn check_store(store: &Store) -> Result<(), Failure> {
-    Failure::unless_sound(&store.check())
+    Failure::damaged_if_any(&store.check())
 }
 
 /// Applies the log's committed entries to `store`. The checksums of the store's files must have been verified.
@@ -162,11 +179,13 @@ pub(crate) fn replay(
 ) -> Result<(), Failure> {
     let entries = log.entries();
     if let Some(identity) = identity {
+        // Add the initial members if the store has none yet.
         bootstrap::begin(store, identity, &entries)?;
     }
     let hard_state = replay::hard_state(&entries, log.hard_state(), store)?;
-    let own = identity.map_or(MemberId(0), |identity| MemberId(identity.member_id));
-    Ok(replay::replay_all(&entries, Index(hard_state.commit), own, store)?)
+    let member_id = identity.map_or(MemberId(0), |identity| MemberId(identity.member_id));
+    // If `member_id` is the only voter, the entries after the commit index are applied too.
+    Ok(replay::replay_all(&entries, Index(hard_state.commit), member_id, store)?)
 }
 
 fn warn(text: &str) {

@@ -15,7 +15,7 @@ pub(crate) enum Format {
 
 impl Format {
     /// Refuses `table` and `fields`, which only a [`Row`] can be printed in.
-    pub(crate) fn of_document(self) -> Result<Self, Failure> {
+    pub(crate) fn require_simple_or_json(self) -> Result<Self, Failure> {
         match self {
             Format::Simple | Format::Json => Ok(self),
             Format::Table | Format::Fields => {
@@ -35,6 +35,7 @@ pub(crate) struct Row {
 }
 
 impl Row {
+    /// Prints the row in one of etcdutl's `--write-out` formats.
     pub(crate) fn print(&self, format: Format, out: &mut impl Write) -> io::Result<()> {
         let cells = self.columns.iter().map(|(_, cell)| cell.as_str());
         let mut fields = self.fields.iter();
@@ -52,7 +53,7 @@ impl Row {
     fn table(&self) -> String {
         let width = |head: &str, cell: &str| head.len().max(cell.chars().count());
         let columns = || self.columns.iter().map(|(head, cell)| (head, cell, width(head, cell)));
-        let rule = |[left, middle, right]: [&str; 3]| {
+        let border = |[left, middle, right]: [&str; 3]| {
             let lines: Vec<String> = columns().map(|(_, _, width)| "─".repeat(width + 2)).collect();
             format!("{left}{}{right}\n", lines.join(middle))
         };
@@ -60,9 +61,9 @@ impl Row {
             columns().map(|(head, _, width)| format!("│ {head:^width$} ")).collect();
         let cells: String =
             columns().map(|(_, cell, width)| format!("│ {cell:>width$} ")).collect();
-        let top = rule(["┌", "┬", "┐"]);
-        let below = rule(["├", "┼", "┤"]);
-        format!("{top}{heads}│\n{below}{cells}│\n{}", rule(["└", "┴", "┘"]))
+        let top = border(["┌", "┬", "┐"]);
+        let below_headings = border(["├", "┼", "┤"]);
+        format!("{top}{heads}│\n{below_headings}{cells}│\n{}", border(["└", "┴", "┘"]))
     }
 }
 

@@ -27,44 +27,53 @@ pub(crate) struct Args {
     drop_uncommitted: bool,
 }
 
+/// `urdutl revert`: replaces a stopped member's files by a data directory for etcd, in the same place. Urd's files are kept.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let path = &args.directories.data_dir;
     let wal_dir = args.directories.wal_dir.as_deref();
     let data_dir = DataDir::open_existing(path)?;
-    let place = path.display();
+    let shown_dir = path.display();
     if data_dir.is_of_earlier_release() {
-        let text = format!("{place} is from an earlier release: start this release on it once");
+        let text = format!("{shown_dir} is from an earlier release: start this release on it once");
         return Err(Failure::Unusable(text));
     }
     let revert = Revert::new(path, wal_dir);
+    // This also completes a conversion that was interrupted.
     if revert.is_done()? {
         if args.without_v2 {
             complain(&format!("warning: --without-v2 changes nothing now. {REMOVING_V2}"));
         }
-        return Ok(writeln!(out, "{place} is a data directory of etcd")?);
+        return Ok(writeln!(out, "{shown_dir} is a data directory of etcd")?);
     }
-    let member = OfflineMember::of(data_dir, wal_dir);
-    let data = read(&member)?;
-    let revision = data.store.revision();
+    let member = OfflineMember::from_locked_dir(data_dir, wal_dir);
+    let member_data = read_member_data(&member)?;
+    let revision = member_data.store.revision();
     let options =
         RevertOptions { has_v2: !args.without_v2, drops_uncommitted: args.drop_uncommitted };
-    let keeps_v2 = options.has_v2 && data.store.view().v2_has_nodes()?;
-    let kept = revert.run(data, options)?;
+    let keeps_v2 = options.has_v2 && member_data.store.view().v2_has_nodes()?;
+    let kept_dir = revert.run(member_data, options)?;
     if keeps_v2 {
         complain(&format!(
             "warning: there are keys of v2, with which etcd 3.6 does not start. {REMOVING_V2}"
         ));
     }
-    writeln!(out, "{place} is a data directory of etcd, at revision {revision} or later")?;
-    let log = wal_dir.map(|log| format!(" and {}", log.join(".replaced-*").display()));
-    Ok(writeln!(out, "Urd's files are kept in {}{}", kept.display(), log.unwrap_or_default())?)
+    // "Or later", as etcd's log also gets the entries that were not known to be committed.
+    writeln!(out, "{shown_dir} is a data directory of etcd, at revision {revision} or later")?;
+    let kept_log = wal_dir.map(|wal_dir| format!(" and {}", wal_dir.join(".replaced-*").display()));
+    Ok(writeln!(
+        out,
+        "Urd's files are kept in {}{}",
+        kept_dir.display(),
+        kept_log.unwrap_or_default()
+    )?)
 }
 
-fn read(member: &OfflineMember) -> Result<back::RevertedMember, Failure> {
+/// Reads what the conversion to etcd's files needs: the identity, the store with all committed entries, and the later entries.
+fn read_member_data(member: &OfflineMember) -> Result<back::RevertedMember, Failure> {
     let missing = || Failure::Unusable("the data directory has no member".to_owned());
     let identity = member.identity()?.ok_or_else(missing)?;
-    let log = member.log()?;
-    let mut store = member.store()?;
+    let log = member.open_log()?;
+    let mut store = member.checkpoint_store()?;
     crate::member::replay(Some(&identity), &log, &mut store)?;
     crate::member::check_store(&store)?;
     Ok(back::RevertedMember::new(identity, &log, store)?)

@@ -1,4 +1,4 @@
-//! Requests as one line of text. A new kind of request gets its arm in [`command`].
+//! Requests as one line of text. A new kind of request gets its arm in [`command_text`].
 
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -10,20 +10,20 @@ use urd_store::mirror::{self, Step};
 use urd_store::v2;
 
 /// A key in quotes, with escapes.
-pub(crate) fn key(key: &[u8]) -> String {
+pub(crate) fn quoted_key(key: &[u8]) -> String {
     format!("\"{}\"", key.escape_ascii())
 }
 
 /// The text of a request in an entry.
-pub(crate) fn command(request: &Command) -> String {
+pub(crate) fn command_text(request: &Command) -> String {
     match request {
         Command::CompressedPut(_) | Command::CompressedTxn(_) => {
-            let plain = request.decompressed();
-            plain.map(|request| command(&request) + " compressed").unwrap_or_default()
+            let decompressed = request.decompressed();
+            decompressed.map(|request| command_text(&request) + " compressed").unwrap_or_default()
         }
-        Command::Put(request) => put(request),
-        Command::DeleteRange(request) => delete_range(request),
-        Command::Txn(request) => txn(request),
+        Command::Put(request) => put_text(request),
+        Command::DeleteRange(request) => delete_range_text(request),
+        Command::Txn(request) => txn_text(request),
         Command::Compaction(request) => {
             let physical = if request.physical { " physical" } else { "" };
             format!("compaction revision={}{physical}", request.revision)
@@ -33,10 +33,10 @@ pub(crate) fn command(request: &Command) -> String {
         }
         Command::LeaseRevoke(request) => format!("lease revoke id={:x}", request.id),
         Command::LeaseCheckpoints(request) => {
-            let left =
+            let remaining_ttls =
                 request.checkpoints.iter().map(|it| format!("{:x}:{}", it.id, it.remaining_ttl));
-            let left = left.collect::<Vec<_>>().join(" ");
-            format!("lease checkpoints as_of={} remaining=[{left}]", request.as_of)
+            let remaining_ttls = remaining_ttls.collect::<Vec<_>>().join(" ");
+            format!("lease checkpoints as_of={} remaining=[{remaining_ttls}]", request.as_of)
         }
         Command::LeaseExpiry(request) => {
             let ids = request.leases.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>();
@@ -62,11 +62,12 @@ pub(crate) fn command(request: &Command) -> String {
             let clients = &published.client_ur_ls;
             format!("member publish id={id:x} name={name:?} clients={clients:?}")
         }
-        Command::V2(request) => v2(request),
+        Command::V2(request) => v2_text(request),
         Command::V2Expiry(request) => {
             format!("v2 expiry cutoff={} nodes_max={}", request.cutoff, request.nodes_max)
         }
         Command::ClusterVersion(request) => format!("cluster version {}", request.version()),
+        // Records the cluster's history, a leader's mark, or the ids of members' disks.
         Command::Identify(request) => {
             let history = request.next_history().map(|history| format!(" {history}"));
             let disks = request.disks().map(|(member, disk)| format!(" disk {member}={disk}"));
@@ -75,13 +76,13 @@ pub(crate) fn command(request: &Command) -> String {
         }
         Command::Downgrade(request) if request.target.is_empty() => "downgrade cancel".to_owned(),
         Command::Downgrade(request) => format!("downgrade to={:?}", request.target),
-        Command::Auth(request) => auth(request),
-        Command::Mirror(request) => mirror(request),
+        Command::Auth(request) => auth_text(request),
+        Command::Mirror(request) => mirror_text(request),
     }
 }
 
 /// The text of a step in copying another cluster. It omits the keys, as there are many.
-fn mirror(request: &mirror::MirrorRequest) -> String {
+fn mirror_text(request: &mirror::MirrorRequest) -> String {
     let Some(step) = &request.step else { return "copy nothing".to_owned() };
     match step {
         Step::Begin(request) => format!("copy begin cluster={:x}", request.cluster_id),
@@ -89,11 +90,15 @@ fn mirror(request: &mirror::MirrorRequest) -> String {
             format!("copy snapshot revision={} compacted={}", request.revision, request.compacted)
         }
         Step::Changes(request) => {
-            let last = request.changes.last().map_or(request.after, |change| change.revision);
+            let last_revision =
+                request.changes.last().map_or(request.after, |change| change.revision);
             let more = if request.has_more { " has_more" } else { "" };
-            let after = request.after;
+            let after_revision = request.after;
             let changes = request.changes.len();
-            format!("copy changes={changes} after={after} to={last} part={}{more}", request.part)
+            format!(
+                "copy changes={changes} after={after_revision} to={last_revision} part={}{more}",
+                request.part
+            )
         }
         Step::Copied(_) => "copy end of snapshot".to_owned(),
         Step::Leases(request) => {
@@ -117,7 +122,8 @@ fn mirror(request: &mirror::MirrorRequest) -> String {
             format!("copy source {history} index={}", request.index())
         }
         Step::TakeOver(request) => {
-            let end = mirror(&mirror::MirrorRequest { step: request.end.map(Step::from) });
+            // A take-over is a `Finish` or `Failover` step together with a new timeline.
+            let end = mirror_text(&mirror::MirrorRequest { step: request.end.map(Step::from) });
             format!("{end} timeline={:016x}", request.timeline)
         }
         Step::Release(request) => {
@@ -127,7 +133,7 @@ fn mirror(request: &mirror::MirrorRequest) -> String {
 }
 
 /// The text of an auth request, without password hashes and tokens.
-fn auth(request: &auth::AuthRequest) -> String {
+fn auth_text(request: &auth::AuthRequest) -> String {
     use auth::AuthRequest;
     match request {
         AuthRequest::Enable(_) => "auth enable".to_owned(),
@@ -147,19 +153,21 @@ fn auth(request: &auth::AuthRequest) -> String {
         AuthRequest::RoleGrantPermission(request) => {
             let permission = request.perm.as_ref().map_or(String::new(), |permission| {
                 let kind = permission.perm_type().as_str_name().to_lowercase();
-                format!(" {kind} {}", bounds(&permission.key, &permission.range_end))
+                format!(" {kind} {}", key_range_text(&permission.key, &permission.range_end))
             });
             format!("role grant-permission {:?}{permission}", request.name)
         }
         AuthRequest::RoleRevokePermission(request) => {
-            let keys = bounds(&request.key, &request.range_end);
+            let keys = key_range_text(&request.key, &request.range_end);
             format!("role revoke-permission {:?} {keys}", request.role)
         }
     }
 }
 
-fn v2(request: &v2::V2Request) -> String {
+/// The text of a request of etcd's v2 API, with the sizes of values instead of their contents.
+fn v2_text(request: &v2::V2Request) -> String {
     let mut line = format!("v2 {:?} path={:?}", request.action(), request.path);
+    // Deletions, refreshes and directories have no value.
     if request.may_grow() && !request.dir {
         line += &format!(" value={} bytes", request.value.len());
     }
@@ -182,8 +190,9 @@ fn v2(request: &v2::V2Request) -> String {
     line
 }
 
-fn put(request: &PutRequest) -> String {
-    let mut line = format!("put key={}", key(&request.key));
+/// The text of a put, with the size of its value instead of the content.
+fn put_text(request: &PutRequest) -> String {
+    let mut line = format!("put key={}", quoted_key(&request.key));
     if request.ignore_value {
         line += " ignore_value";
     } else {
@@ -197,32 +206,32 @@ fn put(request: &PutRequest) -> String {
     line
 }
 
-fn delete_range(request: &DeleteRangeRequest) -> String {
-    format!("delete range {}", bounds(&request.key, &request.range_end))
+fn delete_range_text(request: &DeleteRangeRequest) -> String {
+    format!("delete range {}", key_range_text(&request.key, &request.range_end))
 }
 
-fn range(request: &RangeRequest) -> String {
-    format!("range {}", bounds(&request.key, &request.range_end))
+fn range_text(request: &RangeRequest) -> String {
+    format!("range {}", key_range_text(&request.key, &request.range_end))
 }
 
-fn bounds(first: &[u8], end: &[u8]) -> String {
-    let end = if end.is_empty() { String::new() } else { format!(" end={}", key(end)) };
-    format!("key={}{end}", key(first))
+fn key_range_text(first: &[u8], end: &[u8]) -> String {
+    let end = if end.is_empty() { String::new() } else { format!(" end={}", quoted_key(end)) };
+    format!("key={}{end}", quoted_key(first))
 }
 
 /// The text of a transaction: the number of comparisons, and the operations of both branches.
-fn txn(request: &TxnRequest) -> String {
+fn txn_text(request: &TxnRequest) -> String {
     let compares = request.compare.len();
-    let success = operations(&request.success);
-    format!("txn compares={compares} then=[{success}] else=[{}]", operations(&request.failure))
+    let success = operations_text(&request.success);
+    format!("txn compares={compares} then=[{success}] else=[{}]", operations_text(&request.failure))
 }
 
-fn operations(operations: &[RequestOp]) -> String {
+fn operations_text(operations: &[RequestOp]) -> String {
     let shown = operations.iter().map(|operation| match &operation.request {
-        Some(Request::RequestRange(request)) => range(request),
-        Some(Request::RequestPut(request)) => put(request),
-        Some(Request::RequestDeleteRange(request)) => delete_range(request),
-        Some(Request::RequestTxn(request)) => txn(request),
+        Some(Request::RequestRange(request)) => range_text(request),
+        Some(Request::RequestPut(request)) => put_text(request),
+        Some(Request::RequestDeleteRange(request)) => delete_range_text(request),
+        Some(Request::RequestTxn(request)) => txn_text(request),
         None => "nothing".to_owned(),
     });
     shown.collect::<Vec<_>>().join("; ")
@@ -250,26 +259,29 @@ mod tests {
 
     #[test]
     fn requests_are_one_line() {
-        let put = command(&Command::Put(put_request()));
+        let put = command_text(&Command::Put(put_request()));
         assert_eq!(put, r#"put key="a\x00\"" value=5 bytes lease=ff"#);
         let ignoring = PutRequest { ignore_value: true, ignore_lease: true, ..put_request() };
-        let ignoring = command(&Command::Put(ignoring));
+        let ignoring = command_text(&Command::Put(ignoring));
         assert_eq!(ignoring, r#"put key="a\x00\"" ignore_value ignore_lease"#);
         let compaction = CompactionRequest { revision: 7, physical: true };
-        assert_eq!(command(&Command::Compaction(compaction)), "compaction revision=7 physical");
+        assert_eq!(
+            command_text(&Command::Compaction(compaction)),
+            "compaction revision=7 physical"
+        );
     }
 
     #[test]
     fn leases_are_named_by_their_ids() {
         let grant = LeaseGrantRequest { id: 255, ttl: 60 };
-        assert_eq!(command(&Command::LeaseGrant(grant)), "lease grant id=ff ttl=60");
+        assert_eq!(command_text(&Command::LeaseGrant(grant)), "lease grant id=ff ttl=60");
         let revoke = LeaseRevokeRequest { id: 255 };
-        assert_eq!(command(&Command::LeaseRevoke(revoke)), "lease revoke id=ff");
+        assert_eq!(command_text(&Command::LeaseRevoke(revoke)), "lease revoke id=ff");
         let checkpoints = vec![LeaseCheckpoint { id: 255, remaining_ttl: 7 }];
         let checkpoints = Command::LeaseCheckpoints(LeaseCheckpoints { as_of: 3, checkpoints });
-        assert_eq!(command(&checkpoints), "lease checkpoints as_of=3 remaining=[ff:7]");
+        assert_eq!(command_text(&checkpoints), "lease checkpoints as_of=3 remaining=[ff:7]");
         let expiry = Command::LeaseExpiry(LeaseExpiry { as_of: 3, leases: vec![255, 16] });
-        assert_eq!(command(&expiry), "lease expiry as_of=3 ids=[ff 10]");
+        assert_eq!(command_text(&expiry), "lease expiry as_of=3 ids=[ff 10]");
     }
 
     #[test]
@@ -286,6 +298,6 @@ mod tests {
             failure: vec![RequestOp::default()],
         };
         let expected = r#"txn compares=1 then=[delete range key="k" end="l"; txn compares=0 then=[range key="k"] else=[]] else=[nothing]"#;
-        assert_eq!(command(&Command::Txn(request)), expected);
+        assert_eq!(command_text(&Command::Txn(request)), expected);
     }
 }

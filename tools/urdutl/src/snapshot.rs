@@ -10,7 +10,7 @@ use urd_formats::etcd::{self, restore};
 use urd_server::start::new_member::{self, NewMember};
 use urd_tools::size::show_size;
 
-use crate::backup::{self, failure};
+use crate::backup::{self, file_failure};
 use crate::failure::{Failure, complain};
 use crate::output::{Format, Row};
 use crate::target::NewMemberArgs;
@@ -58,26 +58,30 @@ pub(crate) struct RestoreArgs {
     initial_memory_map_size: Option<u64>,
 }
 
+/// Runs a subcommand of `urdutl snapshot`.
 pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
-        Command::Status(args) => status(args, format, out),
-        Command::Restore(args) => restore(args, out),
+        Command::Status(args) => print_status(args, format, out),
+        Command::Restore(args) => restore_backup(args, out),
     }
 }
 
-fn status(args: &StatusArgs, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let failed = |error| failure(&args.file, error);
+/// `urdutl snapshot status`: prints a backup's hash, revision and size. Then verifies the SHA-256 at its end, if it has one.
+fn print_status(args: &StatusArgs, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+    let to_failure = |error| file_failure(&args.file, error);
+    // `false` refuses a checkpoint without its log.
     let database = backup::open(&args.file, false)?;
-    let status = Status::of(&database).map_err(failed)?;
-    let mut row = row(&status)?;
+    let status = Status::of(&database).map_err(to_failure)?;
+    let mut row = status_row(&status)?;
     if args.history {
-        add_history(&mut row, Taken::read(&database).map_err(failed)?.as_ref());
+        add_history(&mut row, Taken::read(&database).map_err(to_failure)?.as_ref());
     }
     row.print(format, out)?;
-    if has_hash(&database) { verify(&database).map_err(failed) } else { Ok(()) }
+    if has_hash(&database) { verify(&database).map_err(to_failure) } else { Ok(()) }
 }
 
-fn row(status: &Status) -> std::io::Result<Row> {
+/// A backup's status with etcdutl's headings and field names.
+fn status_row(status: &Status) -> std::io::Result<Row> {
     let Status { hash, revision, total_key, total_size, version } = status;
     let columns = vec![
         ("HASH", format!("{hash:x}")),
@@ -96,13 +100,17 @@ fn row(status: &Status) -> std::io::Result<Row> {
     Ok(Row { columns, fields, json: serde_json::to_string(status)? })
 }
 
-/// Adds the origin, the timeline and the index. They are empty and 0 for a backup without a history.
-fn add_history(row: &mut Row, taken: Option<&Taken>) {
-    let origin = taken.map(|taken| taken.history.origin.to_string()).unwrap_or_default();
-    let timeline = taken.map(|taken| taken.history.timeline.to_string()).unwrap_or_default();
-    let index = taken.map_or(0, |taken| taken.index.0).to_string();
-    let object = row.json.trim_end_matches('}');
-    row.json = format!(r#"{object},"origin":"{origin}","timeline":"{timeline}","index":{index}}}"#);
+/// Adds the cluster's origin and timeline, and the raft index at which the backup was taken. They are empty and 0 for a backup
+/// without a history.
+fn add_history(row: &mut Row, taken_at: Option<&Taken>) {
+    let origin = taken_at.map(|taken_at| taken_at.history.origin.to_string()).unwrap_or_default();
+    let timeline =
+        taken_at.map(|taken_at| taken_at.history.timeline.to_string()).unwrap_or_default();
+    let index = taken_at.map_or(0, |taken_at| taken_at.index.0).to_string();
+    // Append the fields to the JSON text: remove its closing brace, and add it again after them.
+    let open_json = row.json.trim_end_matches('}');
+    row.json =
+        format!(r#"{open_json},"origin":"{origin}","timeline":"{timeline}","index":{index}}}"#);
     for (column, field, value) in [
         ("ORIGIN", "Origin", origin),
         ("TIMELINE", "Timeline", timeline),
@@ -113,7 +121,8 @@ fn add_history(row: &mut Row, taken: Option<&Taken>) {
     }
 }
 
-fn restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
+/// `urdutl snapshot restore`: creates the data directory for a member of a new cluster from a backup.
+fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
     if (args.bump_revision > 0) != args.mark_compacted {
         let text = "--mark-compacted and a --bump-revision above 0 need each other";
         return Err(Failure::Arguments(text.to_owned()));
@@ -122,31 +131,33 @@ fn restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
         complain("warning: --initial-memory-map-size has no effect");
     }
     let target = args.target.resolve()?;
-    let place = target.data_dir.display().to_string();
-    let failed = |error| failure(&args.file, error);
+    let data_dir = target.data_dir.display().to_string();
+    let to_failure = |error| file_failure(&args.file, error);
     let database = backup::open(&args.file, args.skip_hash_check)?;
-    let is_checked = !args.skip_hash_check;
-    if is_checked && !has_hash(&database) {
-        return Err(failed(etcd::Error::NoHash));
+    let checks_hash = !args.skip_hash_check;
+    if checks_hash && !has_hash(&database) {
+        return Err(to_failure(etcd::Error::NoHash));
     }
     let member = NewMember::begin(target)?;
     // Verify the backup in a second thread, since hashing it takes about as long as building the store.
     let (checked, store) = thread::scope(|scope| {
-        let check = scope.spawn(|| if is_checked { verify(&database) } else { database.check() });
-        let store = member
-            .build(|write| restore::build(&database, args.bump_revision, write).map_err(failed));
+        let check = scope.spawn(|| if checks_hash { verify(&database) } else { database.check() });
+        let store = member.build(|write| {
+            restore::build(&database, args.bump_revision, write).map_err(to_failure)
+        });
         (check.join().expect("invariant: a check does not panic"), store)
     });
     // Report a damaged backup first, since the damage explains any error in building the store.
-    checked.map_err(failed)?;
+    checked.map_err(to_failure)?;
     let mut store = store?;
-    history::restore(&database, &mut store).map_err(failed)?;
+    // If the backup records a timeline, the restored data get a new one that branches from it.
+    history::restore(&database, &mut store).map_err(to_failure)?;
     let view = store.view();
     let revision = view.revision();
     let keys = view.live_keys();
     drop(view);
     member.finish(store)?;
-    Ok(writeln!(out, "restored revision {revision} with {keys} keys to {place}")?)
+    Ok(writeln!(out, "restored revision {revision} with {keys} keys to {data_dir}")?)
 }
 
 impl From<new_member::Error> for Failure {

@@ -24,26 +24,28 @@ pub(crate) struct Args {
     directories: Directories,
 }
 
+/// `urdutl status`: prints the ids, the history, and the positions of checkpoint and log in a stopped member's data directory.
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let member = OfflineMember::open(&args.directories)?;
-    let identity = member.identity()?.as_ref().map(identity);
-    let engine = member.checkpoint()?;
-    let sizes = engine.statistics();
+    let identity = member.identity()?.as_ref().map(identity_json);
+    let engine = member.unverified_checkpoint()?;
+    let statistics = engine.statistics();
     let mut store = Store::open(engine)?;
     let view = store.view();
-    let log = member.log()?;
-    // Founding sets the history and the cluster version without a log entry, so only a checkpoint would have them.
-    let founded = member.found(&log, &mut store);
-    let newest =
-        founded.and_then(|()| newest_history(&member, &store, &log)).unwrap_or_else(|_| {
+    let log = member.open_log()?;
+    // A cluster's first start sets its history and version without a log entry. Repeat that, in case no checkpoint has them yet.
+    let founding = member.apply_founding_state(&log, &mut store);
+    let history =
+        founding.and_then(|()| newest_history(&member, &store, &log)).unwrap_or_else(|_| {
             complain("warning: the history cannot be read: run `urdutl check`");
             None
         });
-    let checkpoint = if sizes.records > 0 { checkpoint(&view, &sizes) } else { Value::Null };
+    let checkpoint =
+        if statistics.records > 0 { checkpoint_json(&view, &statistics) } else { Value::Null };
     let status = json!({
         "identity": identity,
-        "cluster_version": cluster_version(&store, &log)?.0,
-        "history": newest.as_ref().map(history),
+        "cluster_version": highest_cluster_version(&store, &log)?.0,
+        "history": history.as_ref().map(history_json),
         "checkpoint": checkpoint,
         // Revisions and key count as of the newest checkpoint, without the later entries of the log.
         "store": {
@@ -52,14 +54,14 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
             "compacted_revision": view.compacted().0,
             "live_keys": view.live_keys(),
         },
-        "log": log_numbers(&log)?,
+        "log": log_json(&log)?,
     });
     Ok(output::print(&status, format, out)?)
 }
 
 /// The highest cluster version in the store and in any entry of the log, committed or not. A release that does not
 /// support this version cannot use the data.
-fn cluster_version(store: &Store, log: &OfflineLog) -> Result<Version, Failure> {
+fn highest_cluster_version(store: &Store, log: &OfflineLog) -> Result<Version, Failure> {
     let entries = log.entries();
     let mut highest = store.members().version();
     for_each_entry(&entries, entries.first(), entries.last(), |entry| {
@@ -70,7 +72,7 @@ fn cluster_version(store: &Store, log: &OfflineLog) -> Result<Version, Failure> 
 }
 
 /// The ids of the cluster and its members, in hexadecimal.
-fn identity(stored: &StoredIdentity) -> Value {
+fn identity_json(stored: &StoredIdentity) -> Value {
     let initial = stored.initial_members.iter().map(|member| MemberId(member.id).to_string());
     json!({
         "cluster_id": ClusterId(stored.cluster_id).to_string(),
@@ -80,26 +82,28 @@ fn identity(stored: &StoredIdentity) -> Value {
     })
 }
 
-/// The history as a start would find it. Verifies the files and applies the log only if an entry after the checkpoint changes it.
+/// The cluster's history (its origin and timeline) as a server's start would find it. Verifies the files and applies the log only
+/// if an entry after the checkpoint changes the history.
 fn newest_history(
     member: &OfflineMember,
     store: &Store,
     log: &OfflineLog,
 ) -> Result<Option<ClusterHistory>, Failure> {
     let entries = log.entries();
-    let first = entries.first().max(store.applied().next().0);
+    let first_unapplied = entries.first().max(store.applied().next().0);
     let mut is_changed = false;
-    for_each_entry(&entries, first, entries.last(), |entry| {
+    for_each_entry(&entries, first_unapplied, entries.last(), |entry| {
         let batch = Batch::decode(entry.data).unwrap_or_default();
         is_changed |= batch.commands().iter().any(changes_history);
         Ok::<_, Failure>(())
     })?;
     if is_changed {
-        return Ok(member.replayed()?.members().history().cloned());
+        return Ok(member.replayed_store()?.members().history().cloned());
     }
     Ok(store.members().history().cloned())
 }
 
+/// Whether `command` gives the cluster a new origin or timeline: directly, or when it stops copying another cluster.
 fn changes_history(command: &Command) -> bool {
     match command {
         Command::Identify(request) => request.next_history().is_some(),
@@ -108,8 +112,8 @@ fn changes_history(command: &Command) -> bool {
     }
 }
 
-/// The origin, the timeline, and the place at which that has left its parent.
-fn history(history: &ClusterHistory) -> Value {
+/// The cluster's origin and timeline, and the entry after which that timeline has branched from its parent.
+fn history_json(history: &ClusterHistory) -> Value {
     let is_pending = history.timeline == Timeline::PENDING;
     json!({
         "origin": history.origin.to_string(),
@@ -123,18 +127,19 @@ fn history(history: &ClusterHistory) -> Value {
     })
 }
 
-fn checkpoint(view: &View, sizes: &EngineStatistics) -> Value {
+/// The position and the sizes of the newest checkpoint. Pages have 4 KiB.
+fn checkpoint_json(view: &View, statistics: &EngineStatistics) -> Value {
     json!({
         // The checkpoint's sequence number. 0 for an earlier release's B+tree, whose sizes are printed as converted in memory.
-        "number": sizes.checkpoint,
+        "number": statistics.checkpoint,
         "applied_index": view.applied().0,
         "applied_term": view.term().0,
-        "files": sizes.files,
-        "records": sizes.records,
-        "bytes": sizes.bytes,
-        "bytes_in_use": sizes.bytes_in_use,
-        "pages": sizes.bytes.div_ceil(4096),
-        "pages_free": (sizes.bytes - sizes.bytes_in_use) / 4096,
+        "files": statistics.files,
+        "records": statistics.records,
+        "bytes": statistics.bytes,
+        "bytes_in_use": statistics.bytes_in_use,
+        "pages": statistics.bytes.div_ceil(4096),
+        "pages_free": (statistics.bytes - statistics.bytes_in_use) / 4096,
         // `publication`, `root` and `depth` described the B+tree of earlier releases. They stay, as scripts may read them.
         "publication": 0,
         "root": 0,
@@ -142,19 +147,21 @@ fn checkpoint(view: &View, sizes: &EngineStatistics) -> Value {
     })
 }
 
-fn log_numbers(log: &OfflineLog) -> Result<Value, Failure> {
-    let checked = log.checked();
-    let state = log.hard_state().map(decode_hard_state).transpose().map_err(Failure::damaged)?;
+/// The log's range of indexes, its size, and raft's hard state.
+fn log_json(log: &OfflineLog) -> Result<Value, Failure> {
+    let summary = log.checked();
+    let hard_state =
+        log.hard_state().map(decode_hard_state).transpose().map_err(Failure::damaged)?;
     Ok(json!({
-        "first_index": checked.first,
+        "first_index": summary.first,
         // The index of the log's last entry; `first_index - 1` if there are no entries.
-        "last_index": checked.last,
-        "segments": checked.segments,
+        "last_index": summary.last,
+        "segments": summary.segments,
         "bytes": log.bytes(),
-        "hard_state": state.map(|state| json!({
-            "term": state.term,
-            "vote": MemberId(state.vote).to_string(),
-            "commit": state.commit,
+        "hard_state": hard_state.map(|hard_state| json!({
+            "term": hard_state.term,
+            "vote": MemberId(hard_state.vote).to_string(),
+            "commit": hard_state.commit,
         })),
     }))
 }

@@ -37,6 +37,7 @@ pub(crate) struct NewMemberArgs {
 impl NewMemberArgs {
     /// Checks the flags, and computes the ids of the member and the cluster, as a server does at its first start.
     pub(crate) fn resolve(&self) -> Result<new_member::NewMemberTarget, Failure> {
+        // Build a server's command line from the flags, so that the server's own code checks them.
         let flag = |name: &str, value: &dyn AsRef<std::ffi::OsStr>| {
             let mut flag = OsString::from(format!("--{name}="));
             flag.push(value.as_ref());
@@ -48,8 +49,9 @@ impl NewMemberArgs {
             flag("initial-cluster-token", &self.initial_cluster_token),
             flag("initial-advertise-peer-urls", &self.initial_advertise_peer_urls),
         ];
-        let given = self.data_dir.clone().filter(|directory| !directory.as_os_str().is_empty());
-        if let Some(directory) = given {
+        let given_data_dir =
+            self.data_dir.clone().filter(|directory| !directory.as_os_str().is_empty());
+        if let Some(directory) = given_data_dir {
             arguments.push(flag("data-dir", &directory));
         } else if is_etcdutl() {
             arguments.push(flag("data-dir", &format!("{}.etcd", self.name)));
@@ -62,8 +64,8 @@ impl NewMemberArgs {
         else {
             unreachable!("invariant: no flag asks for help");
         };
-        let are_same = |urls: &[_], others: &[_]| Ok(url::are_equivalent(urls, others));
-        config.validate_first_start(are_same).map_err(Failure::unusable)?;
+        let are_same_urls = |urls: &[_], others: &[_]| Ok(url::are_equivalent(urls, others));
+        config.validate_first_start(are_same_urls).map_err(Failure::unusable)?;
         Ok(new_member::NewMemberTarget {
             data_dir: config.data_dir.clone(),
             wal_dir: config.wal_dir.clone(),

@@ -28,9 +28,10 @@ pub(crate) struct Args {
     replay: bool,
 }
 
+/// `urdutl tree dump`: prints a summary of a stopped member's store, then every version of the keys with `--prefix`.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let member = OfflineMember::open(&args.directories)?;
-    let store = if args.replay { member.replayed()? } else { member.store()? };
+    let store = if args.replay { member.replayed_store()? } else { member.checkpoint_store()? };
     let view = store.view();
     let prefix = args.prefix.as_encoded_bytes();
     if args.keys_only {
@@ -46,10 +47,11 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         view.finished_compaction(),
         view.live_keys()
     )?;
-    let ended = for_each_version(&view, prefix, |version| {
+    let flow = for_each_version(&view, prefix, |version| {
         write_version(&version, out).map_or_else(ControlFlow::Break, ControlFlow::Continue)
     })?;
-    ended.break_value().map_or(Ok(()), |error| Err(error.into()))
+    // The walk breaks only if writing to `out` has failed.
+    flow.break_value().map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Prints each key with `prefix` once, also deleted ones. Reads only the index, which has no values.
@@ -60,23 +62,24 @@ fn write_keys(view: &View, prefix: &[u8], out: &mut impl Write) -> Result<(), Fa
         && version.key.starts_with(prefix)
     {
         if last_key.replace(version.key) != Some(version.key) {
-            writeln!(out, "{}", show::key(version.key))?;
+            writeln!(out, "{}", show::quoted_key(version.key))?;
         }
     }
     Ok(())
 }
 
+/// Prints one version of a key: its revision and sub-revision, then its metadata and value size, or that it is a deletion.
 fn write_version(version: &StoredVersion<'_>, out: &mut impl Write) -> io::Result<()> {
-    write!(out, "{} mod={}.{}", show::key(&version.key), version.mod_revision, version.sub)?;
+    write!(out, "{} mod={}.{}", show::quoted_key(&version.key), version.mod_revision, version.sub)?;
     match &version.value {
         None => writeln!(out, " deleted"),
-        Some(it) => writeln!(
+        Some(record) => writeln!(
             out,
             " create={} version={} lease={:x} value={} bytes",
-            it.create_revision,
-            it.version,
-            it.lease.0,
-            it.value.len()
+            record.create_revision,
+            record.version,
+            record.lease.0,
+            record.value.len()
         ),
     }
 }

@@ -25,10 +25,11 @@ pub(crate) struct Args {
     to: Option<u64>,
 }
 
+/// `urdutl wal dump`: prints the hard state and the log's entries. Goes on after an unreadable entry, and fails at the end.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     // `member` holds the lock that keeps servers out of the data directory until the dump ends.
     let member = OfflineMember::open(&args.directories)?;
-    let log = member.log()?;
+    let log = member.open_log()?;
     match log.hard_state() {
         Some(bytes) => {
             let state = decode_hard_state(bytes).map_err(Failure::damaged)?;
@@ -38,15 +39,15 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         None => writeln!(out, "hard state: none")?,
     }
     let entries = log.entries();
-    let last = args.to.map_or(entries.last(), |to| to.min(entries.last()));
+    let last_index = args.to.map_or(entries.last(), |to| to.min(entries.last()));
     let mut faults = Vec::new();
-    replay::for_each_entry(&entries, args.from.max(entries.first()), last, |entry| {
+    replay::for_each_entry(&entries, args.from.max(entries.first()), last_index, |entry| {
         write!(out, "entry {} term {}: ", entry.index, entry.term)?;
         match replay::decode_batch(entry) {
             Ok(batch) => {
                 writeln!(out, "{} requests", batch.len())?;
                 for command in batch.commands() {
-                    writeln!(out, "  {}", show::command(command))?;
+                    writeln!(out, "  {}", show::command_text(command))?;
                 }
             }
             Err(fault) => {
@@ -56,5 +57,5 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         }
         Ok::<_, Failure>(())
     })?;
-    Failure::unless_sound(&faults)
+    Failure::damaged_if_any(&faults)
 }
