@@ -19,74 +19,78 @@ use urd_base::waker::WakerSlot;
 use super::polled::Polled;
 
 /// An executor does not sleep for a timer that expires within this time: the interrupt would take about as long.
-pub(super) const SOON: Duration = Duration::from_micros(10);
+pub(super) const SLEEP_MIN: Duration = Duration::from_micros(10);
 
 pub(super) struct Alarm {
     timerfd: Polled<OwnedFd>,
     /// When the timerfd expires; `None` if it is not armed. Dropping a timer does not re-arm it, which saves a system call.
-    rings_at: Cell<Option<Instant>>,
-    /// Whether a timer expires within [`SOON`], so that the timers are checked without waiting for the timerfd.
-    is_due: Cell<bool>,
+    armed_for: Cell<Option<Instant>>,
+    /// Whether a timer expires within [`SLEEP_MIN`], so that the timers are checked without waiting for the timerfd.
+    is_timer_near: Cell<bool>,
     /// Waker of the task that expires timers. Empty while that task yields to let tokio poll the sockets: a wake-up would end
     /// the yield too early.
-    waiter: RefCell<WakerSlot>,
+    timer_task_waker: RefCell<WakerSlot>,
 }
 
 impl Alarm {
-    /// Must be called in the context of a tokio runtime.
+    /// Makes the timerfd that wakes an executor on epoll, and registers it. Must be called in the context of a tokio runtime.
     pub(super) fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
         let timerfd = Polled::new(timerfd_create(TimerfdClockId::Monotonic, flags)?);
         timerfd.registration()?;
         Ok(Self {
             timerfd,
-            rings_at: Cell::new(None),
-            is_due: Cell::new(false),
-            waiter: RefCell::default(),
+            armed_for: Cell::new(None),
+            is_timer_near: Cell::new(false),
+            timer_task_waker: RefCell::default(),
         })
     }
 
     /// Arranges that [`Alarm::wait`] returns at `at` or earlier.
     pub(super) fn schedule(&self, at: Instant) {
-        if self.rings_at.get().is_some_and(|earlier| earlier <= at) {
+        if self.armed_for.get().is_some_and(|armed_for| armed_for <= at) {
             return;
         }
-        let left = at.saturating_duration_since(Instant::now());
-        if left <= SOON {
-            self.is_due.set(true);
-            self.waiter.borrow_mut().wake();
+        let time_left = at.saturating_duration_since(Instant::now());
+        if time_left <= SLEEP_MIN {
+            // The timerfd's interrupt would take about as long as this wait. Wake the task that expires timers at once instead.
+            self.is_timer_near.set(true);
+            self.timer_task_waker.borrow_mut().wake();
             return;
         }
-        let it_value = Timespec::try_from(left).expect("invariant: an Instant fits a timespec");
-        let once = Itimerspec { it_value, it_interval: Timespec::default() };
-        timerfd_settime(self.timerfd.file(), TimerfdTimerFlags::empty(), &once)
+        let it_value =
+            Timespec::try_from(time_left).expect("invariant: an Instant fits a timespec");
+        let one_shot = Itimerspec { it_value, it_interval: Timespec::default() };
+        timerfd_settime(self.timerfd.file(), TimerfdTimerFlags::empty(), &one_shot)
             .expect("invariant: a timerfd takes any valid time");
-        self.rings_at.set(Some(at));
+        self.armed_for.set(Some(at));
     }
 
     /// Waits for the scheduled time, and until tokio has polled for new packets.
     pub(super) async fn wait(&self) {
         poll_fn(|context| self.poll_wait(context)).await;
-        if self.is_due.take() {
+        if self.is_timer_near.take() {
+            // The wait has ended without the timerfd, so tokio may not have polled the sockets. It does so during this yield.
             tokio::task::yield_now().await;
         }
     }
 
-    /// Ready once the timerfd has expired, or if a timer is so near that `schedule` has not armed the timerfd for it (`is_due`).
+    /// Ready once the timerfd has expired, or if a timer is so near that `schedule` has not armed the timerfd for it.
     fn poll_wait(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.waiter.borrow_mut().clear();
+        // The waker stays unset after `Ready`: `wait` may then yield to tokio, and a wake-up would end that yield too early.
+        self.timer_task_waker.borrow_mut().clear();
         let timerfd = self.timerfd.registration().expect("invariant: `new` has registered it");
         if let Poll::Ready(Ok(mut ready)) = timerfd.poll_read_ready(context) {
             ready.clear_ready();
             // Ignore errors: the read fails if the timerfd was armed again after it expired. The caller schedules the next timer.
             rustix::io::read(self.timerfd.file(), &mut [0; 8]).ok();
-            self.rings_at.set(None);
+            self.armed_for.set(None);
             return Poll::Ready(());
         }
-        if self.is_due.get() {
+        if self.is_timer_near.get() {
             return Poll::Ready(());
         }
-        self.waiter.borrow_mut().register(context.waker());
+        self.timer_task_waker.borrow_mut().register(context.waker());
         Poll::Pending
     }
 }

@@ -75,7 +75,7 @@ impl From<io::Error> for NoRing {
     fn from(source: io::Error) -> Self {
         match Errno::from_io_error(&source) {
             Some(Errno::PERM | Errno::ACCESS) => {
-                switched_off().map_or(Self::Forbidden, Self::SwitchedOff)
+                io_uring_disabled_sysctl().map_or(Self::Forbidden, Self::SwitchedOff)
             }
             Some(Errno::NOSYS) => Self::Missing,
             Some(Errno::NOMEM) => Self::Memory,
@@ -85,7 +85,7 @@ impl From<io::Error> for NoRing {
 }
 
 /// The sysctl `kernel.io_uring_disabled`: 1 forbids io_uring to most processes, 2 to all. `None` if it is 0 or unreadable.
-fn switched_off() -> Option<u8> {
+fn io_uring_disabled_sysctl() -> Option<u8> {
     let value = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok()?;
     value.trim().parse().ok().filter(|value| *value != 0)
 }
@@ -95,23 +95,24 @@ fn switched_off() -> Option<u8> {
 pub struct IoChoice {
     pub io: Io,
     /// Why this process cannot use io_uring. `None` if it uses io_uring, or has not tried to.
-    obstacle: Option<NoRing>,
+    uring_error: Option<NoRing>,
     /// The features of io_uring that the rings use. `None` on epoll.
     level: Option<RingLevel>,
 }
 
 impl IoChoice {
     fn best(executors: usize) -> Self {
-        check_rings(executors).map_or_else(|obstacle| Self::epoll(Some(obstacle)), Self::uring)
+        check_rings(executors)
+            .map_or_else(|uring_error| Self::epoll(Some(uring_error)), Self::uring)
     }
 
     fn uring(level: RingLevel) -> Self {
         urd_wal::disk::ring::enable();
-        Self { io: Io::Uring, obstacle: None, level: Some(level) }
+        Self { io: Io::Uring, uring_error: None, level: Some(level) }
     }
 
-    fn epoll(obstacle: Option<NoRing>) -> Self {
-        Self { io: Io::Epoll, obstacle, level: None }
+    fn epoll(uring_error: Option<NoRing>) -> Self {
+        Self { io: Io::Epoll, uring_error, level: None }
     }
 
     /// Advice for the operator on how to enable io_uring. `None` if it is in use.
@@ -119,17 +120,18 @@ impl IoChoice {
         if self.io != Io::Epoll {
             return None;
         }
-        Some(match &self.obstacle {
-            Some(obstacle) => obstacle.to_string(),
+        Some(match &self.uring_error {
+            Some(uring_error) => uring_error.to_string(),
             None => "--io=epoll is set: --io=auto uses io_uring where it is allowed".to_owned(),
         })
     }
 
+    /// Logs whether the process runs on io_uring or on epoll. It is a warning if io_uring was tried and is unavailable.
     fn log(&self) {
         let io = self.io;
         let advice = self.advice();
-        match (self.level, &self.obstacle) {
-            (Some(uses), _) => tracing::info!(%io, %uses, "running on io_uring"),
+        match (self.level, &self.uring_error) {
+            (Some(level), _) => tracing::info!(%io, uses = %level, "running on io_uring"),
             (None, None) => tracing::info!(%io, advice, "running on epoll"),
             (None, Some(_)) => {
                 tracing::warn!(%io, advice, "running on epoll, which is as durable as io_uring and about as fast");
@@ -174,22 +176,25 @@ fn check_rings(executors: usize) -> Result<RingLevel, NoRing> {
     if !probe.is_supported(opcode::Tee::CODE) {
         return Err(NoRing::TooOld);
     }
-    check_locked_memory()?;
-    let glommios = (1..GLOMMIO_RINGS * executors).map(|_| IoUring::new(GLOMMIO_RING_ENTRIES));
-    let _glommios = glommios.collect::<io::Result<Vec<_>>>()?;
-    let _others = (1..executors).map(|_| Ring::new()).collect::<io::Result<Vec<_>>>()?;
+    raise_locked_memory_limit()?;
+    // Each executor has `GLOMMIO_RINGS` rings of glommio, and one `Ring`. Both ranges begin at 1: `ring` above and the `Ring` in
+    // the last line complete the numbers.
+    let glommio_rings = (1..GLOMMIO_RINGS * executors).map(|_| IoUring::new(GLOMMIO_RING_ENTRIES));
+    let _glommio_rings = glommio_rings.collect::<io::Result<Vec<_>>>()?;
+    let _executor_rings = (1..executors).map(|_| Ring::new()).collect::<io::Result<Vec<_>>>()?;
     Ok(Ring::new()?.level())
 }
 
 /// Raises `RLIMIT_MEMLOCK` if it is too low for glommio. Only a privileged process can raise the hard limit.
-fn check_locked_memory() -> Result<(), NoRing> {
+fn raise_locked_memory_limit() -> Result<(), NoRing> {
     let Rlimit { current, maximum } = getrlimit(Resource::Memlock);
-    let Some(allowed) = current.filter(|allowed| *allowed < LOCKED_BYTES_MIN) else {
+    let Some(allowed_bytes) = current.filter(|allowed_bytes| *allowed_bytes < LOCKED_BYTES_MIN)
+    else {
         return Ok(());
     };
     let raised = maximum.map(|maximum| maximum.max(LOCKED_BYTES_MIN));
     setrlimit(Resource::Memlock, Rlimit { current: raised, maximum: raised })
-        .map_err(|_| NoRing::LockedMemory { allowed_kib: allowed >> 10 })
+        .map_err(|_| NoRing::LockedMemory { allowed_kib: allowed_bytes >> 10 })
 }
 
 #[cfg(test)]
@@ -199,7 +204,7 @@ mod tests {
     #[test]
     fn each_errno_has_its_remedy() {
         let text = |errno: Errno| NoRing::from(io::Error::from(errno)).to_string();
-        if switched_off().is_none() {
+        if io_uring_disabled_sysctl().is_none() {
             assert!(text(Errno::PERM).contains("seccomp"));
         }
         assert!(text(Errno::NOSYS).contains("Linux 5.8"));

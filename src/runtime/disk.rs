@@ -19,7 +19,7 @@ const THREADS_MAX: usize = limits::LOG_WRITES_IN_FLIGHT + 2;
 
 /// Writes up to this size, such as a lone client's, go to a thread even where io_uring works. Beside busy processes, a durable
 /// write through io_uring often takes until the scheduler's next tick, and that of a thread does not.
-const THREAD_WRITE_BYTES: usize = 4096;
+const THREAD_WRITE_BYTES_MAX: usize = 4096;
 
 /// A directory on a real file system.
 pub type Disk = RealDisk<DiskThreads>;
@@ -46,7 +46,7 @@ impl Threads for DiskThreads {
     /// durable write finishes sooner there.
     async fn write(&self, file: Arc<File>, offset: u64, buffer: RealBuffer) -> io::Result<usize> {
         if let Some(ring) = &self.ring
-            && buffer.as_ref().len() > THREAD_WRITE_BYTES
+            && buffer.as_ref().len() > THREAD_WRITE_BYTES_MAX
         {
             match once::write(ring, Arc::clone(&file), offset, buffer.clone()).await {
                 // The kernel cancels a write if it cannot start a worker for it. A thread then does the write.
@@ -57,6 +57,7 @@ impl Threads for DiskThreads {
         self.run(move || buffer.write_to(&file, offset)).await
     }
 
+    /// Runs a blocking file operation on one of the disk's threads.
     fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -64,6 +65,7 @@ impl Threads for DiskThreads {
         self.pool.run(work)
     }
 
+    /// Runs `work` on the executor's one thread for blocking work, after all earlier work there.
     fn run_in_order<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -14,20 +14,20 @@ use super::choice::{Io, NoRing, choice};
 use super::entered::Entered;
 use super::ring::driver::RingExecutor;
 use super::ring::queue::Ring;
-use super::task::BLOCKING;
+use super::task::BLOCKING_POOL;
 use super::threads::Pool;
 use super::timer::{TIMERS, Timers};
 
 /// The kernel frees the locked memory of closed io_uring rings with a delay. A new executor waits up to this long for it.
-const RING_PATIENCE: Duration = Duration::from_secs(1);
-const RING_RETRY: Duration = Duration::from_millis(20);
+const RING_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+const RING_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs tasks on the thread that made it. Dropping it drops the tasks that are left.
 pub struct Executor {
     /// `None` only while the executor is dropped.
     kind: Option<Kind>,
     timers: Rc<Timers>,
-    blocking: Rc<Pool>,
+    blocking_pool: Rc<Pool>,
 }
 
 enum Kind {
@@ -56,19 +56,22 @@ impl Executor {
     /// Makes an executor on io_uring. Retries for a while if memory is lacking: the kernel frees that of closed rings with a
     /// delay.
     fn on_uring() -> Result<Self, NoRing> {
-        let give_up = Instant::now() + RING_PATIENCE;
+        let deadline = Instant::now() + RING_RETRY_TIMEOUT;
         loop {
-            match Ring::new().and_then(Self::on_ring).map_err(NoRing::from) {
-                Err(NoRing::Memory) if Instant::now() < give_up => thread::sleep(RING_RETRY),
+            match Ring::new().and_then(Self::with_ring).map_err(NoRing::from) {
+                Err(NoRing::Memory) if Instant::now() < deadline => {
+                    thread::sleep(RING_RETRY_INTERVAL)
+                }
                 made => return made,
             }
         }
     }
 
-    pub(super) fn on_ring(ring: Ring) -> io::Result<Self> {
+    /// Makes an executor on io_uring that does its I/O on `ring`. Its timers need no timerfd: the ring's wait has a timeout.
+    pub(super) fn with_ring(ring: Ring) -> io::Result<Self> {
         let timers = Rc::new(Timers::new(None));
         let executor = RingExecutor::new(ring, Rc::clone(&timers))?;
-        Ok(Self::with(Kind::Uring(Box::new(executor)), timers))
+        Ok(Self::from_parts(Kind::Uring(Box::new(executor)), timers))
     }
 
     /// Makes an executor on tokio. Its timers use a timerfd (`Alarm`), because tokio's own round up to a millisecond.
@@ -81,13 +84,14 @@ impl Executor {
         };
         let timers = Rc::new(Timers::new(Some(Rc::clone(&alarm))));
         runtime.spawn_local(unconstrained(expire_timers(alarm, Rc::clone(&timers))));
-        Ok(Self::with(Kind::Epoll(Box::new(runtime)), timers))
+        Ok(Self::from_parts(Kind::Epoll(Box::new(runtime)), timers))
     }
 
-    fn with(kind: Kind, timers: Rc<Timers>) -> Self {
+    /// Completes an executor with its thread for blocking work, which starts at its first use.
+    fn from_parts(kind: Kind, timers: Rc<Timers>) -> Self {
         // One thread that never ends, so the work stays in order and the thread keeps its priority.
-        let blocking = Rc::new(Pool::new("urd-blocking", 1, Vec::new()));
-        Self { kind: Some(kind), timers, blocking }
+        let blocking_pool = Rc::new(Pool::new("urd-blocking", 1, Vec::new()));
+        Self { kind: Some(kind), timers, blocking_pool }
     }
 
     /// Runs `future`, and the tasks that it starts, until it completes.
@@ -96,24 +100,26 @@ impl Executor {
     /// work that wakes often as a task, and await that task.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
-        let _entered = self.enter();
+        let _entered = self.make_current();
         match self.kind.as_ref().expect("invariant: only `drop` takes it") {
             Kind::Uring(executor) => executor.run(future),
+            // Opt out of tokio's cooperative budget, with which its channels would be pending although they have messages.
             Kind::Epoll(runtime) => runtime.block_on(unconstrained(future)),
         }
     }
 
-    fn enter(&self) -> (Entered<Timers>, Entered<Pool>) {
-        (Entered::new(&TIMERS, &self.timers), Entered::new(&BLOCKING, &self.blocking))
+    /// Makes this executor's timers and blocking thread the calling thread's current ones, until the result is dropped.
+    fn make_current(&self) -> (Entered<Timers>, Entered<Pool>) {
+        (Entered::new(&TIMERS, &self.timers), Entered::new(&BLOCKING_POOL, &self.blocking_pool))
     }
 }
 
 impl Drop for Executor {
     fn drop(&mut self) {
         // The executor stays current, since destructors in its tasks may spawn new tasks. Blocking work is not waited for.
-        let _entered = self.enter();
+        let _entered = self.make_current();
         match self.kind.take() {
-            Some(Kind::Uring(executor)) if !thread::panicking() => executor.end(),
+            Some(Kind::Uring(executor)) if !thread::panicking() => executor.drop_tasks(),
             Some(Kind::Epoll(runtime)) => runtime.shutdown_background(),
             Some(Kind::Uring(_)) | None => {}
         }
@@ -125,8 +131,8 @@ async fn expire_timers(alarm: Rc<Alarm>, timers: Rc<Timers>) {
     loop {
         alarm.wait().await;
         timers.expire(Instant::now());
-        if let Some(next) = timers.next() {
-            alarm.schedule(next);
+        if let Some(deadline) = timers.next_deadline() {
+            alarm.schedule(deadline);
         }
     }
 }

@@ -30,6 +30,7 @@ use super::ring::stream::RingStream;
 use super::timer::within;
 
 impl Polled<OwnedFd> {
+    /// Calls `recv` once epoll reports the socket as readable. Returns the number of bytes, which is 0 at EOF.
     fn poll_receive(
         &self,
         context: &mut Context<'_>,
@@ -52,6 +53,7 @@ impl Polled<OwnedFd> {
         }
     }
 
+    /// Sends a prefix of `bytes`, and returns its length. If the socket is full, waits until epoll reports it as writable.
     fn poll_send(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
             match send(self.file(), bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
@@ -76,6 +78,7 @@ enum Stream {
 }
 
 impl From<OwnedFd> for TcpStream {
+    /// Binds a connected socket to this thread's executor. The thread has a `RING` only if that executor runs on io_uring.
     fn from(socket: OwnedFd) -> Self {
         Self(match RING.with_borrow(Clone::clone) {
             Some(ring) => Stream::Uring(RingStream::new(ring, Rc::new(socket))),
@@ -88,6 +91,7 @@ impl TcpStream {
     /// Connects to `address`, with no timeout but the kernel's.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         let socket = crate::tcp::socket(address)?;
+        // The socket is non-blocking only for the call of `connect`: a stream on io_uring needs blocking mode.
         ioctl_fionbio(&socket, true)?;
         match connect(&socket, &address) {
             Err(Errno::INPROGRESS) => {}
@@ -95,6 +99,7 @@ impl TcpStream {
         }
         ioctl_fionbio(&socket, false)?;
         let stream = Self::from(socket);
+        // The socket becomes writable when the attempt has ended. `SO_ERROR` then has its result.
         match &stream.0 {
             Stream::Uring(stream) => stream.writable().await?,
             Stream::Epoll(stream) => stream.registration()?.writable().await?.retain_ready(),
@@ -103,10 +108,10 @@ impl TcpStream {
         Ok(stream)
     }
 
-    /// Connects, or fails with `TimedOut` after `time`.
-    pub async fn connect_timeout(address: SocketAddr, time: Duration) -> io::Result<Self> {
-        let late = || Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out"));
-        within(time, Self::connect(address)).await.unwrap_or_else(late)
+    /// Connects, or fails with `TimedOut` after `timeout`.
+    pub async fn connect_timeout(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        let timed_out = || Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out"));
+        within(timeout, Self::connect(address)).await.unwrap_or_else(timed_out)
     }
 
     /// Connects to a unix socket. Does not wait if its backlog is full.
@@ -119,6 +124,7 @@ impl TcpStream {
         poll_fn(|context| self.poll_receive(context, buffer, RecvFlags::PEEK)).await
     }
 
+    /// Receives into `buffer` as `recv` does, by io_uring or epoll. Returns the number of bytes, which is 0 at EOF.
     #[inline]
     fn poll_receive(
         &self,
@@ -209,6 +215,8 @@ enum Listener {
 }
 
 impl From<OwnedFd> for TcpListener {
+    /// Binds a listening socket to this thread's executor, which has a `RING` only on io_uring. The socket becomes non-blocking,
+    /// so that `accept` does not block the executor.
     fn from(socket: OwnedFd) -> Self {
         ioctl_fionbio(&socket, true).expect("invariant: any open socket has this flag");
         Self(match RING.with_borrow(Clone::clone) {
@@ -229,7 +237,9 @@ impl TcpListener {
                 accepted => return Ok(AcceptedTcpStream(accepted?)),
             }
             match &self.0 {
-                Listener::Uring(ring, socket) => once::ready(ring, socket, libc::POLLIN).await?,
+                Listener::Uring(ring, socket) => {
+                    once::wait_until_ready(ring, socket, libc::POLLIN).await?
+                }
                 Listener::Epoll(socket) => socket.registration()?.readable().await?.clear_ready(),
             }
         }

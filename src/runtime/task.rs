@@ -14,12 +14,12 @@ use tokio::task::coop::unconstrained;
 use tokio::task::{JoinError, JoinHandle};
 
 use super::entered::{Current, current};
-use super::ring::wakers::{Tracked, WAKERS, record_cancellation};
+use super::ring::wakers::{TrackedFuture, WAKERS, record_cancellation};
 use super::threads::Pool;
 
 thread_local! {
     /// The executor's one thread for blocking work.
-    pub(super) static BLOCKING: Current<Pool> = const { RefCell::new(None) };
+    pub(super) static BLOCKING_POOL: Current<Pool> = const { RefCell::new(None) };
 }
 
 /// A task on this thread's executor. Awaiting it gives its output, and dropping it cancels it.
@@ -27,25 +27,25 @@ thread_local! {
 pub struct Task<T>(Kind<T>);
 
 enum Kind<T> {
-    Uring(glommio::Task<T>, Cancellation),
-    Epoll(Handle<T>),
+    Uring(glommio::Task<T>, CancellationGuard),
+    Epoll(AbortOnDrop<T>),
     /// A task on epoll that completed at its first poll. `None` once the output is taken.
     Done(Option<T>),
 }
 
 /// Notifies the driver when it is dropped with its task, which glommio then schedules to drop its future.
-struct Cancellation;
+struct CancellationGuard;
 
-impl Drop for Cancellation {
+impl Drop for CancellationGuard {
     fn drop(&mut self) {
         record_cancellation();
     }
 }
 
 /// Cancels its task when it is dropped. `None` once the task is detached.
-struct Handle<T>(Option<JoinHandle<T>>);
+struct AbortOnDrop<T>(Option<JoinHandle<T>>);
 
-impl<T> Drop for Handle<T> {
+impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         if let Some(handle) = &self.0 {
             handle.abort();
@@ -62,10 +62,11 @@ pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Tas
 /// Starts a task for a boxed future, so that the executors' task code is compiled once for each type of output. Without the box,
 /// each future would be compiled three times: twice for glommio, and once for tokio.
 fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Task<T> {
+    // Only an executor on io_uring sets `WAKERS`.
     if WAKERS.with_borrow(Option::is_none) {
         return Task(spawn_on_epoll(future));
     }
-    Task(Kind::Uring(glommio::spawn_local(Tracked::new(future)), Cancellation))
+    Task(Kind::Uring(glommio::spawn_local(TrackedFuture::new(future)), CancellationGuard))
 }
 
 /// Polls `future` once, and spawns it on tokio only if it is pending. tokio alone would queue it, but a new task must run at
@@ -78,21 +79,21 @@ fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Kind<
     if let Poll::Ready(output) = Pin::new(&mut future).poll(&mut Context::from_waker(&waker)) {
         return Kind::Done(Some(output));
     }
-    let rest = poll_fn(move |context| {
-        relay.task.get_or_init(|| context.waker().clone());
+    let remaining_polls = poll_fn(move |context| {
+        relay.tokio_waker.get_or_init(|| context.waker().clone());
         match relay.is_woken.swap(false, AcqRel) {
             true => Pin::new(&mut future).poll(&mut Context::from_waker(&waker)),
             false => Poll::Pending,
         }
     });
-    Kind::Epoll(Handle(Some(tokio::task::spawn_local(rest))))
+    Kind::Epoll(AbortOnDrop(Some(tokio::task::spawn_local(remaining_polls))))
 }
 
 /// The waker of a future that is polled once before it is spawned on tokio. It remembers a wake-up that comes in between.
 #[derive(Default)]
 struct Relay {
     is_woken: AtomicBool,
-    task: OnceLock<Waker>,
+    tokio_waker: OnceLock<Waker>,
 }
 
 impl Wake for Relay {
@@ -100,12 +101,13 @@ impl Wake for Relay {
         self.wake_by_ref();
     }
 
+    /// Records a wake-up of the future, and passes it on to the tokio task that polls the future, if that has begun.
     fn wake_by_ref(self: &Arc<Self>) {
-        // No wake-up is lost if `self.task` is not set yet: the tokio task sets it first, and then swaps `is_woken` too.
+        // No wake-up is lost if `self.tokio_waker` is not set yet: the tokio task sets it first, and then swaps `is_woken` too.
         if !self.is_woken.swap(true, AcqRel)
-            && let Some(task) = self.task.get()
+            && let Some(tokio_waker) = self.tokio_waker.get()
         {
-            task.wake_by_ref();
+            tokio_waker.wake_by_ref();
         }
     }
 }
@@ -116,6 +118,7 @@ impl<T> Task<T> {
     pub fn detach(self) {
         match self.0 {
             Kind::Uring(task, _) => drop(task.detach()),
+            // Without its `JoinHandle`, the guard does not abort the task.
             Kind::Epoll(mut handle) => drop(handle.0.take()),
             Kind::Done(_) => {}
         }
@@ -125,6 +128,7 @@ impl<T> Task<T> {
     pub async fn cancel(self) {
         match self.0 {
             Kind::Uring(task, cancellation) => {
+                // Dropping the guard keeps the executor from sleeping before glommio has dropped the task's future.
                 drop(cancellation);
                 drop(task.cancel().await);
             }
@@ -148,9 +152,9 @@ impl<T> Future for Task<T> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         match &mut self.get_mut().0 {
             Kind::Uring(task, _) => Pin::new(task).poll(context),
-            Kind::Epoll(Handle(handle)) => {
+            Kind::Epoll(AbortOnDrop(handle)) => {
                 let handle = handle.as_mut().expect("invariant: a detached task has no owner");
-                Pin::new(handle).poll(context).map(output)
+                Pin::new(handle).poll(context).map(output_or_resume_panic)
             }
             Kind::Done(output) => {
                 Poll::Ready(output.take().expect("invariant: a task is not polled after its end"))
@@ -160,11 +164,11 @@ impl<T> Future for Task<T> {
 }
 
 /// The output of a joined task. If the task panicked, the panic continues in the caller.
-fn output<T>(joined: Result<T, JoinError>) -> T {
+fn output_or_resume_panic<T>(joined: Result<T, JoinError>) -> T {
     joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
 /// Runs `work` on the executor's one thread for blocking work, after all earlier work there.
 pub async fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    current(&BLOCKING).run(work).await
+    current(&BLOCKING_POOL).run(work).await
 }

@@ -24,8 +24,8 @@ pub struct Sharing {
     pub other_family: bool,
 }
 
-/// Listens on `address`. As in Go, `0.0.0.0` and `[::]` both mean all addresses of IPv4 and, unless it is off, of IPv6.
-/// Accepted connections inherit TCP keepalive.
+/// Listens on `address`. As in Go, `0.0.0.0` and `[::]` both mean all addresses of IPv4 and, unless it is off, of IPv6. With
+/// `sharing.other_family`, they mean only their own family. Accepted connections inherit TCP keepalive.
 ///
 /// # Errors
 /// The address is in use, is not of this machine, or is forbidden.

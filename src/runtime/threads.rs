@@ -17,7 +17,7 @@ use urd_base::mutex::Mutex;
 use urd_base::thread::{self, BoxedOutput};
 
 /// Added to the nice value of a background thread. On a CPU that it shares with a busy shard, it gets a quarter of the time.
-const BACKGROUND_NICE: i32 = 5;
+const BACKGROUND_NICE_INCREMENT: i32 = 5;
 const NICE_MAX: i32 = 19;
 
 type Work = Box<dyn FnOnce() + Send>;
@@ -25,10 +25,10 @@ type Work = Box<dyn FnOnce() + Send>;
 /// A thread pool that starts its threads on demand. They end when the pool is dropped.
 pub struct Pool {
     name: &'static str,
-    threads: usize,
+    threads_max: usize,
     cpus: Vec<usize>,
     is_background: bool,
-    started: Cell<usize>,
+    started_threads: Cell<usize>,
     has_warned: Cell<bool>,
     shared: Arc<Shared>,
 }
@@ -36,14 +36,14 @@ pub struct Pool {
 #[derive(Default)]
 struct Shared {
     queue: Mutex<Queue>,
-    wake: Condvar,
+    work_or_close: Condvar,
 }
 
 #[derive(Default)]
 struct Queue {
     work: VecDeque<Work>,
     /// Threads that wait for work.
-    idle: usize,
+    idle_threads: usize,
     is_closed: bool,
 }
 
@@ -51,39 +51,40 @@ impl Shared {
     /// Whether more threads are idle than the queued work needs.
     fn has_idle_thread(&self) -> bool {
         let queue = self.queue.lock();
-        queue.idle > queue.work.len()
+        queue.idle_threads > queue.work.len()
     }
 
     /// Waits for the next work. `None` once the pool is closed and no work is left.
-    fn next(&self) -> Option<Work> {
+    fn wait_for_work(&self) -> Option<Work> {
         let mut queue = self.queue.lock();
-        queue.idle += 1;
-        let woken = self.wake.wait_while(queue, |queue| queue.work.is_empty() && !queue.is_closed);
+        queue.idle_threads += 1;
+        let woken =
+            self.work_or_close.wait_while(queue, |queue| queue.work.is_empty() && !queue.is_closed);
         let mut queue = woken.unwrap_or_else(PoisonError::into_inner);
-        queue.idle -= 1;
+        queue.idle_threads -= 1;
         queue.work.pop_front()
     }
 }
 
 impl Pool {
-    /// A pool of up to `threads` threads, which run on `cpus`.
-    pub fn new(name: &'static str, threads: usize, cpus: Vec<usize>) -> Self {
-        let started = Cell::new(0);
+    /// A pool of up to `threads_max` threads, which run on `cpus`.
+    pub fn new(name: &'static str, threads_max: usize, cpus: Vec<usize>) -> Self {
+        let started_threads = Cell::new(0);
         let has_warned = Cell::new(false);
         Self {
             name,
-            threads,
+            threads_max,
             cpus,
             is_background: false,
-            started,
+            started_threads,
             has_warned,
             shared: Arc::default(),
         }
     }
 
-    /// A pool of up to `threads` threads on `cpus`, with a lower scheduling priority than shards.
-    pub fn in_background(name: &'static str, threads: usize, cpus: Vec<usize>) -> Self {
-        let mut pool = Self::new(name, threads, cpus);
+    /// A pool of up to `threads_max` threads on `cpus`, with a lower scheduling priority than shards.
+    pub fn in_background(name: &'static str, threads_max: usize, cpus: Vec<usize>) -> Self {
+        let mut pool = Self::new(name, threads_max, cpus);
         pool.is_background = true;
         pool
     }
@@ -94,9 +95,10 @@ impl Pool {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let (work, restore) = thread::erase(work);
+        // Hide the output's type, so that the channel which carries it is compiled once.
+        let (work, downcast) = thread::erase(work);
         let output = self.enqueue(work);
-        async move { restore(output.await.expect("invariant: work that panics ends the process")) }
+        async move { downcast(output.await.expect("invariant: work that panics ends the process")) }
     }
 
     /// Queues `work`, and starts another thread if none is idle and the limit allows it. If the pool has no thread at all, runs
@@ -107,12 +109,12 @@ impl Pool {
             // An error is ignored: it only means that the caller has stopped waiting for the output.
             sender.send(work()).ok();
         });
-        if self.started.get() < self.threads && !self.shared.has_idle_thread() {
+        if self.started_threads.get() < self.threads_max && !self.shared.has_idle_thread() {
             self.start_thread();
         }
-        if self.started.get() > 0 {
+        if self.started_threads.get() > 0 {
             self.shared.queue.lock().work.push_back(work);
-            self.shared.wake.notify_one();
+            self.shared.work_or_close.notify_one();
         } else {
             work();
         }
@@ -127,16 +129,17 @@ impl Pool {
         let is_background = self.is_background;
         let thread = thread::spawn(self.name, move || {
             // If the CPU affinity cannot be set, the thread works on the CPU of the executor that started it.
-            let placed = if is_background { make_background(&cpus) } else { set_affinity(&cpus) };
-            placed.ok();
-            while let Some(work) = shared.next() {
+            let affinity_result =
+                if is_background { make_background(&cpus) } else { set_affinity(&cpus) };
+            affinity_result.ok();
+            while let Some(work) = shared.wait_for_work() {
                 work();
             }
         });
         let pool = self.name;
-        let started = self.started.get();
+        let started = self.started_threads.get();
         match thread {
-            Ok(_) => self.started.set(started + 1),
+            Ok(_) => self.started_threads.set(started + 1),
             Err(_) if self.has_warned.replace(true) => {}
             Err(error) => {
                 tracing::warn!(%error, pool, started, "cannot start all threads of a pool")
@@ -148,7 +151,7 @@ impl Pool {
 impl Drop for Pool {
     fn drop(&mut self) {
         self.shared.queue.lock().is_closed = true;
-        self.shared.wake.notify_all();
+        self.shared.work_or_close.notify_all();
     }
 }
 
@@ -163,10 +166,10 @@ pub fn set_affinity(cpus: &[usize]) -> io::Result<()> {
 
 /// Runs `work` on this thread with its affinity widened to `cpus`, so that threads which `work` starts are not pinned.
 pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
-    let Ok(before) = sched_getaffinity(None) else { return work() };
+    let Ok(former_affinity) = sched_getaffinity(None) else { return work() };
     let is_widened = set_affinity(cpus).is_ok();
     let result = work();
-    if is_widened && let Err(error) = sched_setaffinity(None, &before) {
+    if is_widened && let Err(error) = sched_setaffinity(None, &former_affinity) {
         tracing::warn!("cannot pin a thread to its CPU again: {error}");
     }
     result
@@ -178,7 +181,7 @@ pub fn make_background(cpus: &[usize]) -> io::Result<()> {
     set_affinity(cpus)?;
     // On Linux the nice value belongs to a thread, so the `_process` calls affect only the calling thread.
     let nice = getpriority_process(None)?;
-    setpriority_process(None, (nice + BACKGROUND_NICE).min(NICE_MAX))?;
+    setpriority_process(None, (nice + BACKGROUND_NICE_INCREMENT).min(NICE_MAX))?;
     Ok(())
 }
 
@@ -205,7 +208,7 @@ mod tests {
             set_affinity(&cpus[..1]).unwrap();
             make_background(&cpus).unwrap();
             let nice = getpriority_process(None).unwrap();
-            assert_eq!(nice, (before + BACKGROUND_NICE).min(NICE_MAX));
+            assert_eq!(nice, (before + BACKGROUND_NICE_INCREMENT).min(NICE_MAX));
             assert_eq!(sched_getaffinity(None).unwrap(), allowed);
         });
         thread.join().unwrap();

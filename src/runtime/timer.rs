@@ -22,7 +22,7 @@ pub async fn sleep(duration: Duration) {
 
 /// Completes at [`next_tick`].
 pub async fn tick(interval: Duration) {
-    Timer { timers: current(&TIMERS), at: next_tick(interval), id: None }.await;
+    Timer { timers: current(&TIMERS), deadline: next_tick(interval), id: None }.await;
 }
 
 /// The next multiple of `interval` since the first call in this process. Periodic tasks that wait for it share their wake-ups.
@@ -34,17 +34,17 @@ pub fn next_tick(interval: Duration) -> Instant {
 
 /// Runs `work` for at most `duration`. Returns `None` if it takes longer.
 pub async fn within<T>(duration: Duration, work: impl Future<Output = T>) -> Option<T> {
-    let late = async {
+    let timed_out = async {
         sleep(duration).await;
         None
     };
-    futures_lite::future::or(async { Some(work.await) }, late).await
+    futures_lite::future::or(async { Some(work.await) }, timed_out).await
 }
 
 /// A future that completes at its deadline, and stays ready from then on. Its first poll is always pending.
 pub struct Timer {
     timers: Rc<Timers>,
-    at: Instant,
+    deadline: Instant,
     /// The timer's id in `Timers`, assigned at its first poll.
     id: Option<u64>,
 }
@@ -52,7 +52,7 @@ pub struct Timer {
 impl Timer {
     /// A timer that expires `duration` from now.
     pub fn new(duration: Duration) -> Self {
-        Self { timers: current(&TIMERS), at: Instant::now() + duration, id: None }
+        Self { timers: current(&TIMERS), deadline: Instant::now() + duration, id: None }
     }
 }
 
@@ -61,12 +61,14 @@ impl Future for Timer {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Some(id) = self.id else {
-            self.id = Some(self.timers.insert(self.at, context.waker().clone()));
+            self.id = Some(self.timers.insert(self.deadline, context.waker().clone()));
             return Poll::Pending;
         };
-        let mut waiting = self.timers.waiting.borrow_mut();
-        // The executor removes a timer from `waiting` when it expires.
-        let Some(waker) = waiting.get_mut(&(self.at, id)) else { return Poll::Ready(()) };
+        let mut pending_wakers = self.timers.pending_wakers.borrow_mut();
+        // The executor removes a timer from `pending_wakers` when it expires.
+        let Some(waker) = pending_wakers.get_mut(&(self.deadline, id)) else {
+            return Poll::Ready(());
+        };
         waker.clone_from(context.waker());
         Poll::Pending
     }
@@ -75,14 +77,14 @@ impl Future for Timer {
 impl Drop for Timer {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            self.timers.waiting.borrow_mut().remove(&(self.at, id));
+            self.timers.pending_wakers.borrow_mut().remove(&(self.deadline, id));
         }
     }
 }
 
 /// The timers of an executor that have not expired yet.
 pub(super) struct Timers {
-    waiting: RefCell<BTreeMap<(Instant, u64), Waker>>,
+    pending_wakers: RefCell<BTreeMap<(Instant, u64), Waker>>,
     last_id: Cell<u64>,
     /// `None` on io_uring, where the wait for completions has a timeout.
     alarm: Option<Rc<Alarm>>,
@@ -90,30 +92,31 @@ pub(super) struct Timers {
 
 impl Timers {
     pub(super) fn new(alarm: Option<Rc<Alarm>>) -> Self {
-        Self { waiting: RefCell::default(), last_id: Cell::new(0), alarm }
+        Self { pending_wakers: RefCell::default(), last_id: Cell::new(0), alarm }
     }
 
-    /// Registers `waker` to be woken at `at`. Returns an id that distinguishes timers with the same deadline.
-    fn insert(&self, at: Instant, waker: Waker) -> u64 {
+    /// Registers `waker` to be woken at `deadline`. Returns an id that distinguishes timers with the same deadline.
+    fn insert(&self, deadline: Instant, waker: Waker) -> u64 {
         let id = self.last_id.get() + 1;
         self.last_id.set(id);
-        self.waiting.borrow_mut().insert((at, id), waker);
+        self.pending_wakers.borrow_mut().insert((deadline, id), waker);
         if let Some(alarm) = &self.alarm {
-            alarm.schedule(at);
+            // Only an executor on epoll has an alarm: the timerfd that ends its sleep.
+            alarm.schedule(deadline);
         }
         id
     }
 
     /// When the earliest timer expires.
-    pub(super) fn next(&self) -> Option<Instant> {
-        self.waiting.borrow().first_key_value().map(|((at, _), _)| *at)
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.pending_wakers.borrow().first_key_value().map(|((deadline, _), _)| *deadline)
     }
 
     /// Wakes the tasks whose timers have expired by `now`.
     pub(super) fn expire(&self, now: Instant) {
-        while self.next().is_some_and(|at| at <= now) {
-            let first = self.waiting.borrow_mut().pop_first();
-            if let Some((_, waker)) = first {
+        while self.next_deadline().is_some_and(|deadline| deadline <= now) {
+            let earliest = self.pending_wakers.borrow_mut().pop_first();
+            if let Some((_, waker)) = earliest {
                 waker.wake();
             }
         }

@@ -35,6 +35,7 @@ pub struct SocketFile {
 }
 
 impl Drop for SocketFile {
+    /// Removes the socket's file, unless another file has replaced it.
     fn drop(&mut self) {
         if device_and_inode(&self.path).is_ok_and(|found| found == self.device_and_inode) {
             // An error is ignored: the next start replaces a leftover socket file.
@@ -61,6 +62,7 @@ pub fn bind_unix(path: &Path) -> io::Result<(OwnedFd, SocketFile)> {
         Some(file) if !file.file_type().is_socket() => {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
+        // A refused connection shows that the file is left over. `EAGAIN` means a listener whose backlog is full.
         Some(_) => match connect_unix(path).map_err(|error| Errno::from_io_error(&error)) {
             Ok(_) | Err(Some(Errno::AGAIN)) => return Err(io::ErrorKind::AddrInUse.into()),
             Err(Some(Errno::CONNREFUSED)) => fs::remove_file(path)?,

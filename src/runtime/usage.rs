@@ -28,6 +28,7 @@ impl Usage {
         Self::of(libc::RUSAGE_THREAD)
     }
 
+    /// Calls `getrusage` for `who`: `RUSAGE_SELF` or `RUSAGE_THREAD`. `None` if the call fails.
     #[allow(unsafe_code)]
     fn of(who: c_int) -> Option<Self> {
         let mut usage = MaybeUninit::<libc::rusage>::zeroed();

@@ -10,9 +10,9 @@ use io_uring::types::BufRingEntry;
 use memmap2::{MmapOptions, MmapRaw};
 
 /// The id of the ring's only group of buffers.
-pub(super) const GROUP: u16 = 0;
+pub(super) const BUFFER_GROUP_ID: u16 = 0;
 /// The most buffers. The kernel needs a power of two.
-const BUFFERS: u16 = 1024;
+const BUFFERS_MAX: u16 = 1024;
 /// The kernel uses the buffers in turn, so few stay in the CPU's cache. A ring begins with so many, and adds some whenever a
 /// receive finds none.
 const FIRST_BUFFERS: u16 = 64;
@@ -22,98 +22,107 @@ pub(super) const BUFFER_BYTES: usize = 4096;
 /// A buffer that the kernel has filled, and does not touch until [`ReceiveBuffers::give_back`].
 pub(super) struct FilledBuffer {
     id: u16,
-    bytes: usize,
+    length: usize,
 }
 
 pub(super) struct ReceiveBuffers {
     /// The circular list of free buffers, which is shared with the kernel.
-    list: MmapRaw,
+    free_list: MmapRaw,
     memory: MmapRaw,
     /// The number of buffers that were ever added to the list, modulo 2^16.
     tail: Cell<u16>,
     /// The number of buffers that were ever in use.
-    count: Cell<u16>,
+    provided_count: Cell<u16>,
     /// The number of [`FilledBuffer`] buffers.
-    held: Cell<u16>,
+    filled_count: Cell<u16>,
 }
 
 impl ReceiveBuffers {
+    /// Maps the memory for receive buffers, and registers it with `ring`. The kernel picks a free buffer whenever a socket
+    /// receives.
+    ///
     /// # Safety
     /// The result must outlive all receives of `ring`.
     pub(super) unsafe fn register(ring: &IoUring) -> io::Result<Self> {
-        let map = |bytes| MmapOptions::new().len(usize::from(BUFFERS) * bytes).map_anon();
-        let list = MmapRaw::from(map(size_of::<BufRingEntry>())?);
-        let memory = MmapRaw::from(map(BUFFER_BYTES)?);
-        let address = list.as_ptr().expose_provenance() as u64;
-        // SAFETY: the list is aligned to a page and has `BUFFERS` entries. The caller keeps it alive.
-        unsafe { ring.submitter().register_buf_ring_with_flags(address, BUFFERS, GROUP, 0) }?;
+        let map_per_buffer =
+            |bytes| MmapOptions::new().len(usize::from(BUFFERS_MAX) * bytes).map_anon();
+        let free_list = MmapRaw::from(map_per_buffer(size_of::<BufRingEntry>())?);
+        let memory = MmapRaw::from(map_per_buffer(BUFFER_BYTES)?);
+        let address = free_list.as_ptr().expose_provenance() as u64;
+        // SAFETY: the list is aligned to a page and has `BUFFERS_MAX` entries. The caller keeps it alive.
+        unsafe {
+            ring.submitter().register_buf_ring_with_flags(address, BUFFERS_MAX, BUFFER_GROUP_ID, 0)
+        }?;
         let zero = Cell::default;
-        let buffers = Self { list, memory, tail: zero(), count: zero(), held: zero() };
-        buffers.add(FIRST_BUFFERS);
+        let buffers =
+            Self { free_list, memory, tail: zero(), provided_count: zero(), filled_count: zero() };
+        buffers.provide_new(FIRST_BUFFERS);
         Ok(buffers)
     }
 
-    pub(super) fn held(&self) -> u16 {
-        self.held.get()
+    pub(super) fn filled_count(&self) -> u16 {
+        self.filled_count.get()
     }
 
     /// Whether a buffer is free, or can be added.
     pub(super) fn has_free(&self) -> bool {
-        self.held() < BUFFERS
+        self.filled_count() < BUFFERS_MAX
     }
 
     /// Adds buffers after a receive has found none, unless all are in use.
     pub(super) fn grow(&self) {
-        self.add(ADDED_BUFFERS);
+        self.provide_new(ADDED_BUFFERS);
     }
 
-    /// Offers the kernel `buffers` more receive buffers that were never used, up to the limit of `BUFFERS`.
-    fn add(&self, buffers: u16) {
-        let count = BUFFERS.min(self.count.get() + buffers);
-        let before = self.count.replace(count);
-        for id in before..count {
+    /// Offers the kernel `additional` more receive buffers that were never used, up to the limit of `BUFFERS_MAX`.
+    fn provide_new(&self, additional: u16) {
+        let new_count = BUFFERS_MAX.min(self.provided_count.get() + additional);
+        let old_count = self.provided_count.replace(new_count);
+        for id in old_count..new_count {
             self.provide(id);
         }
     }
 
-    /// Takes the buffer `id`, into which the kernel has received `bytes`.
+    /// Takes the buffer `id`, into which the kernel has received `length` bytes. The kernel leaves it alone until `give_back`.
     ///
     /// # Safety
-    /// `id` and `bytes` are those of a completion of this ring, which is passed only once.
-    pub(super) unsafe fn take(&self, id: u16, bytes: usize) -> FilledBuffer {
+    /// `id` and `length` are those of a completion of this ring, which is passed only once.
+    pub(super) unsafe fn take_filled(&self, id: u16, length: usize) -> FilledBuffer {
         assert!(
-            id < BUFFERS && bytes <= BUFFER_BYTES,
+            id < BUFFERS_MAX && length <= BUFFER_BYTES,
             "invariant: the kernel fills a buffer of the list"
         );
-        self.held.set(self.held.get() + 1);
-        FilledBuffer { id, bytes }
+        self.filled_count.set(self.filled_count.get() + 1);
+        FilledBuffer { id, length }
     }
 
+    /// The bytes that the kernel has received into the buffer `filled`.
     pub(super) fn bytes<'a>(&'a self, filled: &'a FilledBuffer) -> &'a [u8] {
         // SAFETY: the buffer is part of `memory`. It is not in the list while `filled` exists, so the kernel does not write to
         // it.
-        unsafe { std::slice::from_raw_parts(self.address(filled.id), filled.bytes) }
+        unsafe { std::slice::from_raw_parts(self.address(filled.id), filled.length) }
     }
 
+    /// Returns a buffer to the kernel, which may receive into it again.
     pub(super) fn give_back(&self, filled: FilledBuffer) {
-        self.held.set(self.held.get() - 1);
+        self.filled_count.set(self.filled_count.get() - 1);
         self.provide(filled.id);
     }
 
     /// Appends a buffer to the list of free buffers into which the kernel receives. It must not be there already.
     fn provide(&self, id: u16) {
-        let entries = self.list.as_mut_ptr().cast::<BufRingEntry>();
+        let entries = self.free_list.as_mut_ptr().cast::<BufRingEntry>();
         let tail = self.tail.get();
         // SAFETY: the list has a place for each buffer, so the place after the tail is unused. The setters leave the tail alone,
         // which lies in the padding of the first entry.
-        let entry = unsafe { &mut *entries.add(usize::from(tail % BUFFERS)) };
+        let entry = unsafe { &mut *entries.add(usize::from(tail % BUFFERS_MAX)) };
         entry.set_addr(self.address(id).expose_provenance() as u64);
         entry.set_len(BUFFER_BYTES as u32);
         entry.set_bid(id);
         self.tail.set(tail.wrapping_add(1));
         // SAFETY: the tail is an aligned `u16` in the list, which the kernel only reads.
-        let shared = unsafe { AtomicU16::from_ptr(BufRingEntry::tail(entries).cast_mut()) };
-        shared.store(self.tail.get(), Ordering::Release);
+        let shared_tail = unsafe { AtomicU16::from_ptr(BufRingEntry::tail(entries).cast_mut()) };
+        shared_tail.store(self.tail.get(), Ordering::Release);
     }
 
     fn address(&self, id: u16) -> *const u8 {

@@ -13,59 +13,63 @@ const BUSY_SOCKETS_MIN: u32 = 128;
 const DELAY_PER_SOCKET: Duration = Duration::from_micros(2);
 const DELAY_MAX: Duration = Duration::from_micros(500);
 /// So many completions end the delay.
-pub(super) const GATHERED_MAX: usize = 64;
+pub(super) const GATHERED_COMPLETIONS_MAX: usize = 64;
 
 /// The number of the period in which a socket was last counted.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Period(u64);
 
 /// Counts the busy sockets of a ring.
-pub(super) struct Crowd {
+pub(super) struct BusySockets {
     period: Cell<Period>,
-    begun: Cell<Instant>,
+    period_start: Cell<Instant>,
     /// Sockets that have received in this period.
-    sockets: Cell<u32>,
+    count_this_period: Cell<u32>,
     /// Sockets that have received in the period before it.
-    busy: Cell<u32>,
+    count_last_period: Cell<u32>,
     /// Whether a socket has received since the last sleep began.
-    has_received: Cell<bool>,
+    has_received_since_sleep: Cell<bool>,
 }
 
-impl Crowd {
+impl BusySockets {
+    /// Begins to count the sockets that receive in each period. The first period is 1, because a new socket has 0 as its last
+    /// one.
     pub(super) fn new(now: Instant) -> Self {
         Self {
             period: Cell::new(Period(1)),
-            begun: Cell::new(now),
-            sockets: Cell::new(0),
-            busy: Cell::new(0),
-            has_received: Cell::new(false),
+            period_start: Cell::new(now),
+            count_this_period: Cell::new(0),
+            count_last_period: Cell::new(0),
+            has_received_since_sleep: Cell::new(false),
         }
     }
 
-    /// Counts a socket that has received as busy, once in each period. `counted` is the last period that has counted it.
-    pub(super) fn record(&self, counted: &mut Period) {
-        self.has_received.set(true);
-        if *counted != self.period.get() {
-            *counted = self.period.get();
-            self.sockets.set(self.sockets.get() + 1);
+    /// Counts a socket that has received as busy, once in each period. The socket keeps `last_counted_period`.
+    pub(super) fn record_receive(&self, last_counted_period: &mut Period) {
+        self.has_received_since_sleep.set(true);
+        if *last_counted_period != self.period.get() {
+            *last_counted_period = self.period.get();
+            self.count_this_period.set(self.count_this_period.get() + 1);
         }
     }
 
     /// Returns how long the executor's next sleep should gather completions, or `None` if the first one should end it. It gathers
     /// only while many sockets keep receiving: a wake-up for each request would then cost more CPU than the request.
-    pub(super) fn begin_sleep(&self, now: Instant) -> Option<Duration> {
-        let passed = now.saturating_duration_since(self.begun.get());
-        if passed >= PERIOD {
-            let sockets = self.sockets.take();
+    pub(super) fn gathering_delay(&self, now: Instant) -> Option<Duration> {
+        let period_age = now.saturating_duration_since(self.period_start.get());
+        // Begin a new period. The sockets that have received in the one that ends count as busy.
+        if period_age >= PERIOD {
+            let busy_count = self.count_this_period.take();
             // After a long sleep the count is out of date.
-            self.busy.set(if passed < 2 * PERIOD { sockets } else { 0 });
-            self.begun.set(now);
+            self.count_last_period.set(if period_age < 2 * PERIOD { busy_count } else { 0 });
+            self.period_start.set(now);
             self.period.set(Period(self.period.get().0 + 1));
         }
-        if !self.has_received.take() || self.busy.get() < BUSY_SOCKETS_MIN {
+        if !self.has_received_since_sleep.take() || self.count_last_period.get() < BUSY_SOCKETS_MIN
+        {
             return None;
         }
-        Some(DELAY_MAX.min(DELAY_PER_SOCKET * self.busy.get()))
+        Some(DELAY_MAX.min(DELAY_PER_SOCKET * self.count_last_period.get()))
     }
 }
 
@@ -76,16 +80,16 @@ mod tests {
     #[test]
     fn only_many_sockets_that_keep_receiving_are_gathered() {
         let mut now = Instant::now();
-        let crowd = Crowd::new(now);
+        let counter = BusySockets::new(now);
         let mut sockets = [Period::default(); 1000];
         let mut delay_after = |busy: usize, time: Duration| {
             for _ in 0..10 {
                 for socket in &mut sockets[..busy] {
-                    crowd.record(socket);
+                    counter.record_receive(socket);
                 }
             }
             now += time;
-            crowd.begin_sleep(now)
+            counter.gathering_delay(now)
         };
         assert_eq!(delay_after(100, PERIOD), None);
         assert_eq!(delay_after(150, PERIOD), Some(Duration::from_micros(300)));

@@ -19,19 +19,19 @@ use io_uring::opcode;
 use io_uring::types::Fd;
 use rustix::io::Errno;
 
-use super::crowd::GATHERED_MAX;
+use super::crowd::GATHERED_COMPLETIONS_MAX;
 use super::queue::{RING, RequestOwner, Ring, Urgency};
-use super::wakers::{Mailbox, Tracked, WAKERS, Wakers};
-use crate::alarm::SOON;
+use super::wakers::{Mailbox, TrackedFuture, WAKERS, Wakers};
+use crate::alarm::SLEEP_MIN;
 use crate::entered::Entered;
 use crate::timer::Timers;
 
 /// While tasks stay runnable, the driver looks for completions and expired timers at this interval.
-const BUSY_INTERVAL: Duration = Duration::from_millis(5);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The longest sleep. A client can set a deadline that would overflow the kernel's clock.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 /// glommio's preemption timer must not expire: if it does before the first task has run, glommio sleeps with runnable tasks.
-const NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const PREEMPT_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// Entries of each of glommio's unused rings.
 pub(crate) const GLOMMIO_RING_ENTRIES: u32 = 16;
 
@@ -42,20 +42,21 @@ pub(crate) struct RingExecutor {
 }
 
 impl RingExecutor {
-    /// The executor is not pinned to a CPU: to pin it, glommio reads `/sys`, which a container may not have.
+    /// Makes an executor in which glommio only schedules the tasks, and `ring` does all I/O. So glommio gets no I/O memory, and
+    /// small rings. The executor is not pinned to a CPU: to pin it, glommio reads `/sys`, which a container may not have.
     pub(crate) fn new(ring: Ring, timers: Rc<Timers>) -> io::Result<Self> {
-        let builder = LocalExecutorBuilder::default().preempt_timer(NEVER);
+        let builder = LocalExecutorBuilder::default().preempt_timer(PREEMPT_NEVER);
         let glommio = builder.io_memory(0).ring_depth(GLOMMIO_RING_ENTRIES as usize).make()?;
         let wakers = Rc::new(Wakers::new()?);
         let mailbox = Arc::clone(&wakers.mailbox);
-        let doorbell = Rc::new(Doorbell {
+        let eventfd_reader = Rc::new(EventfdReader {
             mailbox,
-            count: AtomicU64::new(0),
+            eventfd_counter: AtomicU64::new(0),
             is_read_pending: Cell::new(false),
         });
         Ok(Self {
             glommio,
-            driver: Rc::new(Driver { ring: Rc::new(ring), wakers, timers, doorbell }),
+            driver: Rc::new(Driver { ring: Rc::new(ring), wakers, timers, eventfd_reader }),
         })
     }
 
@@ -63,25 +64,27 @@ impl RingExecutor {
     /// and sleeps there when no task is runnable.
     pub(crate) fn run<T>(&self, future: Pin<Box<dyn Future<Output = T> + '_>>) -> T {
         let Driver { ring, wakers, .. } = &*self.driver;
+        // Sockets and new tasks find their executor through these thread-local variables.
         let _ring = Entered::new(&RING, ring);
         let _wakers = Entered::new(&WAKERS, wakers);
         ring.is_driven.set(true);
         wakers.is_running.set(true);
         let output = self.glommio.run(async {
-            let driving = glommio::spawn_local(Rc::clone(&self.driver).drive());
-            let output = Tracked::new(future).await;
+            let driver_task = glommio::spawn_local(Rc::clone(&self.driver).drive());
+            let output = TrackedFuture::new(future).await;
+            // This ends the driver, and defers further wake-ups, so that glommio's queue runs empty and its `run` returns.
             wakers.is_running.set(false);
-            driving.await;
+            driver_task.await;
             output
         });
         // The driver has ended, so submit the requests that the tasks have queued last.
         ring.is_driven.set(false);
-        ring.collect();
+        ring.submit_and_reap();
         output
     }
 
     /// Drops the tasks that are left.
-    pub(crate) fn end(&self) {
+    pub(crate) fn drop_tasks(&self) {
         self.run(Box::pin(async { self.driver.wakers.clear() }));
     }
 }
@@ -90,75 +93,81 @@ struct Driver {
     ring: Rc<Ring>,
     wakers: Rc<Wakers>,
     timers: Rc<Timers>,
-    doorbell: Rc<Doorbell>,
+    eventfd_reader: Rc<EventfdReader>,
 }
 
 impl Driver {
     /// The task that does the executor's I/O. After each round of the runnable tasks it submits their urgent requests, such as
-    /// sends. It then sleeps in the ring if no task is runnable, or else looks for completions and timers every `BUSY_INTERVAL`.
+    /// sends. It then sleeps in the ring if no task is runnable, or else looks for completions and timers every
+    /// `BUSY_POLL_INTERVAL`.
     async fn drive(self: Rc<Self>) {
-        let mut looked = Instant::now();
+        let mut last_poll = Instant::now();
         loop {
-            // The tasks that are runnable now run before the next turn.
-            self.wakers.has_runnable.set(false);
+            // All runnable tasks run during the yield. A wake-up in that time sets the flag again.
+            self.wakers.has_runnable_task.set(false);
             yield_now().await;
             if !self.wakers.is_running.get() {
                 return;
             }
             self.ring.submit_urgent();
-            if !self.wakers.has_runnable.get() {
+            if !self.wakers.has_runnable_task.get() {
                 self.sleep();
-            } else if looked.elapsed() >= BUSY_INTERVAL {
-                self.ring.collect();
+            } else if last_poll.elapsed() >= BUSY_POLL_INTERVAL {
+                self.ring.submit_and_reap();
             } else {
                 continue;
             }
-            self.wakers.deliver();
-            looked = Instant::now();
-            self.timers.expire(looked);
+            self.wakers.deliver_posted_wake_ups();
+            last_poll = Instant::now();
+            self.timers.expire(last_poll);
         }
     }
 
     /// Waits for a completion, the next timer, or a wake-up from another thread.
     fn sleep(&self) {
         let now = Instant::now();
-        let pause = self.timers.next().map_or(SLEEP_MAX, |at| at.saturating_duration_since(now));
+        let until_next_timer =
+            self.timers.next_deadline().map_or(SLEEP_MAX, |at| at.saturating_duration_since(now));
         // Only look for completions if a timer is about to expire, requests wait for submission, or a task is runnable.
-        if pause <= SOON || self.ring.has_urgent() || !self.wakers.fall_asleep() {
-            return self.ring.collect();
+        if until_next_timer <= SLEEP_MIN
+            || self.ring.has_urgent()
+            || !self.wakers.prepare_to_sleep()
+        {
+            return self.ring.submit_and_reap();
         }
-        self.doorbell.read(&self.ring);
+        // Another thread that wakes a task writes to an eventfd. The completion of this read then ends the sleep.
+        self.eventfd_reader.queue_read(&self.ring);
         // While many sockets are busy, wait briefly for several completions, which saves wake-ups.
-        match self.ring.crowd.begin_sleep(now) {
-            Some(delay) => self.ring.wait(GATHERED_MAX, pause.min(delay)),
-            None => self.ring.wait(1, pause.min(SLEEP_MAX)),
+        match self.ring.busy_sockets.gathering_delay(now) {
+            Some(delay) => self.ring.wait(GATHERED_COMPLETIONS_MAX, until_next_timer.min(delay)),
+            None => self.ring.wait(1, until_next_timer.min(SLEEP_MAX)),
         }
     }
 }
 
 /// Reads the mailbox's eventfd, so that a write to it ends the sleep in the ring.
-struct Doorbell {
+struct EventfdReader {
     mailbox: Arc<Mailbox>,
     /// The kernel stores the eventfd's counter here. Nothing reads it.
-    count: AtomicU64,
+    eventfd_counter: AtomicU64,
     is_read_pending: Cell<bool>,
 }
 
-impl Doorbell {
+impl EventfdReader {
     /// Queues a read of the eventfd by which other threads end the executor's sleep, unless one is pending already.
     #[allow(unsafe_code)]
-    fn read(self: &Rc<Self>, ring: &Ring) {
+    fn queue_read(self: &Rc<Self>, ring: &Ring) {
         if self.is_read_pending.replace(true) {
             return;
         }
         let eventfd = Fd(self.mailbox.eventfd.as_raw_fd());
-        let entry = opcode::Read::new(eventfd, self.count.as_ptr().cast(), 8).build();
-        // SAFETY: `self` keeps the eventfd open, and does not touch `count`.
+        let entry = opcode::Read::new(eventfd, self.eventfd_counter.as_ptr().cast(), 8).build();
+        // SAFETY: `self` keeps the eventfd open, and does not touch `eventfd_counter`.
         unsafe { ring.queue(entry, self.clone(), Urgency::Later) };
     }
 }
 
-impl RequestOwner for Doorbell {
+impl RequestOwner for EventfdReader {
     fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _: u32) {
         self.is_read_pending.set(false);
     }

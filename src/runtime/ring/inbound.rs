@@ -22,12 +22,12 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 use urd_base::waker::WakerSlot;
 
-use super::buffers::{BUFFER_BYTES, FilledBuffer, GROUP, ReceiveBuffers};
+use super::buffers::{BUFFER_BYTES, BUFFER_GROUP_ID, FilledBuffer, ReceiveBuffers};
 use super::crowd::Period;
 use super::queue::{RequestOwner, Ring, RingRequestKey, Urgency};
 
 /// A socket that has more unread buffers than this stops its multishot receive.
-const UNREAD_MAX: usize = 2;
+const UNREAD_BUFFERS_MAX: usize = 2;
 
 /// Whether a read consumes the bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,14 +60,14 @@ pub(super) struct Inbound {
 #[derive(Default)]
 struct State {
     source: Source,
-    unread: VecDeque<FilledBuffer>,
+    unread_buffers: VecDeque<FilledBuffer>,
     /// Bytes of the first unread buffer that the reader has taken.
-    taken: usize,
+    read_offset: usize,
     /// Bytes that `recv` has returned since the socket was last empty.
-    burst: usize,
-    reader: WakerSlot,
+    burst_bytes: usize,
+    reader_waker: WakerSlot,
     is_closed: bool,
-    counted: Period,
+    last_counted_period: Period,
 }
 
 impl Inbound {
@@ -75,20 +75,21 @@ impl Inbound {
         Rc::new(Self { socket, state: RefCell::default() })
     }
 
-    /// Copies received bytes to `buffer`. Returns their number, which is 0 at EOF.
+    /// Copies received bytes to `buffer`: first those that the kernel has put into the ring's buffers, and then the socket's.
+    /// Returns their number, which is 0 at EOF. If there are none, queues a request that wakes the task when bytes arrive.
     pub(super) fn poll_receive(
         self: &Rc<Self>,
         ring: &Ring,
         context: &Context<'_>,
         buffer: &mut [u8],
-        reading: ReadMode,
+        mode: ReadMode,
     ) -> Poll<Result<usize, Errno>> {
         let state = &mut *self.state.borrow_mut();
         if let Some(buffers) = ring.buffers()
-            && !state.unread.is_empty()
+            && !state.unread_buffers.is_empty()
         {
-            let copied = state.copy(buffers, buffer);
-            if reading == ReadMode::Take {
+            let copied = state.copy_unread(buffers, buffer);
+            if mode == ReadMode::Take {
                 state.consume(buffers, copied);
             }
             return Poll::Ready(Ok(copied));
@@ -97,60 +98,63 @@ impl Inbound {
             return Poll::Ready(end.map(|()| 0));
         }
         if matches!(state.source, Source::Readable) {
-            match state.receive(&self.socket, buffer, reading) {
+            match state.receive_directly(&self.socket, buffer, mode) {
                 Err(Errno::AGAIN) => state.source = Source::Idle,
                 received => return Poll::Ready(received),
             }
         }
         if matches!(state.source, Source::Idle) {
             // After a large burst, only poll: `recv` then copies straight to the caller, without the ring's buffers.
-            let is_bulk = std::mem::take(&mut state.burst) > UNREAD_MAX * BUFFER_BYTES;
-            state.source = self.wait(ring, !is_bulk && reading == ReadMode::Take);
+            let is_bulk =
+                std::mem::take(&mut state.burst_bytes) > UNREAD_BUFFERS_MAX * BUFFER_BYTES;
+            state.source = self.queue_receive_or_poll(ring, !is_bulk && mode == ReadMode::Take);
         }
-        state.reader.register(context.waker());
+        state.reader_waker.register(context.waker());
         Poll::Pending
     }
 
     /// Queues the request that waits for the next bytes: a multishot receive if that is wanted and the ring has a free buffer, or
     /// else a poll, after which the reader calls `recv`.
-    fn wait(self: &Rc<Self>, ring: &Ring, wants_multishot: bool) -> Source {
+    fn queue_receive_or_poll(self: &Rc<Self>, ring: &Ring, wants_multishot: bool) -> Source {
         let socket = Fd(self.socket.as_raw_fd());
         let has_buffer = ring.buffers().is_some_and(ReceiveBuffers::has_free);
         // SAFETY: `self` keeps the socket open. The entries name no memory but the ring's buffers.
         let queue = |entry| unsafe { ring.queue(entry, self.clone(), Urgency::Later) };
         match wants_multishot && has_buffer {
-            true => Source::Multishot(queue(opcode::RecvMulti::new(socket, GROUP).build())),
+            true => {
+                Source::Multishot(queue(opcode::RecvMulti::new(socket, BUFFER_GROUP_ID).build()))
+            }
             false => {
                 Source::Polling(queue(opcode::PollAdd::new(socket, libc::POLLIN as u32).build()))
             }
         }
     }
 
-    /// Frees the unread buffers, and ends the request that keeps the socket open.
+    /// Frees the unread buffers, and cancels the pending poll or receive, which keeps the socket open.
     pub(super) fn close(&self, ring: &Ring) {
         let state = &mut *self.state.borrow_mut();
         state.is_closed = true;
-        state.reader.clear();
+        state.reader_waker.clear();
         if let Source::Polling(key) | Source::Multishot(key) = state.source {
             ring.cancel(key);
         }
-        state.discard(ring);
+        state.discard_unread(ring);
     }
 }
 
 impl State {
-    /// Calls `recv` without blocking. Unless it only peeks, counts the bytes since the socket was last empty (`burst`).
-    fn receive(
+    /// Calls `recv` without blocking. Unless it only peeks, adds to `burst_bytes`: the bytes since the socket was last empty.
+    fn receive_directly(
         &mut self,
         socket: &OwnedFd,
         buffer: &mut [u8],
-        reading: ReadMode,
+        mode: ReadMode,
     ) -> Result<usize, Errno> {
-        if reading == ReadMode::Peek {
+        if mode == ReadMode::Peek {
             return Ok(recv(socket, buffer, RecvFlags::DONTWAIT | RecvFlags::PEEK)?.0);
         }
         let (received, _) = recv(socket, &mut *buffer, RecvFlags::DONTWAIT)?;
-        self.burst += received;
+        self.burst_bytes += received;
         // A short read has emptied the socket, so the next `recv` would be futile.
         if (1..buffer.len()).contains(&received) {
             self.source = Source::Idle;
@@ -158,17 +162,18 @@ impl State {
         Ok(received)
     }
 
-    /// Copies as many unread bytes as fit into `buffer`, and returns their number.
-    fn copy(&self, buffers: &ReceiveBuffers, buffer: &mut [u8]) -> usize {
-        let mut skipped = self.taken;
+    /// Copies as many received bytes as fit from the ring's buffers to `destination`, and returns their number. `read_offset`
+    /// bytes of the first buffer were read before.
+    fn copy_unread(&self, buffers: &ReceiveBuffers, destination: &mut [u8]) -> usize {
+        let mut offset = self.read_offset;
         let mut copied = 0;
-        for filled in &self.unread {
-            let bytes = &buffers.bytes(filled)[skipped..];
-            let count = bytes.len().min(buffer.len() - copied);
-            buffer[copied..][..count].copy_from_slice(&bytes[..count]);
+        for filled in &self.unread_buffers {
+            let bytes = &buffers.bytes(filled)[offset..];
+            let count = bytes.len().min(destination.len() - copied);
+            destination[copied..][..count].copy_from_slice(&bytes[..count]);
             copied += count;
-            skipped = 0;
-            if copied == buffer.len() {
+            offset = 0;
+            if copied == destination.len() {
                 break;
             }
         }
@@ -177,17 +182,19 @@ impl State {
 
     /// Marks `bytes` more of the received bytes as read, and returns the buffers that are completely read to the kernel.
     fn consume(&mut self, buffers: &ReceiveBuffers, bytes: usize) {
-        self.taken += bytes;
-        while let Some(read) = self.unread.pop_front_if(|it| buffers.bytes(it).len() <= self.taken)
+        self.read_offset += bytes;
+        while let Some(filled) =
+            self.unread_buffers.pop_front_if(|it| buffers.bytes(it).len() <= self.read_offset)
         {
-            self.taken -= buffers.bytes(&read).len();
-            buffers.give_back(read);
+            self.read_offset -= buffers.bytes(&filled).len();
+            buffers.give_back(filled);
         }
     }
 
-    fn discard(&mut self, ring: &Ring) {
+    /// Drops the received bytes that were not read, and returns their buffers to the kernel.
+    fn discard_unread(&mut self, ring: &Ring) {
         if let Some(buffers) = ring.buffers() {
-            for filled in self.unread.drain(..) {
+            for filled in self.unread_buffers.drain(..) {
                 buffers.give_back(filled);
             }
         }
@@ -198,14 +205,16 @@ impl State {
     fn next_source(&self, ring: &Ring, result: Result<usize, Errno>, flags: u32) -> Source {
         match (self.source, result) {
             (Source::Multishot(key), _)
-                if cqueue::more(flags) && self.unread.len() > UNREAD_MAX =>
+                if cqueue::more(flags) && self.unread_buffers.len() > UNREAD_BUFFERS_MAX =>
             {
                 ring.cancel(key);
                 Source::Stopping
             }
+            // The multishot receive goes on: more completions follow.
             (source, _) if cqueue::more(flags) => source,
             (Source::Polling(_), Ok(_)) => Source::Readable,
             (_, Ok(0)) => Source::Ended(Ok(())),
+            // The receive has ended, but the socket has not. The reader calls `recv` next.
             (_, Ok(_) | Err(Errno::NOBUFS | Errno::CANCELED | Errno::AGAIN | Errno::INTR)) => {
                 Source::Readable
             }
@@ -221,9 +230,9 @@ impl RequestOwner for Inbound {
         if let Some(id) = cqueue::buffer_select(flags) {
             let buffers = ring.buffers().expect("invariant: the kernel has selected one of them");
             // SAFETY: the ring passes each completion once.
-            let filled = unsafe { buffers.take(id, result.unwrap_or(0)) };
+            let filled = unsafe { buffers.take_filled(id, result.unwrap_or(0)) };
             match result {
-                Ok(1..) if !state.is_closed => state.unread.push_back(filled),
+                Ok(1..) if !state.is_closed => state.unread_buffers.push_back(filled),
                 _ => buffers.give_back(filled),
             }
         }
@@ -232,12 +241,13 @@ impl RequestOwner for Inbound {
         {
             buffers.grow();
         }
-        ring.crowd.record(&mut state.counted);
+        // While many sockets are busy, the executor gathers completions before it wakes.
+        ring.busy_sockets.record_receive(&mut state.last_counted_period);
         state.source = state.next_source(ring, result, flags);
         if matches!(state.source, Source::Stopping) {
             // The reader lags. Record a large burst, so that its next wait is a poll, and not another multishot receive.
-            state.burst = (UNREAD_MAX + 1) * BUFFER_BYTES;
+            state.burst_bytes = (UNREAD_BUFFERS_MAX + 1) * BUFFER_BYTES;
         }
-        state.reader.wake();
+        state.reader_waker.wake();
     }
 }

@@ -16,63 +16,75 @@ use urd_wal::disk::real::RealBuffer;
 
 use super::queue::{RequestOwner, Ring, RingRequestKey, Urgency};
 
-struct Once<T> {
+struct SingleRequest<T> {
     /// The request's descriptor and memory.
     _resources: T,
     result: Cell<Option<Result<usize, Errno>>>,
     completed: Signal,
     /// `None` once the request has completed.
-    key: Cell<Option<RingRequestKey>>,
+    pending_key: Cell<Option<RingRequestKey>>,
 }
 
-impl<T> RequestOwner for Once<T> {
+impl<T> RequestOwner for SingleRequest<T> {
+    /// Keeps the request's result, and wakes the task that waits for it.
     fn complete(self: Rc<Self>, _: &Ring, result: Result<usize, Errno>, _: u32) {
-        self.key.set(None);
+        self.pending_key.set(None);
         self.result.set(Some(result));
         self.completed.set();
     }
 }
 
-impl<T: 'static> Once<T> {
+impl<T: 'static> SingleRequest<T> {
+    /// Queues `entry`, a request with one completion. The ring keeps `resources` alive until then.
+    ///
     /// # Safety
     /// `resources` has the descriptor and the memory of `entry`, and moving it does not move that memory.
     unsafe fn queue(ring: &Ring, entry: squeue::Entry, resources: T) -> Rc<Self> {
-        let once = Rc::new(Self {
+        let request = Rc::new(Self {
             _resources: resources,
             result: Cell::new(None),
             completed: Signal::default(),
-            key: Cell::new(None),
+            pending_key: Cell::new(None),
         });
-        // SAFETY: `once` keeps the resources, and never touches them.
-        once.key.set(Some(unsafe { ring.queue(entry, once.clone(), Urgency::Soon) }));
-        once
+        // SAFETY: `request` keeps the resources, and never touches them.
+        request.pending_key.set(Some(unsafe { ring.queue(entry, request.clone(), Urgency::Soon) }));
+        request
     }
 
-    async fn result(&self) -> io::Result<usize> {
+    async fn wait_for_result(&self) -> io::Result<usize> {
         self.completed.wait().await;
         Ok(self.result.get().expect("invariant: a completed request has a result")?)
     }
 }
 
 /// Cancels a request when it is dropped, at once: a listener's port must be free when its task is gone.
-struct Canceller<'a>(&'a Ring, &'a Cell<Option<RingRequestKey>>);
+struct CancelOnDrop<'a> {
+    ring: &'a Ring,
+    pending_key: &'a Cell<Option<RingRequestKey>>,
+}
 
-impl Drop for Canceller<'_> {
+impl Drop for CancelOnDrop<'_> {
+    /// Cancels the request unless it has completed. Submits the cancellation at once: a listener's port must be free when its
+    /// task is gone.
     fn drop(&mut self) {
-        if let Some(key) = self.1.get() {
-            self.0.cancel(key);
-            self.0.collect();
+        if let Some(key) = self.pending_key.get() {
+            self.ring.cancel(key);
+            self.ring.submit_and_reap();
         }
     }
 }
 
 /// Waits until `socket` has one of the `events` of `poll(2)`, or an error.
-pub(crate) async fn ready(ring: &Ring, socket: &Rc<OwnedFd>, events: i16) -> io::Result<()> {
+pub(crate) async fn wait_until_ready(
+    ring: &Ring,
+    socket: &Rc<OwnedFd>,
+    events: i16,
+) -> io::Result<()> {
     let entry = opcode::PollAdd::new(Fd(socket.as_raw_fd()), events.cast_unsigned().into()).build();
     // SAFETY: the clone keeps the descriptor open, and the entry names no memory.
-    let once = unsafe { Once::queue(ring, entry, Rc::clone(socket)) };
-    let _canceller = Canceller(ring, &once.key);
-    once.result().await.map(drop)
+    let request = unsafe { SingleRequest::queue(ring, entry, Rc::clone(socket)) };
+    let _cancel_on_drop = CancelOnDrop { ring, pending_key: &request.pending_key };
+    request.wait_for_result().await.map(drop)
 }
 
 /// Writes `buffer` at `offset`, and returns how many bytes were written. Dropping the future does not stop the write.
@@ -90,6 +102,6 @@ pub(crate) async fn write(
     let entry = opcode::Write::new(Fd(file.as_raw_fd()), bytes.as_ptr(), length).offset(offset);
     let entry = entry.build().flags(squeue::Flags::ASYNC);
     // SAFETY: the buffer's bytes are on the heap, and no clone of the buffer can change them.
-    let once = unsafe { Once::queue(ring, entry, (file, buffer)) };
-    once.result().await
+    let request = unsafe { SingleRequest::queue(ring, entry, (file, buffer)) };
+    request.wait_for_result().await
 }

@@ -27,14 +27,14 @@ pub(super) struct Outbound {
 
 #[derive(Default)]
 struct State {
-    /// The request that sends `sending`.
-    request: Option<RingRequestKey>,
+    /// The request that sends `bytes_in_flight`.
+    pending_send: Option<RingRequestKey>,
     /// Must not change while there is a request.
-    sending: Vec<u8>,
-    /// The bytes that follow `sending`. Empty if there is no request.
-    waiting: Vec<u8>,
+    bytes_in_flight: Vec<u8>,
+    /// The bytes that follow `bytes_in_flight`. Empty if there is no request.
+    queued_bytes: Vec<u8>,
     error: Option<Errno>,
-    writer: WakerSlot,
+    writer_waker: WakerSlot,
     is_closed: bool,
 }
 
@@ -43,8 +43,8 @@ impl Outbound {
         Rc::new(Self { socket, state: RefCell::default() })
     }
 
-    /// Takes a prefix of `bytes`, and returns its length. A short write is copied for the ring and counts as sent, so a later
-    /// call reports its error. A long one calls `send` directly, which costs less than the copy.
+    /// Takes a prefix of `bytes`, and returns its length. Up to `QUEUED_BYTES_MAX` bytes are copied for the ring and count as
+    /// sent, so a later call reports their error. More are passed to `send` directly, which costs less than the copy.
     pub(super) fn poll_send(
         self: &Rc<Self>,
         ring: &Ring,
@@ -55,31 +55,32 @@ impl Outbound {
         if let Some(errno) = state.error {
             return Poll::Ready(Err(errno));
         }
-        if state.request.is_some() {
-            if state.waiting.len() + bytes.len() > QUEUED_BYTES_MAX {
-                state.writer.register(context.waker());
+        // One send is in the ring at a time. Later bytes are queued, and sent when it completes.
+        if state.pending_send.is_some() {
+            if state.queued_bytes.len() + bytes.len() > QUEUED_BYTES_MAX {
+                state.writer_waker.register(context.waker());
                 return Poll::Pending;
             }
-            state.waiting.extend_from_slice(bytes);
+            state.queued_bytes.extend_from_slice(bytes);
             return Poll::Ready(Ok(bytes.len()));
         }
         if bytes.len() > QUEUED_BYTES_MAX || bytes.is_empty() {
             match send(&self.socket, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
-                // The ring's request waits until the socket has space.
+                // The socket is full. Go on with a send on the ring, which waits for space.
                 Err(Errno::AGAIN) if !bytes.is_empty() => {}
                 sent => return Poll::Ready(sent),
             }
         }
-        state.sending = bytes[..bytes.len().min(QUEUED_BYTES_MAX)].to_vec();
-        self.queue(ring, state);
-        Poll::Ready(Ok(state.sending.len()))
+        state.bytes_in_flight = bytes[..bytes.len().min(QUEUED_BYTES_MAX)].to_vec();
+        self.queue_send(ring, state);
+        Poll::Ready(Ok(state.bytes_in_flight.len()))
     }
 
     /// Ready once the kernel has all bytes, or has refused them.
     pub(super) fn poll_sent(&self, context: &Context<'_>) -> Poll<Result<(), Errno>> {
         let state = &mut *self.state.borrow_mut();
-        if state.request.is_some() {
-            state.writer.register(context.waker());
+        if state.pending_send.is_some() {
+            state.writer_waker.register(context.waker());
             return Poll::Pending;
         }
         Poll::Ready(state.error.map_or(Ok(()), Err))
@@ -89,41 +90,45 @@ impl Outbound {
     pub(super) fn close(&self, ring: &Ring) {
         let state = &mut *self.state.borrow_mut();
         state.is_closed = true;
-        state.writer.clear();
+        state.writer_waker.clear();
         // The kernel tries the send before it takes the cancellation.
-        if let Some(request) = state.request {
-            ring.cancel(request);
+        if let Some(pending_send) = state.pending_send {
+            ring.cancel(pending_send);
         }
     }
 
-    /// Queues a send of `state.sending`. After `close` it is cancelled at once, so it sends only as much as fits without waiting.
-    fn queue(self: &Rc<Self>, ring: &Ring, state: &mut State) {
-        let length = state.sending.len() as u32;
-        let send = opcode::Send::new(Fd(self.socket.as_raw_fd()), state.sending.as_ptr(), length);
+    /// Queues a send of `state.bytes_in_flight`. After `close` it is cancelled at once, so it sends only as much as fits without
+    /// waiting.
+    fn queue_send(self: &Rc<Self>, ring: &Ring, state: &mut State) {
+        let length = state.bytes_in_flight.len() as u32;
+        let send =
+            opcode::Send::new(Fd(self.socket.as_raw_fd()), state.bytes_in_flight.as_ptr(), length);
         let entry = send.flags(libc::MSG_NOSIGNAL).build();
-        // SAFETY: `self` keeps the socket open, and changes `sending` only when it has no request.
-        let request = unsafe { ring.queue(entry, self.clone(), Urgency::Soon) };
-        state.request = Some(request);
+        // SAFETY: `self` keeps the socket open, and changes `bytes_in_flight` only when it has no request.
+        let pending_send = unsafe { ring.queue(entry, self.clone(), Urgency::Soon) };
+        state.pending_send = Some(pending_send);
         if state.is_closed {
-            ring.cancel(request);
+            ring.cancel(pending_send);
         }
     }
 }
 
 impl RequestOwner for Outbound {
-    /// Handles the end of a send: continues with its unsent rest, or else with the waiting bytes. Keeps an error for the writer.
+    /// Handles the end of a send: continues with its unsent rest, or else with the queued bytes. Keeps an error for the writer.
     fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, _: u32) {
         let state = &mut *self.state.borrow_mut();
-        state.request = None;
-        let sending = std::mem::take(&mut state.sending);
+        state.pending_send = None;
+        let bytes_in_flight = std::mem::take(&mut state.bytes_in_flight);
         match result {
-            Ok(sent) if sent < sending.len() => state.sending = sending[sent..].to_vec(),
-            Ok(_) => state.sending = std::mem::take(&mut state.waiting),
+            Ok(sent) if sent < bytes_in_flight.len() => {
+                state.bytes_in_flight = bytes_in_flight[sent..].to_vec()
+            }
+            Ok(_) => state.bytes_in_flight = std::mem::take(&mut state.queued_bytes),
             Err(errno) => state.error = Some(errno),
         }
-        if !state.sending.is_empty() {
-            self.queue(ring, state);
+        if !state.bytes_in_flight.is_empty() {
+            self.queue_send(ring, state);
         }
-        state.writer.wake();
+        state.writer_waker.wake();
     }
 }

@@ -17,23 +17,23 @@ use rustix::io::Errno;
 use slab::Slab;
 
 use super::buffers::ReceiveBuffers;
-use super::crowd::Crowd;
+use super::crowd::BusySockets;
 use crate::entered::Current;
 
 thread_local! {
     pub(crate) static RING: Current<Ring> = const { RefCell::new(None) };
 }
 
-const SUBMISSIONS: u32 = 256;
-const COMPLETIONS: u32 = 2048;
+const SUBMISSION_QUEUE_ENTRIES: u32 = 256;
+const COMPLETION_QUEUE_ENTRIES: u32 = 2048;
 /// The `user_data` of cancellations, whose completions are ignored.
-const CANCELLATION: u64 = u64::MAX;
+const CANCELLATION_USER_DATA: u64 = u64::MAX;
 /// With `DEFER_TASKRUN`, a system call finishes about this many requests, and leaves the others for the next one.
-const FINISHED_AT_ONCE: usize = 20;
+const COMPLETIONS_PER_SYSCALL: usize = 20;
 /// The most system calls that collect completions before the tasks run.
-const COLLECTIONS_MAX: usize = 32;
+const REAP_SYSCALLS_MAX: usize = 32;
 /// How long a ring that is dropped waits for its cancelled requests. Only a write to a stalled disk takes longer.
-const DROP_PATIENCE: Duration = Duration::from_millis(100);
+const DROP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The features of io_uring that a ring uses. A higher level needs a newer kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,31 +80,32 @@ pub(crate) struct Ring {
     level: RingLevel,
     /// `None` below [`RingLevel::Multishot`].
     buffers: Option<ReceiveBuffers>,
-    owners: RefCell<Slab<Rc<dyn RequestOwner>>>,
-    queued: RefCell<VecDeque<squeue::Entry>>,
-    is_urgent: Cell<bool>,
+    request_owners: RefCell<Slab<Rc<dyn RequestOwner>>>,
+    queued_entries: RefCell<VecDeque<squeue::Entry>>,
+    has_urgent_entries: Cell<bool>,
     /// Whether the executor runs. Otherwise nothing submits the queued requests.
     pub(super) is_driven: Cell<bool>,
-    pub(super) crowd: Crowd,
+    pub(super) busy_sockets: BusySockets,
 }
 
 impl Ring {
     /// Makes a ring with the highest level that the kernel has.
     pub(crate) fn new() -> io::Result<Self> {
-        let best = Self::of(RingLevel::Multishot).or_else(|_| Self::of(RingLevel::Cooperative));
-        best.or_else(|_| Self::of(RingLevel::Basic))
+        let best = Self::with_level(RingLevel::Multishot)
+            .or_else(|_| Self::with_level(RingLevel::Cooperative));
+        best.or_else(|_| Self::with_level(RingLevel::Basic))
     }
 
     /// Makes a ring with the io_uring features of `level`. Fails if the kernel lacks them.
-    pub(crate) fn of(level: RingLevel) -> io::Result<Self> {
+    pub(crate) fn with_level(level: RingLevel) -> io::Result<Self> {
         let mut builder = IoUring::builder();
-        builder.setup_cqsize(COMPLETIONS);
+        builder.setup_cqsize(COMPLETION_QUEUE_ENTRIES);
         match level {
             RingLevel::Basic => &mut builder,
             RingLevel::Cooperative => builder.setup_coop_taskrun(),
             RingLevel::Multishot => builder.setup_single_issuer().setup_defer_taskrun(),
         };
-        let uring = builder.build(SUBMISSIONS)?;
+        let uring = builder.build(SUBMISSION_QUEUE_ENTRIES)?;
         let mut buffers = None;
         if level == RingLevel::Multishot {
             // SAFETY: `drop` frees the buffers only if no request is left.
@@ -114,11 +115,11 @@ impl Ring {
             uring: RefCell::new(uring),
             level,
             buffers,
-            owners: RefCell::default(),
-            queued: RefCell::default(),
-            is_urgent: Cell::new(false),
+            request_owners: RefCell::default(),
+            queued_entries: RefCell::default(),
+            has_urgent_entries: Cell::new(false),
             is_driven: Cell::new(false),
-            crowd: Crowd::new(Instant::now()),
+            busy_sockets: BusySockets::new(Instant::now()),
         })
     }
 
@@ -130,7 +131,7 @@ impl Ring {
         self.buffers.as_ref()
     }
 
-    /// Queues a request.
+    /// Queues a request for submission. `owner` gets its completions. Returns the key with which it can be cancelled.
     ///
     /// # Safety
     /// Until its last completion, `owner` keeps the descriptor of `entry` open, and its memory valid and untouched.
@@ -140,8 +141,8 @@ impl Ring {
         owner: Rc<dyn RequestOwner>,
         urgency: Urgency,
     ) -> RingRequestKey {
-        let key = self.owners.borrow_mut().insert(owner);
-        self.push(entry.user_data(key as u64), urgency);
+        let key = self.request_owners.borrow_mut().insert(owner);
+        self.queue_entry(entry.user_data(key as u64), urgency);
         RingRequestKey(key)
     }
 
@@ -149,103 +150,115 @@ impl Ring {
     /// one that gets the same key is not affected.
     pub(super) fn cancel(&self, key: RingRequestKey) {
         let entry = opcode::AsyncCancel::new(key.0 as u64).build();
-        self.push(entry.user_data(CANCELLATION), Urgency::Soon);
+        self.queue_entry(entry.user_data(CANCELLATION_USER_DATA), Urgency::Soon);
     }
 
-    fn push(&self, entry: squeue::Entry, urgency: Urgency) {
-        self.queued.borrow_mut().push_back(entry);
+    /// Queues `entry` for submission. An urgent entry is submitted once the runnable tasks have run, and any other when the
+    /// executor next looks for completions.
+    fn queue_entry(&self, entry: squeue::Entry, urgency: Urgency) {
+        self.queued_entries.borrow_mut().push_back(entry);
         if urgency == Urgency::Soon {
-            self.is_urgent.set(true);
+            self.has_urgent_entries.set(true);
         }
     }
 
-    /// Submits the queued requests if one of them is urgent.
+    /// Submits the queued requests if one of them is urgent, and handles the completions that are there.
     pub(super) fn submit_urgent(&self) {
-        if self.is_urgent.get() {
-            self.enter(EnterFlags::empty());
+        if self.has_urgent_entries.get() {
+            self.submit(EnterFlags::empty());
             self.reap();
         }
     }
 
     /// Submits the queued requests, and handles the completions that are there. Does not wait.
-    pub(super) fn collect(&self) {
-        for _ in 0..COLLECTIONS_MAX {
-            self.enter(EnterFlags::GETEVENTS);
-            // One system call finishes only about `FINISHED_AT_ONCE` requests, so after that many, more may be waiting.
-            if self.reap() < FINISHED_AT_ONCE && !self.is_urgent.get() {
+    pub(super) fn submit_and_reap(&self) {
+        for _ in 0..REAP_SYSCALLS_MAX {
+            self.submit(EnterFlags::GETEVENTS);
+            // After `COMPLETIONS_PER_SYSCALL` completions, the kernel may have more. Their handlers may also queue requests.
+            if self.reap() < COMPLETIONS_PER_SYSCALL && !self.has_urgent_entries.get() {
                 return;
             }
         }
     }
 
-    /// Submits the queued requests, sleeps until there are `wanted` completions or for `pause`, and handles the completions.
-    pub(super) fn wait(&self, wanted: usize, pause: Duration) {
-        let timeout = Timespec::from(pause);
+    /// Submits the queued requests, sleeps until there are `completions_min` completions or for `sleep_max`, and handles the
+    /// completions.
+    pub(super) fn wait(&self, completions_min: usize, sleep_max: Duration) {
+        let timeout = Timespec::from(sleep_max);
         if self.level == RingLevel::Basic {
             // Older kernels take no timeout with the wait itself, so a timeout request ends it.
             let owner = Rc::new(Timeout(timeout));
-            let entry = opcode::Timeout::new(&owner.0).count(wanted as u32).build();
+            let entry = opcode::Timeout::new(&owner.0).count(completions_min as u32).build();
             // SAFETY: the owner has the timeout, and the entry names no descriptor.
             unsafe { self.queue(entry, owner, Urgency::Later) };
         }
-        self.fill();
+        self.fill_submission_queue();
         let uring = self.uring.borrow();
         if self.level == RingLevel::Basic {
-            check(uring.submit_and_wait(wanted));
+            submitted_count(uring.submit_and_wait(completions_min));
         } else {
             // Without the flag, the kernel reports the sleep as a wait for a disk.
             let mut flags = EnterFlags::empty();
             flags.set(EnterFlags::NO_IOWAIT, uring.params().is_feature_no_iowait());
             let arguments = SubmitArgs::new().timespec(&timeout);
-            check(uring.submitter().submit_with_args_and_flags(wanted, &arguments, flags));
+            submitted_count(uring.submitter().submit_with_args_and_flags(
+                completions_min,
+                &arguments,
+                flags,
+            ));
         }
         drop(uring);
-        if self.reap() >= FINISHED_AT_ONCE {
-            self.collect();
+        // One system call finishes only about this many requests, so more may be waiting.
+        if self.reap() >= COMPLETIONS_PER_SYSCALL {
+            self.submit_and_reap();
         }
     }
 
     /// Whether requests are left that the kernel has not taken yet.
     pub(super) fn has_urgent(&self) -> bool {
-        self.is_urgent.get()
+        self.has_urgent_entries.get()
     }
 
-    fn enter(&self, flags: EnterFlags) {
-        let count = self.fill();
+    /// Submits the queued requests by `io_uring_enter` with `flags`. Does not wait for completions.
+    fn submit(&self, flags: EnterFlags) {
+        let count = self.fill_submission_queue();
         // SAFETY: `queue` demands that the entries are valid. The call has no further argument.
-        check(unsafe { self.uring.borrow().submitter().enter::<()>(count, 0, flags.bits(), None) });
+        submitted_count(unsafe {
+            self.uring.borrow().submitter().enter::<()>(count, 0, flags.bits(), None)
+        });
     }
 
     /// Moves the queued requests to the submission queue, which is submitted whenever it is full. Returns its length.
-    fn fill(&self) -> u32 {
+    fn fill_submission_queue(&self) -> u32 {
         let mut uring = self.uring.borrow_mut();
-        let mut queued = self.queued.borrow_mut();
-        while let Some(entry) = queued.front() {
+        let mut queued_entries = self.queued_entries.borrow_mut();
+        while let Some(entry) = queued_entries.front() {
             // SAFETY: `queue` demands that the entry is valid until it completes.
             if unsafe { uring.submission().push(entry) }.is_ok() {
-                queued.pop_front();
-            } else if check(uring.submit()) == 0 {
+                queued_entries.pop_front();
+            } else if submitted_count(uring.submit()) == 0 {
                 // The kernel takes nothing until completions are handled.
                 break;
             }
         }
-        self.is_urgent.set(!queued.is_empty());
+        self.has_urgent_entries.set(!queued_entries.is_empty());
         uring.submission().len() as u32
     }
 
-    /// Passes the completions to their owners. Returns their number.
+    /// Passes each completion to the owner of its request, and forgets the owner at the last one. Returns the number of
+    /// completions.
     fn reap(&self) -> usize {
         let mut count = 0;
         loop {
             let Some(completion) = self.uring.borrow_mut().completion().next() else { break };
             count += 1;
-            if completion.user_data() == CANCELLATION {
+            if completion.user_data() == CANCELLATION_USER_DATA {
                 continue;
             }
             let key = completion.user_data() as usize;
             let owner = match cqueue::more(completion.flags()) {
-                true => Rc::clone(&self.owners.borrow()[key]),
-                false => self.owners.borrow_mut().remove(key),
+                true => Rc::clone(&self.request_owners.borrow()[key]),
+                false => self.request_owners.borrow_mut().remove(key),
             };
             let result = usize::try_from(completion.result());
             let result = result.map_err(|_| Errno::from_raw_os_error(-completion.result()));
@@ -253,14 +266,14 @@ impl Ring {
         }
         // The kernel stops at a request that it refuses, and leaves the later ones in the submission queue.
         if !self.uring.borrow_mut().submission().is_empty() {
-            self.is_urgent.set(true);
+            self.has_urgent_entries.set(true);
         }
         count
     }
 }
 
 /// The number of requests that `io_uring_enter` has submitted. After the errors that are expected, a later call submits them.
-fn check(entered: io::Result<usize>) -> usize {
+fn submitted_count(entered: io::Result<usize>) -> usize {
     match entered.as_ref().map_err(Errno::from_io_error) {
         Ok(submitted) => *submitted,
         Err(Some(Errno::TIME | Errno::INTR | Errno::BUSY | Errno::AGAIN | Errno::NOMEM)) => 0,
@@ -278,22 +291,21 @@ impl RequestOwner for Timeout {
 }
 
 impl Drop for Ring {
-    /// Cancels all requests and waits for them, since the kernel may use their memory. After `DROP_PATIENCE` it leaks that
-    /// memory.
+    /// Cancels all requests and waits for them, since the kernel may use their memory. After `DROP_TIMEOUT` it leaks that memory.
     fn drop(&mut self) {
-        let give_up = Instant::now() + DROP_PATIENCE;
-        while !self.owners.borrow().is_empty() {
-            if Instant::now() >= give_up {
+        let deadline = Instant::now() + DROP_TIMEOUT;
+        while !self.request_owners.borrow().is_empty() {
+            if Instant::now() >= deadline {
                 // The kernel may still use this memory.
-                std::mem::forget(self.owners.take());
+                std::mem::forget(self.request_owners.take());
                 std::mem::forget(self.buffers.take());
                 return;
             }
-            for (key, _) in self.owners.borrow().iter() {
+            for (key, _) in self.request_owners.borrow().iter() {
                 self.cancel(RingRequestKey(key));
             }
-            self.collect();
-            if !self.owners.borrow().is_empty() {
+            self.submit_and_reap();
+            if !self.request_owners.borrow().is_empty() {
                 std::thread::sleep(Duration::from_millis(1));
             }
         }

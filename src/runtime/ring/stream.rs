@@ -21,7 +21,8 @@ pub(crate) struct RingStream {
 }
 
 impl RingStream {
-    /// `socket` must be in blocking mode: older kernels do not wait for other sockets.
+    /// Wraps a connected socket for I/O on `ring`. It must be in blocking mode: on older kernels, a request on a non-blocking
+    /// socket does not wait.
     pub(crate) fn new(ring: Rc<Ring>, socket: Rc<OwnedFd>) -> Self {
         let inbound = Inbound::new(Rc::clone(&socket));
         let outbound = Outbound::new(Rc::clone(&socket));
@@ -34,7 +35,7 @@ impl RingStream {
 
     /// Waits until the socket has space for a send, or an error. So it waits for the end of a `connect`.
     pub(crate) async fn writable(&self) -> io::Result<()> {
-        once::ready(&self.ring, &self.socket, libc::POLLOUT).await
+        once::wait_until_ready(&self.ring, &self.socket, libc::POLLOUT).await
     }
 
     /// Receives as `recv` does. Of `flags`, only `PEEK` counts.
@@ -45,8 +46,8 @@ impl RingStream {
         buffer: &mut [u8],
         flags: RecvFlags,
     ) -> Poll<io::Result<usize>> {
-        let reading = if flags.contains(RecvFlags::PEEK) { ReadMode::Peek } else { ReadMode::Take };
-        self.inbound.poll_receive(&self.ring, context, buffer, reading).map_err(io::Error::from)
+        let mode = if flags.contains(RecvFlags::PEEK) { ReadMode::Peek } else { ReadMode::Take };
+        self.inbound.poll_receive(&self.ring, context, buffer, mode).map_err(io::Error::from)
     }
 
     #[inline]
@@ -66,7 +67,7 @@ impl Drop for RingStream {
         self.outbound.close(&self.ring);
         // While the executor does not run, nothing else submits the cancellations, and the socket would stay open.
         if !self.ring.is_driven.get() {
-            self.ring.collect();
+            self.ring.submit_and_reap();
         }
     }
 }

@@ -21,7 +21,7 @@ fn at_each_level(test: impl AsyncFn()) {
     for level in [RingLevel::Basic, RingLevel::Cooperative, RingLevel::Multishot] {
         if level <= highest {
             println!("at {level:?}");
-            Executor::on_ring(Ring::of(level).unwrap()).unwrap().run(test());
+            Executor::with_ring(Ring::with_level(level).unwrap()).unwrap().run(test());
         }
     }
 }
@@ -46,7 +46,7 @@ async fn begin_reading(stream: &mut TcpStream) {
 }
 
 fn held_buffers() -> u16 {
-    current(&RING).buffers().map_or(0, ReceiveBuffers::held)
+    current(&RING).buffers().map_or(0, ReceiveBuffers::filled_count)
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn the_port_of_a_cancelled_listener_is_free_at_once() {
 
 #[test]
 fn tasks_go_on_in_the_next_run_and_end_with_their_executor() {
-    let executor = Executor::on_ring(Ring::new().unwrap()).unwrap();
+    let executor = Executor::with_ring(Ring::new().unwrap()).unwrap();
     let alive = Rc::new(());
     let in_task = Rc::clone(&alive);
     let mut far = executor.run(async {

@@ -24,7 +24,7 @@ thread_local! {
 /// Takes wake-ups from any thread.
 pub(super) struct Mailbox {
     /// The slots of the tasks to wake.
-    slots: mpsc::Sender<usize>,
+    slot_sender: mpsc::Sender<usize>,
     is_asleep: AtomicBool,
     /// Ends the driver's sleep.
     pub(super) eventfd: OwnedFd,
@@ -34,8 +34,8 @@ impl Mailbox {
     /// Wakes the task with the number `slot` from any thread: queues the number, and signals the eventfd if the executor sleeps.
     fn post(&self, slot: usize) {
         // Sending fails only if the executor has ended.
-        self.slots.send(slot).ok();
-        // With the fence in `Wakers::fall_asleep`: either the driver finds the slot, or this thread finds it asleep.
+        self.slot_sender.send(slot).ok();
+        // With the fence in `Wakers::prepare_to_sleep`: either the executor finds the slot, or this thread finds it asleep.
         fence(SeqCst);
         if self.is_asleep.load(SeqCst) && self.is_asleep.swap(false, SeqCst) {
             // A write fails only if the counter is full, which ends the sleep too.
@@ -46,72 +46,75 @@ impl Mailbox {
 
 pub(crate) struct Wakers {
     /// glommio's waker of each task. `None` once the executor ends.
-    tasks: RefCell<Slab<Option<Waker>>>,
+    task_wakers: RefCell<Slab<Option<Waker>>>,
     pub(super) mailbox: Arc<Mailbox>,
-    posted: mpsc::Receiver<usize>,
+    posted_slots: mpsc::Receiver<usize>,
     /// Whether a task has become runnable since the driver's last turn.
-    pub(super) has_runnable: Cell<bool>,
+    pub(super) has_runnable_task: Cell<bool>,
     /// Whether wake-ups take effect. Otherwise they wait in the mailbox, so that glommio's queue runs empty and its `run`
     /// returns.
     pub(super) is_running: Cell<bool>,
 }
 
 impl Wakers {
+    /// Makes the table of an executor's task wakers, and the mailbox through which other threads wake these tasks.
     pub(super) fn new() -> io::Result<Self> {
-        let (slots, posted) = mpsc::channel();
+        let (slot_sender, posted_slots) = mpsc::channel();
         let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
         Ok(Self {
-            tasks: RefCell::default(),
-            mailbox: Arc::new(Mailbox { slots, is_asleep: AtomicBool::new(false), eventfd }),
-            posted,
-            has_runnable: Cell::new(false),
+            task_wakers: RefCell::default(),
+            mailbox: Arc::new(Mailbox { slot_sender, is_asleep: AtomicBool::new(false), eventfd }),
+            posted_slots,
+            has_runnable_task: Cell::new(false),
             is_running: Cell::new(false),
         })
     }
 
-    /// Schedules a task. If it has ended, another one may have its slot, and is polled in vain.
+    /// Schedules the task whose waker is in `slot`. If it has ended, another task may have its slot, and is polled in vain.
     fn wake(&self, slot: usize) {
-        if let Some(Some(task)) = self.tasks.borrow().get(slot) {
-            task.wake_by_ref();
-            self.has_runnable.set(true);
+        if let Some(Some(waker)) = self.task_wakers.borrow().get(slot) {
+            waker.wake_by_ref();
+            self.has_runnable_task.set(true);
         }
     }
 
-    /// Schedules the tasks that other threads have woken.
-    pub(super) fn deliver(&self) {
+    /// Marks the executor as awake, and schedules the tasks that other threads have woken.
+    pub(super) fn deliver_posted_wake_ups(&self) {
         self.mailbox.is_asleep.store(false, SeqCst);
-        // The bound keeps a thread that wakes without a pause from holding up the tasks.
-        let bound = 2 * self.tasks.borrow().len();
-        for slot in self.posted.try_iter().take(bound) {
+        // Without a limit, a thread that keeps posting wake-ups would keep the tasks from running.
+        let wake_ups_max = 2 * self.task_wakers.borrow().len();
+        for slot in self.posted_slots.try_iter().take(wake_ups_max) {
             self.wake(slot);
         }
     }
 
     /// Asks other threads to signal the eventfd with their next wake-up. Returns false if a task is runnable already.
-    pub(super) fn fall_asleep(&self) -> bool {
+    pub(super) fn prepare_to_sleep(&self) -> bool {
         self.mailbox.is_asleep.store(true, SeqCst);
+        // With the fence in `Mailbox::post`: either the next line finds a posted wake-up, or its sender sees `is_asleep`.
         fence(SeqCst);
-        let Ok(slot) = self.posted.try_recv() else { return !self.has_runnable.get() };
+        let Ok(slot) = self.posted_slots.try_recv() else { return !self.has_runnable_task.get() };
         self.wake(slot);
         false
     }
 
     /// Drops glommio's wakers. glommio then drops the detached tasks, since nothing can wake them.
     pub(super) fn clear(&self) {
-        let wakers: Vec<_> = self.tasks.borrow_mut().iter_mut().map(|(_, it)| it.take()).collect();
+        let wakers: Vec<_> =
+            self.task_wakers.borrow_mut().iter_mut().map(|(_, it)| it.take()).collect();
         drop(wakers);
     }
 }
 
 /// Records that glommio has scheduled a task without a wake-up, to drop it.
 pub(crate) fn record_cancellation() {
-    with_wakers(|wakers| wakers.has_runnable.set(true));
+    with_wakers(|wakers| wakers.has_runnable_task.set(true));
 }
 
-/// Calls `use_them` if an executor on io_uring runs on this thread.
-fn with_wakers<T>(use_them: impl FnOnce(&Wakers) -> T) -> Option<T> {
+/// Calls `action` if an executor on io_uring runs on this thread.
+fn with_wakers<T>(action: impl FnOnce(&Wakers) -> T) -> Option<T> {
     // The variable is gone if a destructor of another thread-local variable wakes a task.
-    WAKERS.try_with(|wakers| wakers.borrow().as_deref().map(use_them)).ok().flatten()
+    WAKERS.try_with(|wakers| wakers.borrow().as_deref().map(action)).ok().flatten()
 }
 
 struct TaskWaker {
@@ -140,28 +143,28 @@ impl Wake for TaskWaker {
 }
 
 /// A task's future, which is polled with a waker of this module.
-pub(crate) struct Tracked<'a, T> {
+pub(crate) struct TrackedFuture<'a, T> {
     future: Pin<Box<dyn Future<Output = T> + 'a>>,
     wakers: Rc<Wakers>,
     /// The task's slot and waker, from its first poll on.
-    registered: Option<(usize, Waker)>,
+    slot_and_waker: Option<(usize, Waker)>,
 }
 
-impl<'a, T> Tracked<'a, T> {
+impl<'a, T> TrackedFuture<'a, T> {
     pub(crate) fn new(future: Pin<Box<dyn Future<Output = T> + 'a>>) -> Self {
-        Self { future, wakers: current(&WAKERS), registered: None }
+        Self { future, wakers: current(&WAKERS), slot_and_waker: None }
     }
 }
 
-impl<T> Future for Tracked<'_, T> {
+impl<T> Future for TrackedFuture<'_, T> {
     type Output = T;
 
     /// Polls the future with a waker that wraps glommio's. Unlike that one, it lets the executor know that a task is runnable,
     /// and it can end the executor's sleep in the ring from another thread.
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        let Self { future, wakers, registered } = self.get_mut();
-        let (_, waker) = registered.get_or_insert_with(|| {
-            let slot = wakers.tasks.borrow_mut().insert(Some(context.waker().clone()));
+        let Self { future, wakers, slot_and_waker } = self.get_mut();
+        let (_, waker) = slot_and_waker.get_or_insert_with(|| {
+            let slot = wakers.task_wakers.borrow_mut().insert(Some(context.waker().clone()));
             let mailbox = Arc::clone(&wakers.mailbox);
             (slot, Arc::new(TaskWaker { mailbox, slot }).into())
         });
@@ -169,10 +172,11 @@ impl<T> Future for Tracked<'_, T> {
     }
 }
 
-impl<T> Drop for Tracked<'_, T> {
+impl<T> Drop for TrackedFuture<'_, T> {
+    /// Frees the task's slot in the executor's table of wakers. The waker is dropped after the borrow of that table has ended.
     fn drop(&mut self) {
-        if let Some((slot, _)) = self.registered {
-            let waker = self.wakers.tasks.borrow_mut().remove(slot);
+        if let Some((slot, _)) = self.slot_and_waker {
+            let waker = self.wakers.task_wakers.borrow_mut().remove(slot);
             drop(waker);
         }
     }
