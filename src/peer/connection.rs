@@ -30,11 +30,11 @@ pub type PeerStream = tls::MaybeTlsStream<TcpStream>;
 /// The ALPN name of the peer protocol. HTTP clients on a peer address do not offer it in their TLS handshake.
 pub const PROTOCOL: &[u8] = b"urd-peer";
 
-const RECEIVE_BYTES: usize = 64 * 1024;
+const RECEIVE_BUFFER_BYTES: usize = 64 * 1024;
 
 thread_local! {
     /// The buffer for reads from sockets. Connections share it, so that an idle one costs little memory.
-    static RECEIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BYTES]);
+    static RECEIVE_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BUFFER_BYTES]);
 }
 
 /// Why a connection ended.
@@ -53,7 +53,7 @@ pub(super) enum BrokenConnection {
     #[error("{0}")]
     Version(String),
     #[error("the members have different histories or disks")]
-    Refuted,
+    CardMismatch,
 }
 
 impl BrokenConnection {
@@ -63,49 +63,57 @@ impl BrokenConnection {
     }
 }
 
-type Shared = Rc<RefCell<PeerStream>>;
+type SharedStream = Rc<RefCell<PeerStream>>;
 
 pub(super) struct PeerFrameReader {
-    stream: Shared,
+    stream: SharedStream,
     deframer: Deframer,
     /// Most bytes that the body of the next frame may have.
-    pub(super) body_max: usize,
+    pub(super) body_bytes_max: usize,
 }
 
 #[derive(Clone)]
 pub(super) struct PeerFrameWriter {
-    stream: Shared,
+    stream: SharedStream,
 }
 
-pub(super) fn halves(stream: PeerStream, body_max: usize) -> (PeerFrameReader, PeerFrameWriter) {
+/// Splits a connection into a reader and a writer of frames. The reader refuses a body of more than `body_bytes_max`.
+pub(super) fn split_stream(
+    stream: PeerStream,
+    body_bytes_max: usize,
+) -> (PeerFrameReader, PeerFrameWriter) {
     // Turn off Nagle's algorithm, which could delay a heartbeat until the previous one is acknowledged. An error does no harm.
     stream.inner().set_nodelay(true).ok();
     let stream = Rc::new(RefCell::new(stream));
     let deframer = Deframer::default();
-    (PeerFrameReader { stream: Rc::clone(&stream), deframer, body_max }, PeerFrameWriter { stream })
+    (
+        PeerFrameReader { stream: Rc::clone(&stream), deframer, body_bytes_max },
+        PeerFrameWriter { stream },
+    )
 }
 
 impl PeerFrameReader {
     /// Reads the first frame of a connection to this member. `None` if it is not a HELLO.
-    pub(super) async fn hello(
+    pub(super) async fn read_hello(
         &mut self,
-        time: Duration,
+        timeout: Duration,
     ) -> Result<Option<Hello>, BrokenConnection> {
-        let (kind, body) = self.frame_within(time).await?;
+        let (kind, body) = self.read_frame_within(timeout).await?;
         if kind != PeerFrameKind::Hello {
             return Ok(None);
         }
-        Ok(Some(Hello::decode(self.deframer.highest(), &body)?))
+        Ok(Some(Hello::decode(self.deframer.highest_version_bytes(), &body)?))
     }
 
-    pub(super) async fn frame(&mut self) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
+    /// Waits for the next frame, and returns its kind and body. Fails at EOF, or if the frame is too long or damaged.
+    pub(super) async fn read_frame(&mut self) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
         loop {
-            if let Some(frame) = self.deframer.next(self.body_max)? {
+            if let Some(frame) = self.deframer.next_frame(self.body_bytes_max)? {
                 return Ok(frame);
             }
             let Self { stream, deframer, .. } = self;
             let receive = poll_fn(|context| {
-                RECEIVED.with_borrow_mut(|buffer| {
+                RECEIVE_BUFFER.with_borrow_mut(|buffer| {
                     let mut stream = stream.borrow_mut();
                     let received = ready!(Pin::new(&mut *stream).poll_read(context, buffer))?;
                     deframer.extend(&buffer[..received]);
@@ -118,18 +126,18 @@ impl PeerFrameReader {
         }
     }
 
-    /// The next frame, which must be complete within `time`.
-    pub(super) async fn frame_within(
+    /// The next frame, which must be complete within `timeout`.
+    pub(super) async fn read_frame_within(
         &mut self,
-        time: Duration,
+        timeout: Duration,
     ) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
-        within(time, BrokenConnection::Silent(time), self.frame()).await
+        within(timeout, BrokenConnection::Silent(timeout), self.read_frame()).await
     }
 }
 
 impl PeerFrameWriter {
     /// Writes one frame, whose body `fill` appends. Returns the length of the whole frame.
-    pub(super) async fn frame(
+    pub(super) async fn write_frame(
         &self,
         kind: PeerFrameKind,
         stall_max: Duration,
@@ -146,25 +154,26 @@ impl PeerFrameWriter {
         bytes: &[u8],
         stall_max: Duration,
     ) -> Result<(), BrokenConnection> {
-        let mut left = bytes;
-        while !left.is_empty() {
-            let once = async {
+        let mut unwritten = bytes;
+        while !unwritten.is_empty() {
+            let write_once = async {
                 let written = poll_fn(|context| {
-                    Pin::new(&mut *self.stream.borrow_mut()).poll_write(context, left)
+                    Pin::new(&mut *self.stream.borrow_mut()).poll_write(context, unwritten)
                 });
                 let written = written.await?;
-                if written == left.len() {
+                if written == unwritten.len() {
                     // Flush, since TLS may still buffer encrypted bytes. On a plain connection the flush does nothing.
                     poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_flush(context))
                         .await?;
                 }
                 Ok(written)
             };
-            let written = within(stall_max, BrokenConnection::Stalled(stall_max), once).await?;
+            let written =
+                within(stall_max, BrokenConnection::Stalled(stall_max), write_once).await?;
             if written == 0 {
                 return Err(BrokenConnection::Closed);
             }
-            left = &left[written..];
+            unwritten = &unwritten[written..];
         }
         Ok(())
     }
@@ -178,13 +187,13 @@ impl PeerFrameWriter {
     }
 }
 
-/// The result of `work`, or the error `late` if it takes longer than `time`.
+/// The result of `work`, or the error `timeout_error` if it takes longer than `timeout`.
 pub(super) async fn within<T, E>(
-    time: Duration,
-    late: E,
+    timeout: Duration,
+    timeout_error: E,
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
-    runtime::within(time, work).await.unwrap_or(Err(late))
+    runtime::within(timeout, work).await.unwrap_or(Err(timeout_error))
 }
 
 /// Connects to `address`, with TLS if the address requires it. TLS needs `identity`.
@@ -194,56 +203,61 @@ pub(super) async fn within<T, E>(
 pub(super) async fn connect(
     address: &PeerAddress,
     identity: Option<&TlsIdentity>,
-    time: Duration,
+    timeout: Duration,
 ) -> io::Result<PeerStream> {
-    let local = identity.and_then(|identity| identity.settings().local_address);
-    let stream = open(address, local, time).await?;
+    // The TLS settings may name a source address, so that it matches this member's certificate.
+    let source_ip = identity.and_then(|identity| identity.settings().local_address);
+    let stream = connect_socket(address, source_ip, timeout).await?;
     if !address.is_encrypted {
         return Ok(PeerStream::Plain(stream));
     }
     let identity = identity.ok_or_else(|| io::Error::other("TLS is not set up here"))?;
-    match encrypt(stream, address, identity, time).await {
+    match start_tls(stream, address, identity, timeout).await {
         Err(error) if identity.settings().files().next().is_none() && is_without_tls(&error) => {
             tracing::warn!(
                 %address,
                 "connected to a member without TLS, though its peer URL says https: set TLS up, or correct the URL by \
                  `member update`"
             );
-            Ok(PeerStream::Plain(open(address, local, time).await?))
+            Ok(PeerStream::Plain(connect_socket(address, source_ip, timeout).await?))
         }
         encrypted => encrypted,
     }
 }
 
-async fn open(
+/// Connects to a peer's unix socket or TCP port, without TLS. `source_ip` and `timeout` apply only to TCP.
+async fn connect_socket(
     address: &PeerAddress,
-    local: Option<IpAddr>,
-    time: Duration,
+    source_ip: Option<IpAddr>,
+    timeout: Duration,
 ) -> io::Result<TcpStream> {
     match &address.endpoint {
         PeerEndpoint::Unix(path) => TcpStream::connect_unix(path),
-        PeerEndpoint::Tcp { host, port } => connect_tcp(host, *port, local, time).await,
+        PeerEndpoint::Tcp { host, port } => connect_tcp(host, *port, source_ip, timeout).await,
     }
 }
 
-async fn encrypt(
+/// Does the client's TLS handshake on `stream`. It asks for the peer protocol by ALPN, which distinguishes members from HTTP
+/// clients.
+async fn start_tls(
     stream: TcpStream,
     address: &PeerAddress,
     identity: &TlsIdentity,
-    time: Duration,
+    timeout: Duration,
 ) -> io::Result<PeerStream> {
-    let late = io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long");
+    let timeout_error = io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long");
     let name = ServerName::try_from(address.server_name().to_owned()).map_err(io::Error::other)?;
     let mut config = ClientConfig::clone(&identity.client());
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     // The TLS handshake's future is boxed, since it is large and rarely needed.
-    Box::pin(within(time, late, PeerStream::connect(stream, Arc::new(config), name))).await
+    Box::pin(within(timeout, timeout_error, PeerStream::connect(stream, Arc::new(config), name)))
+        .await
 }
 
-/// Whether a handshake failed because the peer does not support TLS.
+/// Whether a TLS handshake failed because the peer does not support TLS: it has sent other bytes, or closed the connection.
 fn is_without_tls(error: &io::Error) -> bool {
     match tls::TlsFailure::of(error) {
-        Some(failure) => matches!(failure.0, rustls::Error::InvalidMessage(_)),
+        Some(tls::TlsFailure(cause)) => matches!(cause, rustls::Error::InvalidMessage(_)),
         None => {
             matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
         }
@@ -256,40 +270,43 @@ fn is_without_tls(error: &io::Error) -> bool {
 /// The client does not support TLS, has no valid certificate, or has closed the connection.
 pub async fn accept_tls(stream: TcpStream, identity: &TlsIdentity) -> io::Result<PeerStream> {
     let mut config = ServerConfig::clone(&identity.server());
+    // Prefer the peer protocol, for which members ask by ALPN, to the protocols of HTTP clients.
     config.alpn_protocols.insert(0, PROTOCOL.to_vec());
     PeerStream::accept(stream, Arc::new(config)).await
 }
 
+/// Resolves `host`, and tries its addresses in order, each for up to `timeout`. If all fail, returns the last error.
 async fn connect_tcp(
     host: &str,
     port: u16,
-    local: Option<IpAddr>,
-    time: Duration,
+    source_ip: Option<IpAddr>,
+    timeout: Duration,
 ) -> io::Result<TcpStream> {
-    let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
     for address in lookup::addresses(host, port).await? {
-        match connect_from(local, address, time).await {
+        match connect_from(source_ip, address, timeout).await {
             Ok(stream) => return Ok(stream),
-            Err(failed) => error = failed,
+            Err(error) => last_error = error,
         }
     }
-    Err(error)
+    Err(last_error)
 }
 
 /// Connects to `remote`. The source address is `local` if this machine has it and both are IPv4, or both IPv6.
 async fn connect_from(
     local: Option<IpAddr>,
     remote: SocketAddr,
-    time: Duration,
+    timeout: Duration,
 ) -> io::Result<TcpStream> {
-    static WARNING: Once = Once::new();
+    static WARN_ONCE: Once = Once::new();
     if let Some(local) = local.filter(|local| local.is_ipv4() == remote.is_ipv4()) {
-        match lookup::on_thread(move || tcp::connect_from((local, 0).into(), remote, time)).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => WARNING.call_once(|| {
+        // This connect blocks, so it runs on another thread.
+        match lookup::on_thread(move || tcp::connect_from((local, 0).into(), remote, timeout)).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => WARN_ONCE.call_once(|| {
                 tracing::warn!(%local, "SetMemberLocalAddr has no effect: this machine does not have the advertised address");
             }),
             connected => return connected.map(TcpStream::from),
         }
     }
-    TcpStream::connect_timeout(remote, time).await
+    TcpStream::connect_timeout(remote, timeout).await
 }

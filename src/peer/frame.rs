@@ -16,7 +16,7 @@ pub(super) const HEAD_BYTES: usize = 12;
 pub(super) const PING_BYTES: usize = 8;
 /// Offset of the sender's highest protocol version in the head of a HELLO frame. The frame's checksum does not cover this byte,
 /// so the next byte repeats it with inverted bits as a check.
-const HIGHEST_AT: usize = 5;
+const HIGHEST_VERSION_OFFSET: usize = 5;
 const MAGIC: [u8; 8] = *b"urd-peer";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -52,6 +52,7 @@ pub(super) enum MalformedFrame {
     Message(#[from] urd_member::raft::message::Invalid),
 }
 
+/// The CRC-32 in a frame's head. It covers the kind, the body's length as 8 bytes, and the body.
 fn checksum(kind: u8, body: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&[kind]);
@@ -62,15 +63,16 @@ fn checksum(kind: u8, body: &[u8]) -> u32 {
 
 /// Appends a frame of the peer protocol to `out`: a head with length, kind and checksum, and the body that `fill` writes.
 pub(super) fn put(out: &mut Vec<u8>, kind: PeerFrameKind, fill: impl FnOnce(&mut Vec<u8>)) {
-    let at = out.len();
-    out.resize(at + HEAD_BYTES, 0);
+    let frame_start = out.len();
+    out.resize(frame_start + HEAD_BYTES, 0);
     fill(out);
-    let body = &out[at + HEAD_BYTES..];
+    let body = &out[frame_start + HEAD_BYTES..];
     let length = u32::try_from(body.len()).expect("invariant: bodies are bounded far below");
     let crc = checksum(kind as u8, body);
-    let head = &mut out[at..at + HEAD_BYTES];
+    let head = &mut out[frame_start..frame_start + HEAD_BYTES];
     head[..4].copy_from_slice(&length.to_le_bytes());
     head[4] = kind as u8;
+    // Bytes 5 to 7 of the head stay zero.
     head[8..].copy_from_slice(&crc.to_le_bytes());
 }
 
@@ -83,19 +85,21 @@ pub(super) enum ConnectionPurpose {
     Request = 4,
 }
 
-/// Appends the first frame of a connection.
+/// Appends a HELLO, the first frame of a connection. Its body has the sender's lowest protocol version.
 pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
-    let at = out.len();
+    let frame_start = out.len();
     put(out, PeerFrameKind::Hello, |out| hello.encode(out));
-    let Version(highest) = hello.understood.highest;
-    out[at + HIGHEST_AT..][..2].copy_from_slice(&[highest, !highest]);
+    // The highest version goes into spare bytes of the head, because the first release refuses a longer body. The checksum does
+    // not cover them, so the second byte is the inverted first one.
+    let Version(highest) = hello.supported_versions.highest;
+    out[frame_start + HIGHEST_VERSION_OFFSET..][..2].copy_from_slice(&[highest, !highest]);
 }
 
 /// The first frame that the dialling side sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     /// The protocol versions that the sender's release understands.
-    pub(super) understood: VersionRange,
+    pub(super) supported_versions: VersionRange,
     pub(super) cluster: ClusterId,
     /// The sender's id; 0 if it is not a member.
     pub(super) from: MemberId,
@@ -108,60 +112,65 @@ pub(super) struct Hello {
 pub(super) const HELLO_BYTES: usize = 40;
 
 impl Hello {
+    /// Appends the body of a HELLO frame. It has only the lowest protocol version: `put_hello` puts the highest into the head.
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_slice(&MAGIC);
-        out.put_u32_le(self.understood.lowest.0.into());
+        out.put_u32_le(self.supported_versions.lowest.0.into());
         out.put_u32_le(self.purpose as u32);
         out.put_u64_le(self.cluster.0);
         out.put_u64_le(self.from.0);
         out.put_u64_le(self.to.0);
     }
 
-    /// Decodes a HELLO frame's body, which has the sender's lowest protocol version. `highest` is from the frame's head: the
-    /// highest version and a check byte, or zeros if the sender supports only one version.
-    pub(super) fn decode(highest: [u8; 2], mut body: &[u8]) -> Result<Self, MalformedFrame> {
+    /// Decodes a HELLO frame's body, which has the sender's lowest protocol version. `highest_version_bytes` are from the frame's
+    /// head: the highest version and a check byte, or zeros if the sender supports only one version.
+    pub(super) fn decode(
+        highest_version_bytes: [u8; 2],
+        mut body: &[u8],
+    ) -> Result<Self, MalformedFrame> {
         if body.len() < HELLO_BYTES || body[..8] != MAGIC {
             return Err(MalformedFrame::Body("not a hello of a member"));
         }
         body.advance(MAGIC.len());
         let lowest = Version(u8::try_from(body.get_u32_le()).unwrap_or(u8::MAX));
-        let highest = match highest {
+        let highest = match highest_version_bytes {
             [0, 0] => lowest,
             [highest, inverted] if inverted == !highest && highest >= lowest.0 => Version(highest),
             _ => return Err(MalformedFrame::Body("a hello with damaged versions")),
         };
-        let understood = VersionRange { lowest, highest };
+        let supported_versions = VersionRange { lowest, highest };
         let purpose = ConnectionPurpose::try_from(body.get_i32_le())
             .map_err(|_| MalformedFrame::Body("a hello with an unknown purpose"))?;
         let cluster = ClusterId(body.get_u64_le());
         let from = MemberId(body.get_u64_le());
         let to = MemberId(body.get_u64_le());
-        Ok(Self { understood, cluster, from, to, purpose })
+        Ok(Self { supported_versions, cluster, from, to, purpose })
     }
 }
 
+/// Appends the body of an OUTCOME frame, which ends a snapshot transfer: 0, or 1 and an error text.
 pub(super) fn put_outcome(out: &mut Vec<u8>, outcome: &Result<(), String>) {
     out.put_u8(outcome.is_err().into());
     out.extend_from_slice(outcome.as_ref().err().map_or(&[], String::as_bytes));
 }
 
 /// Appends a WELCOME frame's body: the protocol versions that this member supports. Peers of the first version ignore the body.
-pub(super) fn put_welcome(out: &mut Vec<u8>, understood: VersionRange) {
-    out.put_u8(understood.lowest.0);
-    out.put_u8(understood.highest.0);
+pub(super) fn put_welcome(out: &mut Vec<u8>, supported_versions: VersionRange) {
+    out.put_u8(supported_versions.lowest.0);
+    out.put_u8(supported_versions.highest.0);
 }
 
 /// The leader priority that is assumed for a peer whose release sends none.
 pub(super) const PRIORITY_DEFAULT: u32 = 1;
 
 /// Reads the peer's `--leader-priority` from the body of its WELCOME frame. Returns the default if the peer sends none.
-pub(super) fn priority(body: &[u8]) -> u32 {
+pub(super) fn decode_priority(body: &[u8]) -> u32 {
     body.get(2..).and_then(|mut rest| rest.try_get_u32_le().ok()).unwrap_or(PRIORITY_DEFAULT)
 }
 
 /// Reads the protocol versions that a peer supports from its WELCOME frame. An empty body means only the first version. Extra
 /// bytes are ignored, so that later releases can add fields.
-pub(super) fn welcome(body: &[u8]) -> Result<VersionRange, MalformedFrame> {
+pub(super) fn decode_welcome(body: &[u8]) -> Result<VersionRange, MalformedFrame> {
     match *body {
         [] => Ok(VersionRange { lowest: version::FIRST, highest: version::FIRST }),
         [lowest, highest, ..] if lowest <= highest => {
@@ -172,12 +181,12 @@ pub(super) fn welcome(body: &[u8]) -> Result<VersionRange, MalformedFrame> {
 }
 
 /// Reads the body of a CARD frame.
-pub(super) fn card(body: &[u8]) -> Result<Card, MalformedFrame> {
+pub(super) fn decode_card(body: &[u8]) -> Result<Card, MalformedFrame> {
     Card::decode(body).ok_or(MalformedFrame::Body("a card that is cut short or invalid"))
 }
 
 /// Reads the body of a CONDITION frame.
-pub(super) fn condition(body: &[u8]) -> Result<Condition, MalformedFrame> {
+pub(super) fn decode_condition(body: &[u8]) -> Result<Condition, MalformedFrame> {
     Condition::decode(body).ok_or(MalformedFrame::Body("a condition that is cut short"))
 }
 
@@ -188,7 +197,7 @@ pub(super) fn put_refusal(out: &mut Vec<u8>, reason: RefusalReason, text: &str) 
 }
 
 /// Reads from a REFUSAL frame why a peer rejected the connection. A reason that a later version has added becomes `Other`.
-pub(super) fn refusal(body: &[u8]) -> Result<(RefusalReason, String), MalformedFrame> {
+pub(super) fn decode_refusal(body: &[u8]) -> Result<(RefusalReason, String), MalformedFrame> {
     let malformed = MalformedFrame::Body("a refusal without a reason");
     let (number, text) = body.split_first().ok_or(malformed)?;
     let reason = RefusalReason::try_from(i32::from(*number)).unwrap_or(RefusalReason::Other);
@@ -197,17 +206,17 @@ pub(super) fn refusal(body: &[u8]) -> Result<(RefusalReason, String), MalformedF
 
 /// A request to a peer or its response, matched by `number`. In a response, `kind` is 0 if the request succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Numbered {
+pub(super) struct RequestOrResponse {
     pub(super) number: u64,
     pub(super) kind: u8,
     pub(super) body: Bytes,
 }
 
-impl Numbered {
+impl RequestOrResponse {
     /// Bytes before the body of a peer request or its response: the number that pairs the two, and one byte for `kind`.
     pub(super) const HEAD_BYTES: usize = 9;
 
-    /// The body of a successful response, or the peer's error text.
+    /// The body of a successful response, whose `kind` is 0, or else the peer's error text.
     pub(super) fn into_result(self) -> Result<Bytes, RequestError> {
         match self.kind {
             0 => Ok(self.body),
@@ -215,12 +224,14 @@ impl Numbered {
         }
     }
 
+    /// Appends the body of a REQUEST or RESPONSE frame. `number` pairs a response with its request.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.number);
         out.put_u8(self.kind);
         out.put_slice(&self.body);
     }
 
+    /// Reads the body of a REQUEST or RESPONSE frame. `number` pairs a response with its request.
     pub(super) fn decode(mut body: Bytes) -> Result<Self, MalformedFrame> {
         if body.len() < Self::HEAD_BYTES {
             return Err(MalformedFrame::Body("a request or a response without a number"));
@@ -235,7 +246,7 @@ pub(super) struct Deframer {
     received: BytesMut,
     /// The peer's highest protocol version and a check byte, if the last frame was a HELLO. Zeros after any other frame, and if
     /// the peer runs the first release.
-    highest: [u8; 2],
+    highest_version_bytes: [u8; 2],
 }
 
 impl Deframer {
@@ -244,39 +255,40 @@ impl Deframer {
     }
 
     /// The peer's highest protocol version and its inverse as a check byte, from a HELLO frame's head, for [`Hello::decode`].
-    pub(super) fn highest(&self) -> [u8; 2] {
-        self.highest
+    pub(super) fn highest_version_bytes(&self) -> [u8; 2] {
+        self.highest_version_bytes
     }
 
-    /// The next frame's kind and body (not copied), or `None` until it is complete. A body of over `max` bytes is an error.
+    /// The next frame's kind and body (not copied), or `None` until it is complete. A body of over `body_bytes_max` is an error.
     /// Frames of unknown kinds are skipped: a peer of a later version may send them.
-    pub(super) fn next(
+    pub(super) fn next_frame(
         &mut self,
-        max: usize,
+        body_bytes_max: usize,
     ) -> Result<Option<(PeerFrameKind, Bytes)>, MalformedFrame> {
         loop {
             let Some(mut head) = self.received.get(..HEAD_BYTES) else { return Ok(None) };
             let length = head.get_u32_le() as usize;
             let kind = head.get_u8();
-            let highest = [head.get_u8(), head.get_u8()];
+            // Only a HELLO uses these two bytes, for the sender's highest protocol version. The byte after them is unused.
+            let highest_version_bytes = [head.get_u8(), head.get_u8()];
             head.advance(1);
             let crc = head.get_u32_le();
             // Refuse a long body before memory is reserved for it.
-            if length > max {
-                return Err(MalformedFrame::Length { found: length, max });
+            if length > body_bytes_max {
+                return Err(MalformedFrame::Length { found: length, max: body_bytes_max });
             }
-            let whole = HEAD_BYTES + length;
-            if self.received.len() < whole {
-                self.received.reserve(whole - self.received.len());
+            let frame_bytes = HEAD_BYTES + length;
+            if self.received.len() < frame_bytes {
+                self.received.reserve(frame_bytes - self.received.len());
                 return Ok(None);
             }
-            let mut frame = self.received.split_to(whole).freeze();
+            let mut frame = self.received.split_to(frame_bytes).freeze();
             frame.advance(HEAD_BYTES);
             let expected = checksum(kind, &frame);
             if crc != expected {
                 return Err(MalformedFrame::Checksum { expected, found: crc });
             }
-            self.highest = highest;
+            self.highest_version_bytes = highest_version_bytes;
             if let Ok(kind) = PeerFrameKind::try_from(i32::from(kind)) {
                 return Ok(Some((kind, frame)));
             }
@@ -305,7 +317,7 @@ mod tests {
             let mut frames = Vec::new();
             for chunk in wire.chunks(step) {
                 deframer.extend(chunk);
-                while let Some((kind, body)) = deframer.next(100).unwrap() {
+                while let Some((kind, body)) = deframer.next_frame(100).unwrap() {
                     frames.push((kind, body.to_vec()));
                 }
             }
@@ -326,17 +338,17 @@ mod tests {
         let mut deframer = Deframer::default();
         deframer.extend(&wire);
         assert_eq!(
-            deframer.next(100),
+            deframer.next_frame(100),
             Ok(Some((PeerFrameKind::Message, Bytes::from_static(b"known"))))
         );
-        assert_eq!(deframer.next(100), Ok(None));
+        assert_eq!(deframer.next_frame(100), Ok(None));
     }
 
     /// The first release can read our HELLO, and we can read its frames.
     #[test]
     fn the_first_release_understands_the_handshake() {
         let hello = Hello {
-            understood: UNDERSTOOD,
+            supported_versions: UNDERSTOOD,
             cluster: ClusterId(7),
             from: MemberId(1),
             to: MemberId(2),
@@ -349,20 +361,20 @@ mod tests {
         assert_eq!(wire[HEAD_BYTES..][8..12], [2, 0, 0, 0]);
         let mut deframer = Deframer::default();
         deframer.extend(&wire);
-        let (_, body) = deframer.next(HELLO_BYTES).unwrap().unwrap();
-        assert_eq!(Hello::decode(deframer.highest(), &body), Ok(hello));
+        let (_, body) = deframer.next_frame(HELLO_BYTES).unwrap().unwrap();
+        assert_eq!(Hello::decode(deframer.highest_version_bytes(), &body), Ok(hello));
 
         let first = VersionRange { lowest: version::FIRST, highest: version::FIRST };
-        assert_eq!(Hello::decode([0; 2], &body).unwrap().understood, first);
-        let [highest, inverted] = deframer.highest();
+        assert_eq!(Hello::decode([0; 2], &body).unwrap().supported_versions, first);
+        let [highest, inverted] = deframer.highest_version_bytes();
         assert!(Hello::decode([highest ^ 64, inverted], &body).is_err());
-        assert_eq!(welcome(b""), Ok(first));
+        assert_eq!(decode_welcome(b""), Ok(first));
         let mut body = Vec::new();
         put_welcome(&mut body, UNDERSTOOD);
-        assert_eq!(welcome(&body), Ok(UNDERSTOOD));
+        assert_eq!(decode_welcome(&body), Ok(UNDERSTOOD));
         body.extend(b"of a later version");
-        assert_eq!(welcome(&body), Ok(UNDERSTOOD));
-        assert!(welcome(&[3]).is_err() && welcome(&[3, 2]).is_err());
+        assert_eq!(decode_welcome(&body), Ok(UNDERSTOOD));
+        assert!(decode_welcome(&[3]).is_err() && decode_welcome(&[3, 2]).is_err());
     }
 
     #[test]
@@ -375,7 +387,7 @@ mod tests {
             deframer.extend(&damaged);
             // Bytes 5 to 7 are not covered by the checksum. With a greater length, the rest is still awaited.
             let is_ignored = matches!(bit / 8, 5..8);
-            match deframer.next(1 << 20) {
+            match deframer.next_frame(1 << 20) {
                 Ok(Some((kind, body))) => {
                     assert!(
                         is_ignored && kind == PeerFrameKind::Message && body == b"some body"[..]
@@ -391,7 +403,7 @@ mod tests {
     fn a_frame_that_is_too_long_is_refused_before_its_body_arrives() {
         let mut deframer = Deframer::default();
         deframer.extend(&framed(PeerFrameKind::Message, &[0; 101])[..HEAD_BYTES]);
-        assert_eq!(deframer.next(100), Err(MalformedFrame::Length { found: 101, max: 100 }));
+        assert_eq!(deframer.next_frame(100), Err(MalformedFrame::Length { found: 101, max: 100 }));
     }
 
     #[test]
@@ -402,18 +414,18 @@ mod tests {
             let bytes: Vec<u8> = (0..length).map(|_| random.draw().to_le_bytes()[0]).collect();
             let mut deframer = Deframer::default();
             deframer.extend(&bytes);
-            while let Ok(Some(_)) = deframer.next(1 << 16) {}
+            while let Ok(Some(_)) = deframer.next_frame(1 << 16) {}
             Hello::decode(bytes.first_chunk().copied().unwrap_or_default(), &bytes).ok();
-            welcome(&bytes).ok();
-            refusal(&bytes).ok();
-            Numbered::decode(Bytes::from(bytes)).ok();
+            decode_welcome(&bytes).ok();
+            decode_refusal(&bytes).ok();
+            RequestOrResponse::decode(Bytes::from(bytes)).ok();
         }
     }
 
     #[test]
     fn bodies_are_decoded_as_they_were_encoded() {
         let hello = Hello {
-            understood: UNDERSTOOD,
+            supported_versions: UNDERSTOOD,
             cluster: ClusterId(7),
             from: MemberId(0),
             to: MemberId(u64::MAX),
@@ -428,13 +440,16 @@ mod tests {
         for reason in (0..=255).filter_map(|number| RefusalReason::try_from(number).ok()) {
             let mut body = Vec::new();
             put_refusal(&mut body, reason, "because");
-            assert_eq!(refusal(&body), Ok((reason, "because".to_owned())));
+            assert_eq!(decode_refusal(&body), Ok((reason, "because".to_owned())));
         }
         // A reason of a later version.
-        assert_eq!(refusal(b"\xc8because"), Ok((RefusalReason::Other, "because".to_owned())));
-        let request = Numbered { number: 9, kind: 3, body: Bytes::from_static(b"?") };
+        assert_eq!(
+            decode_refusal(b"\xc8because"),
+            Ok((RefusalReason::Other, "because".to_owned()))
+        );
+        let request = RequestOrResponse { number: 9, kind: 3, body: Bytes::from_static(b"?") };
         let mut body = Vec::new();
         request.encode(&mut body);
-        assert_eq!(Numbered::decode(body.into()), Ok(request));
+        assert_eq!(RequestOrResponse::decode(body.into()), Ok(request));
     }
 }

@@ -15,15 +15,19 @@ use urd_member::admission::{Card, Mismatch};
 use urd_member::raft::message;
 use urd_runtime as runtime;
 
-use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, PeerStream, halves};
+use super::connection::{
+    BrokenConnection, PeerFrameReader, PeerFrameWriter, PeerStream, split_stream,
+};
 use super::error::RefusalReason;
-use super::frame::{self, ConnectionPurpose, Hello, MalformedFrame, Numbered, PeerFrameKind};
-use super::remote::{Remote, RemotePeers};
+use super::frame::{
+    self, ConnectionPurpose, Hello, MalformedFrame, PeerFrameKind, RequestOrResponse,
+};
+use super::remote::{RemotePeer, RemotePeers};
 use super::shared::TransportState;
 use super::snapshot_reader::accept::accept_snapshot;
 
 /// Most connections that are accepted at a time from processes that are not members.
-const UNKNOWN_PEERS_MAX: usize = 64;
+const NON_MEMBER_CONNECTIONS_MAX: usize = 64;
 /// Most bytes in the body of the first frame on a connection from a peer.
 const PEER_HELLO_BYTES_MAX: usize = 4 * 1024;
 /// Most bytes in a frame's body on a peer's control connection, which carries the raft messages without entries.
@@ -35,19 +39,19 @@ const _: () = assert!(Card::BYTES_MAX <= PEER_CONTROL_BYTES_MAX);
 /// The refusal to send to the dialling side.
 type Refused = (RefusalReason, String);
 
-/// Serves a connection to the peer port until it ends. If `objection` is set, refuses the handshake with that text.
+/// Serves a connection to the peer port until it ends. If `refusal_text` is set, refuses the handshake with that text.
 pub(super) async fn serve(
     shared: Rc<TransportState>,
     peers: Rc<RemotePeers>,
     stream: PeerStream,
-    objection: Option<String>,
+    refusal_text: Option<String>,
 ) {
     let address = stream.inner().peer_addr();
     let address =
         address.map_or_else(|_| "a unix socket".to_owned(), |address| address.to_string());
-    let (mut reader, writer) = halves(stream, PEER_HELLO_BYTES_MAX);
-    let checked = match reader.hello(limits::PEER_HANDSHAKE_TIMEOUT).await {
-        Ok(Some(hello)) => match objection {
+    let (mut reader, writer) = split_stream(stream, PEER_HELLO_BYTES_MAX);
+    let admission = match reader.read_hello(limits::PEER_HANDSHAKE_TIMEOUT).await {
+        Ok(Some(hello)) => match refusal_text {
             Some(text) => Err((RefusalReason::NotAllowed, text)),
             None => shared.admit(&peers, &hello, &mut reader, &writer).await.map(|()| hello),
         },
@@ -63,11 +67,11 @@ pub(super) async fn serve(
             return;
         }
     };
-    let hello = match checked {
+    let hello = match admission {
         Ok(hello) => hello,
         Err((reason, text)) => return shared.refuse(&address, &writer, reason, &text).await,
     };
-    match shared.serve_checked(&peers, hello, reader, writer).await {
+    match shared.serve_admitted(&peers, hello, reader, writer).await {
         Ok(()) | Err(BrokenConnection::Closed) => {}
         Err(BrokenConnection::Malformed(malformed)) => {
             tracing::warn!(address, member = %hello.from, "closed a connection: {malformed}");
@@ -78,7 +82,7 @@ pub(super) async fn serve(
 
 impl TransportState {
     /// Welcomes a connection whose HELLO was accepted, and serves it by its purpose until it ends.
-    async fn serve_checked(
+    async fn serve_admitted(
         self: &Rc<Self>,
         peers: &RemotePeers,
         hello: Hello,
@@ -90,40 +94,43 @@ impl TransportState {
             "invariant: a process that is not a member is admitted only for requests"
         );
         let welcome = |out: &mut Vec<u8>| {
-            frame::put_welcome(out, self.options.understood);
+            frame::put_welcome(out, self.options.supported_versions);
             out.extend_from_slice(&self.options.priority.to_le_bytes());
         };
-        writer.frame(PeerFrameKind::Welcome, limits::PEER_HANDSHAKE_TIMEOUT, welcome).await?;
+        writer.write_frame(PeerFrameKind::Welcome, limits::PEER_HANDSHAKE_TIMEOUT, welcome).await?;
         let peer = peers.get(hello.from);
-        // While it lives, this connection counts against the limit for non-members.
-        let _counted =
-            if hello.from == MemberId(0) { Some(Rc::clone(&self.non_members)) } else { None };
+        // The reference count of `non_member_connections` limits the connections of non-members. This clone counts this one.
+        let _non_member_guard = if hello.from == MemberId(0) {
+            Some(Rc::clone(&self.non_member_connections))
+        } else {
+            None
+        };
         if let Some(peer) = &peer {
-            peer.understood.set(Some(hello.understood));
+            peer.supported_versions.set(Some(hello.supported_versions));
         }
         match (hello.purpose, peer) {
             (ConnectionPurpose::Control | ConnectionPurpose::Bulk, Some(peer)) => {
-                let taken = take_messages(self, &peer, hello.purpose, &mut reader, &writer);
-                let served = or(taken, peer.has_left(self));
+                let receiving = receive_messages(self, &peer, hello.purpose, &mut reader, &writer);
+                let serving = or(receiving, peer.wait_until_removed_or_invalid(self));
                 if hello.purpose == ConnectionPurpose::Control {
-                    peer.liveness.record_incoming(served).await
+                    peer.liveness.record_incoming(serving).await
                 } else {
-                    served.await
+                    serving.await
                 }
             }
             (ConnectionPurpose::Snapshot, Some(peer)) => {
                 accept_snapshot(self, &peer, reader, writer).await
             }
             (ConnectionPurpose::Request, peer) => {
-                respond(self, peer.as_deref(), &mut reader, &writer).await
+                serve_requests(self, peer.as_deref(), &mut reader, &writer).await
             }
             // Close the connection: the peer was removed after its HELLO was checked.
             (_, None) => Ok(()),
         }
     }
 
-    /// Decides whether to accept a connection. Two members first compare their cards, which name their log, its entries and the
-    /// members' disks. The disk of an accepted member is recorded durably.
+    /// Decides whether to accept a connection. Two members first compare their cards: the id of the raft log, marks of its newest
+    /// terms, and the known disks of members. The disk of an accepted member is recorded durably.
     async fn admit(
         &self,
         peers: &RemotePeers,
@@ -135,20 +142,25 @@ impl TransportState {
         if hello.from == MemberId(0) {
             return self.check_hello(peers, hello);
         }
-        let common = self.options.understood.common(hello.understood);
-        let has_card = common.is_some_and(|version| version.has(Feature::Histories));
-        let shown =
+        let common_version = self.options.supported_versions.common(hello.supported_versions);
+        // Older releases send no card. An empty card takes its place.
+        let has_card = common_version.is_some_and(|version| version.has(Feature::Histories));
+        let received_card =
             if has_card { self.exchange_cards(reader, writer).await } else { Ok(Card::default()) };
-        let card = shown.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
-        let compared = self.compare(hello.from, &card);
-        // A member of another history must not be refused as removed: it would end, and its data would seem worthless.
-        if !has_card || matches!(compared, Ok(()) | Err(Mismatch::Disk { .. })) {
+        let card =
+            received_card.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
+        let comparison = self.compare_card(hello.from, &card);
+        // Skip these checks for a member of another history. They might refuse it as removed: it would then stop, and its data
+        // would seem worthless.
+        if !has_card || matches!(comparison, Ok(()) | Err(Mismatch::Disk { .. })) {
             self.check_hello(peers, hello)?;
         }
-        // The peer's connections stay: the refused process may run elsewhere, beside the member that has its id.
-        compared.map_err(|mismatch| (RefusalReason::History, self.report(hello.from, mismatch)))?;
+        // Refuse only this connection, and keep the others with that member: the refused process may be a second one with its id.
+        comparison.map_err(|mismatch| {
+            (RefusalReason::History, self.report_mismatch(hello.from, mismatch))
+        })?;
         let Some(peer) = peers.get(hello.from) else { return Ok(()) };
-        peer.meet(self, &card).await.map_err(|text| (RefusalReason::Busy, text))
+        peer.record_disk(self, &card).await.map_err(|text| (RefusalReason::Busy, text))
     }
 
     /// Sends this member's card, and reads that of the dialling member. The cards show whether both have the same raft log.
@@ -157,26 +169,28 @@ impl TransportState {
         reader: &mut PeerFrameReader,
         writer: &PeerFrameWriter,
     ) -> Result<Card, BrokenConnection> {
-        let time = limits::PEER_HANDSHAKE_TIMEOUT;
-        writer.frame(PeerFrameKind::Card, time, |out| out.extend(self.card())).await?;
-        reader.body_max = limits::UNKNOWN_PEER_REQUEST_BYTES_MAX;
-        match reader.frame_within(time).await? {
-            (PeerFrameKind::Card, body) => Ok(frame::card(&body)?),
+        let timeout = limits::PEER_HANDSHAKE_TIMEOUT;
+        writer
+            .write_frame(PeerFrameKind::Card, timeout, |out| out.extend(self.encode_card()))
+            .await?;
+        reader.body_bytes_max = limits::UNKNOWN_PEER_REQUEST_BYTES_MAX;
+        match reader.read_frame_within(timeout).await? {
+            (PeerFrameKind::Card, body) => Ok(frame::decode_card(&body)?),
             _ => Err(BrokenConnection::unexpected_frame()),
         }
     }
 
-    /// Refuses all connections while this member stops, and members of other clusters. The id 0 means a process that is not
-    /// a member yet, or that would join any cluster.
+    /// Refuses all connections while this member stops, and members of other clusters. Member id 0 means a process that is not a
+    /// member yet, and cluster id 0 one that would join any cluster.
     fn check_cluster(&self, hello: &Hello) -> Result<(), Refused> {
         if self.is_stopping.get() {
             return Err((RefusalReason::Stopping, "this member is stopping".to_owned()));
         }
         let is_member = hello.from != MemberId(0);
         if is_member && ![hello.cluster, ClusterId(0)].contains(&self.options.cluster) {
-            let own = self.options.cluster;
-            let other = hello.cluster;
-            let text = format!("this is a member of cluster {own}, not of {other}");
+            let own_cluster = self.options.cluster;
+            let peer_cluster = hello.cluster;
+            let text = format!("this is a member of cluster {own_cluster}, not of {peer_cluster}");
             return Err((RefusalReason::Cluster, text));
         }
         if is_member && self.options.member == MemberId(0) {
@@ -187,7 +201,7 @@ impl TransportState {
 
     /// Checks the ids and the versions of a process of this cluster, or of one that is not a member.
     fn check_hello(&self, peers: &RemotePeers, hello: &Hello) -> Result<(), Refused> {
-        let own = self.options.member;
+        let own_id = self.options.member;
         let is_member = hello.from != MemberId(0);
         // Check the sender's removal before the addressee's id (`hello.to`). A removed member must learn of its removal even if
         // it meant to reach a former member that had this member's URL.
@@ -195,15 +209,15 @@ impl TransportState {
             let text = format!("member {} was removed from the cluster", hello.from);
             return Err((RefusalReason::Removed, text));
         }
-        self.check_versions(hello.from, hello.understood)
+        self.check_versions(hello.from, hello.supported_versions)
             .map_err(|text| (RefusalReason::Version, text))?;
-        if hello.to != MemberId(0) && hello.to != own {
-            let text = format!("this is member {own}, not {}", hello.to);
+        if hello.to != MemberId(0) && hello.to != own_id {
+            let text = format!("this is member {own_id}, not {}", hello.to);
             // Keep etcd's wording: container entrypoint scripts delete the member's data when they find this text in its log. As
             // in etcd, it is logged only if the sender is a known member.
-            const MISMATCH: &str = "ignored streaming request; ID mismatch";
-            if peers.get(hello.from).is_some() && self.logged.is_new(MISMATCH) {
-                tracing::warn!("remote-peer-id" = %hello.from, "{MISMATCH}: {text}");
+            const ID_MISMATCH: &str = "ignored streaming request; ID mismatch";
+            if peers.get(hello.from).is_some() && self.logged_errors.should_log(ID_MISMATCH) {
+                tracing::warn!("remote-peer-id" = %hello.from, "{ID_MISMATCH}: {text}");
             }
             return Err((RefusalReason::WrongMember, text));
         }
@@ -212,19 +226,22 @@ impl TransportState {
                 let text = "only members may open this kind of connection".to_owned();
                 return Err((RefusalReason::NotAllowed, text));
             }
-            if Rc::strong_count(&self.non_members) > UNKNOWN_PEERS_MAX {
+            // Each open connection of a non-member holds a clone of this `Rc`.
+            if Rc::strong_count(&self.non_member_connections) > NON_MEMBER_CONNECTIONS_MAX {
                 let text = "too many connections of processes that are not members".to_owned();
                 return Err((RefusalReason::Busy, text));
             }
             return Ok(());
         }
-        if hello.from == own || peers.get(hello.from).is_none() {
+        if hello.from == own_id || peers.get(hello.from).is_none() {
             let text = format!("member {} is not known here", hello.from);
             return Err((RefusalReason::Unknown, text));
         }
         Ok(())
     }
 
+    /// Sends a REFUSAL frame, and closes the connection. Logs the refusal, unless this member is stopping or has logged it
+    /// lately.
     async fn refuse(
         &self,
         address: &str,
@@ -232,30 +249,33 @@ impl TransportState {
         reason: RefusalReason,
         text: &str,
     ) {
-        if reason != RefusalReason::Stopping && self.logged.is_new(text) {
+        if reason != RefusalReason::Stopping && self.logged_errors.should_log(text) {
             tracing::warn!(address, ?reason, "refused a connection: {text}");
         }
         let refusal = |out: &mut Vec<u8>| frame::put_refusal(out, reason, text);
         // A failed write is ignored: the peer dials again, and gets another refusal.
-        writer.frame(PeerFrameKind::Refusal, limits::PEER_HANDSHAKE_TIMEOUT, refusal).await.ok();
+        writer
+            .write_frame(PeerFrameKind::Refusal, limits::PEER_HANDSHAKE_TIMEOUT, refusal)
+            .await
+            .ok();
         writer.close().await;
     }
 }
 
 /// Passes the raft messages on a connection from `peer` to the handler, and responds to pings, until the connection ends.
-async fn take_messages(
+async fn receive_messages(
     shared: &TransportState,
-    peer: &Remote,
+    peer: &RemotePeer,
     purpose: ConnectionPurpose,
     reader: &mut PeerFrameReader,
     writer: &PeerFrameWriter,
 ) -> Result<(), BrokenConnection> {
-    reader.body_max = match purpose {
+    reader.body_bytes_max = match purpose {
         ConnectionPurpose::Control => PEER_CONTROL_BYTES_MAX,
         _ => limits::PEER_MESSAGE_BYTES_MAX,
     };
     loop {
-        let (kind, body) = reader.frame_within(shared.options.silence_max).await?;
+        let (kind, body) = reader.read_frame_within(shared.options.silence_max).await?;
         peer.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
         match kind {
             PeerFrameKind::Message => {
@@ -270,16 +290,18 @@ async fn take_messages(
             }
             // The peer's card, which describes its log and the disks that it knows, has changed. It must still agree.
             PeerFrameKind::Card => {
-                if let Err(mismatch) = shared.compare(peer.id, &frame::card(&body)?) {
-                    peer.refute(shared, mismatch);
-                    return Err(BrokenConnection::Refuted);
+                if let Err(mismatch) = shared.compare_card(peer.id, &frame::decode_card(&body)?) {
+                    peer.disconnect_for_mismatch(shared, mismatch);
+                    return Err(BrokenConnection::CardMismatch);
                 }
             }
-            PeerFrameKind::Condition => peer.liveness.condition.set(Some(frame::condition(&body)?)),
+            PeerFrameKind::Condition => {
+                peer.liveness.condition.set(Some(frame::decode_condition(&body)?))
+            }
             PeerFrameKind::Ping => {
                 check_ping(&body)?;
                 writer
-                    .frame(PeerFrameKind::Pong, shared.options.stall_max, |out| {
+                    .write_frame(PeerFrameKind::Pong, shared.options.stall_max, |out| {
                         out.extend_from_slice(&body)
                     })
                     .await?;
@@ -297,75 +319,81 @@ fn check_ping(body: &[u8]) -> Result<(), MalformedFrame> {
     Err(MalformedFrame::Body("a ping with a wrong length"))
 }
 
-/// Responds to requests, not necessarily in their order. `peer` is `None` for a process that is not a member.
-async fn respond(
+/// Reads requests from a connection until it ends, and responds to them, not necessarily in their order. `peer` is `None` for a
+/// process that is not a member.
+async fn serve_requests(
     shared: &Rc<TransportState>,
-    peer: Option<&Remote>,
+    peer: Option<&RemotePeer>,
     reader: &mut PeerFrameReader,
     writer: &PeerFrameWriter,
 ) -> Result<(), BrokenConnection> {
-    reader.body_max = match peer {
-        Some(_) => limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES,
+    reader.body_bytes_max = match peer {
+        Some(_) => limits::PEER_REQUEST_BYTES_MAX + RequestOrResponse::HEAD_BYTES,
         None => limits::UNKNOWN_PEER_REQUEST_BYTES_MAX,
     };
-    let responses = Rc::new(Responses::default());
-    // Dropping it ends the tasks of the requests.
-    let _open = responses.connection.subscribe();
-    let received = async {
+    let responses = Rc::new(ResponseQueue::default());
+    // The tasks of the requests end when this receiver is dropped, with the connection.
+    let _connection_guard = responses.connection_alive.subscribe();
+    let reading = async {
         loop {
             // Requests are read only as long as the client reads the responses.
-            while responses.bytes.borrow().len() > limits::PEER_REQUEST_BYTES_MAX {
-                responses.taken.notified().await;
+            while responses.unwritten_bytes.borrow().len() > limits::PEER_REQUEST_BYTES_MAX {
+                responses.buffer_drained.notified().await;
             }
-            let (kind, body) = reader.frame_within(shared.options.silence_max).await?;
+            let (kind, body) = reader.read_frame_within(shared.options.silence_max).await?;
             match kind {
                 PeerFrameKind::Ping => {
                     check_ping(&body)?;
                     responses.put(PeerFrameKind::Pong, |out| out.extend_from_slice(&body));
                 }
                 PeerFrameKind::Request => {
-                    if responses.pending.get() >= limits::PEER_REQUESTS_MAX {
+                    if responses.running_requests.get() >= limits::PEER_REQUESTS_MAX {
                         return Err(MalformedFrame::Body("too many requests at once").into());
                     }
-                    let request = Numbered::decode(body)?;
-                    responses.start(shared, peer.map(|peer| peer.id), request);
+                    let request = RequestOrResponse::decode(body)?;
+                    responses.spawn_request(shared, peer.map(|peer| peer.id), request);
                 }
                 _ => return Err(BrokenConnection::unexpected_frame()),
             }
         }
     };
-    or(received, responses.write_to(writer)).await
+    or(reading, responses.write_to(writer)).await
 }
 
 /// The responses to a peer's requests on one connection, until they are written.
 #[derive(Default)]
-struct Responses {
+struct ResponseQueue {
     /// Encoded responses and pongs that wait to be written to the connection.
-    bytes: RefCell<Vec<u8>>,
-    wake: Notify,
+    unwritten_bytes: RefCell<Vec<u8>>,
+    wake_writer: Notify,
     /// Notified when the writer takes the buffered responses, so that further requests can be read.
-    taken: Notify,
+    buffer_drained: Notify,
     /// Number of requests on this peer connection whose handlers are still running.
-    pending: Cell<usize>,
+    running_requests: Cell<usize>,
     /// Has a receiver for as long as the connection is served. It carries no values.
-    connection: watch::Sender<()>,
+    connection_alive: watch::Sender<()>,
 }
 
-impl Responses {
-    /// Processes a request in a task, which ends with the connection.
-    fn start(self: &Rc<Self>, shared: &TransportState, from: Option<MemberId>, request: Numbered) {
+impl ResponseQueue {
+    /// Runs the handler of a peer's request in a task, and queues its response. The task ends early if the connection closes.
+    fn spawn_request(
+        self: &Rc<Self>,
+        shared: &TransportState,
+        from: Option<MemberId>,
+        request: RequestOrResponse,
+    ) {
         assert!(
-            self.pending.get() < limits::PEER_REQUESTS_MAX,
+            self.running_requests.get() < limits::PEER_REQUESTS_MAX,
             "invariant: a connection with too many requests was closed"
         );
-        let Numbered { number, kind, body } = request;
+        let RequestOrResponse { number, kind, body } = request;
         let response = shared.handler.request(from, kind, body);
-        self.pending.set(self.pending.get() + 1);
+        self.running_requests.set(self.running_requests.get() + 1);
         let responses = Rc::clone(self);
         runtime::spawn_local(async move {
-            let closed = after(responses.connection.closed(), None);
-            let response = or(async { Some(response.await) }, closed).await;
-            responses.pending.set(responses.pending.get() - 1);
+            let connection_closed = after(responses.connection_alive.closed(), None);
+            let response = or(async { Some(response.await) }, connection_closed).await;
+            responses.running_requests.set(responses.running_requests.get() - 1);
             // In a response, kind 0 is a result, and 1 an error text.
             let (kind, body) = match response {
                 None => return,
@@ -373,18 +401,21 @@ impl Responses {
                 Some(Ok(_)) => (1, Bytes::from_static(b"the response is too long")),
                 Some(Err(text)) => (1, Bytes::from(text)),
             };
-            responses
-                .put(PeerFrameKind::Response, |out| Numbered { number, kind, body }.encode(out));
+            responses.put(PeerFrameKind::Response, |out| {
+                RequestOrResponse { number, kind, body }.encode(out)
+            });
         })
         .detach();
     }
 
+    /// Writes the queued responses and pongs to the connection until a write fails. Each time that it empties the buffer, it
+    /// wakes the reader of requests, which pauses while the buffer is large.
     async fn write_to(&self, writer: &PeerFrameWriter) -> Result<(), BrokenConnection> {
         loop {
-            let bytes = self.bytes.take();
-            self.taken.notify_one();
+            let bytes = self.unwritten_bytes.take();
+            self.buffer_drained.notify_one();
             if bytes.is_empty() {
-                self.wake.notified().await;
+                self.wake_writer.notified().await;
                 continue;
             }
             writer.write(&bytes, limits::PEER_STALL_MAX).await?;
@@ -392,7 +423,7 @@ impl Responses {
     }
 
     fn put(&self, kind: PeerFrameKind, fill: impl FnOnce(&mut Vec<u8>)) {
-        frame::put(&mut self.bytes.borrow_mut(), kind, fill);
-        self.wake.notify_one();
+        frame::put(&mut self.unwritten_bytes.borrow_mut(), kind, fill);
+        self.wake_writer.notify_one();
     }
 }

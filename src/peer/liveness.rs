@@ -15,7 +15,7 @@ pub(super) struct Liveness {
     /// The control connection to the peer has ended, none of its addresses has accepted another, and it has made none since.
     pub(super) is_gone: Cell<bool>,
     /// Notified when the peer connects, so that this member does not wait out its pause before it connects too.
-    pub(super) has_connected: Notify,
+    pub(super) peer_connected: Notify,
     /// The peer's last report on the current connection from it.
     pub(super) condition: Cell<Option<Condition>>,
     last_pong: Cell<Option<Instant>>,
@@ -28,7 +28,8 @@ impl Liveness {
         Some(self.outgoing_since.get()?.max(self.incoming_since.get()?))
     }
 
-    pub(super) fn begin_outgoing(&self) {
+    /// Records that this member has made a control connection to the peer. The peer then no longer counts as gone.
+    pub(super) fn record_outgoing_connection(&self) {
         let former = self.outgoing_since.replace(Some(Instant::now()));
         debug_assert!(
             former.is_none(),
@@ -37,13 +38,15 @@ impl Liveness {
         self.is_gone.set(false);
     }
 
-    /// Runs `connection`, which serves a control connection from the peer, and records that connection for as long.
+    /// Runs `connection`, which serves a control connection from the peer, and records the peer as connected meanwhile.
     pub(super) async fn record_incoming<T>(&self, connection: impl Future<Output = T>) -> T {
         let since = Instant::now();
         self.incoming_since.set(Some(since));
         self.is_gone.set(false);
+        // The peer reports its health again on each new connection.
         self.condition.set(None);
-        self.has_connected.notify_waiters();
+        // End this member's backoff, so that it dials the peer at once.
+        self.peer_connected.notify_waiters();
         let ended = connection.await;
         // Mark the peer as disconnected only if no newer control connection has replaced the closed one.
         if self.incoming_since.get() == Some(since) {
@@ -52,13 +55,13 @@ impl Liveness {
         ended
     }
 
-    /// Records a pong. The average falls at once and rises slowly: a pong that a busy or paused peer delays says little of the
-    /// link.
-    pub(super) fn record_pong(&self, took: Duration) {
+    /// Records a pong that arrived `measured` after its ping. The estimate of the round trip falls at once and rises slowly: a
+    /// pong that a busy or paused peer delays says little of the link.
+    pub(super) fn record_pong(&self, measured: Duration) {
         self.last_pong.set(Some(Instant::now()));
-        let risen =
-            |average: Duration| took.min(average + average / 8 + Duration::from_micros(100));
-        self.round_trip.set(Some(self.round_trip.get().map_or(took, risen)));
+        let next_estimate =
+            |estimate: Duration| measured.min(estimate + estimate / 8 + Duration::from_micros(100));
+        self.round_trip.set(Some(self.round_trip.get().map_or(measured, next_estimate)));
     }
 
     /// The time since the last pong, or since the connection was made if that is less.

@@ -13,15 +13,17 @@ use urd_member::admission::Card;
 use urd_runtime::{self as runtime, next_tick, sleep, tick};
 
 use super::address::PeerAddress;
-use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, connect, halves};
+use super::connection::{
+    BrokenConnection, PeerFrameReader, PeerFrameWriter, connect, split_stream,
+};
 use super::error::{PeerRefusal, RefusalReason, RequestError};
-use super::frame::{self, ConnectionPurpose, Hello, Numbered, PeerFrameKind};
+use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind, RequestOrResponse};
 use super::queue::{self, MessageQueue};
-use super::remote::Remote;
+use super::remote::RemotePeer;
 use super::shared::TransportState;
 
 /// Bytes of messages that are combined into one write.
-const PEER_GATHER_BYTES: usize = 256 * 1024;
+const PEER_WRITE_BATCH_BYTES: usize = 256 * 1024;
 
 /// Why a connection could not be made, or ended.
 #[derive(Clone, Debug, Error)]
@@ -39,8 +41,8 @@ impl From<BrokenConnection> for ConnectionEnd {
 }
 
 impl From<ConnectionEnd> for RequestError {
-    fn from(ended: ConnectionEnd) -> Self {
-        match ended {
+    fn from(end: ConnectionEnd) -> Self {
+        match end {
             ConnectionEnd::Refused(refusal) => Self::Refused(refusal),
             ConnectionEnd::Broken(text) => Self::Unreachable(text),
         }
@@ -48,67 +50,74 @@ impl From<ConnectionEnd> for RequestError {
 }
 
 /// The listening side's part of a handshake.
-pub(super) struct Greeting {
+pub(super) struct HandshakeReply {
     /// Empty if the peer runs an earlier release, or if the dialling side is not a member.
     card: Card,
     /// The versions that the peer understands, and its leader priority; or its refusal.
     verdict: Result<(VersionRange, u32), PeerRefusal>,
 }
 
-/// Connects to `address` as a process that is not a member.
-pub(super) async fn dial(
+/// Connects to `address` as a process that is not a member, and does the handshake. Fails if the peer refuses.
+pub(super) async fn dial_as_non_member(
     address: &PeerAddress,
     identity: Option<&TlsIdentity>,
     hello: Hello,
-    time: Duration,
+    timeout: Duration,
 ) -> Result<(PeerFrameReader, PeerFrameWriter), ConnectionEnd> {
-    let (reader, writer, greeting) = greet(address, identity, hello, &Vec::new, time).await?;
-    greeting.verdict.map_err(ConnectionEnd::Refused)?;
+    // A peer exchanges cards only with members, so the card here is empty.
+    let (reader, writer, reply) = handshake(address, identity, hello, &Vec::new, timeout).await?;
+    reply.verdict.map_err(ConnectionEnd::Refused)?;
     Ok((reader, writer))
 }
 
-/// Connects to `address`, sends `hello`, and reads the peer's verdict. If the peer first shows its card, by which two members
-/// check that they have the same raft log, responds with `own_card`.
-async fn greet(
+/// Connects to `address`, sends `hello`, and reads the peer's verdict: its versions and leader priority, or a refusal. If the
+/// peer first sends its card, by which two members check that they have the same raft log, responds with this member's card.
+async fn handshake(
     address: &PeerAddress,
     identity: Option<&TlsIdentity>,
     hello: Hello,
-    own_card: &dyn Fn() -> Vec<u8>,
-    time: Duration,
-) -> Result<(PeerFrameReader, PeerFrameWriter, Greeting), ConnectionEnd> {
-    let greeted = async {
-        let stream = connect(address, identity, time).await?;
-        let (mut reader, writer) = halves(stream, limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
+    encode_own_card: &dyn Fn() -> Vec<u8>,
+    timeout: Duration,
+) -> Result<(PeerFrameReader, PeerFrameWriter, HandshakeReply), ConnectionEnd> {
+    let handshaking = async {
+        let stream = connect(address, identity, timeout).await?;
+        let (mut reader, writer) = split_stream(stream, limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
         let mut out = Vec::new();
         frame::put_hello(&mut out, &hello);
-        writer.write(&out, time).await?;
+        writer.write(&out, timeout).await?;
         let mut card = Card::default();
-        let mut frame = reader.frame_within(time).await?;
+        let mut frame = reader.read_frame_within(timeout).await?;
         if let (PeerFrameKind::Card, body) = &frame {
-            card = frame::card(body)?;
-            writer.frame(PeerFrameKind::Card, time, |out| out.extend(own_card())).await?;
-            frame = reader.frame_within(time).await?;
+            card = frame::decode_card(body)?;
+            writer
+                .write_frame(PeerFrameKind::Card, timeout, |out| out.extend(encode_own_card()))
+                .await?;
+            frame = reader.read_frame_within(timeout).await?;
         }
         let verdict = match frame {
-            (PeerFrameKind::Welcome, body) => Ok((frame::welcome(&body)?, frame::priority(&body))),
+            (PeerFrameKind::Welcome, body) => {
+                Ok((frame::decode_welcome(&body)?, frame::decode_priority(&body)))
+            }
             (PeerFrameKind::Refusal, body) => {
-                let (reason, text) = frame::refusal(&body)?;
+                let (reason, text) = frame::decode_refusal(&body)?;
                 Err(PeerRefusal { peer: hello.to, address: address.to_string(), reason, text })
             }
             _ => return Err(BrokenConnection::unexpected_frame()),
         };
-        Ok((reader, writer, Greeting { card, verdict }))
+        Ok((reader, writer, HandshakeReply { card, verdict }))
     };
-    greeted.await.map_err(|broken| ConnectionEnd::Broken(format!("{address}: {broken}")))
+    handshaking.await.map_err(|broken| ConnectionEnd::Broken(format!("{address}: {broken}")))
 }
 
-impl Remote {
+impl RemotePeer {
     /// Starts a task for each connection to the peer: one for requests and, except during a repair, two for raft messages.
     pub(super) fn start(self: &Rc<Self>, shared: &Rc<TransportState>) {
-        let all = [ConnectionPurpose::Control, ConnectionPurpose::Bulk, ConnectionPurpose::Request]
-            .into_iter();
+        let purposes =
+            [ConnectionPurpose::Control, ConnectionPurpose::Bulk, ConnectionPurpose::Request]
+                .into_iter();
+        // `is_absent` is set while this member repairs its data, and takes no part in raft.
         for purpose in
-            all.filter(|it| *it == ConnectionPurpose::Request || !shared.options.is_absent)
+            purposes.filter(|it| *it == ConnectionPurpose::Request || !shared.options.is_absent)
         {
             let peer = Rc::clone(self);
             let shared = Rc::clone(shared);
@@ -120,65 +129,67 @@ impl Remote {
     /// Keeps the connection for `purpose` open, with backoff between attempts, until the peer is removed. For
     /// `ConnectionPurpose::Request`, connects only when a request waits to be sent.
     async fn stay_connected(&self, shared: &Rc<TransportState>, purpose: ConnectionPurpose) {
-        let mut retry = limits::PEER_RETRY_MIN;
+        let mut backoff = limits::PEER_RETRY_MIN;
         // Addresses that are still to be tried at once, after a control connection has ended.
-        let mut untried = 0;
+        let mut untried_addresses = 0;
         for attempt in 0.. {
             if purpose == ConnectionPurpose::Request && !self.requests.has_unsent() {
-                self.requests.wake.notified().await;
+                self.requests.wake_writer.notified().await;
             }
-            if self.may_end(purpose) {
+            if self.is_removed_and_flushed(purpose) {
                 return;
             }
-            let ended = match self.connect(shared, purpose, attempt).await {
+            let end = match self.connect(shared, purpose, attempt).await {
                 Ok((reader, writer)) => {
-                    retry = limits::PEER_RETRY_MIN;
-                    self.logged.clear();
+                    backoff = limits::PEER_RETRY_MIN;
+                    // The connection works, so the next error is logged even if it repeats an earlier one.
+                    self.logged_errors.clear();
                     match self.serve(shared, purpose, reader, writer).await {
                         Ok(()) => ConnectionEnd::Broken("closed".to_owned()),
                         Err(broken) => broken.into(),
                     }
                 }
-                Err(ended) => ended,
+                Err(end) => end,
             };
             if purpose == ConnectionPurpose::Control {
-                untried = self.end_attempt(shared, untried);
+                untried_addresses = self.record_control_failure(shared, untried_addresses);
             }
-            if self.may_end(purpose) {
+            if self.is_removed_and_flushed(purpose) {
                 return;
             }
             self.traffic.borrow_mut().failures += 1;
-            self.lose_connection(shared, purpose, ended);
-            if untried > 0 {
+            self.handle_connection_loss(shared, purpose, end);
+            if untried_addresses > 0 {
                 continue;
             }
-            // Pause for 75 to 125 % of `retry`, or until the peer connects to this member.
-            let jitter = self.random.borrow_mut().draw() % 100;
-            let pause = sleep(retry.mul_f64(0.75 + jitter as f64 / 200.0));
-            or(pause, self.liveness.has_connected.notified()).await;
-            retry = (retry * 2).min(limits::PEER_RETRY_MAX);
+            // Pause for 75 to 125 % of `backoff`, or until the peer connects to this member.
+            let jitter = self.jitter_source.borrow_mut().draw() % 100;
+            let pause = sleep(backoff.mul_f64(0.75 + jitter as f64 / 200.0));
+            or(pause, self.liveness.peer_connected.notified()).await;
+            backoff = (backoff * 2).min(limits::PEER_RETRY_MAX);
         }
     }
 
-    /// Records that the control connection has ended, or could not be made. Returns how many addresses are now to be tried
-    /// without a pause. If all of them fail, the peer is gone.
-    fn end_attempt(&self, shared: &TransportState, untried: usize) -> usize {
+    /// Records that the control connection has ended, or could not be made. When a connection ends, each of the peer's addresses
+    /// is tried once without a pause. Takes and returns the number of those that are left. If the last one fails, the peer counts
+    /// as gone, and is reported to raft as unreachable.
+    fn record_control_failure(&self, shared: &TransportState, untried_addresses: usize) -> usize {
         if let Some(since) = self.liveness.outgoing_since.take() {
             self.traffic.borrow_mut().disconnects += 1;
             // A peer that closes each connection at once must not be dialled in a tight loop.
             let has_lasted = since.elapsed() >= limits::PEER_RETRY_MIN;
             return if has_lasted { self.addresses.borrow().len() } else { 0 };
         }
-        if untried == 1 {
+        if untried_addresses == 1 {
             self.liveness.is_gone.set(true);
             shared.handler.unreachable(self.id);
         }
-        untried.saturating_sub(1)
+        untried_addresses.saturating_sub(1)
     }
 
     /// Whether the peer was removed from the cluster, and no message waits for the connection with this purpose.
-    fn may_end(&self, purpose: ConnectionPurpose) -> bool {
-        self.is_leaving.get() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
+    fn is_removed_and_flushed(&self, purpose: ConnectionPurpose) -> bool {
+        self.is_removed.get() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
     }
 
     /// Dials one of the peer's addresses, and checks its versions and its card, which must show the same raft log and disks as
@@ -194,51 +205,55 @@ impl Remote {
         let address =
             address.ok_or_else(|| ConnectionEnd::Broken("the member has no address".to_owned()))?;
         let hello = shared.hello(self.id, purpose);
-        let time = limits::PEER_HANDSHAKE_TIMEOUT;
+        let timeout = limits::PEER_HANDSHAKE_TIMEOUT;
         let identity = shared.options.identity.as_deref();
-        let (reader, writer, Greeting { card, verdict }) =
-            greet(address, identity, hello, &|| shared.card(), time).await?;
-        let compared = shared.compare(self.id, &card);
-        let (understood, priority) = verdict.map_err(|refusal| {
+        let (reader, writer, HandshakeReply { card, verdict }) =
+            handshake(address, identity, hello, &|| shared.encode_card(), timeout).await?;
+        let comparison = shared.compare_card(self.id, &card);
+        let (supported_versions, priority) = verdict.map_err(|refusal| {
             // If this member finds the mismatch too, it reports it, and ends its other connections with the peer.
-            if let (RefusalReason::History, Err(mismatch)) = (refusal.reason, compared) {
-                self.refute(shared, mismatch);
+            if let (RefusalReason::History, Err(mismatch)) = (refusal.reason, comparison) {
+                self.disconnect_for_mismatch(shared, mismatch);
             }
             ConnectionEnd::Refused(refusal)
         })?;
         self.priority.set(priority);
-        self.understood.set(Some(understood));
-        shared.check_versions(self.id, understood).map_err(ConnectionEnd::Broken)?;
-        compared.map_err(|mismatch| ConnectionEnd::Broken(self.refute(shared, mismatch)))?;
-        self.meet(shared, &card).await.map_err(ConnectionEnd::Broken)?;
+        self.supported_versions.set(Some(supported_versions));
+        shared.check_versions(self.id, supported_versions).map_err(ConnectionEnd::Broken)?;
+        comparison.map_err(|mismatch| {
+            ConnectionEnd::Broken(self.disconnect_for_mismatch(shared, mismatch))
+        })?;
+        self.record_disk(shared, &card).await.map_err(ConnectionEnd::Broken)?;
         Ok((reader, writer))
     }
 
     /// Drops the messages and fails the requests of a connection that ended or could not be made. Logs and reports the loss.
-    fn lose_connection(
+    fn handle_connection_loss(
         &self,
         shared: &TransportState,
         purpose: ConnectionPurpose,
-        ended: ConnectionEnd,
+        end: ConnectionEnd,
     ) {
-        if self.logged.is_new(&ended.to_string()) {
-            self.log_loss(purpose, &ended);
+        if self.logged_errors.should_log(&end.to_string()) {
+            self.log_loss(purpose, &end);
         }
         let dropped = self.queue(purpose).map_or(0, MessageQueue::clear);
         self.traffic.borrow_mut().dropped_messages += dropped;
         if purpose == ConnectionPurpose::Bulk {
+            // This connection carries the log entries, so raft must learn that appends may be lost.
             shared.handler.unreachable(self.id);
         }
         if purpose == ConnectionPurpose::Request {
-            self.requests.fail_all(&ended.clone().into());
+            self.requests.fail_all(&end.clone().into());
         }
-        if let ConnectionEnd::Refused(refusal) = &ended {
+        if let ConnectionEnd::Refused(refusal) = &end {
             shared.handler.refused(refusal);
         }
     }
 
-    fn log_loss(&self, purpose: ConnectionPurpose, ended: &ConnectionEnd) {
-        match ended {
+    /// Logs why a connection to the peer has ended or could not be made. A refusal is a warning, unless the peer is stopping.
+    fn log_loss(&self, purpose: ConnectionPurpose, end: &ConnectionEnd) {
+        match end {
             ConnectionEnd::Refused(refusal) if refusal.reason != RefusalReason::Stopping => {
                 // A refusal by another cluster is logged with etcd's `error` field, because entrypoint scripts search for it.
                 let error = if refusal.reason == RefusalReason::Cluster {
@@ -246,9 +261,9 @@ impl Remote {
                 } else {
                     None
                 };
-                tracing::warn!(member = %self.id, error, "a member refuses connections of this one: {ended}");
+                tracing::warn!(member = %self.id, error, "a member refuses connections of this one: {end}");
             }
-            _ => tracing::info!(member = %self.id, ?purpose, "no connection to a member: {ended}"),
+            _ => tracing::info!(member = %self.id, ?purpose, "no connection to a member: {end}"),
         }
     }
 
@@ -261,7 +276,7 @@ impl Remote {
         writer: PeerFrameWriter,
     ) -> Result<(), BrokenConnection> {
         if purpose == ConnectionPurpose::Control {
-            self.liveness.begin_outgoing();
+            self.liveness.record_outgoing_connection();
             // A new connection is logged in etcd's words, because entrypoint scripts wait for that line.
             tracing::info!(
                 "local-member-id" = %shared.options.member,
@@ -269,18 +284,19 @@ impl Remote {
                 "established TCP streaming connection with remote peer"
             );
         }
-        let sent = async {
+        let sending = async {
             match self.queue(purpose) {
                 Some(queue) => self.send_messages(shared, purpose, queue, &writer).await,
                 None => self.send_requests(shared, &writer).await,
             }
         };
-        let ended = or(sent, self.receive(shared, purpose, reader)).await;
+        let end = or(sending, self.receive(shared, purpose, reader)).await;
         if let Some(queue) = self.queue(purpose) {
-            queue.is_writing.set(false);
+            // Messages whose write was interrupted are lost. A flush must not wait for them.
+            queue.has_unwritten_messages.set(false);
         }
         writer.close().await;
-        ended
+        end
     }
 
     /// Reads pongs and responses from an outgoing connection until it ends.
@@ -290,24 +306,26 @@ impl Remote {
         purpose: ConnectionPurpose,
         mut reader: PeerFrameReader,
     ) -> Result<(), BrokenConnection> {
-        reader.body_max = limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES;
+        reader.body_bytes_max = limits::PEER_REQUEST_BYTES_MAX + RequestOrResponse::HEAD_BYTES;
         loop {
-            let (kind, body) = reader.frame_within(shared.options.silence_max).await?;
+            let (kind, body) = reader.read_frame_within(shared.options.silence_max).await?;
             self.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
                 PeerFrameKind::Pong => {
                     // A pong repeats the body of its ping, which is the time at which this member sent it.
-                    let Some(sent) = body.first_chunk::<8>() else { continue };
-                    let took = shared.nanoseconds().saturating_sub(u64::from_le_bytes(*sent));
-                    let took = Duration::from_nanos(took);
-                    self.traffic.borrow_mut().record_round_trip(took);
+                    let Some(ping_time) = body.first_chunk::<8>() else { continue };
+                    let round_trip = shared
+                        .nanoseconds_since_start()
+                        .saturating_sub(u64::from_le_bytes(*ping_time));
+                    let round_trip = Duration::from_nanos(round_trip);
+                    self.traffic.borrow_mut().record_round_trip(round_trip);
                     if purpose == ConnectionPurpose::Control {
-                        self.liveness.record_pong(took);
+                        self.liveness.record_pong(round_trip);
                     }
                 }
                 PeerFrameKind::Response => {
-                    let response = Numbered::decode(body)?;
-                    self.requests.respond(response.number, response.into_result());
+                    let response = RequestOrResponse::decode(body)?;
+                    self.requests.deliver_response(response.number, response.into_result());
                 }
                 _ => return Err(BrokenConnection::unexpected_frame()),
             }
@@ -327,32 +345,35 @@ impl Remote {
     ) -> Result<(), BrokenConnection> {
         let mut out = Vec::new();
         // The first ping is due at once, to show that the new connection works.
-        let mut ping_at = Instant::now();
-        let mut reported = None;
+        let mut next_ping_at = Instant::now();
+        let mut sent_condition = None;
         loop {
-            debug_assert!(!queue.is_writing.get(), "invariant: one task writes a queue");
+            debug_assert!(
+                !queue.has_unwritten_messages.get(),
+                "invariant: one task writes a queue"
+            );
             self.check_handshake(shared)?;
             out.clear();
             // The peer gets this member's card (its log and known disks) and its condition (its health) when they change, unless
             // its release knows neither.
             if purpose == ConnectionPurpose::Control
-                && self.cards.is_outdated.take()
-                && self.knows_cards()
+                && self.cards.is_own_card_unsent.take()
+                && self.supports_cards()
             {
-                frame::put(&mut out, PeerFrameKind::Card, |out| out.extend(shared.card()));
+                frame::put(&mut out, PeerFrameKind::Card, |out| out.extend(shared.encode_card()));
             }
             if purpose == ConnectionPurpose::Control
                 && let Some(condition) = shared.condition.get()
-                && reported.replace(condition) != Some(condition)
-                && self.knows_cards()
+                && sent_condition.replace(condition) != Some(condition)
+                && self.supports_cards()
             {
                 frame::put(&mut out, PeerFrameKind::Condition, |out| condition.encode(out));
             }
-            while out.len() < PEER_GATHER_BYTES
+            while out.len() < PEER_WRITE_BATCH_BYTES
                 && let Some(message) = queue.pop()
             {
-                queue.is_writing.set(true);
-                out.reserve(queue::size(&message));
+                queue.has_unwritten_messages.set(true);
+                out.reserve(queue::estimated_bytes(&message));
                 frame::put(&mut out, PeerFrameKind::Message, |out| {
                     message
                         .write_to_vec(out)
@@ -360,30 +381,30 @@ impl Remote {
                 });
             }
             let now = Instant::now();
-            let may_join = purpose == ConnectionPurpose::Control && !out.is_empty();
-            let early =
-                if may_join { shared.options.ping_interval * 2 / 3 } else { Duration::ZERO };
-            if now + early >= ping_at {
-                // The pings of idle connections leave together.
-                ping_at = match may_join {
+            let can_piggyback = purpose == ConnectionPurpose::Control && !out.is_empty();
+            let early_by =
+                if can_piggyback { shared.options.ping_interval * 2 / 3 } else { Duration::ZERO };
+            if now + early_by >= next_ping_at {
+                // A ping without other frames waits for a tick that all connections share, which saves wake-ups.
+                next_ping_at = match can_piggyback {
                     true => now + shared.options.ping_interval,
                     false => next_tick(shared.options.ping_interval),
                 };
                 shared.put_ping(&mut out);
             }
             if out.is_empty() {
-                if self.is_leaving.get() {
+                if self.is_removed.get() {
                     return Ok(());
                 }
-                let until_ping = ping_at.saturating_duration_since(now);
-                or(queue.wake.notified(), sleep(until_ping)).await;
+                let until_ping = next_ping_at.saturating_duration_since(now);
+                or(queue.wake_writer.notified(), sleep(until_ping)).await;
                 continue;
             }
             writer.write(&out, shared.options.stall_max).await?;
-            queue.is_writing.set(false);
+            queue.has_unwritten_messages.set(false);
             self.traffic.borrow_mut().sent_bytes += out.len() as u64;
             // Do not keep the memory of an unusually large message.
-            if out.capacity() > 4 * PEER_GATHER_BYTES {
+            if out.capacity() > 4 * PEER_WRITE_BATCH_BYTES {
                 out = Vec::new();
             }
         }
@@ -399,7 +420,7 @@ impl Remote {
         let mut out = Vec::new();
         loop {
             out.clear();
-            while out.len() < PEER_GATHER_BYTES
+            while out.len() < PEER_WRITE_BATCH_BYTES
                 && let Some(request) = self.requests.pop()
             {
                 frame::put(&mut out, PeerFrameKind::Request, |out| request.encode(out));
@@ -409,11 +430,11 @@ impl Remote {
             }
             writer.write(&out, shared.options.stall_max).await?;
             self.traffic.borrow_mut().sent_bytes += out.len() as u64;
-            if self.is_leaving.get() {
+            if self.is_removed.get() {
                 return Ok(());
             }
             if !self.requests.has_unsent() {
-                or(self.requests.wake.notified(), tick(shared.options.ping_interval)).await;
+                or(self.requests.wake_writer.notified(), tick(shared.options.ping_interval)).await;
             }
         }
     }

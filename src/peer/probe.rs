@@ -6,7 +6,7 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_member::raft::message;
 
-use super::frame::{self, Deframer, Hello, MalformedFrame, Numbered, PeerFrameKind};
+use super::frame::{self, Deframer, Hello, MalformedFrame, PeerFrameKind, RequestOrResponse};
 
 /// The kind of a frame with a raft message.
 pub const MESSAGE: u8 = PeerFrameKind::Message as u8;
@@ -53,7 +53,7 @@ pub fn receive_chunks<'a>(
     for chunk in chunks {
         deframer.extend(chunk);
         loop {
-            let next = deframer.next(limits::PEER_MESSAGE_BYTES_MAX);
+            let next = deframer.next_frame(limits::PEER_MESSAGE_BYTES_MAX);
             let decoded = next.and_then(|frame| {
                 frame.map(|(kind, body)| decode(kind, body, from, to)).transpose()
             });
@@ -67,6 +67,7 @@ pub fn receive_chunks<'a>(
     (frames, None)
 }
 
+/// Decodes a frame's body by its kind, as a connection from member `from` to `to` would, and fails if it is invalid.
 fn decode(
     kind: PeerFrameKind,
     body: Bytes,
@@ -79,17 +80,22 @@ fn decode(
             None => Received::Other(kind as u8),
         },
         PeerFrameKind::Request | PeerFrameKind::Response => {
-            let Numbered { kind, body, .. } = Numbered::decode(body)?;
+            let RequestOrResponse { kind, body, .. } = RequestOrResponse::decode(body)?;
             Received::Request(kind, body)
         }
         PeerFrameKind::Header => {
             Received::Snapshot(message::read_snapshot_message(&body, from, to)?)
         }
         PeerFrameKind::Ping => Received::Ping(body),
+        // The frame's head is not at hand. Zeros in its place mean that the sender supports only one version.
         PeerFrameKind::Hello => Received::Other(Hello::decode([0; 2], &body)?.purpose as u8),
-        PeerFrameKind::Card => frame::card(&body).map(|_| Received::Other(kind as u8))?,
-        PeerFrameKind::Condition => frame::condition(&body).map(|_| Received::Other(kind as u8))?,
-        PeerFrameKind::Refusal => frame::refusal(&body).map(|_| Received::Other(kind as u8))?,
+        PeerFrameKind::Card => frame::decode_card(&body).map(|_| Received::Other(kind as u8))?,
+        PeerFrameKind::Condition => {
+            frame::decode_condition(&body).map(|_| Received::Other(kind as u8))?
+        }
+        PeerFrameKind::Refusal => {
+            frame::decode_refusal(&body).map(|_| Received::Other(kind as u8))?
+        }
         _ => Received::Other(kind as u8),
     })
 }

@@ -9,39 +9,40 @@ use tokio::sync::{Notify, oneshot};
 use urd_base::limits;
 
 use super::error::RequestError;
-use super::frame::Numbered;
+use super::frame::RequestOrResponse;
 
 /// Raft messages that wait to be sent on one connection to a peer.
 #[derive(Default)]
 pub(super) struct MessageQueue {
     messages: RefCell<VecDeque<Message>>,
-    bytes: Cell<usize>,
-    pub(super) wake: Notify,
+    queued_bytes: Cell<usize>,
+    pub(super) wake_writer: Notify,
     /// Whether messages have left the queue, but are not written completely.
-    pub(super) is_writing: Cell<bool>,
+    pub(super) has_unwritten_messages: Cell<bool>,
 }
 
 impl MessageQueue {
     /// Queues a message. False if there is no space for it.
     pub(super) fn push(&self, message: Message, messages_max: usize, bytes_max: usize) -> bool {
-        let bytes = size(&message);
+        let message_bytes = estimated_bytes(&message);
         let mut messages = self.messages.borrow_mut();
-        let is_full = messages.len() >= messages_max || self.bytes.get() + bytes > bytes_max;
+        let is_full =
+            messages.len() >= messages_max || self.queued_bytes.get() + message_bytes > bytes_max;
         // An empty queue takes any message, even one that is larger than `bytes_max`.
         if is_full && !messages.is_empty() {
             return false;
         }
         messages.push_back(message);
-        self.bytes.set(self.bytes.get() + bytes);
-        self.wake.notify_one();
+        self.queued_bytes.set(self.queued_bytes.get() + message_bytes);
+        self.wake_writer.notify_one();
         true
     }
 
     pub(super) fn pop(&self) -> Option<Message> {
         let message = self.messages.borrow_mut().pop_front()?;
-        self.bytes.set(self.bytes.get() - size(&message));
+        self.queued_bytes.set(self.queued_bytes.get() - estimated_bytes(&message));
         debug_assert!(
-            self.bytes.get() == 0 || !self.messages.borrow().is_empty(),
+            self.queued_bytes.get() == 0 || !self.messages.borrow().is_empty(),
             "invariant: an empty queue has no bytes"
         );
         Some(message)
@@ -49,18 +50,18 @@ impl MessageQueue {
 
     /// Drops all messages, and returns their number.
     pub(super) fn clear(&self) -> u64 {
-        self.bytes.set(0);
+        self.queued_bytes.set(0);
         self.messages.take().len() as u64
     }
 
     /// Whether all queued messages have been written to the connection.
     pub(super) fn is_idle(&self) -> bool {
-        self.messages.borrow().is_empty() && !self.is_writing.get()
+        self.messages.borrow().is_empty() && !self.has_unwritten_messages.get()
     }
 }
 
 /// Approximate bytes of a raft message in a frame.
-pub(super) fn size(message: &Message) -> usize {
+pub(super) fn estimated_bytes(message: &Message) -> usize {
     let data = |entry: &Entry| entry.data.len() + entry.context.len() + 32;
     64 + message.context.len() + message.entries.iter().map(data).sum::<usize>()
 }
@@ -70,10 +71,10 @@ type Response = Result<Bytes, RequestError>;
 #[derive(Default)]
 pub(super) struct RequestQueue {
     last_number: Cell<u64>,
-    unsent: RefCell<VecDeque<Numbered>>,
+    unsent: RefCell<VecDeque<RequestOrResponse>>,
     /// The channels on which callers wait for responses, by the numbers of their requests.
-    waiting: RefCell<BTreeMap<u64, oneshot::Sender<Response>>>,
-    pub(super) wake: Notify,
+    response_senders: RefCell<BTreeMap<u64, oneshot::Sender<Response>>>,
+    pub(super) wake_writer: Notify,
 }
 
 impl RequestQueue {
@@ -86,20 +87,20 @@ impl RequestQueue {
         if body.len() > limits::PEER_REQUEST_BYTES_MAX {
             return Err(RequestError::TooMuch("the request is too long"));
         }
-        if self.waiting.borrow().len() >= limits::PEER_REQUESTS_MAX {
+        if self.response_senders.borrow().len() >= limits::PEER_REQUESTS_MAX {
             return Err(RequestError::TooMuch("too many requests wait for responses"));
         }
         let (sender, receiver) = oneshot::channel();
         let number = self.last_number.get() + 1;
         self.last_number.set(number);
-        let former = self.waiting.borrow_mut().insert(number, sender);
+        let former = self.response_senders.borrow_mut().insert(number, sender);
         assert!(former.is_none(), "invariant: the number of a request is never used twice");
-        self.unsent.borrow_mut().push_back(Numbered { number, kind, body });
-        self.wake.notify_one();
+        self.unsent.borrow_mut().push_back(RequestOrResponse { number, kind, body });
+        self.wake_writer.notify_one();
         Ok((number, receiver))
     }
 
-    pub(super) fn pop(&self) -> Option<Numbered> {
+    pub(super) fn pop(&self) -> Option<RequestOrResponse> {
         self.unsent.borrow_mut().pop_front()
     }
 
@@ -108,21 +109,23 @@ impl RequestQueue {
     }
 
     pub(super) fn cancel(&self, number: u64) {
-        self.waiting.borrow_mut().remove(&number);
+        self.response_senders.borrow_mut().remove(&number);
         self.unsent.borrow_mut().retain(|request| request.number != number);
     }
 
-    pub(super) fn respond(&self, number: u64, response: Response) {
-        if let Some(waiting) = self.waiting.borrow_mut().remove(&number) {
+    /// Passes `response` to the caller that waits for request `number`. Drops it if that request was cancelled.
+    pub(super) fn deliver_response(&self, number: u64, response: Response) {
+        if let Some(sender) = self.response_senders.borrow_mut().remove(&number) {
             // An error is ignored: it only means that the caller has stopped waiting.
-            waiting.send(response).ok();
+            sender.send(response).ok();
         }
     }
 
+    /// Drops the unsent requests, and passes `error` to every caller that waits for a response, after the connection was lost.
     pub(super) fn fail_all(&self, error: &RequestError) {
         self.unsent.borrow_mut().clear();
-        for (_, waiting) in self.waiting.take() {
-            waiting.send(Err(error.clone())).ok();
+        for (_, sender) in self.response_senders.take() {
+            sender.send(Err(error.clone())).ok();
         }
     }
 }

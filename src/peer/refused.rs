@@ -11,34 +11,34 @@ use urd_client::tls::TlsFailure;
 /// An error that has not occurred for this long is logged again.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// Most distinct errors that are logged within `FORGET_AFTER`, so that unknown clients cannot fill the log.
-const TEXTS_MAX: usize = 256;
+const DISTINCT_ERRORS_MAX: usize = 256;
 
 /// Recently logged connection errors. Members reconnect all the time, so a repeated error is logged only once.
 #[derive(Default)]
-pub(super) struct Logged {
+pub(super) struct LoggedErrors {
     /// The text of each error, with the time when it occurred last.
-    texts: RefCell<BTreeMap<String, Instant>>,
+    last_occurrences: RefCell<BTreeMap<String, Instant>>,
 }
 
-impl Logged {
+impl LoggedErrors {
     /// Records an error, and returns whether to log it: not if it occurred lately, or if too many different errors did.
-    pub(super) fn is_new(&self, text: &str) -> bool {
+    pub(super) fn should_log(&self, text: &str) -> bool {
         let now = Instant::now();
-        let mut texts = self.texts.borrow_mut();
-        if let Some(last) = texts.get_mut(text) {
+        let mut last_occurrences = self.last_occurrences.borrow_mut();
+        if let Some(last) = last_occurrences.get_mut(text) {
             return now.duration_since(std::mem::replace(last, now)) > FORGET_AFTER;
         }
-        texts.retain(|_, last| now.duration_since(*last) <= FORGET_AFTER);
-        let has_space = texts.len() < TEXTS_MAX;
+        last_occurrences.retain(|_, last| now.duration_since(*last) <= FORGET_AFTER);
+        let has_space = last_occurrences.len() < DISTINCT_ERRORS_MAX;
         if has_space {
-            texts.insert(text.to_owned(), now);
+            last_occurrences.insert(text.to_owned(), now);
         }
         has_space
     }
 
     /// Forgets which connection errors were logged, so that a repeated one is logged again. Called when a connection works again.
     pub(super) fn clear(&self) {
-        self.texts.borrow_mut().clear();
+        self.last_occurrences.borrow_mut().clear();
     }
 }
 
@@ -100,17 +100,18 @@ mod tests {
 
     #[test]
     fn a_repeated_error_is_logged_once() {
-        let logged = Logged::default();
-        assert!(logged.is_new("one"));
-        assert!(logged.is_new("two"));
-        assert!(!logged.is_new("one"));
-        assert!(!logged.is_new("two"));
+        let logged = LoggedErrors::default();
+        assert!(logged.should_log("one"));
+        assert!(logged.should_log("two"));
+        assert!(!logged.should_log("one"));
+        assert!(!logged.should_log("two"));
         logged.clear();
-        assert!(logged.is_new("one"));
+        assert!(logged.should_log("one"));
         let long_ago = Instant::now().checked_sub(2 * FORGET_AFTER).unwrap();
-        logged.texts.borrow_mut().insert("one".to_owned(), long_ago);
-        assert!(logged.is_new("one"));
-        let news = (0..2 * TEXTS_MAX).filter(|number| logged.is_new(&number.to_string()));
-        assert_eq!(news.count(), TEXTS_MAX - 1);
+        logged.last_occurrences.borrow_mut().insert("one".to_owned(), long_ago);
+        assert!(logged.should_log("one"));
+        let news =
+            (0..2 * DISTINCT_ERRORS_MAX).filter(|number| logged.should_log(&number.to_string()));
+        assert_eq!(news.count(), DISTINCT_ERRORS_MAX - 1);
     }
 }

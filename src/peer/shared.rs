@@ -23,8 +23,8 @@ use urd_member::condition::Condition;
 use super::error::PeerRefusal;
 use super::frame::{self, ConnectionPurpose, Hello, PRIORITY_DEFAULT, PeerFrameKind};
 use super::records::DiskRecords;
-use super::refused::Logged;
-use super::snapshot_reader::{Resumable, SnapshotReader};
+use super::refused::LoggedErrors;
+use super::snapshot_reader::{ResumableSnapshot, SnapshotReader};
 
 /// Most messages that are queued for one connection to a peer: far more than raft-rs leaves unacknowledged.
 const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
@@ -37,7 +37,7 @@ pub struct TransportOptions {
     /// 0 in a process that is not a member yet. It refuses members, and serves requests of others like itself.
     pub member: MemberId,
     /// The cluster versions that this release understands: [`UNDERSTOOD`], except in tests.
-    pub understood: VersionRange,
+    pub supported_versions: VersionRange,
     /// This member's `--leader-priority`, which it sends to each peer that connects.
     pub priority: u32,
     /// This member takes no part in raft. It makes no connections for messages, so its peers count it as not connected.
@@ -69,7 +69,7 @@ impl TransportOptions {
         Self {
             cluster,
             member,
-            understood: UNDERSTOOD,
+            supported_versions: UNDERSTOOD,
             priority: PRIORITY_DEFAULT,
             is_absent: false,
             seed,
@@ -114,13 +114,13 @@ pub(super) struct TransportState {
     started: Instant,
     pub(super) is_stopping: Cell<bool>,
     /// The cluster version that a peer must understand, or else its connections are refused.
-    pub(super) required: Cell<Version>,
+    pub(super) required_version: Cell<Version>,
     /// Each open connection from a process that is not a member holds a clone. So their number is the strong count minus one.
-    pub(super) non_members: Rc<()>,
+    pub(super) non_member_connections: Rc<()>,
     /// The condition that this member reports to its peers. `None` until it has one.
     pub(super) condition: Cell<Option<Condition>>,
-    pub(super) logged: Logged,
-    pub(super) resumable: Resumable,
+    pub(super) logged_errors: LoggedErrors,
+    pub(super) resumable_snapshot: ResumableSnapshot,
 }
 
 impl TransportState {
@@ -135,35 +135,36 @@ impl TransportState {
             records,
             started: Instant::now(),
             is_stopping: Cell::new(false),
-            required: Cell::new(version::FIRST),
-            non_members: Rc::default(),
+            required_version: Cell::new(version::FIRST),
+            non_member_connections: Rc::default(),
             condition: Cell::new(None),
-            logged: Logged::default(),
-            resumable: Resumable::default(),
+            logged_errors: LoggedErrors::default(),
+            resumable_snapshot: ResumableSnapshot::default(),
         })
     }
 
     pub(super) fn hello(&self, to: MemberId, purpose: ConnectionPurpose) -> Hello {
-        let TransportOptions { cluster, member: from, understood, .. } = self.options;
-        Hello { understood, cluster, from, to, purpose }
+        let TransportOptions { cluster, member: from, supported_versions, .. } = self.options;
+        Hello { supported_versions, cluster, from, to, purpose }
     }
 
-    /// The body of this member's CARD frame.
-    pub(super) fn card(&self) -> Vec<u8> {
+    /// The body of this member's CARD frame: the id of its raft log, the disks that it knows, and marks of its newest terms.
+    pub(super) fn encode_card(&self) -> Vec<u8> {
         let mut body = Vec::new();
         self.records.card().encode(self.options.member, &mut body);
         body
     }
 
     /// Compares the card of `peer` with this member's.
-    pub(super) fn compare(&self, peer: MemberId, card: &Card) -> Result<(), Mismatch> {
+    pub(super) fn compare_card(&self, peer: MemberId, card: &Card) -> Result<(), Mismatch> {
         self.records.card().check(self.options.member, peer, card)
     }
 
-    /// Logs and reports that this member and `peer` must not exchange messages. Returns a short text for the refusal.
-    pub(super) fn report(&self, peer: MemberId, mismatch: Mismatch) -> String {
+    /// Logs that this member and `peer` must not exchange messages, and records the conflict for the metrics. Returns a short
+    /// text for the refusal.
+    pub(super) fn report_mismatch(&self, peer: MemberId, mismatch: Mismatch) -> String {
         let explanation = mismatch.explain(self.options.member, peer);
-        if self.logged.is_new(&explanation) {
+        if self.logged_errors.should_log(&explanation) {
             tracing::error!("{explanation}");
         }
         self.records.conflict(peer, &explanation);
@@ -175,36 +176,40 @@ impl TransportState {
         }
     }
 
-    pub(super) fn nanoseconds(&self) -> u64 {
+    pub(super) fn nanoseconds_since_start(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
     pub(super) fn put_ping(&self, out: &mut Vec<u8>) {
-        let now = self.nanoseconds();
+        let now = self.nanoseconds_since_start();
         frame::put(out, PeerFrameKind::Ping, |out| out.extend_from_slice(&now.to_le_bytes()));
     }
 
-    /// Checks that the versions of `peer` (`other`) reach the cluster version and overlap with this member's. The error is a text
-    /// that both sides log. `peer` is 0 if it is not a member.
-    pub(super) fn check_versions(&self, peer: MemberId, other: VersionRange) -> Result<(), String> {
-        let own = self.options.understood;
-        let required = self.required.get();
-        if other.highest >= required && own.common(other).is_some() {
+    /// Checks that the versions which `peer` supports (`theirs`) reach the cluster version and overlap with this member's. The
+    /// error is a text that both sides log. `peer` is 0 if it is not a member.
+    pub(super) fn check_versions(
+        &self,
+        peer: MemberId,
+        theirs: VersionRange,
+    ) -> Result<(), String> {
+        let ours = self.options.supported_versions;
+        let required = self.required_version.get();
+        if theirs.highest >= required && ours.common(theirs).is_some() {
             return Ok(());
         }
-        let whose = match peer {
+        let program = match peer {
             MemberId(0) => "the connecting program".to_owned(),
             peer => format!("the binary of member {peer}"),
         };
-        if other.highest < required {
+        if theirs.highest < required {
             return Err(format!(
-                "the cluster has version {required}, and {whose} understands {other}: start a newer release there, and keep \
+                "the cluster has version {required}, and {program} understands {theirs}: start a newer release there, and keep \
                  its data"
             ));
         }
         let member = self.options.member;
         Err(format!(
-            "{whose} understands {other}, and member {member} {own}: start a release there that has a version in common"
+            "{program} understands {theirs}, and member {member} {ours}: start a release there that has a version in common"
         ))
     }
 }

@@ -20,30 +20,44 @@ use super::frame::{self, PeerFrameKind};
 use super::transfer::CountedTransfer;
 
 /// One connection on which a snapshot's chunks arrive. The transfer can resume on another if this one breaks.
-struct Link {
+struct SnapshotConnection {
     reader: PeerFrameReader,
     writer: PeerFrameWriter,
     /// Position in the whole snapshot, counted in chunks from 0, of the next chunk that arrives on this connection.
-    next: u64,
+    next_chunk_index: u64,
 }
 
 /// Sender and header of the newest incoming snapshot, and a channel that passes a reconnect to its reader to resume the transfer.
 #[derive(Default)]
-pub(super) struct Resumable(RefCell<Option<(MemberId, Bytes, mpsc::Sender<Link>)>>);
+pub(super) struct ResumableSnapshot {
+    newest: RefCell<Option<(MemberId, Bytes, mpsc::Sender<SnapshotConnection>)>>,
+}
 
-impl Link {
+impl SnapshotConnection {
     /// Acknowledges the previous snapshot chunk if `owes_ack` is set, and reads the next frame.
-    async fn frame(&mut self, owes_ack: bool) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
+    async fn read_frame(
+        &mut self,
+        owes_ack: bool,
+    ) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
         if owes_ack {
-            self.writer.frame(PeerFrameKind::ChunkAck, limits::PEER_STALL_MAX, |_| {}).await?;
+            self.writer
+                .write_frame(PeerFrameKind::ChunkAck, limits::PEER_STALL_MAX, |_| {})
+                .await?;
         }
-        self.reader.frame_within(limits::PEER_SNAPSHOT_STALL_MAX).await
+        self.reader.read_frame_within(limits::PEER_SNAPSHOT_STALL_MAX).await
     }
 
-    async fn end(self, outcome: &Result<(), String>) -> Result<(), BrokenConnection> {
+    /// Sends the outcome of the snapshot transfer to its sender, and closes the connection.
+    async fn close_with_outcome(
+        self,
+        outcome: &Result<(), String>,
+    ) -> Result<(), BrokenConnection> {
         let body = |out: &mut Vec<u8>| frame::put_outcome(out, outcome);
-        let written =
-            self.writer.frame(PeerFrameKind::Outcome, limits::PEER_STALL_MAX, body).await.map(drop);
+        let written = self
+            .writer
+            .write_frame(PeerFrameKind::Outcome, limits::PEER_STALL_MAX, body)
+            .await
+            .map(drop);
         self.writer.close().await;
         written
     }
@@ -51,14 +65,14 @@ impl Link {
 
 /// Receives a snapshot from a peer in chunks. If it is dropped without [`finish`](Self::finish), the transfer fails.
 pub struct SnapshotReader {
-    link: Link,
+    connection: SnapshotConnection,
     /// New connections on which the sender resumes the transfer. The channel is closed when another transfer begins.
-    links: mpsc::Receiver<Link>,
-    can_resume: bool,
+    new_connections: mpsc::Receiver<SnapshotConnection>,
+    can_resume_snapshot: bool,
     traffic: Rc<RefCell<PeerTraffic>>,
     transfer: CountedTransfer,
     /// The number of chunks that [`next`](Self::next) has returned.
-    received: u64,
+    chunks_received: u64,
     /// Whether the last snapshot chunk received on the current connection is not acknowledged yet.
     owes_ack: bool,
     is_complete: bool,
@@ -71,23 +85,28 @@ impl SnapshotReader {
     /// The connection ended and the sender did not reconnect, or the sender gave up or broke the protocol.
     pub async fn next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         while !self.is_complete {
-            let (kind, body) = self.frame().await?;
+            let (kind, body) = self.read_frame().await?;
             self.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
-                PeerFrameKind::Chunk if self.link.next <= self.received => {
-                    self.link.next += 1;
+                PeerFrameKind::Chunk
+                    if self.connection.next_chunk_index <= self.chunks_received =>
+                {
+                    self.connection.next_chunk_index += 1;
                     self.owes_ack = true;
                     // Skip duplicates: after a reconnect, the sender repeats a chunk whose acknowledgement was lost.
-                    if self.link.next > self.received {
-                        self.received += 1;
+                    if self.connection.next_chunk_index > self.chunks_received {
+                        self.chunks_received += 1;
                         debug_assert_eq!(
-                            self.link.next, self.received,
+                            self.connection.next_chunk_index, self.chunks_received,
                             "invariant: no chunk is skipped"
                         );
                         return Ok(Some(body));
                     }
                 }
-                PeerFrameKind::End if self.link.next == self.received => self.is_complete = true,
+                PeerFrameKind::End if self.connection.next_chunk_index == self.chunks_received => {
+                    self.is_complete = true
+                }
+                // The sender has failed to read its snapshot. The error text follows a status byte.
                 PeerFrameKind::Outcome => {
                     let text = String::from_utf8_lossy(body.get(1..).unwrap_or_default());
                     return Err(SnapshotError::Source(text.into_owned()));
@@ -95,32 +114,41 @@ impl SnapshotReader {
                 _ => return Err(BrokenConnection::unexpected_frame().into()),
             }
         }
-        self.links.close();
+        // All chunks are there, so a later attempt to resume the transfer is refused.
+        self.new_connections.close();
         Ok(None)
     }
 
     /// Reads the next frame. Switches to a new connection as soon as the sender makes one, even if the old one seems alive.
-    async fn frame(&mut self) -> Result<(PeerFrameKind, Bytes), SnapshotError> {
-        let Self { link, links, owes_ack, can_resume, received, .. } = self;
+    async fn read_frame(&mut self) -> Result<(PeerFrameKind, Bytes), SnapshotError> {
+        let Self {
+            connection,
+            new_connections,
+            owes_ack,
+            can_resume_snapshot,
+            chunks_received,
+            ..
+        } = self;
         loop {
             // The outer `Err` is no failure: it carries the sender's new connection, or `None` if another transfer has begun.
-            let replaced = async { Err(links.recv().await) };
-            let read = async { Ok(link.frame(std::mem::take(owes_ack)).await) };
-            let next = match or(replaced, read).await {
+            let replaced = async { Err(new_connections.recv().await) };
+            let read = async { Ok(connection.read_frame(std::mem::take(owes_ack)).await) };
+            let new_connection = match or(replaced, read).await {
                 Ok(Ok(frame)) => return Ok(frame),
-                Ok(Err(broken)) if !*can_resume => return Err(broken.into()),
+                Ok(Err(broken)) if !*can_resume_snapshot => return Err(broken.into()),
                 Ok(Err(broken)) => {
                     tracing::info!(
-                        chunks = *received,
+                        chunks = *chunks_received,
                         "a snapshot broke off, waiting for its sender: {broken}"
                     );
-                    let resumed = async { Ok(links.recv().await) };
-                    within(limits::PEER_SNAPSHOT_RESUME_MAX, not_resumed(&broken), resumed).await?
+                    let resumed = async { Ok(new_connections.recv().await) };
+                    within(limits::PEER_SNAPSHOT_RESUME_MAX, resume_timeout_error(&broken), resumed)
+                        .await?
                 }
-                Err(next) => next,
+                Err(new_connection) => new_connection,
             };
-            *link =
-                next.ok_or_else(|| SnapshotError::Broken("another one has begun".to_owned()))?;
+            *connection = new_connection
+                .ok_or_else(|| SnapshotError::Broken("another one has begun".to_owned()))?;
         }
     }
 
@@ -129,7 +157,7 @@ impl SnapshotReader {
     /// # Errors
     /// The connection ended.
     pub async fn finish(self, outcome: Result<(), String>) -> Result<(), SnapshotError> {
-        let written = self.link.end(&outcome).await;
+        let written = self.connection.close_with_outcome(&outcome).await;
         if outcome.is_ok() {
             self.transfer.succeeded();
         }
@@ -137,7 +165,7 @@ impl SnapshotReader {
     }
 }
 
-pub(super) fn not_resumed(broken: &BrokenConnection) -> SnapshotError {
+pub(super) fn resume_timeout_error(broken: &BrokenConnection) -> SnapshotError {
     let time = limits::PEER_SNAPSHOT_RESUME_MAX;
     SnapshotError::Broken(format!("{broken}, and there was no other connection for {time:?}"))
 }

@@ -13,51 +13,54 @@ use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
 use super::error::SnapshotError;
 use super::frame::{self, ConnectionPurpose, PeerFrameKind};
 use super::outgoing::ConnectionEnd;
-use super::remote::Remote;
+use super::remote::RemotePeer;
 use super::shared::TransportState;
-use super::snapshot_reader::not_resumed;
+use super::snapshot_reader::resume_timeout_error;
 use super::transfer::CountedTransfer;
 
 /// How long the sender of a snapshot waits until the receiver has installed it.
 const PEER_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The connection and the progress of a snapshot that is being sent to a peer.
-struct Sender<'a> {
+struct SnapshotSender<'a> {
     shared: &'a TransportState,
-    peer: &'a Remote,
+    peer: &'a RemotePeer,
     header: Bytes,
     reader: PeerFrameReader,
     writer: PeerFrameWriter,
     /// The number of chunks that the receiver has acknowledged.
-    acknowledged: u64,
+    acknowledged_chunks: u64,
 }
 
-impl Sender<'_> {
-    async fn write(
+impl SnapshotSender<'_> {
+    /// Writes one frame of the snapshot transfer, and counts its bytes in the traffic with the peer.
+    async fn write_frame(
         &self,
         kind: PeerFrameKind,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), BrokenConnection> {
-        let bytes = self.writer.frame(kind, limits::PEER_SNAPSHOT_STALL_MAX, body).await?;
+        let bytes = self.writer.write_frame(kind, limits::PEER_SNAPSHOT_STALL_MAX, body).await?;
         self.peer.traffic.borrow_mut().sent_bytes += bytes as u64;
         Ok(())
     }
 
-    /// Sends a frame, and waits up to `time` for a response of kind `expected`. Reconnects and resends if the connection breaks.
+    /// Sends a frame, and waits up to `timeout` for a response of kind `expected`. If the connection breaks, reconnects with
+    /// backoff and sends the frame again, provided that the peer's release can resume a transfer.
     async fn exchange(
         &mut self,
         kind: PeerFrameKind,
         body: &[u8],
         expected: PeerFrameKind,
-        time: Duration,
+        timeout: Duration,
     ) -> Result<(), SnapshotError> {
-        let mut give_up = None;
-        let mut pause = limits::PEER_RETRY_MIN;
+        let mut resume_deadline = None;
+        let mut backoff = limits::PEER_RETRY_MIN;
         loop {
-            let written = self.write(kind, |out| out.extend_from_slice(body)).await;
+            let written = self.write_frame(kind, |out| out.extend_from_slice(body)).await;
             // Read briefly even after a failed write: a receiver that rejects the snapshot sends its reason before it closes.
-            let time = if written.is_ok() { time } else { limits::PEER_RETRY_MIN };
-            let broken = match self.reader.frame_within(time).await {
+            let timeout = if written.is_ok() { timeout } else { limits::PEER_RETRY_MIN };
+            let broken = match self.reader.read_frame_within(timeout).await {
+                // An outcome whose first byte is not 0 is a rejection. Its reason follows.
                 Ok((PeerFrameKind::Outcome, body))
                     if body.first().is_some_and(|code| *code != 0) =>
                 {
@@ -69,22 +72,23 @@ impl Sender<'_> {
                 Ok(_) => return Err(BrokenConnection::unexpected_frame().into()),
                 Err(broken) => written.err().unwrap_or(broken),
             };
-            if !self.peer.can_resume() {
+            if !self.peer.can_resume_snapshot() {
                 return Err(broken.into());
             }
             let to = self.peer.id;
-            let chunks = self.acknowledged;
+            let chunks = self.acknowledged_chunks;
             tracing::info!(%to, chunks, "a snapshot broke off, connecting again to continue it: {broken}");
-            let give_up = *give_up.get_or_insert(Instant::now() + limits::PEER_SNAPSHOT_RESUME_MAX);
+            let resume_deadline =
+                *resume_deadline.get_or_insert(Instant::now() + limits::PEER_SNAPSHOT_RESUME_MAX);
             loop {
-                if Instant::now() >= give_up {
-                    return Err(not_resumed(&broken));
+                if Instant::now() >= resume_deadline {
+                    return Err(resume_timeout_error(&broken));
                 }
-                if self.peer.is_leaving.get() || self.shared.is_stopping.get() {
+                if self.peer.is_removed.get() || self.shared.is_stopping.get() {
                     return Err(broken.into());
                 }
-                runtime::sleep(pause).await;
-                pause = (2 * pause).min(limits::PEER_RETRY_MAX);
+                runtime::sleep(backoff).await;
+                backoff = (2 * backoff).min(limits::PEER_RETRY_MAX);
                 match self.resume().await {
                     Ok(()) => break,
                     Err(ConnectionEnd::Broken(_)) => {}
@@ -100,36 +104,37 @@ impl Sender<'_> {
         self.reader = reader;
         self.writer = writer;
         let body = |out: &mut Vec<u8>| {
-            out.extend_from_slice(&self.acknowledged.to_le_bytes());
+            out.extend_from_slice(&self.acknowledged_chunks.to_le_bytes());
             out.extend_from_slice(&self.header);
         };
-        self.write(PeerFrameKind::Resume, body).await.map_err(ConnectionEnd::from)
+        self.write_frame(PeerFrameKind::Resume, body).await.map_err(ConnectionEnd::from)
     }
 }
 
-/// Sends a snapshot, and waits until the receiver has installed it. `next` returns its chunks, each after the receiver
-/// has processed the one before.
+/// Sends a snapshot, and waits until the receiver has installed it. `next_chunk` is called for each chunk, after the receiver has
+/// processed the one before.
 ///
 /// # Errors
 /// Fails with a [`SnapshotError`] if the transfer does not complete.
 pub(super) async fn send(
     shared: &TransportState,
-    peer: &Remote,
+    peer: &RemotePeer,
     header: Bytes,
-    mut next: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
+    mut next_chunk: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
 ) -> Result<(), SnapshotError> {
-    let transfer = CountedTransfer::begin(&peer.traffic, |counted| &mut counted.snapshots_sent);
+    let transfer = CountedTransfer::begin(&peer.traffic, |traffic| &mut traffic.snapshots_sent);
     let (reader, writer) = connect(shared, peer).await?;
-    let mut sender = Sender { shared, peer, header, reader, writer, acknowledged: 0 };
-    sender.write(PeerFrameKind::Header, |out| out.extend_from_slice(&sender.header)).await?;
+    let mut sender =
+        SnapshotSender { shared, peer, header, reader, writer, acknowledged_chunks: 0 };
+    sender.write_frame(PeerFrameKind::Header, |out| out.extend_from_slice(&sender.header)).await?;
     loop {
-        let chunk = match next().await {
+        let chunk = match next_chunk().await {
             Ok(Some(chunk)) => chunk,
             Ok(None) => break,
             Err(text) => {
                 // Notify the receiver that reading the snapshot failed, or it would wait for the transfer to resume.
                 let failed = |out: &mut Vec<u8>| frame::put_outcome(out, &Err(text.clone()));
-                sender.write(PeerFrameKind::Outcome, failed).await.ok();
+                sender.write_frame(PeerFrameKind::Outcome, failed).await.ok();
                 return Err(SnapshotError::Source(text));
             }
         };
@@ -145,7 +150,7 @@ pub(super) async fn send(
                 limits::PEER_SNAPSHOT_STALL_MAX,
             )
             .await?;
-        sender.acknowledged += 1;
+        sender.acknowledged_chunks += 1;
     }
     sender.exchange(PeerFrameKind::End, &[], PeerFrameKind::Outcome, PEER_INSTALL_TIMEOUT).await?;
     transfer.succeeded();
@@ -155,11 +160,11 @@ pub(super) async fn send(
 /// Connects to the first of the peer's addresses that accepts the connection.
 async fn connect(
     shared: &TransportState,
-    peer: &Remote,
+    peer: &RemotePeer,
 ) -> Result<(PeerFrameReader, PeerFrameWriter), ConnectionEnd> {
     let mut connected = peer.connect(shared, ConnectionPurpose::Snapshot, 0).await;
-    let addresses = peer.addresses.borrow().len();
-    for attempt in 1..addresses {
+    let address_count = peer.addresses.borrow().len();
+    for attempt in 1..address_count {
         if connected.is_ok() {
             break;
         }

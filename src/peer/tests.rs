@@ -13,7 +13,9 @@ use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::{FIRST, UNDERSTOOD, Version, VersionRange};
 use urd_runtime::{self as runtime, Executor, Task, TcpListener};
 
-use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, connect, halves};
+use super::connection::{
+    BrokenConnection, PeerFrameReader, PeerFrameWriter, connect, split_stream,
+};
 use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
 use super::{
     Handler, Peer, PeerAddress, PeerEndpoint, PeerRefusal, PeerStream, RefusalReason, RequestError,
@@ -195,16 +197,16 @@ async fn greet(
     hello: Hello,
 ) -> (PeerFrameKind, Bytes, PeerFrameReader, PeerFrameWriter) {
     let stream = connect(address, None, PATIENCE).await.unwrap();
-    let (mut reader, writer) = halves(stream, 1 << 16);
+    let (mut reader, writer) = split_stream(stream, 1 << 16);
     let mut out = Vec::new();
     frame::put_hello(&mut out, &hello);
     writer.write(&out, PATIENCE).await.unwrap();
-    let mut frame = reader.frame_within(PATIENCE).await.unwrap();
+    let mut frame = reader.read_frame_within(PATIENCE).await.unwrap();
     if frame.0 == PeerFrameKind::Card {
         let card =
             |out: &mut Vec<u8>| urd_member::admission::Card::default().encode(hello.from, out);
-        writer.frame(PeerFrameKind::Card, PATIENCE, card).await.unwrap();
-        frame = reader.frame_within(PATIENCE).await.unwrap();
+        writer.write_frame(PeerFrameKind::Card, PATIENCE, card).await.unwrap();
+        frame = reader.read_frame_within(PATIENCE).await.unwrap();
     }
     (frame.0, frame.1, reader, writer)
 }
@@ -252,8 +254,8 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
             let mut idle = Vec::new();
             loop {
                 let stream = listener.accept().await.unwrap().bind_to_executor();
-                let (mut reader, writer) = halves(PeerStream::Plain(stream), 1 << 20);
-                let (_, hello) = reader.frame().await.unwrap();
+                let (mut reader, writer) = split_stream(PeerStream::Plain(stream), 1 << 20);
+                let (_, hello) = reader.read_frame().await.unwrap();
                 let mut out = Vec::new();
                 frame::put(&mut out, PeerFrameKind::Welcome, |_| {});
                 writer.write(&out, PATIENCE).await.unwrap();
@@ -263,7 +265,7 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
                 }
                 let counted = Rc::clone(&counted);
                 runtime::spawn_local(async move {
-                    while let Ok((kind, body)) = reader.frame().await {
+                    while let Ok((kind, body)) = reader.read_frame().await {
                         match kind {
                             PeerFrameKind::Message => *counted.borrow_mut() += 1,
                             _ => {
@@ -306,7 +308,7 @@ fn a_refused_member_gets_the_reason() {
         let (one, two) = pair();
         one.recorder.removed.borrow_mut().push(MemberId(5));
         let good = Hello {
-            understood: UNDERSTOOD,
+            supported_versions: UNDERSTOOD,
             cluster: ClusterId(9),
             from: MemberId(2),
             to: MemberId(1),
@@ -314,7 +316,7 @@ fn a_refused_member_gets_the_reason() {
         };
         let cases = [
             (
-                Hello { understood: only(99), ..good },
+                Hello { supported_versions: only(99), ..good },
                 RefusalReason::Version,
                 "understands version 99",
             ),
@@ -333,7 +335,7 @@ fn a_refused_member_gets_the_reason() {
                 "member 5 was removed",
             ),
             (
-                Hello { from: MemberId(5), understood: only(99), ..good },
+                Hello { from: MemberId(5), supported_versions: only(99), ..good },
                 RefusalReason::Removed,
                 "member 5 was removed",
             ),
@@ -342,7 +344,7 @@ fn a_refused_member_gets_the_reason() {
         for (hello, reason, text) in cases {
             let (kind, body, ..) = greet(&one.address, hello).await;
             assert_eq!(kind, PeerFrameKind::Refusal, "{hello:?}");
-            let refusal = frame::refusal(&body).unwrap();
+            let refusal = frame::decode_refusal(&body).unwrap();
             assert_eq!(refusal.0, reason);
             assert!(refusal.1.contains(text), "{refusal:?}");
         }
@@ -363,8 +365,8 @@ fn an_older_member_is_refused_once_the_cluster_needs_a_higher_version() {
     run(async {
         let newest = Version(UNDERSTOOD.highest.0 + 1);
         let newer = VersionRange { lowest: FIRST, highest: newest };
-        let one = Member::new(TransportOptions { understood: newer, ..options(9, 1) });
-        let two = Member::new(TransportOptions { understood: only(2), ..options(9, 2) });
+        let one = Member::new(TransportOptions { supported_versions: newer, ..options(9, 1) });
+        let two = Member::new(TransportOptions { supported_versions: only(2), ..options(9, 2) });
         let three = Member::new(options(9, 3));
         let peers = [one.peer(1), two.peer(2), three.peer(3)];
         [&one, &two, &three].iter().for_each(|member| member.transport.set_peers(&peers));
@@ -401,7 +403,7 @@ fn a_message_with_another_sender_or_receiver_ends_the_connection() {
         let (one, _two) = pair();
         for foreign in [heartbeat(3, 1, 0), heartbeat(2, 3, 0)] {
             let hello = Hello {
-                understood: UNDERSTOOD,
+                supported_versions: UNDERSTOOD,
                 cluster: ClusterId(9),
                 from: MemberId(2),
                 to: MemberId(1),
@@ -413,7 +415,7 @@ fn a_message_with_another_sender_or_receiver_ends_the_connection() {
                 protobuf::Message::write_to_vec(&foreign, out).unwrap();
             });
             writer.write(&out, PATIENCE).await.unwrap();
-            assert!(reader.frame_within(PATIENCE).await.is_err());
+            assert!(reader.read_frame_within(PATIENCE).await.is_err());
         }
         assert!(one.recorder.messages.borrow().is_empty());
     });
@@ -554,7 +556,7 @@ fn a_client_that_does_not_read_responses_is_not_read_from() {
     run(async {
         let (one, _two) = pair();
         let hello = Hello {
-            understood: UNDERSTOOD,
+            supported_versions: UNDERSTOOD,
             cluster: ClusterId(9),
             from: MemberId(0),
             to: MemberId(1),
@@ -569,10 +571,10 @@ fn a_client_that_does_not_read_responses_is_not_read_from() {
         };
         let (_, _, mut reader, writer) = greet(&one.address, hello).await;
         writer.write(&pings(&[1; 8], 1), PATIENCE).await.unwrap();
-        let (kind, body) = reader.frame_within(PATIENCE).await.unwrap();
+        let (kind, body) = reader.read_frame_within(PATIENCE).await.unwrap();
         assert_eq!((kind, &body[..]), (PeerFrameKind::Pong, &[1; 8][..]));
         writer.write(&pings(&[1; 60_000], 1), PATIENCE).await.unwrap();
-        assert!(reader.frame_within(PATIENCE).await.is_err(), "the connection is closed");
+        assert!(reader.read_frame_within(PATIENCE).await.is_err(), "the connection is closed");
 
         let (_, _, _reader, writer) = greet(&one.address, hello).await;
         let many = pings(&[1; 8], 5000);
@@ -605,7 +607,7 @@ fn damaged_frames_end_the_connection() {
         let mut random = urd_base::random::SplitMix64::new(3);
         for _ in 0..50 {
             let hello = Hello {
-                understood: UNDERSTOOD,
+                supported_versions: UNDERSTOOD,
                 cluster: ClusterId(9),
                 from: MemberId(2),
                 to: MemberId(1),
@@ -627,7 +629,7 @@ fn damaged_frames_end_the_connection() {
             }
             out[at] ^= 1 << (random.draw() % 8);
             writer.write(&out, PATIENCE).await.unwrap();
-            assert!(reader.frame_within(PATIENCE).await.is_err());
+            assert!(reader.read_frame_within(PATIENCE).await.is_err());
         }
         assert!(one.recorder.messages.borrow().is_empty());
     });

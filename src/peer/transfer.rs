@@ -11,29 +11,35 @@ use urd_base::traffic::PeerTraffic;
 /// [`CountedTransfer::succeeded`].
 pub(super) struct CountedTransfer {
     traffic: Rc<RefCell<PeerTraffic>>,
-    attempts: fn(&mut PeerTraffic) -> &mut Attempts<10>,
-    begun: Instant,
-    took: Option<Duration>,
+    select_counters: fn(&mut PeerTraffic) -> &mut Attempts<10>,
+    started_at: Instant,
+    duration_if_succeeded: Option<Duration>,
 }
 
 impl CountedTransfer {
-    /// Counts the start of a snapshot transfer. `attempts` selects the counters in `traffic`: for sent or for received snapshots.
+    /// Counts the start of a snapshot transfer, which counts as failed unless `succeeded` is called. `select_counters` selects
+    /// the counters in `traffic`: for sent or for received snapshots.
     pub(super) fn begin(
         traffic: &Rc<RefCell<PeerTraffic>>,
-        attempts: fn(&mut PeerTraffic) -> &mut Attempts<10>,
+        select_counters: fn(&mut PeerTraffic) -> &mut Attempts<10>,
     ) -> Self {
-        attempts(&mut traffic.borrow_mut()).begin();
-        Self { traffic: Rc::clone(traffic), attempts, begun: Instant::now(), took: None }
+        select_counters(&mut traffic.borrow_mut()).begin();
+        Self {
+            traffic: Rc::clone(traffic),
+            select_counters,
+            started_at: Instant::now(),
+            duration_if_succeeded: None,
+        }
     }
 
     /// Counts the snapshot transfer as successful, and records its duration.
     pub(super) fn succeeded(mut self) {
-        self.took = Some(self.begun.elapsed());
+        self.duration_if_succeeded = Some(self.started_at.elapsed());
     }
 }
 
 impl Drop for CountedTransfer {
     fn drop(&mut self) {
-        (self.attempts)(&mut self.traffic.borrow_mut()).end(self.took);
+        (self.select_counters)(&mut self.traffic.borrow_mut()).end(self.duration_if_succeeded);
     }
 }

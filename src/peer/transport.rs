@@ -19,10 +19,10 @@ use urd_runtime as runtime;
 use super::address::{Peer, PeerAddress};
 use super::connection::{BrokenConnection, PeerStream, within};
 use super::error::{RequestError, SnapshotError};
-use super::frame::{ConnectionPurpose, Hello, Numbered, PeerFrameKind};
-use super::outgoing::dial;
+use super::frame::{ConnectionPurpose, Hello, PeerFrameKind, RequestOrResponse};
+use super::outgoing::dial_as_non_member;
 use super::records::DiskRecords;
-use super::remote::{Remote, RemotePeers};
+use super::remote::{RemotePeer, RemotePeers};
 use super::shared::{Handler, TransportOptions, TransportState};
 use super::{incoming, refused, snapshot_sender};
 
@@ -52,27 +52,28 @@ impl Transport {
     /// messages, so that it learns of its removal.
     pub fn set_peers(&self, peers: &[Peer]) {
         let options = &self.shared.options;
-        let mut known = self.peers.0.borrow_mut();
-        let removed = known.extract_if(.., |id, _| !peers.iter().any(|peer| peer.id == *id));
+        let mut known_peers = self.peers.by_id.borrow_mut();
+        let removed = known_peers.extract_if(.., |id, _| !peers.iter().any(|peer| peer.id == *id));
         for (_, peer) in removed {
             runtime::spawn_local(async move {
                 wait_for_flush(FLUSH_TIMEOUT / 20, || peer.has_sent_all()).await;
-                peer.leave();
+                peer.mark_removed();
             })
             .detach();
         }
         for Peer { id, addresses } in peers.iter().filter(|peer| peer.id != options.member) {
-            if let Some(peer) = known.get(id) {
+            if let Some(peer) = known_peers.get(id) {
                 peer.addresses.replace(addresses.clone());
                 continue;
             }
-            let peer = Remote::new(*id, addresses.clone(), options.seed);
+            let peer = RemotePeer::new(*id, addresses.clone(), options.seed);
             peer.start(&self.shared);
-            known.insert(*id, peer);
+            known_peers.insert(*id, peer);
         }
     }
 
-    /// Queues raft messages for sending to peers. Messages to unknown members are dropped.
+    /// Queues raft messages for sending to peers. Messages to unknown members are dropped. A peer whose full queue drops an
+    /// append is reported as unreachable.
     pub fn send(&self, messages: Vec<Message>) {
         let mut unreachable = Vec::new();
         for message in messages {
@@ -94,18 +95,18 @@ impl Transport {
         }
     }
 
-    /// Serves a connection to the peer port in a new task. If `objection` is set, refuses the handshake with that text.
-    pub fn serve(&self, stream: PeerStream, objection: Option<String>) {
+    /// Serves a connection to the peer port in a new task. If `refusal_text` is set, refuses the handshake with that text.
+    pub fn serve(&self, stream: PeerStream, refusal_text: Option<String>) {
         let shared = Rc::clone(&self.shared);
         let peers = Rc::clone(&self.peers);
-        runtime::spawn_local(incoming::serve(shared, peers, stream, objection)).detach();
+        runtime::spawn_local(incoming::serve(shared, peers, stream, refusal_text)).detach();
     }
 
     /// Logs a failed TLS handshake with a client on a peer address, unless the same error was logged lately.
     pub fn log_tls_failure(&self, client: Option<IpAddr>, error: &io::Error) {
         let address = client.map_or_else(|| "a unix socket".to_owned(), |ip| ip.to_string());
         match refused::explain_incoming(error) {
-            Some(text) if self.shared.logged.is_new(&format!("{address}: {text}")) => {
+            Some(text) if self.shared.logged_errors.should_log(&format!("{address}: {text}")) => {
                 tracing::warn!(address, "rejected connection on peer endpoint: {text}");
             }
             Some(text) => tracing::debug!(address, "rejected connection on peer endpoint: {text}"),
@@ -131,14 +132,15 @@ impl Transport {
             response.await.unwrap_or_else(|_| Err(removed()))
         };
         let response = within(timeout, RequestError::TimedOut, responded).await;
+        // Forget the request, and do not send it if it is still queued.
         if response == Err(RequestError::TimedOut) {
             peer.requests.cancel(number);
         }
         response
     }
 
-    /// Sends a snapshot, and waits until the receiver has installed it. `next` returns its chunks, each after the receiver has
-    /// processed the one before.
+    /// Sends a snapshot, and waits until the receiver has installed it. `next_chunk` is called for each chunk, after the receiver
+    /// has processed the one before.
     ///
     /// # Errors
     /// Fails with a [`SnapshotError`] if the transfer does not complete.
@@ -146,16 +148,17 @@ impl Transport {
         &self,
         to: MemberId,
         header: Bytes,
-        next: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
+        next_chunk: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
     ) -> Result<(), SnapshotError> {
         let peer = self.peers.get(to).ok_or(SnapshotError::UnknownPeer(to))?;
-        snapshot_sender::send(&self.shared, &peer, header, next).await
+        snapshot_sender::send(&self.shared, &peer, header, next_chunk).await
     }
 
-    /// From now on, talks only to peers that understand `version`. Call it before sending entries that need this version.
+    /// From now on, talks only to peers that understand `version`. Wakes the connections, which end if their peer does not. Call
+    /// it before sending entries that need this version.
     pub fn require_version(&self, version: Version) {
-        if self.shared.required.replace(version) != version {
-            for peer in self.peers.0.borrow().values() {
+        if self.shared.required_version.replace(version) != version {
+            for peer in self.peers.by_id.borrow().values() {
                 peer.wake_connections();
             }
         }
@@ -164,9 +167,9 @@ impl Transport {
     /// Sends this member's changed card, which describes its log and the disks that it knows, to all peers. They compare it
     /// again.
     pub fn show_card(&self) {
-        for peer in self.peers.0.borrow().values() {
-            peer.cards.is_outdated.set(true);
-            peer.control.wake.notify_one();
+        for peer in self.peers.by_id.borrow().values() {
+            peer.cards.is_own_card_unsent.set(true);
+            peer.control_queue.wake_writer.notify_one();
         }
     }
 
@@ -190,7 +193,7 @@ impl Transport {
         let peer = self.peers.get(peer)?;
         Some(PeerConnection {
             age: peer.liveness.connected_since()?.elapsed(),
-            understands: peer.understood.get().map(|range| range.highest),
+            understands: peer.supported_versions.get().map(|range| range.highest),
             priority: peer.priority.get(),
             silence: peer.liveness.silence(),
             round_trip: peer.liveness.round_trip(),
@@ -203,11 +206,12 @@ impl Transport {
         self.peers.get(peer).is_some_and(|peer| peer.liveness.is_gone.get())
     }
 
-    /// Reports this member's condition to all peers, now and on later connections.
+    /// Reports this member's condition (its disk, its space and the voters that it reaches) to all peers. The writer of each
+    /// control connection sends it, now and on later connections.
     pub fn report_condition(&self, condition: Condition) {
         if self.shared.condition.replace(Some(condition)) != Some(condition) {
-            for peer in self.peers.0.borrow().values() {
-                peer.control.wake.notify_one();
+            for peer in self.peers.by_id.borrow().values() {
+                peer.control_queue.wake_writer.notify_one();
             }
         }
     }
@@ -215,8 +219,8 @@ impl Transport {
     /// A copy of the counters of the traffic with a peer. `None` for this member and for unknown ones.
     pub fn traffic(&self, peer: MemberId) -> Option<PeerTraffic> {
         let peer = self.peers.get(peer)?;
-        let counted = peer.traffic.borrow().clone();
-        Some(PeerTraffic { is_active: peer.liveness.connected_since().is_some(), ..counted })
+        let counters = peer.traffic.borrow().clone();
+        Some(PeerTraffic { is_active: peer.liveness.connected_since().is_some(), ..counters })
     }
 
     /// Refuses new peer connections, and waits up to `FLUSH_TIMEOUT` until queued messages are written. Existing connections stay
@@ -224,7 +228,7 @@ impl Transport {
     pub async fn stop(&self) {
         self.shared.is_stopping.set(true);
         wait_for_flush(FLUSH_TIMEOUT / 100, || {
-            let peers = self.peers.0.borrow();
+            let peers = self.peers.by_id.borrow();
             // Do not wait for a peer without a connection: its queue would not drain.
             peers
                 .values()
@@ -234,11 +238,11 @@ impl Transport {
     }
 }
 
-/// Waits for the send queues to drain: checks `is_flushed` at each `interval`, for [`FLUSH_TIMEOUT`] at most.
-async fn wait_for_flush(interval: Duration, is_flushed: impl Fn() -> bool) {
-    let begin = Instant::now();
-    while !is_flushed() && begin.elapsed() < FLUSH_TIMEOUT {
-        runtime::sleep(interval).await;
+/// Waits for the send queues to drain: checks `is_flushed` at each `poll_interval`, for [`FLUSH_TIMEOUT`] at most.
+async fn wait_for_flush(poll_interval: Duration, is_flushed: impl Fn() -> bool) {
+    let started_at = Instant::now();
+    while !is_flushed() && started_at.elapsed() < FLUSH_TIMEOUT {
+        runtime::sleep(poll_interval).await;
     }
 }
 
@@ -255,20 +259,20 @@ pub async fn request_once(
     timeout: Duration,
 ) -> Result<Bytes, RequestError> {
     let hello = Hello {
-        understood: UNDERSTOOD,
+        supported_versions: UNDERSTOOD,
         cluster: ClusterId(0),
         from: MemberId(0),
         to: MemberId(0),
         purpose: ConnectionPurpose::Request,
     };
     let responded = async {
-        let (mut reader, writer) = dial(address, identity, hello, timeout).await?;
-        let request = Numbered { number: 1, kind, body };
-        writer.frame(PeerFrameKind::Request, timeout, |out| request.encode(out)).await?;
-        reader.body_max = limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES;
-        match reader.frame().await? {
+        let (mut reader, writer) = dial_as_non_member(address, identity, hello, timeout).await?;
+        let request = RequestOrResponse { number: 1, kind, body };
+        writer.write_frame(PeerFrameKind::Request, timeout, |out| request.encode(out)).await?;
+        reader.body_bytes_max = limits::PEER_REQUEST_BYTES_MAX + RequestOrResponse::HEAD_BYTES;
+        match reader.read_frame().await? {
             (PeerFrameKind::Response, body) => {
-                Numbered::decode(body).map_err(BrokenConnection::from)?.into_result()
+                RequestOrResponse::decode(body).map_err(BrokenConnection::from)?.into_result()
             }
             _ => Err(BrokenConnection::unexpected_frame().into()),
         }

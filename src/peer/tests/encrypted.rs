@@ -11,7 +11,7 @@ use urd_runtime::unix as socket;
 
 use super::*;
 use crate::PeerEndpoint;
-use crate::outgoing::{ConnectionEnd, dial};
+use crate::outgoing::{ConnectionEnd, dial_as_non_member};
 
 /// A CA and a directory for its files.
 struct Issuer {
@@ -141,13 +141,13 @@ fn members_talk_over_unix_sockets() {
 /// Why a process with the certificate `from` cannot connect to `to`.
 async fn reason(from: Option<&Arc<TlsIdentity>>, to: &PeerAddress) -> String {
     let hello = Hello {
-        understood: UNDERSTOOD,
+        supported_versions: UNDERSTOOD,
         cluster: ClusterId(9),
         from: MemberId(0),
         to: MemberId(0),
         purpose: ConnectionPurpose::Request,
     };
-    let dialled = dial(to, from.map(|it| &**it), hello, PATIENCE).await;
+    let dialled = dial_as_non_member(to, from.map(|it| &**it), hello, PATIENCE).await;
     match dialled {
         Ok(_) => "connected".to_owned(),
         Err(ConnectionEnd::Broken(text)) => text,
@@ -214,9 +214,9 @@ fn new_connections_use_a_renewed_certificate() {
         assert_eq!(name().await.0, "renewed");
 
         // The earlier connection still works.
-        let (mut reader, writer) = halves(stream, 1 << 16);
+        let (mut reader, writer) = split_stream(stream, 1 << 16);
         let hello = Hello {
-            understood: UNDERSTOOD,
+            supported_versions: UNDERSTOOD,
             cluster: ClusterId(9),
             from: MemberId(0),
             to: MemberId(1),
@@ -225,7 +225,7 @@ fn new_connections_use_a_renewed_certificate() {
         let mut out = Vec::new();
         frame::put_hello(&mut out, &hello);
         writer.write(&out, PATIENCE).await.unwrap();
-        assert_eq!(reader.frame_within(PATIENCE).await.unwrap().0, PeerFrameKind::Welcome);
+        assert_eq!(reader.read_frame_within(PATIENCE).await.unwrap().0, PeerFrameKind::Welcome);
     });
 }
 
