@@ -73,17 +73,18 @@ pub fn is_subcommand(arguments: &[OsString]) -> bool {
 /// Runs a proxy until it gets SIGTERM or SIGINT. `arguments` begin after the program's name.
 #[must_use]
 pub fn run(arguments: &[OsString]) -> ExitCode {
-    let line = [OsString::from("urd")].into_iter().chain(arguments.iter().cloned());
-    let program = accept_go_flags(Line::command());
-    let line = commands_first(&program, line.collect());
-    let matches = program.try_get_matches_from(line);
+    let command_line = [OsString::from("urd")].into_iter().chain(arguments.iter().cloned());
+    let parser = accept_go_flags(Line::command());
+    let command_line = commands_first(&parser, command_line.collect());
+    let matches = parser.try_get_matches_from(command_line);
     let command = match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
         Ok(Line { command }) => command,
         Err(error) => {
-            let is_wrong = error.use_stderr();
+            // clap also returns an error for `--help`, whose text goes to stdout.
+            let is_usage_error = error.use_stderr();
             // Ignore a failure to print: the output is closed.
             error.print().ok();
-            return if is_wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS };
+            return if is_usage_error { ExitCode::FAILURE } else { ExitCode::SUCCESS };
         }
     };
     let mut config = Config::default();
@@ -93,26 +94,27 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
     // Dropping this guard at the end writes the queued log lines.
     let _log = match logging::init(&config.log) {
         Ok(guard) => guard,
-        Err(error) => return failed(&error),
+        Err(error) => return report_failure(&error),
     };
-    let ended = match command {
+    let outcome = match command {
         Command::Gateway(Gateway::Start(options)) => {
             options.check().and_then(|gateway| gateway.run().map_err(|error| error.to_string()))
         }
         Command::GrpcProxy(GrpcProxy::Start(options)) => {
+            // `idle` has the flags of etcd's proxy that have no effect here.
             for warning in options.idle.warnings() {
                 tracing::warn!("{warning}");
             }
             options.check().and_then(|proxy| proxy.run().map_err(|error| error.to_string()))
         }
     };
-    match ended {
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => failed(&error),
+        Err(error) => report_failure(&error),
     }
 }
 
-fn failed(error: &dyn fmt::Display) -> ExitCode {
+fn report_failure(error: &dyn fmt::Display) -> ExitCode {
     urd_base::output::complain(format_args!("urd: {error}"));
     ExitCode::FAILURE
 }

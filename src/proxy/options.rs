@@ -13,7 +13,7 @@ use urd_client::{SourceCluster, connect};
 use urd_net as net;
 use urd_rpc::Scope;
 
-use super::grpc::{GrpcProxy, OwnCertificate, ProxySettings, Resolver};
+use super::grpc::{GrpcProxy, ProxySettings, Resolver, SelfSignedCertificate};
 use super::tcp::{Endpoint, Gateway};
 
 /// Flags of `gateway start`.
@@ -247,7 +247,7 @@ pub(super) struct IdleOptions {
 impl IdleOptions {
     /// A warning for each flag that this proxy ignores, if its value would have an effect in etcd's proxy.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let given = [
+        let flags = [
             ("dial-keepalive-time", &self.dial_keepalive_time),
             ("dial-keepalive-timeout", &self.dial_keepalive_timeout),
             ("permit-without-stream", &self.permit_without_stream),
@@ -257,15 +257,15 @@ impl IdleOptions {
         ];
         let is_off = |value: &String| ["", "0", "0s", "false"].contains(&&**value);
         let is_on = |value: &Option<String>| value.as_ref().is_some_and(|value| !is_off(value));
-        let given = given.into_iter().filter(|(_, value)| is_on(value));
-        given
+        let flags = flags.into_iter().filter(|(_, value)| is_on(value));
+        flags
             .map(|(name, _)| format!("--{name} has no effect: see `urd grpc-proxy start --help`"))
             .collect()
     }
 }
 
 impl GrpcOptions {
-    /// Validates the flags, and turns them into the proxy's configuration. `own` is the self-signed certificate of `--auto-tls`.
+    /// Validates the flags, and turns them into the proxy's configuration.
     pub fn check(&self) -> Result<GrpcProxy, String> {
         let tls = self.tls.check()?;
         let is_encrypted = tls.has_certificate() || self.tls.auto_tls;
@@ -285,10 +285,10 @@ impl GrpcOptions {
             let address = listen_address("--metrics-addr", &address)?;
             listeners.push((Scope::Metrics, address, url.is_encrypted()));
         }
-        let own = if self.tls.auto_tls && !tls.has_certificate() {
-            Some(OwnCertificate {
+        let self_signed = if self.tls.auto_tls && !tls.has_certificate() {
+            Some(SelfSignedCertificate {
                 directory: self.tls.data_dir.join("fixtures").join("proxy"),
-                years: self.tls.self_signed_cert_validity,
+                validity_years: self.tls.self_signed_cert_validity,
             })
         } else {
             None
@@ -296,16 +296,16 @@ impl GrpcOptions {
         Ok(GrpcProxy {
             listeners,
             tls,
-            own,
-            cluster: self.cluster.source()?,
+            self_signed,
+            cluster: self.cluster.cluster_settings()?,
             sync_interval: self.cluster.endpoints_auto_sync_interval,
             settings: ProxySettings {
                 sent_bytes_max: self.cluster.max_send_bytes,
                 received_bytes_max: self.cluster.max_recv_bytes,
-                advertised: self.advertise_client_url.clone(),
+                advertised_address: self.advertise_client_url.clone(),
                 namespace: self.namespace.clone().into(),
                 resolver: self.resolver()?,
-                is_ordered: self.experimental_serializable_ordering,
+                is_read_order_enforced: self.experimental_serializable_ordering,
             },
             connections: net::Options {
                 // Accept at least 4 MiB from clients. A request over `--max-send-bytes` then fails when it is forwarded, not when
@@ -339,7 +339,7 @@ impl GrpcOptions {
 impl ClusterOptions {
     /// The endpoints and TLS settings of the cluster that the proxy forwards to. An endpoint without a scheme uses TLS if a TLS
     /// flag is set.
-    fn source(&self) -> Result<SourceCluster, String> {
+    fn cluster_settings(&self) -> Result<SourceCluster, String> {
         if self.cert.is_some() != self.key.is_some() {
             return Err("--cert and --key must both be present or both absent".into());
         }
@@ -384,6 +384,7 @@ impl ClusterOptions {
 }
 
 impl TlsOptions {
+    /// Validates the flags for TLS between clients and the proxy, and turns them into its TLS settings.
     fn check(&self) -> Result<tls::Settings, String> {
         if self.cert_file.is_some() != self.key_file.is_some() {
             return Err("--cert-file and --key-file must both be present or both absent".into());
@@ -436,13 +437,14 @@ impl TlsOptions {
 
 /// Resolves an address to listen on. As in Go, an address without a host means all interfaces.
 fn listen_address(flag: &str, text: &str) -> Result<SocketAddr, String> {
-    let full = match text.strip_prefix(':') {
+    let with_host = match text.strip_prefix(':') {
         Some(port) => format!("[::]:{port}"),
         None => text.to_owned(),
     };
-    let wrong = |reason: String| format!("{flag} {text}: {reason}; write HOST:PORT");
-    let mut found = full.to_socket_addrs().map_err(|error| wrong(error.to_string()))?;
-    found.next().ok_or_else(|| wrong("the host has no address".into()))
+    let invalid_address = |reason: String| format!("{flag} {text}: {reason}; write HOST:PORT");
+    let mut addresses =
+        with_host.to_socket_addrs().map_err(|error| invalid_address(error.to_string()))?;
+    addresses.next().ok_or_else(|| invalid_address("the host has no address".into()))
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use urd_system::service_manager::ServiceManager;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle time before the first TCP keepalive probe, and interval between probes, as in etcd's gateway.
-const TEST_INTERVAL: Duration = Duration::from_secs(15);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Pause after a failed `accept`, mostly because there are no free descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -36,16 +36,16 @@ pub struct Endpoint {
 impl Endpoint {
     /// Parses an item of `--endpoints`: `host:port`, or a URL with both. An IPv6 address must be in brackets.
     pub fn parse(text: &str) -> Result<Endpoint, String> {
-        let wrong = || format!("--endpoints: {text} does not have the form HOST:PORT");
+        let malformed = || format!("--endpoints: {text} does not have the form HOST:PORT");
         let authority = text.split_once("://").map_or(text, |(_, rest)| rest);
         let authority = authority.split('/').next().unwrap_or(authority);
-        let (host, port) = authority.rsplit_once(':').ok_or_else(wrong)?;
+        let (host, port) = authority.rsplit_once(':').ok_or_else(malformed)?;
         let host = match host.strip_prefix('[') {
-            Some(host) => host.strip_suffix(']').ok_or_else(wrong)?,
-            None if host.is_empty() || host.contains(':') => return Err(wrong()),
+            Some(host) => host.strip_suffix(']').ok_or_else(malformed)?,
+            None if host.is_empty() || host.contains(':') => return Err(malformed()),
             None => host,
         };
-        let port = port.parse().map_err(|_| wrong())?;
+        let port = port.parse().map_err(|_| malformed())?;
         Ok(Endpoint { host: host.to_owned(), port })
     }
 }
@@ -103,10 +103,10 @@ impl Gateway {
     /// Fails if an endpoint does not resolve, or is the gateway's own address, to which it would forward in a loop.
     fn check_endpoints(&self) -> Result<(), GatewayError> {
         for endpoint @ Endpoint { host, port } in &self.endpoints {
-            let found = (&**host, *port).to_socket_addrs();
-            let mut found =
-                found.map_err(|source| GatewayError::Resolve { host: host.clone(), source })?;
-            if found.any(|address| address == self.listen) {
+            let addresses = (&**host, *port).to_socket_addrs();
+            let mut addresses =
+                addresses.map_err(|source| GatewayError::Resolve { host: host.clone(), source })?;
+            if addresses.any(|address| address == self.listen) {
                 return Err(GatewayError::OwnAddress {
                     endpoint: endpoint.clone(),
                     listen: self.listen,
@@ -117,6 +117,7 @@ impl Gateway {
     }
 }
 
+/// Accepts client connections for ever, and forwards each to a member in a separate task.
 async fn serve(listener: TcpListener, members: Rc<Members>) -> ! {
     loop {
         match listener.accept().await {
@@ -138,6 +139,7 @@ struct Member {
 }
 
 impl Member {
+    /// Opens a TCP connection to this member, within `CONNECT_TIMEOUT`.
     async fn connect(&self) -> io::Result<TcpStream> {
         let Endpoint { host, port } = &self.endpoint;
         let connecting = timeout(CONNECT_TIMEOUT, TcpStream::connect((&**host, *port)));
@@ -147,7 +149,7 @@ impl Member {
 
 struct Members {
     all: Vec<Rc<Member>>,
-    next: Cell<usize>,
+    next_index: Cell<usize>,
     retry_delay: Duration,
 }
 
@@ -156,25 +158,25 @@ impl Members {
         let member = |endpoint| Rc::new(Member { endpoint, is_skipped: Cell::new(false) });
         Members {
             all: endpoints.into_iter().map(member).collect(),
-            next: Cell::new(0),
+            next_index: Cell::new(0),
             retry_delay,
         }
     }
 
     /// The healthy members, or all if none is healthy, in the order in which a new connection tries them.
-    fn in_turn(&self) -> Vec<Rc<Member>> {
+    fn round_robin_order(&self) -> Vec<Rc<Member>> {
         let (skipped, healthy): (Vec<_>, Vec<_>) =
             self.all.iter().cloned().partition(|member| member.is_skipped.get());
         let mut order = if healthy.is_empty() { skipped } else { healthy };
-        let first = self.next.get() % order.len();
-        self.next.set(first + 1);
+        let first = self.next_index.get() % order.len();
+        self.next_index.set(first + 1);
         order.rotate_left(first);
         order
     }
 
     /// Connects a client to the next member that accepts, and copies bytes both ways. Closes the connection if none accepts.
     async fn forward(&self, mut client: TcpStream) {
-        for member in self.in_turn() {
+        for member in self.round_robin_order() {
             match member.connect().await {
                 Ok(mut server) => {
                     member.is_skipped.set(false);
@@ -188,13 +190,13 @@ impl Members {
                     tokio::io::copy_bidirectional(&mut client, &mut server).await.ok();
                     return;
                 }
-                Err(error) => self.skip(&member, &error),
+                Err(error) => self.skip_until_reachable(&member, &error),
             }
         }
     }
 
     /// Marks an unreachable member so that new connections skip it, and tries it after each `--retry-delay` until it accepts.
-    fn skip(&self, member: &Rc<Member>, error: &io::Error) {
+    fn skip_until_reachable(&self, member: &Rc<Member>, error: &io::Error) {
         if member.is_skipped.replace(true) {
             return;
         }
@@ -215,8 +217,8 @@ impl Members {
 
 /// Enables TCP keepalive, so that an idle connection, such as that of a watch, ends if the machine at its other end fails.
 fn enable_keepalive(socket: &TcpStream) -> rustix::io::Result<()> {
-    sockopt::set_tcp_keepidle(socket, TEST_INTERVAL)?;
-    sockopt::set_tcp_keepintvl(socket, TEST_INTERVAL)?;
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_socket_keepalive(socket, true)
 }
 
@@ -241,7 +243,7 @@ mod tests {
         let endpoints = [1, 2, 3].map(|port| Endpoint { host: "a".into(), port });
         let members = Members::new(endpoints.into(), Duration::ZERO);
         members.all[0].is_skipped.set(true);
-        assert_eq!([(); 4].map(|()| members.in_turn()[0].endpoint.port), [2, 3, 2, 3]);
+        assert_eq!([(); 4].map(|()| members.round_robin_order()[0].endpoint.port), [2, 3, 2, 3]);
     }
 
     /// Responds to each connection with the request and `name`, after the client has closed its sending side.

@@ -23,17 +23,18 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 const WRITES_MAX: usize = 256;
 
 /// The key of a cached response: the client's token and the encoded request.
-type Key = (Option<Bytes>, Bytes);
+type CacheKey = (Option<Bytes>, Bytes);
 
 /// The key `begin` if `end` is empty, else the keys in `begin..end`. An `end` of one zero byte means no upper bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Span {
+struct KeyRange {
     begin: Bytes,
     end: Bytes,
 }
 
-impl Span {
-    fn has(&self, key: &[u8]) -> bool {
+impl KeyRange {
+    /// Whether `key` is in this range. As in etcd, an empty end means only the key `begin`, and `\0` means no upper bound.
+    fn contains(&self, key: &[u8]) -> bool {
         match &self.end[..] {
             [] => self.begin == key,
             [0] => self.begin <= key,
@@ -41,40 +42,41 @@ impl Span {
         }
     }
 
-    fn overlaps(&self, other: &Span) -> bool {
-        self.has(&other.begin) || other.has(&self.begin)
+    fn overlaps(&self, other: &KeyRange) -> bool {
+        self.contains(&other.begin) || other.contains(&self.begin)
     }
 }
 
-struct Cached {
-    span: Span,
-    since: Instant,
+struct CachedResponse {
+    key_range: KeyRange,
+    cached_at: Instant,
     message: Bytes,
 }
 
 #[derive(Default)]
 pub(super) struct Cache {
-    responses: BTreeMap<Key, Cached>,
+    responses: BTreeMap<CacheKey, CachedResponse>,
     /// The keys of `responses`, oldest first.
-    order: VecDeque<Key>,
-    bytes: usize,
+    keys_by_age: VecDeque<CacheKey>,
+    cached_bytes: usize,
     /// The key ranges of the newest writes through the proxy, oldest first. A concurrent read of these keys is not cached.
-    writes: VecDeque<Span>,
-    written: u64,
+    recent_writes: VecDeque<KeyRange>,
+    write_count: u64,
     pub(super) hits: u64,
     pub(super) misses: u64,
 }
 
 /// A serializable read that has missed the cache, and whose response may be cached when it arrives.
 pub(super) struct MissedRead {
-    key: Key,
-    span: Span,
+    key: CacheKey,
+    key_range: KeyRange,
     /// The count of key ranges written through the proxy when the read began. Later writes may make its response stale.
-    written: u64,
+    write_count_at_miss: u64,
 }
 
 impl Cache {
-    /// Looks up a range request: `Ok` is a hit, and `Err` a miss to pass to [`Cache::keep`]. `None` if it is not serializable.
+    /// Looks up a range request: `Ok` is a hit, and `Err` a miss to pass to [`Cache::insert_unless_stale`] with the cluster's
+    /// response. `None` if the request is not serializable.
     pub(super) fn find(
         &mut self,
         token: &Option<Bytes>,
@@ -83,34 +85,44 @@ impl Cache {
         let request = RangeRequest::decode(message.clone()).ok().filter(|it| it.serializable)?;
         let key = (token.clone(), message.clone());
         if let Some(cached) = self.responses.get(&key)
-            && cached.since.elapsed() < AGE_MAX
+            && cached.cached_at.elapsed() < AGE_MAX
         {
             self.hits += 1;
             return Some(Ok(cached.message.clone()));
         }
         self.misses += 1;
-        let span = Span { begin: request.key, end: request.range_end };
-        Some(Err(MissedRead { key, span, written: self.written }))
+        let key_range = KeyRange { begin: request.key, end: request.range_end };
+        Some(Err(MissedRead { key, key_range, write_count_at_miss: self.write_count }))
     }
 
     /// Caches `message`, the response to `read`, unless a concurrent write through the proxy may have changed the keys read.
-    pub(super) fn keep(&mut self, read: MissedRead, message: &Bytes) {
-        let MissedRead { key, span, written } = read;
-        // `since` counts the writes since the read began. If some are no longer remembered, they may have changed its keys.
-        let since = usize::try_from(self.written - written).unwrap_or(usize::MAX);
-        let is_known = since <= self.writes.len();
-        if !is_known || self.writes.iter().rev().take(since).any(|write| write.overlaps(&span)) {
+    pub(super) fn insert_unless_stale(&mut self, read: MissedRead, message: &Bytes) {
+        let MissedRead { key, key_range, write_count_at_miss } = read;
+        // If some writes since the miss are no longer remembered, they may have changed the keys.
+        let writes_since_miss =
+            usize::try_from(self.write_count - write_count_at_miss).unwrap_or(usize::MAX);
+        let are_all_remembered = writes_since_miss <= self.recent_writes.len();
+        if !are_all_remembered
+            || self
+                .recent_writes
+                .iter()
+                .rev()
+                .take(writes_since_miss)
+                .any(|write| write.overlaps(&key_range))
+        {
             return;
         }
         self.remove(&key);
-        self.bytes += message.len();
-        let cached = Cached { span, since: Instant::now(), message: message.clone() };
+        self.cached_bytes += message.len();
+        let cached =
+            CachedResponse { key_range, cached_at: Instant::now(), message: message.clone() };
         self.responses.insert(key.clone(), cached);
-        self.order.push_back(key);
-        while let Some(oldest) = self.order.front() {
-            let is_full = self.order.len() > RESPONSES_MAX || self.bytes > BYTES_MAX;
+        self.keys_by_age.push_back(key);
+        // Evict the oldest responses while they have expired or the cache is too large.
+        while let Some(oldest) = self.keys_by_age.front() {
+            let is_full = self.keys_by_age.len() > RESPONSES_MAX || self.cached_bytes > BYTES_MAX;
             let cached = self.responses.get(oldest);
-            if !is_full && cached.is_some_and(|cached| cached.since.elapsed() < AGE_MAX) {
+            if !is_full && cached.is_some_and(|cached| cached.cached_at.elapsed() < AGE_MAX) {
                 break;
             }
             let oldest = oldest.clone();
@@ -118,27 +130,29 @@ impl Cache {
         }
     }
 
-    fn remove(&mut self, key: &Key) {
+    fn remove(&mut self, key: &CacheKey) {
         if let Some(cached) = self.responses.remove(key) {
-            self.bytes -= cached.message.len();
-            self.order.retain(|other| other != key);
+            self.cached_bytes -= cached.message.len();
+            self.keys_by_age.retain(|other| other != key);
         }
     }
 
     /// Removes the responses that a write may have changed. Must be called at the end of every write, even if it failed.
-    pub(super) fn written(&mut self, method: Method, message: &Bytes) {
+    pub(super) fn invalidate(&mut self, method: Method, message: &Bytes) {
         if self.misses == 0 {
             // No serializable read has been made yet, so the cache is empty.
             return;
         }
-        for span in written(method, message) {
-            let changed = self.responses.iter().filter(|(_, cached)| cached.span.overlaps(&span));
-            let changed: Vec<Key> = changed.map(|(key, _)| key.clone()).collect();
+        for key_range in written_ranges(method, message) {
+            let changed =
+                self.responses.iter().filter(|(_, cached)| cached.key_range.overlaps(&key_range));
+            let changed: Vec<CacheKey> = changed.map(|(key, _)| key.clone()).collect();
             changed.iter().for_each(|key| self.remove(key));
-            self.written += 1;
-            self.writes.push_back(span);
-            if self.writes.len() > WRITES_MAX {
-                self.writes.pop_front();
+            // Remember the write, so that a read which is under way does not cache stale data.
+            self.write_count += 1;
+            self.recent_writes.push_back(key_range);
+            if self.recent_writes.len() > WRITES_MAX {
+                self.recent_writes.pop_front();
             }
         }
     }
@@ -149,16 +163,16 @@ impl Cache {
 }
 
 /// The key ranges that a request may write. Empty for a malformed request, which writes nothing.
-fn written(method: Method, message: &Bytes) -> Vec<Span> {
-    let mut spans = Vec::new();
+fn written_ranges(method: Method, message: &Bytes) -> Vec<KeyRange> {
+    let mut key_ranges = Vec::new();
     match method {
-        Method::Put => spans.extend(PutRequest::decode(message.clone()).map(of_put)),
+        Method::Put => key_ranges.extend(PutRequest::decode(message.clone()).map(range_of_put)),
         Method::DeleteRange => {
-            spans.extend(DeleteRangeRequest::decode(message.clone()).map(of_delete));
+            key_ranges.extend(DeleteRangeRequest::decode(message.clone()).map(range_of_delete));
         }
         Method::Txn if !is_heavy(method, message) => {
             if let Ok(txn) = urd_proto::txn::decode(message) {
-                of_txn(txn, &mut spans);
+                add_ranges_of_txn(txn, &mut key_ranges);
             }
         }
         // Treat all keys as written: these requests do not name the keys that they write, or cost too much to decode.
@@ -169,28 +183,28 @@ fn written(method: Method, message: &Bytes) -> Vec<Span> {
         | Method::Campaign
         | Method::Proclaim
         | Method::Resign => {
-            spans.push(Span { begin: Bytes::new(), end: Bytes::from_static(&[0]) });
+            key_ranges.push(KeyRange { begin: Bytes::new(), end: Bytes::from_static(&[0]) });
         }
         _ => {}
     }
-    spans
+    key_ranges
 }
 
-fn of_put(put: PutRequest) -> Span {
-    Span { begin: put.key, end: Bytes::new() }
+fn range_of_put(put: PutRequest) -> KeyRange {
+    KeyRange { begin: put.key, end: Bytes::new() }
 }
 
-fn of_delete(delete: DeleteRangeRequest) -> Span {
-    Span { begin: delete.key, end: delete.range_end }
+fn range_of_delete(delete: DeleteRangeRequest) -> KeyRange {
+    KeyRange { begin: delete.key, end: delete.range_end }
 }
 
-/// Adds the key ranges that a transaction may write, in either branch, to `spans`.
-fn of_txn(txn: TxnRequest, spans: &mut Vec<Span>) {
+/// Adds the key ranges that a transaction may write, in either branch, to `key_ranges`.
+fn add_ranges_of_txn(txn: TxnRequest, key_ranges: &mut Vec<KeyRange>) {
     for RequestOp { request } in txn.success.into_iter().chain(txn.failure) {
         match request {
-            Some(Request::RequestPut(put)) => spans.push(of_put(put)),
-            Some(Request::RequestDeleteRange(delete)) => spans.push(of_delete(delete)),
-            Some(Request::RequestTxn(txn)) => of_txn(txn, spans),
+            Some(Request::RequestPut(put)) => key_ranges.push(range_of_put(put)),
+            Some(Request::RequestDeleteRange(delete)) => key_ranges.push(range_of_delete(delete)),
+            Some(Request::RequestTxn(txn)) => add_ranges_of_txn(txn, key_ranges),
             Some(Request::RequestRange(_)) | None => {}
         }
     }
@@ -216,15 +230,15 @@ mod tests {
         let message = range("a", "c", true);
         assert!(cache.find(&None, &range("a", "c", false)).is_none(), "a linearizable read");
         let read = cache.find(&None, &message).unwrap().err().unwrap();
-        cache.keep(read, &Bytes::from_static(b"response"));
+        cache.insert_unless_stale(read, &Bytes::from_static(b"response"));
         let other = Some(Bytes::from_static(b"token"));
         assert!(cache.find(&other, &message).unwrap().is_err(), "another user's");
-        cache.written(Method::Put, &put("c"));
+        cache.invalidate(Method::Put, &put("c"));
         assert!(cache.find(&None, &message).unwrap().is_ok_and(|cached| cached == "response"));
-        cache.written(Method::Put, &put("b"));
+        cache.invalidate(Method::Put, &put("b"));
         let read = cache.find(&None, &message).unwrap().err().unwrap();
-        cache.written(Method::Put, &put("a"));
-        cache.keep(read, &Bytes::from_static(b"older than the write"));
-        assert_eq!((cache.len(), cache.bytes, cache.order.len()), (0, 0, 0));
+        cache.invalidate(Method::Put, &put("a"));
+        cache.insert_unless_stale(read, &Bytes::from_static(b"older than the write"));
+        assert_eq!((cache.len(), cache.cached_bytes, cache.keys_by_age.len()), (0, 0, 0));
     }
 }

@@ -37,7 +37,7 @@ pub struct GrpcProxy {
     pub listeners: Vec<(Scope, SocketAddr, bool)>,
     pub tls: tls::Settings,
     /// Set if the proxy creates a self-signed certificate (`--auto-tls`).
-    pub own: Option<OwnCertificate>,
+    pub self_signed: Option<SelfSignedCertificate>,
     /// The cluster that requests are forwarded to.
     pub cluster: SourceCluster,
     /// `--endpoints-auto-sync-interval`: how often the proxy fetches the members' client URLs. Zero means never.
@@ -48,22 +48,22 @@ pub struct GrpcProxy {
 
 /// The self-signed certificate of `--auto-tls`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnCertificate {
+pub struct SelfSignedCertificate {
     pub directory: PathBuf,
     /// Validity of the proxy's self-signed certificate in years.
-    pub years: u32,
+    pub validity_years: u32,
 }
 
 impl GrpcProxy {
     /// Runs the gRPC proxy until SIGTERM or SIGINT: loads its certificate, binds its addresses, and serves its clients.
     pub fn run(self) -> Result<(), Box<dyn std::error::Error>> {
-        // `own` is set if `--auto-tls` asks for a self-signed certificate, which is made for the listeners' IP addresses.
-        let identity = match &self.own {
-            Some(OwnCertificate { directory, years }) => {
+        // The self-signed certificate of `--auto-tls` is made for the listeners' IP addresses.
+        let identity = match &self.self_signed {
+            Some(SelfSignedCertificate { directory, validity_years }) => {
                 let hosts: Vec<String> =
                     self.listeners.iter().map(|(_, address, _)| address.ip().to_string()).collect();
                 let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
-                Some(own_certificate(directory, "proxy", &self.tls, &hosts, *years)?)
+                Some(own_certificate(directory, "proxy", &self.tls, &hosts, *validity_years)?)
             }
             None if self.tls.has_certificate() => Some(TlsIdentity::load(&self.tls)?),
             None => None,

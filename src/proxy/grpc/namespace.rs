@@ -19,58 +19,66 @@ use urd_rpc::{Code, Method, Status};
 
 /// The prefix that the proxy adds to all keys of clients (`--namespace`). If it is empty, messages are not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Namespace(Bytes);
+pub struct Namespace {
+    prefix: Bytes,
+}
 
 impl From<String> for Namespace {
     fn from(prefix: String) -> Self {
-        Self(prefix.into())
+        Self { prefix: prefix.into() }
     }
 }
 
 impl Namespace {
-    pub fn len(&self) -> usize {
-        self.0.len()
+    pub fn prefix_len(&self) -> usize {
+        self.prefix.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.prefix.is_empty()
     }
 
-    fn key(&self, key: &Bytes) -> Bytes {
-        if self.is_empty() { key.clone() } else { [&self.0[..], key].concat().into() }
+    fn prefix_key(&self, key: &Bytes) -> Bytes {
+        if self.is_empty() { key.clone() } else { [&self.prefix[..], key].concat().into() }
     }
 
     /// Adds the namespace's prefix to both ends of a key range.
-    pub fn range(&self, key: &Bytes, range_end: &Bytes) -> (Bytes, Bytes) {
+    pub fn prefix_range(&self, key: &Bytes, range_end: &Bytes) -> (Bytes, Bytes) {
         let range_end = match &range_end[..] {
             _ if self.is_empty() => range_end.clone(),
             [] => Bytes::new(),
             // A range end of `\0` means all later keys, so limit it to the end of the namespace.
-            [0] => prefix_end(&self.0),
-            _ => self.key(range_end),
+            [0] => prefix_end(&self.prefix),
+            _ => self.prefix_key(range_end),
         };
-        (self.key(key), range_end)
+        (self.prefix_key(key), range_end)
     }
 
-    /// Adds the prefix to the keys of a request.
+    /// Adds the `--namespace` prefix to the keys of an encoded request.
     ///
     /// # Errors
     /// The message is malformed, or has an empty key.
-    pub fn request(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
+    pub fn prefix_request(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         if self.is_empty() {
             return Ok(message);
         }
         match method {
             Method::Range | Method::RangeStream => {
-                edit(message, |RangeRequest { key, range_end, .. }| self.add(key, range_end))
+                edit_message(message, |RangeRequest { key, range_end, .. }| {
+                    self.prefix_in_place(key, range_end)
+                })
             }
-            Method::Put => edit(message, |PutRequest { key, .. }| self.add(key, &mut Bytes::new())),
+            Method::Put => edit_message(message, |PutRequest { key, .. }| {
+                self.prefix_in_place(key, &mut Bytes::new())
+            }),
             Method::DeleteRange => {
-                edit(message, |DeleteRangeRequest { key, range_end, .. }| self.add(key, range_end))
+                edit_message(message, |DeleteRangeRequest { key, range_end, .. }| {
+                    self.prefix_in_place(key, range_end)
+                })
             }
             Method::Txn => {
                 let mut txn = cost::decode_proxied_txn(&message)?;
-                self.add_to_txn(&mut txn)?;
+                self.prefix_txn(&mut txn)?;
                 Ok(txn.encode_to_vec().into())
             }
             _ => Ok(message),
@@ -78,28 +86,31 @@ impl Namespace {
     }
 
     /// Adds the namespace's prefix to a key range. Refuses an empty key here: with the prefix, the cluster would accept it.
-    fn add(&self, key: &mut Bytes, range_end: &mut Bytes) -> Result<(), Status> {
+    fn prefix_in_place(&self, key: &mut Bytes, range_end: &mut Bytes) -> Result<(), Status> {
         if key.is_empty() {
             return Err(Rejected::EmptyKey.into());
         }
-        (*key, *range_end) = self.range(key, range_end);
+        (*key, *range_end) = self.prefix_range(key, range_end);
         Ok(())
     }
 
-    fn add_to_txn(&self, request: &mut TxnRequest) -> Result<(), Status> {
+    /// Adds the namespace's prefix to all keys of a transaction: in its comparisons, both branches, and nested transactions.
+    fn prefix_txn(&self, request: &mut TxnRequest) -> Result<(), Status> {
         for compare in &mut request.compare {
-            (compare.key, compare.range_end) = self.range(&compare.key, &compare.range_end);
+            (compare.key, compare.range_end) = self.prefix_range(&compare.key, &compare.range_end);
         }
         for RequestOp { request } in request.success.iter_mut().chain(&mut request.failure) {
             match request {
                 Some(Request::RequestRange(range)) => {
-                    self.add(&mut range.key, &mut range.range_end)?;
+                    self.prefix_in_place(&mut range.key, &mut range.range_end)?;
                 }
-                Some(Request::RequestPut(put)) => self.add(&mut put.key, &mut Bytes::new())?,
+                Some(Request::RequestPut(put)) => {
+                    self.prefix_in_place(&mut put.key, &mut Bytes::new())?
+                }
                 Some(Request::RequestDeleteRange(delete)) => {
-                    self.add(&mut delete.key, &mut delete.range_end)?;
+                    self.prefix_in_place(&mut delete.key, &mut delete.range_end)?;
                 }
-                Some(Request::RequestTxn(txn)) => self.add_to_txn(txn)?,
+                Some(Request::RequestTxn(txn)) => self.prefix_txn(txn)?,
                 None => {}
             }
         }
@@ -107,22 +118,24 @@ impl Namespace {
     }
 
     /// Removes the `--namespace` prefix from the keys in a response of the cluster.
-    pub fn response(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
+    pub fn strip_response(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         if self.is_empty() {
             return Ok(message);
         }
         match method {
             Method::Range => edit_response(message, |response: &mut RangeResponse| {
-                self.strip(&mut response.kvs);
+                self.strip_keys(&mut response.kvs);
             }),
             Method::RangeStream => edit_response(message, |response: &mut RangeStreamResponse| {
-                self.strip(response.range_response.iter_mut().flat_map(|range| &mut range.kvs));
+                self.strip_keys(
+                    response.range_response.iter_mut().flat_map(|range| &mut range.kvs),
+                );
             }),
             Method::Put => edit_response(message, |response: &mut PutResponse| {
-                self.strip(&mut response.prev_kv);
+                self.strip_keys(&mut response.prev_kv);
             }),
             Method::DeleteRange => edit_response(message, |response: &mut DeleteRangeResponse| {
-                self.strip(&mut response.prev_kvs);
+                self.strip_keys(&mut response.prev_kvs);
             }),
             Method::Txn => {
                 let mut response = txn::decode(&message).map_err(malformed)?;
@@ -132,28 +145,30 @@ impl Namespace {
             Method::LeaseTimeToLive => {
                 edit_response(message, |response: &mut LeaseTimeToLiveResponse| {
                     // A lease may also have keys outside the namespace, which the client must not see.
-                    response.keys.retain(|key| key.starts_with(&self.0));
-                    response.keys.iter_mut().for_each(|key| *key = key.slice(self.len()..));
+                    response.keys.retain(|key| key.starts_with(&self.prefix));
+                    response.keys.iter_mut().for_each(|key| *key = key.slice(self.prefix_len()..));
                 })
             }
             _ => Ok(message),
         }
     }
 
-    pub fn strip<'a>(&self, pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
+    /// Removes the namespace's prefix from the key of each pair. It cuts by length: the keys are those of a prefixed request.
+    pub fn strip_keys<'a>(&self, pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
         for pair in pairs {
-            pair.key = pair.key.slice(self.len().min(pair.key.len())..);
+            pair.key = pair.key.slice(self.prefix_len().min(pair.key.len())..);
         }
     }
 
+    /// Removes the namespace's prefix from the keys in all responses of a transaction, nested ones included.
     fn strip_txn(&self, response: &mut TxnResponse) {
         for response in
             response.responses.iter_mut().filter_map(|response| response.response.as_mut())
         {
             match response {
-                Response::ResponseRange(range) => self.strip(&mut range.kvs),
-                Response::ResponsePut(put) => self.strip(&mut put.prev_kv),
-                Response::ResponseDeleteRange(delete) => self.strip(&mut delete.prev_kvs),
+                Response::ResponseRange(range) => self.strip_keys(&mut range.kvs),
+                Response::ResponsePut(put) => self.strip_keys(&mut put.prev_kv),
+                Response::ResponseDeleteRange(delete) => self.strip_keys(&mut delete.prev_kvs),
                 Response::ResponseTxn(txn) => self.strip_txn(txn),
             }
         }
@@ -161,7 +176,7 @@ impl Namespace {
 }
 
 /// Decodes a message, applies `change`, and encodes it again.
-fn edit<M: Message + Default>(
+fn edit_message<M: Message + Default>(
     message: Bytes,
     change: impl FnOnce(&mut M) -> Result<(), Status>,
 ) -> Result<Bytes, Status> {
@@ -170,12 +185,12 @@ fn edit<M: Message + Default>(
     Ok(message.encode_to_vec().into())
 }
 
-/// As [`edit`], for a change that cannot fail.
+/// Decodes a response, applies `change`, which cannot fail, and encodes it again.
 fn edit_response<M: Message + Default>(
     message: Bytes,
     change: impl FnOnce(&mut M),
 ) -> Result<Bytes, Status> {
-    edit(message, |response| {
+    edit_message(message, |response| {
         change(response);
         Ok(())
     })
@@ -192,8 +207,8 @@ mod tests {
     #[test]
     fn ranges_stay_in_the_namespace() {
         let range = |prefix: &'static [u8], key: &'static str, end: &'static [u8]| {
-            let namespace = Namespace(Bytes::from_static(prefix));
-            let (key, end) = namespace.range(&key.into(), &Bytes::from_static(end));
+            let namespace = Namespace { prefix: Bytes::from_static(prefix) };
+            let (key, end) = namespace.prefix_range(&key.into(), &Bytes::from_static(end));
             (key.to_vec(), end.to_vec())
         };
         assert_eq!(range(b"", "a", b"\0"), (b"a".to_vec(), b"\0".to_vec()));
@@ -206,16 +221,16 @@ mod tests {
 
     #[test]
     fn nested_transactions_get_the_prefix() {
-        let namespace = Namespace(Bytes::from_static(b"ns/"));
+        let namespace = Namespace { prefix: Bytes::from_static(b"ns/") };
         let put = PutRequest { key: "a".into(), ..PutRequest::default() };
         let put = RequestOp { request: Some(Request::RequestPut(put)) };
         let inner = TxnRequest { success: vec![put], ..TxnRequest::default() };
         let inner = RequestOp { request: Some(Request::RequestTxn(inner)) };
         let txn = TxnRequest { failure: vec![inner], ..TxnRequest::default() };
-        let changed = namespace.request(Method::Txn, txn.encode_to_vec().into()).unwrap();
+        let changed = namespace.prefix_request(Method::Txn, txn.encode_to_vec().into()).unwrap();
         let expected = "ns/a";
         assert!(changed.windows(expected.len()).any(|part| part == expected.as_bytes()));
         let empty = PutRequest::default().encode_to_vec().into();
-        assert!(namespace.request(Method::Put, empty).is_err());
+        assert!(namespace.prefix_request(Method::Put, empty).is_err());
     }
 }

@@ -26,12 +26,12 @@ use super::proxy::Proxy;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The key that health checks read and watch. It need not exist.
-const KEY: &str = "a";
+const HEALTH_CHECK_KEY: &str = "a";
 
 /// Serves the proxy's HTTP pages. `/metrics` and `/health` are about the cluster. `/proxy/metrics` has the proxy's own metrics,
 /// and `/proxy/health` also tests a watch.
 pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<Bytes> {
-    let checked = match request.uri().path() {
+    let health_result = match request.uri().path() {
         "/metrics" => {
             return match proxy.client.get("/metrics").await {
                 Ok(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4", text),
@@ -41,7 +41,7 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
             };
         }
         "/proxy/metrics" => {
-            let text = metrics::text(&saved(proxy), &proxy.calls);
+            let text = metrics::text(&saved_work(proxy), &proxy.calls);
             return with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text);
         }
         "/health" | "/proxy/health" if request.method() != http::Method::GET => {
@@ -49,14 +49,14 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
             refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
             return refused;
         }
-        "/health" => read(proxy).await,
-        "/proxy/health" => match read(proxy).await {
-            Ok(()) => watch(proxy).await,
+        "/health" => check_read(proxy).await,
+        "/proxy/health" => match check_read(proxy).await {
+            Ok(()) => check_watch(proxy).await,
             failed => failed,
         },
         _ => return plain(StatusCode::NOT_FOUND, "404 page not found\n"),
     };
-    let reason = checked.err().unwrap_or_default();
+    let reason = health_result.err().unwrap_or_default();
     // The JSON is formatted by hand, so that its fields have the same order as in etcd.
     let body =
         |health| format!("{{\"health\":\"{health}\",\"reason\":{}}}", serde_json::json!(reason));
@@ -67,12 +67,12 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
 }
 
 /// Metrics of the work that shared watches and cached reads have saved the cluster.
-fn saved(proxy: &Proxy) -> Saved {
-    let watched = proxy.hub.borrow().watched();
+fn saved_work(proxy: &Proxy) -> Saved {
+    let watch_counts = proxy.hub.borrow().counts();
     let cache = proxy.cache.borrow();
     Saved {
-        watchers: watched.watchers.saturating_sub(watched.feeds),
-        events: watched.events_saved,
+        watchers: watch_counts.watchers.saturating_sub(watch_counts.feeds),
+        events: watch_counts.events_saved,
         cached: cache.len(),
         hits: cache.hits,
         misses: cache.misses,
@@ -80,26 +80,28 @@ fn saved(proxy: &Proxy) -> Saved {
 }
 
 /// The health check of a linearizable read at the cluster. The error is the `reason` in the health response.
-async fn read(proxy: &Proxy) -> Result<(), String> {
-    let request = RangeRequest { key: KEY.into(), ..RangeRequest::default() }.encode_to_vec();
+async fn check_read(proxy: &Proxy) -> Result<(), String> {
+    let request =
+        RangeRequest { key: HEALTH_CHECK_KEY.into(), ..RangeRequest::default() }.encode_to_vec();
     let reading = proxy.client.pass(Method::Range.path(), Metadata::default(), request.into());
     let failed = |reason: &str| Err(format!("GET ERROR:{reason}"));
     match within(READ_TIMEOUT, reading).await {
         Some(Ok(_)) => Ok(()),
         // An authentication error counts as healthy, because the cluster has responded.
-        Some(Err(status)) if is_about_access(&status) => Ok(()),
+        Some(Err(status)) if is_auth_error(&status) => Ok(()),
         Some(Err(status)) => failed(status.message()),
         None => failed("context deadline exceeded"),
     }
 }
 
-fn is_about_access(status: &tonic::Status) -> bool {
+fn is_auth_error(status: &tonic::Status) -> bool {
     ["etcdserver: permission denied", "etcdserver: user name is empty"].contains(&status.message())
 }
 
 /// The health check of a watch: the cluster must respond to its creation in time. The error is the `reason` in the response.
-async fn watch(proxy: &Proxy) -> Result<(), String> {
-    let create = WatchCreateRequest { key: KEY.into(), ..WatchCreateRequest::default() };
+async fn check_watch(proxy: &Proxy) -> Result<(), String> {
+    let create =
+        WatchCreateRequest { key: HEALTH_CHECK_KEY.into(), ..WatchCreateRequest::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let (requests, mut responses) =
         proxy.client.pass_stream(Method::Watch.path(), Metadata::default());

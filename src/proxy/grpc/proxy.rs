@@ -22,12 +22,12 @@ use super::users::Users;
 use super::watch::hub::ProxyWatchHub;
 
 /// The cluster's encoded keep-alive response, or the error that ended the stream to the cluster.
-pub(super) type Renewed = Result<Bytes, Status>;
+pub(super) type RenewalResult = Result<Bytes, Status>;
 
 /// A client's request to renew a lease.
 pub(super) struct Renewal {
     pub(super) lease: LeaseId,
-    pub(super) reply: oneshot::Sender<Renewed>,
+    pub(super) reply: oneshot::Sender<RenewalResult>,
 }
 
 pub struct Proxy {
@@ -35,7 +35,8 @@ pub struct Proxy {
     pub(super) settings: ProxySettings,
     pub(super) hub: RefCell<ProxyWatchHub>,
     /// The tasks that forward lease keep-alives, by auth token. The key `None` is for clients without a token.
-    pub(super) renewals: RefCell<BTreeMap<Option<Bytes>, mpsc::WeakUnboundedSender<Renewal>>>,
+    pub(super) renewal_senders:
+        RefCell<BTreeMap<Option<Bytes>, mpsc::WeakUnboundedSender<Renewal>>>,
     pub(super) cache: RefCell<Cache>,
     pub(super) users: RefCell<Users>,
     /// True once the proxy is shutting down, and must end its gRPC streams.
@@ -60,7 +61,7 @@ impl Proxy {
             client,
             settings,
             hub,
-            renewals: RefCell::default(),
+            renewal_senders: RefCell::default(),
             cache: RefCell::default(),
             users: RefCell::default(),
             is_draining,
@@ -71,11 +72,11 @@ impl Proxy {
     }
 
     /// Waits until the proxy shuts down, and all streams must end.
-    pub(super) fn drained(&self) -> impl Future<Output = ()> + 'static {
+    pub(super) fn wait_for_shutdown(&self) -> impl Future<Output = ()> + 'static {
         let mut is_draining = self.is_draining.clone();
         async move {
             // An error counts as a shutdown too: the sender of `is_draining` is dropped when the executor ends.
-            is_draining.wait_for(|is_so| *is_so).await.ok();
+            is_draining.wait_for(|is_draining| *is_draining).await.ok();
         }
     }
 
@@ -87,64 +88,69 @@ impl Proxy {
         message: Bytes,
     ) -> Result<Encoded, Status> {
         // With `--experimental-serializable-ordering`, a read must not return an older revision, so it bypasses the cache.
-        let is_ordered = self.settings.is_ordered && method == Method::Range;
-        let found = match method {
-            Method::Range if !is_ordered => self.cache.borrow_mut().find(&metadata.token, &message),
+        let is_ordered_read = self.settings.is_read_order_enforced && method == Method::Range;
+        let lookup = match method {
+            Method::Range if !is_ordered_read => {
+                self.cache.borrow_mut().find(&metadata.token, &message)
+            }
             _ => None,
         };
-        let read = match found {
-            Some(Ok(response)) => return Ok(copied(&response)),
-            Some(Err(read)) => Some(read),
+        let miss = match lookup {
+            Some(Ok(response)) => return Ok(encode_for_client(&response)),
+            Some(Err(miss)) => Some(miss),
             None => None,
         };
         // A drop guard invalidates the cache, because a write may take effect even if the caller cancels it.
-        let _written = Written { cache: &self.cache, method, message: message.clone() };
-        let known = self.hub.borrow().revision();
-        let mut response = self.send(method, metadata.clone(), message.clone()).await?;
-        if is_ordered && revision(&response).is_some_and(|revision| revision < known) {
+        let _invalidate_on_drop =
+            InvalidateOnDrop { cache: &self.cache, method, message: message.clone() };
+        let newest_seen = self.hub.borrow().revision();
+        let mut response = self.forward(method, metadata.clone(), message.clone()).await?;
+        if is_ordered_read
+            && header_revision(&response).is_some_and(|revision| revision < newest_seen)
+        {
             // A lagging member has returned an older revision than the proxy has already seen. Repeat the read as linearizable.
-            response = self.send(method, metadata, linearizable(&message)).await?;
+            response = self.forward(method, metadata, linearizable(&message)).await?;
         }
         if method == Method::Authenticate {
             // Remember the new token's user, so that all clients of this user can share watches.
-            self.users.borrow_mut().learn(&message, &response);
+            self.users.borrow_mut().record_login(&message, &response);
         }
-        if let Some(read) = read {
-            self.cache.borrow_mut().keep(read, &response);
+        if let Some(miss) = miss {
+            self.cache.borrow_mut().insert_unless_stale(miss, &response);
         }
-        Ok(copied(&response))
+        Ok(encode_for_client(&response))
     }
 
     /// Forwards a unary request to the cluster, within `--namespace` and the size limits. Records the response's revision, so
     /// that a later watcher without a start revision begins after it.
-    pub(super) async fn send(
+    pub(super) async fn forward(
         &self,
         method: Method,
         metadata: Metadata,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let message = self.outgoing(method, message)?;
+        let message = self.prepare_request(method, message)?;
         let response = self.client.pass(method.path(), metadata, message).await?;
-        self.check_response(&response)?;
-        if let Some(revision) = revision(&response) {
+        self.check_response_size(&response)?;
+        if let Some(revision) = header_revision(&response) {
             self.hub.borrow_mut().raise_revision(revision);
         }
-        self.settings.namespace.response(method, response)
+        self.settings.namespace.strip_response(method, response)
     }
 
     /// Adds the namespace to a request. Refuses one that is larger than `--max-send-bytes`, with the error text of etcd's client.
-    pub(super) fn outgoing(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
+    pub(super) fn prepare_request(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         let bytes = message.len();
         let bytes_max = self.settings.sent_bytes_max;
         if bytes <= bytes_max {
-            return self.settings.namespace.request(method, message);
+            return self.settings.namespace.prefix_request(method, message);
         }
         let text = format!("trying to send message larger than max ({bytes} vs. {bytes_max})");
         Err(Status::new(Code::ResourceExhausted, text))
     }
 
     /// Refuses a response that is larger than `--max-recv-bytes`.
-    pub(super) fn check_response(&self, message: &Bytes) -> Result<(), Status> {
+    pub(super) fn check_response_size(&self, message: &Bytes) -> Result<(), Status> {
         let bytes = message.len();
         let bytes_max = self.settings.received_bytes_max;
         if bytes <= bytes_max { Ok(()) } else { Err(too_large(bytes, bytes_max)) }
@@ -152,20 +158,20 @@ impl Proxy {
 }
 
 /// A guard held during a request. When dropped, it evicts the cached responses that the request may have made stale.
-struct Written<'a> {
+struct InvalidateOnDrop<'a> {
     cache: &'a RefCell<Cache>,
     method: Method,
     message: Bytes,
 }
 
-impl Drop for Written<'_> {
+impl Drop for InvalidateOnDrop<'_> {
     fn drop(&mut self) {
-        self.cache.borrow_mut().written(self.method, &self.message);
+        self.cache.borrow_mut().invalidate(self.method, &self.message);
     }
 }
 
 /// The revision in the header of an encoded response. `None` if the first field is not a `ResponseHeader`.
-fn revision(response: &Bytes) -> Option<Revision> {
+fn header_revision(response: &Bytes) -> Option<Revision> {
     /// The protobuf key of field 1, length-delimited.
     const HEADER_KEY: u8 = 0x0a;
     let rest = response.strip_prefix(&[HEADER_KEY])?;
@@ -180,7 +186,7 @@ fn linearizable(message: &Bytes) -> Bytes {
 }
 
 /// Copies a response of the cluster for a client.
-pub(super) fn copied(message: &Bytes) -> Encoded {
+pub(super) fn encode_for_client(message: &Bytes) -> Encoded {
     Encoded::new(&Raw(message.clone()))
 }
 

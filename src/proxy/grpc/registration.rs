@@ -20,27 +20,27 @@ use super::proxy::Proxy;
 use super::settings::Resolver;
 
 /// Pause before the proxy tries again to register its address under `--resolver-prefix`.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Keeps this proxy registered under `--resolver-prefix`: writes its key again after an error or an expired lease.
-pub(super) async fn register(proxy: Rc<Proxy>, resolver: Resolver) {
+pub(super) async fn stay_registered(proxy: Rc<Proxy>, resolver: Resolver) {
     loop {
-        match keep_registered(&proxy, &resolver).await {
+        match register_until_expiry(&proxy, &resolver).await {
             Ok(()) => tracing::warn!("the lease of this proxy has expired; registering again"),
             Err(status) => {
                 tracing::warn!(reason = %status.message, "cannot register this proxy; trying again");
             }
         }
-        runtime::sleep(PAUSE).await;
+        runtime::sleep(RETRY_PAUSE).await;
     }
 }
 
 /// Registers this proxy under a lease, and keeps the lease alive. Returns `Ok` when the lease has expired.
-async fn keep_registered(proxy: &Proxy, resolver: &Resolver) -> Result<(), Status> {
+async fn register_until_expiry(proxy: &Proxy, resolver: &Resolver) -> Result<(), Status> {
     let Resolver { prefix, ttl } = resolver;
     let grant = LeaseGrantRequest { ttl: i64::from(*ttl), id: 0 };
-    let lease: LeaseGrantResponse = send(proxy, Method::LeaseGrant, &grant).await?;
-    let address = &proxy.settings.advertised;
+    let lease: LeaseGrantResponse = call_cluster(proxy, Method::LeaseGrant, &grant).await?;
+    let address = &proxy.settings.advertised_address;
     let metadata = json!({ "name": proxy.host_name }).to_string();
     // The value has the form of etcd's endpoint manager, which etcd's Go client reads, too.
     let value = json!({ "Op": 0, "Addr": address, "Metadata": metadata });
@@ -50,11 +50,11 @@ async fn keep_registered(proxy: &Proxy, resolver: &Resolver) -> Result<(), Statu
         lease: lease.id,
         ..PutRequest::default()
     };
-    let _: PutResponse = send(proxy, Method::Put, &put).await?;
+    let _: PutResponse = call_cluster(proxy, Method::Put, &put).await?;
     tracing::info!(addr = address, lease_ttl = ttl, "registered session with lease");
-    let interval = Duration::from_secs(u64::from(*ttl)) / 3;
+    let renewal_interval = Duration::from_secs(u64::from(*ttl)) / 3;
     loop {
-        runtime::sleep(interval).await;
+        runtime::sleep(renewal_interval).await;
         match proxy.client.keep_alive(lease.id).await {
             // A TTL of 0 means that the lease has expired.
             Ok(0) => return Ok(()),
@@ -65,18 +65,21 @@ async fn keep_registered(proxy: &Proxy, resolver: &Resolver) -> Result<(), Statu
 }
 
 /// The proxies that are registered under `--resolver-prefix`, as the members of a `MemberList` response.
-pub(super) async fn members(proxy: &Proxy, resolver: &Resolver) -> Result<Vec<Member>, Status> {
+pub(super) async fn registered_proxies(
+    proxy: &Proxy,
+    resolver: &Resolver,
+) -> Result<Vec<Member>, Status> {
     let prefix = format!("{}/", resolver.prefix);
     // `0` is the byte after `/`, so the range has all keys under `PREFIX/`.
     let range_end = format!("{}0", resolver.prefix);
     let range =
         RangeRequest { key: prefix.into(), range_end: range_end.into(), ..RangeRequest::default() };
-    let found: RangeResponse = send(proxy, Method::Range, &range).await?;
-    Ok(found.kvs.iter().filter_map(|pair| member(&pair.value)).collect())
+    let found: RangeResponse = call_cluster(proxy, Method::Range, &range).await?;
+    Ok(found.kvs.iter().filter_map(|pair| parse_registration(&pair.value)).collect())
 }
 
 /// Parses the value of a proxy's key under `--resolver-prefix` for `MemberList`. `None` unless it is JSON with a string `Addr`.
-fn member(value: &[u8]) -> Option<Member> {
+fn parse_registration(value: &[u8]) -> Option<Member> {
     let value: Value = serde_json::from_slice(value).ok()?;
     let address = value.get("Addr")?.as_str()?.to_owned();
     let metadata = value.get("Metadata").and_then(Value::as_str).unwrap_or_default();
@@ -86,14 +89,14 @@ fn member(value: &[u8]) -> Option<Member> {
 }
 
 /// Sends a request of the proxy itself to the cluster, without a token and within `--namespace`.
-async fn send<A: Message + Default>(
+async fn call_cluster<R: Message + Default>(
     proxy: &Proxy,
     method: Method,
     request: &impl Message,
-) -> Result<A, Status> {
+) -> Result<R, Status> {
     let request = request.encode_to_vec().into();
-    let response = proxy.send(method, Metadata::default(), request).await?;
-    A::decode(response).map_err(|error| Status::new(Code::Internal, error.to_string()))
+    let response = proxy.forward(method, Metadata::default(), request).await?;
+    R::decode(response).map_err(|error| Status::new(Code::Internal, error.to_string()))
 }
 
 #[cfg(test)]
@@ -103,8 +106,8 @@ mod tests {
     #[test]
     fn members_are_read_from_the_values_of_etcds_proxies() {
         let value = br#"{"Op":0,"Addr":"10.0.0.1:23790","Metadata":"{\"name\":\"host\"}"}"#;
-        let found = member(value).unwrap();
+        let found = parse_registration(value).unwrap();
         assert_eq!((&*found.name, &*found.client_ur_ls[0]), ("host", "10.0.0.1:23790"));
-        assert_eq!(member(b"other"), None);
+        assert_eq!(parse_registration(b"other"), None);
     }
 }

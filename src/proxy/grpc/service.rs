@@ -19,13 +19,14 @@ impl Proxy {
     /// Answers `MemberList`. As in etcd's proxy, it lists proxies instead of members, so that clients stay connected to proxies.
     async fn member_list(&self) -> Result<Encoded, Status> {
         let mut members = match &self.settings.resolver {
-            Some(resolver) => registration::members(self, resolver).await?,
+            Some(resolver) => registration::registered_proxies(self, resolver).await?,
             None => Vec::new(),
         };
+        // Without registered proxies, this proxy lists only itself.
         if members.is_empty() {
             members.push(Member {
                 name: self.host_name.clone(),
-                client_ur_ls: vec![self.settings.advertised.clone()],
+                client_ur_ls: vec![self.settings.advertised_address.clone()],
                 ..Member::default()
             });
         }
@@ -33,7 +34,7 @@ impl Proxy {
     }
 
     /// Responds to a unary call. With `--advertise-client-url`, the proxy answers `MemberList` itself, and lists proxies.
-    async fn unary(
+    async fn serve_unary(
         &self,
         method: Method,
         metadata: Metadata,
@@ -42,7 +43,7 @@ impl Proxy {
     ) {
         let responding = async {
             match method {
-                Method::MemberList if !self.settings.advertised.is_empty() => {
+                Method::MemberList if !self.settings.advertised_address.is_empty() => {
                     self.member_list().await
                 }
                 _ => self.respond(method, metadata, message).await,
@@ -55,6 +56,8 @@ impl Proxy {
 }
 
 impl Service for Proxy {
+    /// Serves a client's gRPC call in a new task. Watches and lease keep-alives share streams to the cluster. Other streaming
+    /// calls are forwarded one to one.
     fn call(self: &Rc<Self>, call: Call) {
         let Call { method, needs_leader, credentials, message, reply, .. } = call;
         let token = credentials.token.map(|token| token.0);
@@ -62,7 +65,7 @@ impl Service for Proxy {
         let proxy = Rc::clone(self);
         match method.streaming() {
             Streaming::Unary => runtime::spawn_local(async move {
-                proxy.unary(method, metadata, message, reply).await;
+                proxy.serve_unary(method, metadata, message, reply).await;
             }),
             Streaming::Both if method == Method::Watch => runtime::spawn_local(async move {
                 watching::watch(&proxy, metadata, reply.stream()).await;
@@ -74,21 +77,23 @@ impl Service for Proxy {
             }
             // The proxy serves gRPC reflection itself, because the members may be etcd, which has none.
             Streaming::Both if method.is_reflection() => {
-                runtime::spawn_local(reflection::serve(reply.stream(), proxy.drained()))
+                runtime::spawn_local(reflection::serve(reply.stream(), proxy.wait_for_shutdown()))
             }
             Streaming::Answers | Streaming::Both => runtime::spawn_local(async move {
-                passing::stream(&proxy, method, metadata, message, reply.stream()).await;
+                passing::forward_stream(&proxy, method, metadata, message, reply.stream()).await;
             }),
         }
         .detach();
     }
 
+    /// The settings with which the proxy serves etcd's JSON gateway: the v3 API as JSON over HTTP.
     fn gateway(&self) -> Option<gateway::GatewaySettings<'_>> {
         // `is_auth_enabled` would make the JSON gateway reject client certificates with a common name. That is needless here: the
         // proxy never authenticates users by certificate.
         Some(gateway::GatewaySettings { origins: &self.origins, is_auth_enabled: false })
     }
 
+    /// Serves the proxy's HTTP pages for health and metrics, on any of its listeners.
     async fn http(
         self: &Rc<Self>,
         _: Scope,

@@ -18,10 +18,10 @@ pub struct ProxySettings {
     /// `--max-recv-bytes`: size of the largest response that is passed on.
     pub received_bytes_max: usize,
     /// `--advertise-client-url`: this proxy's address in its `MemberList` responses. If empty, they list the cluster's members.
-    pub advertised: String,
+    pub advertised_address: String,
     pub namespace: Namespace,
     /// The key prefix and TTL with which proxies register to appear in `MemberList`. `None`: no other proxies are listed.
     pub resolver: Option<Resolver>,
     /// `--experimental-serializable-ordering`: a serializable read never returns an older revision than earlier responses.
-    pub is_ordered: bool,
+    pub is_read_order_enforced: bool,
 }

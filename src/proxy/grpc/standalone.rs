@@ -14,7 +14,7 @@ use urd_system::stop::{POLL_INTERVAL, Stop};
 use urd_system::{SystemError, cpus, resources};
 
 use super::proxy::Proxy;
-use super::registration::register;
+use super::registration::stay_registered;
 use super::settings::ProxySettings;
 
 /// Runs the gRPC proxy until SIGTERM or SIGINT. Fails if the system lacks a resource.
@@ -25,7 +25,7 @@ pub fn serve(
     settings: ProxySettings,
 ) -> Result<(), SystemError> {
     let stop = Stop::on_signals().map_err(SystemError::Signals)?;
-    let manager = ServiceManager::of_environment();
+    let service_manager = ServiceManager::of_environment();
     resources::raise_limits();
     // The proxy needs the resources of one shard, which runs on io_uring if possible, else on epoll.
     resources::check(1)?;
@@ -33,31 +33,32 @@ pub fn serve(
     // Choose the CPU by a hash of the addresses, so that several proxies on a host tend to get different ones.
     let addresses: Vec<_> = listeners.iter().map(|(bound, _)| bound.local_address()).collect();
     let cpu = cpus::one(&addresses)?;
-    let stopping = stop.clone();
+    let stop_in_thread = stop.clone();
     let thread = spawn("urd-proxy", cpu, move || async move {
-        let (draining, is_draining) = watch::channel(false);
+        let (draining_sender, is_draining) = watch::channel(false);
         let connections = net::Connections::new(options);
         let calls = Arc::clone(&connections.statistics().methods);
         let proxy = Rc::new(Proxy::new(client, settings, is_draining, calls));
         if let Some(resolver) = proxy.settings.resolver.clone() {
-            runtime::spawn_local(register(Rc::clone(&proxy), resolver)).detach();
+            runtime::spawn_local(stay_registered(Rc::clone(&proxy), resolver)).detach();
         }
         let accepting = net::accept_all(listeners, &proxy, &connections);
-        while !stopping.is_set() {
+        while !stop_in_thread.is_set() {
             runtime::sleep(POLL_INTERVAL).await;
         }
         tracing::info!("stopping: no new connections, answering calls in flight");
         // Close the listeners, by dropping the tasks that accept connections.
         drop(accepting);
-        draining.send_replace(true);
+        // End the streaming calls, which would otherwise keep their connections open.
+        draining_sender.send_replace(true);
         connections.drain();
         runtime::within(limits::SHUTDOWN_TIMEOUT, connections.drained()).await;
     })?;
-    manager.ready("serving clients");
+    service_manager.ready("serving clients");
     while !stop.is_set() {
         std::thread::sleep(POLL_INTERVAL);
     }
-    manager.stopping("answering calls in flight");
+    service_manager.stopping("answering calls in flight");
     join(thread)?;
     tracing::info!("stopped");
     Ok(())

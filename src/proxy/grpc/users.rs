@@ -26,34 +26,34 @@ pub enum WatchIdentity {
 
 #[derive(Default)]
 pub(super) struct Users {
-    names: BTreeMap<Bytes, String>,
-    /// The tokens in `names`, oldest first.
-    order: VecDeque<Bytes>,
+    user_by_token: BTreeMap<Bytes, String>,
+    /// The tokens in `user_by_token`, oldest first.
+    tokens_by_age: VecDeque<Bytes>,
     /// For each user name, the auth token that most recently passed a permission check at the cluster.
-    accepted: BTreeMap<String, Bytes>,
+    accepted_token_by_user: BTreeMap<String, Bytes>,
 }
 
 impl Users {
     /// Remembers which user a token belongs to, from an `Authenticate` request and its response.
-    pub(super) fn learn(&mut self, request: &Bytes, response: &Bytes) {
+    pub(super) fn record_login(&mut self, request: &Bytes, response: &Bytes) {
         let request = AuthenticateRequest::decode(request.clone());
         let response = AuthenticateResponse::decode(response.clone());
         let (Ok(request), Ok(response)) = (request, response) else { return };
         let token = Bytes::from(response.token);
-        if self.names.insert(token.clone(), request.name).is_none() {
-            self.order.push_back(token);
+        if self.user_by_token.insert(token.clone(), request.name).is_none() {
+            self.tokens_by_age.push_back(token);
         }
-        if self.order.len() > TOKENS_MAX
-            && let Some(oldest) = self.order.pop_front()
+        if self.tokens_by_age.len() > TOKENS_MAX
+            && let Some(oldest) = self.tokens_by_age.pop_front()
         {
-            self.names.remove(&oldest);
+            self.user_by_token.remove(&oldest);
         }
     }
 
     /// The identity under which a client shares watches: its user, or else its token if the proxy does not know the user.
     pub(super) fn identity(&self, token: &Option<Bytes>) -> WatchIdentity {
         let Some(token) = token else { return WatchIdentity::Guest };
-        match self.names.get(token) {
+        match self.user_by_token.get(token) {
             Some(name) => WatchIdentity::User(name.clone()),
             None => WatchIdentity::Token(token.clone()),
         }
@@ -65,14 +65,18 @@ impl Users {
         match identity {
             WatchIdentity::Guest => None,
             WatchIdentity::Token(token) => Some(token.clone()),
-            WatchIdentity::User(name) => self.accepted.get(name).cloned(),
+            WatchIdentity::User(name) => self.accepted_token_by_user.get(name).cloned(),
         }
     }
 
     /// Remembers an auth token that the cluster has accepted, so that the proxy can use it on behalf of the same user.
-    pub(super) fn accept(&mut self, identity: &WatchIdentity, token: &Option<Bytes>) {
+    pub(super) fn record_accepted_token(
+        &mut self,
+        identity: &WatchIdentity,
+        token: &Option<Bytes>,
+    ) {
         if let (WatchIdentity::User(name), Some(token)) = (identity, token) {
-            self.accepted.insert(name.clone(), token.clone());
+            self.accepted_token_by_user.insert(name.clone(), token.clone());
         }
     }
 }
@@ -87,7 +91,7 @@ mod tests {
         let request = AuthenticateRequest { name: "app".into(), password: "secret".into() };
         for token in ["one", "two"] {
             let response = AuthenticateResponse { token: token.into(), ..Default::default() };
-            users.learn(&request.encode_to_vec().into(), &response.encode_to_vec().into());
+            users.record_login(&request.encode_to_vec().into(), &response.encode_to_vec().into());
         }
         let identity = |token: &'static str| users.identity(&Some(token.into()));
         assert!(identity("one") == identity("two") && identity("one") != identity("three"));
@@ -95,7 +99,7 @@ mod tests {
         let app = identity("one");
         let two = Some("two".into());
         assert_eq!(users.token(&app), None);
-        users.accept(&app, &two);
+        users.record_accepted_token(&app, &two);
         assert_eq!(users.token(&app), two);
     }
 }

@@ -13,9 +13,9 @@ use urd_proto::mvccpb::Event;
 use crate::grpc::namespace::Namespace;
 
 /// Bytes of recent events that a shared watch buffers for watchers that lag or begin in the past.
-pub(super) const WINDOW_BYTES_MAX: usize = 1 << 20;
+pub(super) const FEED_BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Above this many buffered bytes in all shared watches, each keeps only the events that none of its watchers has read.
-pub(super) const ALL_BYTES_MAX: usize = 256 << 20;
+pub(super) const ALL_BUFFERS_BYTES_MAX: usize = 256 << 20;
 /// Most bytes of events in one response of the cluster, with all its fragments. A larger response cancels the shared watch.
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 20;
 /// The start revision of a watch that begins at the cluster's current revision, as long as that is not known.
@@ -36,7 +36,7 @@ pub(super) struct Topic {
 
 impl Topic {
     /// The request that creates this watch at the cluster, from revision `start` on, or [`FROM_NOW`].
-    pub(super) fn request(&self, start: Revision) -> WatchCreateRequest {
+    pub(super) fn create_request(&self, start: Revision) -> WatchCreateRequest {
         let EventOptions { prev_kv, no_put, no_delete } = self.options;
         let filters = [(no_put, FilterType::Noput), (no_delete, FilterType::Nodelete)];
         WatchCreateRequest {
@@ -67,45 +67,45 @@ pub(super) struct EventBatch {
 
 /// Collects the events of a watch response from the cluster, until its last fragment has arrived.
 #[derive(Default)]
-pub(super) struct Arriving {
+pub(super) struct ArrivingEvents {
     bytes: BytesMut,
-    ends: Vec<usize>,
+    event_ends: Vec<usize>,
     revisions: Vec<Revision>,
 }
 
-impl Arriving {
+impl ArrivingEvents {
     /// Appends `events`, encoded for the proxy's clients and without the prefix of `namespace` in their keys.
     pub(super) fn add(&mut self, events: Vec<Event>, namespace: &Namespace) {
         for mut event in events {
-            namespace.strip(event.kv.iter_mut().chain(&mut event.prev_kv));
+            namespace.strip_keys(event.kv.iter_mut().chain(&mut event.prev_kv));
             message::encode(EVENTS_FIELD, &event, &mut self.bytes);
-            self.ends.push(self.bytes.len());
+            self.event_ends.push(self.bytes.len());
             self.revisions.push(Revision(event.kv.map_or(0, |pair| pair.mod_revision)));
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(super) fn encoded_bytes(&self) -> usize {
         self.bytes.len()
     }
 
     pub(super) fn finish(self) -> EventBatch {
-        let events = EncodedEvents { bytes: self.bytes.freeze(), ends: self.ends };
+        let events = EncodedEvents { bytes: self.bytes.freeze(), ends: self.event_ends };
         EventBatch { events, revisions: self.revisions }
     }
 }
 
 impl EventBatch {
     /// The first revision after this batch.
-    pub(super) fn next(&self) -> Revision {
+    pub(super) fn next_revision(&self) -> Revision {
         self.revisions.last().map_or(Revision(0), |revision| revision.next())
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(super) fn encoded_bytes(&self) -> usize {
         self.events.bytes.len()
     }
 
     /// The events from revision `start` on, in parts of less than `bytes_max`, unless a single event is larger.
-    pub(super) fn since(&self, start: Revision, bytes_max: usize) -> Vec<ResponseEvents> {
+    pub(super) fn events_since(&self, start: Revision, bytes_max: usize) -> Vec<ResponseEvents> {
         let earlier = self.revisions.partition_point(|revision| *revision < start);
         self.events.parts(earlier, bytes_max)
     }
@@ -127,20 +127,20 @@ pub(super) struct Feed {
     pub(super) state: FeedState,
     /// The first revision from which this shared watch has, or will get, all events. `None`: it starts at the cluster's current
     /// revision, which is not known yet.
-    pub(super) begin: Option<Revision>,
+    pub(super) first_revision: Option<Revision>,
     /// The first revision whose events have not arrived yet.
-    pub(super) next: Revision,
+    pub(super) next_revision: Revision,
     /// Whether the cluster has confirmed the creation of this shared watch at least once.
     pub(super) is_confirmed: bool,
     /// Watchers without a start revision may join this shared watch only once it has passed this revision: the cluster's revision
     /// when the watch was created or paused, or the watch's start revision if that is in the future.
     pub(super) caught_up_after: Revision,
     pub(super) watchers: BTreeSet<usize>,
-    pub(super) arriving: Arriving,
-    window: VecDeque<EventBatch>,
+    pub(super) arriving: ArrivingEvents,
+    batches: VecDeque<EventBatch>,
     /// The sequence number of the oldest buffered batch of events.
-    first: u64,
-    bytes: usize,
+    first_batch_number: u64,
+    buffered_bytes: usize,
 }
 
 impl Feed {
@@ -149,88 +149,98 @@ impl Feed {
         Feed {
             topic,
             state: FeedState::Opening,
-            begin: if start > FROM_NOW { Some(start) } else { None },
-            next: start,
+            first_revision: if start > FROM_NOW { Some(start) } else { None },
+            next_revision: start,
             is_confirmed: false,
+            // The cluster's revision is not known until it confirms the watch.
             caught_up_after: Revision(i64::MAX),
             watchers: BTreeSet::new(),
-            arriving: Arriving::default(),
-            window: VecDeque::new(),
-            first: 0,
-            bytes: 0,
+            arriving: ArrivingEvents::default(),
+            batches: VecDeque::new(),
+            first_batch_number: 0,
+            buffered_bytes: 0,
         }
     }
 
     /// Records that the cluster has created this shared watch, at its `revision`. That happens again after each interruption.
+    /// Watchers without a start revision may join only once the watch has passed `caught_up_after`.
     pub(super) fn record_creation(&mut self, revision: Revision) {
-        if self.begin.is_none() {
-            self.begin = Some(revision.next());
-            self.next = revision.next();
+        // A watch without a start revision begins after the revision of its creation.
+        if self.first_revision.is_none() {
+            self.first_revision = Some(revision.next());
+            self.next_revision = revision.next();
         }
         if !self.is_confirmed {
             self.is_confirmed = true;
             // A watch that starts in the future skips the revisions until then, which a watcher without a start would need.
-            let starts_in_future = self.next > revision.next();
-            self.caught_up_after = if starts_in_future { self.next } else { revision };
+            let starts_in_future = self.next_revision > revision.next();
+            self.caught_up_after = if starts_in_future { self.next_revision } else { revision };
         }
     }
 
     /// Whether this shared watch can serve a watcher that needs the events from revision `start` on, or [`FROM_NOW`].
-    pub(super) fn has(&self, start: Revision) -> bool {
-        match (start, self.begin) {
+    pub(super) fn can_serve(&self, start: Revision) -> bool {
+        match (start, self.first_revision) {
             (FROM_NOW, None) => true,
             // A watcher without a start revision cannot share a watch that replays old events or begins in the future.
-            (FROM_NOW, Some(_)) => self.is_confirmed && self.next > self.caught_up_after,
-            (start, begin) => begin.is_some_and(|begin| begin <= start),
+            (FROM_NOW, Some(_)) => self.is_confirmed && self.next_revision > self.caught_up_after,
+            (start, first_revision) => {
+                first_revision.is_some_and(|first_revision| first_revision <= start)
+            }
         }
     }
 
     /// The sequence number that the next batch of events will get.
-    pub(super) fn end(&self) -> u64 {
-        self.first + self.window.len() as u64
+    pub(super) fn end_batch_number(&self) -> u64 {
+        self.first_batch_number + self.batches.len() as u64
     }
 
     /// Sequence number of the first buffered batch with events of revision `start` or later, else of the next batch to arrive.
-    pub(super) fn find(&self, start: Revision) -> u64 {
-        self.first + self.window.partition_point(|batch| batch.next() <= start) as u64
+    pub(super) fn find_batch(&self, start: Revision) -> u64 {
+        self.first_batch_number
+            + self.batches.partition_point(|batch| batch.next_revision() <= start) as u64
     }
 
     /// The batch of events with this sequence number. `None` if it has not arrived yet, an error if it is no longer buffered.
-    pub(super) fn read(&self, number: u64) -> Result<Option<&EventBatch>, Lagging> {
-        let place = number.checked_sub(self.first).ok_or(Lagging)?;
-        Ok(usize::try_from(place).ok().and_then(|place| self.window.get(place)))
+    pub(super) fn batch(&self, number: u64) -> Result<Option<&EventBatch>, Lagging> {
+        let index = number.checked_sub(self.first_batch_number).ok_or(Lagging)?;
+        Ok(usize::try_from(index).ok().and_then(|index| self.batches.get(index)))
     }
 
-    /// Buffers a batch of events, and drops old batches to stay within `bytes_max`. Returns false if that would drop a batch that
-    /// no watcher has read. `read` maps a watcher's id to the sequence number of its next batch.
+    /// Buffers a batch of events, and drops old batches to stay within `bytes_max`. Returns false, without buffering it, if that
+    /// would drop a batch that no watcher has read. `next_batch_of` gives the number of the batch that a watcher reads next.
     pub(super) fn push(
         &mut self,
         batch: EventBatch,
         bytes_max: usize,
-        read: impl Fn(usize) -> u64,
+        next_batch_of: impl Fn(usize) -> u64,
     ) -> bool {
-        while self.bytes + batch.len() > bytes_max && !self.window.is_empty() {
-            if self.watchers.iter().all(|watcher| read(*watcher) <= self.first) {
+        while self.buffered_bytes + batch.encoded_bytes() > bytes_max && !self.batches.is_empty() {
+            if self
+                .watchers
+                .iter()
+                .all(|watcher_key| next_batch_of(*watcher_key) <= self.first_batch_number)
+            {
                 return false;
             }
-            self.drop_first();
+            self.drop_oldest_batch();
         }
-        self.next = self.next.max(batch.next());
-        self.bytes += batch.len();
-        self.window.push_back(batch);
+        self.next_revision = self.next_revision.max(batch.next_revision());
+        self.buffered_bytes += batch.encoded_bytes();
+        self.batches.push_back(batch);
         true
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes
     }
 
     /// Drops the oldest buffered batch of events. From then on, only watchers that begin after it can join this shared watch.
-    fn drop_first(&mut self) {
-        if let Some(batch) = self.window.pop_front() {
-            self.first += 1;
-            self.bytes -= batch.len();
-            self.begin = self.begin.max(Some(batch.next()));
+    fn drop_oldest_batch(&mut self) {
+        if let Some(batch) = self.batches.pop_front() {
+            self.first_batch_number += 1;
+            self.buffered_bytes -= batch.encoded_bytes();
+            self.first_revision = self.first_revision.max(Some(batch.next_revision()));
         }
     }
 }

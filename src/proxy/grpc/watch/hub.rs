@@ -27,7 +27,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_rpc::{Encoded, Status};
 
-use super::feed::{Arriving, FROM_NOW, Feed, FeedState, Lagging, Topic};
+use super::feed::{ArrivingEvents, FROM_NOW, Feed, FeedState, Lagging, Topic};
 use crate::grpc::namespace::Namespace;
 use crate::grpc::users::WatchIdentity;
 
@@ -39,17 +39,17 @@ const FRAGMENT_BYTES: usize = 2 << 20;
 pub(super) struct ProxyWatcher {
     pub(super) stream: usize,
     pub(super) id: i64,
-    pub(super) feed: usize,
+    pub(super) feed_key: usize,
     /// The first revision that the watcher has not been sent. It may be [`FROM_NOW`] until the cluster confirms the shared watch.
-    pub(super) next: Revision,
+    pub(super) next_revision: Revision,
     /// The watcher's position in its shared watch's buffer: the sequence number of the next batch of events to read.
-    pub(super) batch: u64,
+    pub(super) next_batch_number: u64,
     /// Whether the watcher has requested progress notifications.
-    pub(super) progress: bool,
+    pub(super) wants_progress_notify: bool,
     /// The watcher takes large responses in fragments.
-    fragment: bool,
+    accepts_fragments: bool,
     /// The watcher's `created` response has been queued for the client.
-    pub(super) is_created: bool,
+    pub(super) is_created_queued: bool,
     /// Whether the watcher is in its stream's list of watchers with events.
     pub(super) is_ready: bool,
 }
@@ -61,11 +61,11 @@ pub(super) struct ProxyWatchStream {
     pub(super) id_next: i64,
     pub(super) responses: VecDeque<Outgoing>,
     /// Watchers with events to read.
-    pub(super) ready: VecDeque<usize>,
-    pub(super) wants_progress: bool,
+    pub(super) ready_watchers: VecDeque<usize>,
+    pub(super) awaits_progress: bool,
     pub(super) needs_leader: bool,
     /// The status with which the client's watch stream must end. `None` while it may go on.
-    pub(super) end: Option<Status>,
+    pub(super) end_status: Option<Status>,
     pub(super) waker: WakerSlot,
 }
 
@@ -76,7 +76,7 @@ impl ProxyWatchStream {
     }
 
     /// Queues a progress notification for the revision in `header`.
-    pub(super) fn report(&mut self, watch_id: i64, header: ResponseHeader) {
+    pub(super) fn queue_progress(&mut self, watch_id: i64, header: ResponseHeader) {
         self.respond(&WatchResponse { header: Some(header), watch_id, ..WatchResponse::default() });
     }
 }
@@ -85,16 +85,16 @@ impl ProxyWatchStream {
 #[derive(Default)]
 pub(super) struct Upstream {
     pub(super) identity: WatchIdentity,
-    pub(super) streams: usize,
+    pub(super) stream_count: usize,
     pub(super) requests: VecDeque<WatchRequest>,
     /// Shared watches that the cluster will confirm, in the order of their requests. `None`: the watch has ended meanwhile.
-    pub(super) creating: VecDeque<Option<usize>>,
-    pub(super) open: BTreeMap<i64, usize>,
+    pub(super) unconfirmed_feeds: VecDeque<Option<usize>>,
+    pub(super) feed_by_watch_id: BTreeMap<i64, usize>,
     pub(super) waker: WakerSlot,
 }
 
 impl Upstream {
-    pub(super) fn request(&mut self, request: RequestUnion) {
+    pub(super) fn queue_request(&mut self, request: RequestUnion) {
         self.requests.push_back(WatchRequest { request_union: Some(request) });
         self.waker.wake();
     }
@@ -117,13 +117,13 @@ pub struct ProxyWatchHub {
     pub(super) streams: Slab<ProxyWatchStream>,
     pub(super) watchers: Slab<ProxyWatcher>,
     pub(super) feeds: Slab<Feed>,
-    pub(super) topics: BTreeMap<Topic, Vec<usize>>,
+    pub(super) feeds_by_topic: BTreeMap<Topic, Vec<usize>>,
     pub(super) upstreams: Slab<Upstream>,
-    pub(super) by_identity: BTreeMap<WatchIdentity, usize>,
+    pub(super) upstream_by_identity: BTreeMap<WatchIdentity, usize>,
     /// The newest response header received from the cluster. Its revision is the newest one that the proxy knows of.
     pub(super) header: ResponseHeader,
     pub(super) events_saved: u64,
-    pub(super) bytes: usize,
+    pub(super) buffered_bytes: usize,
 }
 
 impl ProxyWatchHub {
@@ -132,7 +132,8 @@ impl ProxyWatchHub {
         ProxyWatchHub { namespace, ..ProxyWatchHub::default() }
     }
 
-    pub fn watched(&self) -> ProxyWatchCounts {
+    /// The numbers of clients' watchers and of the watches at the cluster that they share (feeds), for the metrics.
+    pub fn counts(&self) -> ProxyWatchCounts {
         ProxyWatchCounts {
             watchers: self.watchers.len(),
             feeds: self.feeds.len(),
@@ -150,45 +151,49 @@ impl ProxyWatchHub {
         Revision(self.header.revision)
     }
 
-    /// Adds a client's watch stream, and returns its index in `streams`. The second value is an index in `upstreams` if the
-    /// caller must open that stream to the cluster.
-    pub fn open(&mut self, identity: WatchIdentity, needs_leader: bool) -> (usize, Option<usize>) {
-        let known = self.by_identity.get(&identity).copied();
-        let upstream = known.unwrap_or_else(|| {
+    /// Adds a client's watch stream, and returns its key in `streams`. All streams of one `identity` share a stream to the
+    /// cluster, an upstream. If that is new, the second value is its key, and the caller must start its task.
+    pub fn open_stream(
+        &mut self,
+        identity: WatchIdentity,
+        needs_leader: bool,
+    ) -> (usize, Option<usize>) {
+        let existing_upstream = self.upstream_by_identity.get(&identity).copied();
+        let upstream = existing_upstream.unwrap_or_else(|| {
             let upstream = Upstream { identity: identity.clone(), ..Upstream::default() };
             let upstream = self.upstreams.insert(upstream);
-            self.by_identity.insert(identity, upstream);
+            self.upstream_by_identity.insert(identity, upstream);
             upstream
         });
-        self.upstreams[upstream].streams += 1;
+        self.upstreams[upstream].stream_count += 1;
         let stream = self.streams.insert(ProxyWatchStream {
             upstream,
             needs_leader,
             ..ProxyWatchStream::default()
         });
-        let to_open = if known.is_none() { Some(upstream) } else { None };
-        (stream, to_open)
+        let new_upstream = if existing_upstream.is_none() { Some(upstream) } else { None };
+        (stream, new_upstream)
     }
 
     /// Removes a client's watch stream and its watchers. Wakes the task of its stream to the cluster, which ends if it is unused.
-    pub fn close(&mut self, stream: usize) {
-        for key in self.streams[stream].watchers.clone().into_values() {
-            self.remove(key);
+    pub fn close_stream(&mut self, stream_key: usize) {
+        for watcher_key in self.streams[stream_key].watchers.clone().into_values() {
+            self.remove_watcher(watcher_key);
         }
-        let upstream = &mut self.upstreams[self.streams.remove(stream).upstream];
-        upstream.streams -= 1;
+        let upstream = &mut self.upstreams[self.streams.remove(stream_key).upstream];
+        upstream.stream_count -= 1;
         upstream.waker.wake();
     }
 
     /// Sets the task that is woken when the stream has something to send.
-    pub fn register(&mut self, stream: usize, waker: &Waker) {
+    pub fn register_waker(&mut self, stream: usize, waker: &Waker) {
         self.streams[stream].waker.register(waker);
     }
 
     /// Whether the stream has something to send.
     pub fn has_output(&self, stream: usize) -> bool {
         let stream = &self.streams[stream];
-        !stream.responses.is_empty() || !stream.ready.is_empty()
+        !stream.responses.is_empty() || !stream.ready_watchers.is_empty()
     }
 
     /// Whether a client's watch stream has so many unsent responses that it must not accept more requests.
@@ -197,13 +202,13 @@ impl ProxyWatchHub {
     }
 
     /// Takes the status with which a client's watch stream must end. `None` if the stream may go on.
-    pub fn ended(&mut self, stream: usize) -> Option<Status> {
-        self.streams[stream].end.take()
+    pub fn take_end_status(&mut self, stream: usize) -> Option<Status> {
+        self.streams[stream].end_status.take()
     }
 
     /// Creates a watcher on a client's stream, or refuses an invalid request. The caller has checked the permission. Watchers
     /// with the same `Topic` (keys, options and user) share a watch at the cluster, a feed.
-    pub fn create(&mut self, stream: usize, request: &WatchCreateRequest) {
+    pub fn create_watcher(&mut self, stream: usize, request: &WatchCreateRequest) {
         let range = WatchedRange::new(&request.key, &request.range_end);
         let ProxyWatchStream { watchers, id_next, .. } = &mut self.streams[stream];
         let id = match check_create(request, &range, None, id_next, |id| watchers.contains_key(&id))
@@ -212,7 +217,7 @@ impl ProxyWatchHub {
             Err(reason) => return self.refuse(stream, reason),
         };
         let (key, range_end) = watched_keys(request);
-        let (key, range_end) = self.namespace.range(&key, &range_end);
+        let (key, range_end) = self.namespace.prefix_range(&key, &range_end);
         let topic = Topic {
             key,
             range_end,
@@ -222,150 +227,166 @@ impl ProxyWatchHub {
         let watcher = self.watchers.insert(ProxyWatcher {
             stream,
             id,
-            // A placeholder, until `join` assigns the feed.
-            feed: usize::MAX,
-            next: Revision(request.start_revision),
-            batch: 0,
-            progress: request.progress_notify,
-            fragment: request.fragment,
-            is_created: false,
+            // A placeholder, which `assign_feed` replaces.
+            feed_key: usize::MAX,
+            next_revision: Revision(request.start_revision),
+            next_batch_number: 0,
+            wants_progress_notify: request.progress_notify,
+            accepts_fragments: request.fragment,
+            is_created_queued: false,
             is_ready: false,
         });
         self.streams[stream].watchers.insert(id, watcher);
-        self.join(watcher, topic);
+        self.assign_feed(watcher, topic);
     }
 
     /// Sends the response that a watcher cannot be created.
-    pub fn refuse(&mut self, stream: usize, reason: &str) {
+    pub fn refuse(&mut self, stream_key: usize, reason: &str) {
         let refused = WatchResponse {
             watch_id: NO_WATCH_ID,
             created: true,
             canceled: true,
             cancel_reason: reason.to_owned(),
-            ..self.response()
+            ..self.empty_response()
         };
-        self.streams[stream].respond(&refused);
+        self.streams[stream_key].respond(&refused);
     }
 
-    pub(super) fn response(&self) -> WatchResponse {
+    pub(super) fn empty_response(&self) -> WatchResponse {
         WatchResponse { header: Some(self.header), ..WatchResponse::default() }
     }
 
     /// Assigns a watcher to a shared watch that has the events it needs, or else opens a new one at the cluster.
-    fn join(&mut self, watcher: usize, topic: Topic) {
-        let start = self.watchers[watcher].next;
-        let known = self.topics.get(&topic).into_iter().flatten().copied();
-        let found = known.filter(|feed| self.feeds[*feed].has(start));
-        let found = found.max_by_key(|feed| self.feeds[*feed].next);
-        let feed = found.unwrap_or_else(|| {
-            let feed = self.feeds.insert(Feed::new(topic.clone(), start));
-            self.topics.entry(topic).or_default().push(feed);
-            self.reopen(feed);
-            feed
+    fn assign_feed(&mut self, watcher_key: usize, topic: Topic) {
+        let start = self.watchers[watcher_key].next_revision;
+        let same_topic = self.feeds_by_topic.get(&topic).into_iter().flatten().copied();
+        let suitable = same_topic.filter(|feed_key| self.feeds[*feed_key].can_serve(start));
+        // Prefer the shared watch that has advanced furthest.
+        let suitable = suitable.max_by_key(|feed_key| self.feeds[*feed_key].next_revision);
+        let feed_key = suitable.unwrap_or_else(|| {
+            let feed_key = self.feeds.insert(Feed::new(topic.clone(), start));
+            self.feeds_by_topic.entry(topic).or_default().push(feed_key);
+            self.request_feed(feed_key);
+            feed_key
         });
-        self.attach(watcher, feed);
+        self.attach(watcher_key, feed_key);
     }
 
     /// Moves a watcher from a shared watch that lacks its next events to one that has them.
-    pub(super) fn rejoin(&mut self, watcher: usize) {
-        let topic = self.feeds[self.watchers[watcher].feed].topic.clone();
-        self.detach(watcher);
-        self.join(watcher, topic);
+    pub(super) fn reassign_feed(&mut self, watcher_key: usize) {
+        let topic = self.feeds[self.watchers[watcher_key].feed_key].topic.clone();
+        self.detach(watcher_key);
+        self.assign_feed(watcher_key, topic);
     }
 
-    /// Creates a shared watch at the cluster, from the first revision whose events have not arrived.
-    pub(super) fn reopen(&mut self, feed: usize) {
-        let Feed { topic, next, state, arriving, .. } = &mut self.feeds[feed];
+    /// Queues the request that creates a feed (a shared watch) at the cluster, from the first revision whose events have not
+    /// arrived. Drops the fragments of an incomplete response.
+    pub(super) fn request_feed(&mut self, feed_key: usize) {
+        let Feed { topic, next_revision, state, arriving, .. } = &mut self.feeds[feed_key];
         *state = FeedState::Opening;
-        *arriving = Arriving::default();
+        *arriving = ArrivingEvents::default();
         let upstream = &mut self.upstreams[topic.upstream];
-        upstream.creating.push_back(Some(feed));
-        upstream.request(RequestUnion::CreateRequest(topic.request(*next)));
+        upstream.unconfirmed_feeds.push_back(Some(feed_key));
+        upstream.queue_request(RequestUnion::CreateRequest(topic.create_request(*next_revision)));
     }
 
-    /// Adds watcher `key` to the shared watch (feed) `place`, at the first buffered batch of events that it needs. Resumes a
+    /// Adds a watcher to a feed (a shared watch at the cluster), at the first buffered batch of events that it needs. Resumes a
     /// paused feed if the watcher needs no buffered event. The client gets `created` once the cluster has confirmed the feed.
-    pub(super) fn attach(&mut self, key: usize, place: usize) {
-        let feed = &mut self.feeds[place];
-        feed.watchers.insert(key);
-        let watcher = &mut self.watchers[key];
-        watcher.feed = place;
-        if watcher.next == FROM_NOW && feed.is_confirmed {
+    pub(super) fn attach(&mut self, watcher_key: usize, feed_key: usize) {
+        let feed = &mut self.feeds[feed_key];
+        feed.watchers.insert(watcher_key);
+        let watcher = &mut self.watchers[watcher_key];
+        watcher.feed_key = feed_key;
+        if watcher.next_revision == FROM_NOW && feed.is_confirmed {
             // A watcher without a start revision begins after the proxy's newest revision, which its client may have seen.
-            watcher.next = feed.next.max(Revision(self.header.revision).next());
+            watcher.next_revision = feed.next_revision.max(Revision(self.header.revision).next());
         }
-        watcher.batch = if watcher.next == FROM_NOW { feed.end() } else { feed.find(watcher.next) };
-        let has_events = watcher.batch < feed.end();
+        watcher.next_batch_number = if watcher.next_revision == FROM_NOW {
+            feed.end_batch_number()
+        } else {
+            feed.find_batch(watcher.next_revision)
+        };
+        let has_events = watcher.next_batch_number < feed.end_batch_number();
         if !has_events && feed.state == FeedState::Paused {
-            self.reopen(place);
+            self.request_feed(feed_key);
         }
-        if self.feeds[place].is_confirmed {
-            self.confirm(key);
+        if self.feeds[feed_key].is_confirmed {
+            self.queue_created(watcher_key);
         }
         if has_events {
-            make_ready(&mut self.watchers, &mut self.streams, key);
+            mark_ready(&mut self.watchers, &mut self.streams, watcher_key);
         }
     }
 
-    /// Queues the `created` response for watcher `key`, unless it was queued before.
-    pub(super) fn confirm(&mut self, key: usize) {
-        let ProxyWatcher { stream, id, ref mut is_created, .. } = self.watchers[key];
-        if std::mem::replace(is_created, true) {
+    /// Queues the `created` response for a watcher, unless it was queued before.
+    pub(super) fn queue_created(&mut self, watcher_key: usize) {
+        let ProxyWatcher { stream, id, ref mut is_created_queued, .. } = self.watchers[watcher_key];
+        if std::mem::replace(is_created_queued, true) {
             return;
         }
-        let created = WatchResponse { watch_id: id, created: true, ..self.response() };
+        let created = WatchResponse { watch_id: id, created: true, ..self.empty_response() };
         self.streams[stream].respond(&created);
     }
 
-    /// Takes the next response for a client's watch stream. `None` if there is nothing to send now.
-    pub fn pop(&mut self, stream: usize) -> Option<Outgoing> {
-        if let Some(response) = self.streams[stream].responses.pop_front() {
+    /// Takes the next response for a client's watch stream: a queued one, or else events of the next watcher that has some.
+    /// `None` if there is nothing to send now.
+    pub fn pop_response(&mut self, stream_key: usize) -> Option<Outgoing> {
+        if let Some(response) = self.streams[stream_key].responses.pop_front() {
             return Some(response);
         }
-        while let Some(key) = self.streams[stream].ready.pop_front() {
-            self.watchers[key].is_ready = false;
-            if let Some(message) = self.read(key) {
+        while let Some(watcher_key) = self.streams[stream_key].ready_watchers.pop_front() {
+            self.watchers[watcher_key].is_ready = false;
+            if let Some(message) = self.next_events_response(watcher_key) {
                 return Some(message);
             }
         }
         None
     }
 
-    /// Builds the next response with events for watcher `key`, from its shared watch. `None` if it has no events now.
-    fn read(&mut self, key: usize) -> Option<Outgoing> {
+    /// Builds a watcher's next response with events, from the buffer of its feed (a shared watch at the cluster). Returns the
+    /// first fragment, and queues any others. `None` if the watcher has no events now.
+    fn next_events_response(&mut self, watcher_key: usize) -> Option<Outgoing> {
         loop {
-            let ProxyWatcher { stream, id, feed: place, next, batch: number, .. } =
-                self.watchers[key];
-            let batch = match self.feeds[place].read(number) {
+            let ProxyWatcher {
+                stream, id, feed_key, next_revision, next_batch_number: number, ..
+            } = self.watchers[watcher_key];
+            let batch = match self.feeds[feed_key].batch(number) {
                 Ok(Some(batch)) => batch,
                 Ok(None) => {
                     // The shared watch was paused while all its watchers lagged. This one has caught up, so resume it.
-                    if self.feeds[place].state == FeedState::Paused {
-                        self.reopen(place);
+                    if self.feeds[feed_key].state == FeedState::Paused {
+                        self.request_feed(feed_key);
                     }
                     return None;
                 }
+                // The feed has dropped the watcher's next batch.
                 Err(Lagging) => {
-                    self.rejoin(key);
+                    self.reassign_feed(watcher_key);
                     return None;
                 }
             };
-            self.watchers[key].batch = number + 1;
-            let bytes_max = if self.watchers[key].fragment { FRAGMENT_BYTES } else { usize::MAX };
-            let parts = batch.since(next, bytes_max);
+            self.watchers[watcher_key].next_batch_number = number + 1;
+            let bytes_max = if self.watchers[watcher_key].accepts_fragments {
+                FRAGMENT_BYTES
+            } else {
+                usize::MAX
+            };
+            let parts = batch.events_since(next_revision, bytes_max);
+            // All events of this batch are older than the revision that the watcher needs.
             if parts.is_empty() {
                 continue;
             }
-            self.watchers[key].next = batch.next();
+            self.watchers[watcher_key].next_revision = batch.next_revision();
             // Put the watcher at the end of its stream's queue, so that the other watchers get their turn.
-            self.watchers[key].is_ready = true;
-            self.streams[stream].ready.push_back(key);
-            let header = ResponseHeader { revision: batch.next().0 - 1, ..self.header };
-            let head = WatchResponse { watch_id: id, header: Some(header), ..Default::default() };
+            self.watchers[watcher_key].is_ready = true;
+            self.streams[stream].ready_watchers.push_back(watcher_key);
+            let header = ResponseHeader { revision: batch.next_revision().0 - 1, ..self.header };
+            let template =
+                WatchResponse { watch_id: id, header: Some(header), ..Default::default() };
             let responses = &mut self.streams[stream].responses;
             responses.extend(parts.into_iter().map(|part| {
                 Outgoing::new(
-                    &WatchResponse { fragment: part.is_fragment, ..head.clone() },
+                    &WatchResponse { fragment: part.is_fragment, ..template.clone() },
                     part.events,
                 )
             }));
@@ -374,74 +395,76 @@ impl ProxyWatchHub {
     }
 
     /// Ends a watch at the client's request. As in etcd, there is no response for an unknown watch.
-    pub fn cancel(&mut self, stream: usize, id: i64) {
-        let Some(&key) = self.streams[stream].watchers.get(&id) else { return };
-        self.remove(key);
-        let canceled = WatchResponse { watch_id: id, canceled: true, ..self.response() };
-        self.streams[stream].respond(&canceled);
+    pub fn cancel_watcher(&mut self, stream_key: usize, watch_id: i64) {
+        let Some(&watcher_key) = self.streams[stream_key].watchers.get(&watch_id) else { return };
+        self.remove_watcher(watcher_key);
+        let canceled = WatchResponse { watch_id, canceled: true, ..self.empty_response() };
+        self.streams[stream_key].respond(&canceled);
     }
 
     /// Requests the progress of a stream's watchers from the cluster.
-    pub fn progress(&mut self, stream: usize) {
-        let ProxyWatchStream { upstream, watchers, wants_progress, .. } = &mut self.streams[stream];
+    pub fn request_progress(&mut self, stream_key: usize) {
+        let ProxyWatchStream { upstream, watchers, awaits_progress, .. } =
+            &mut self.streams[stream_key];
         // Forward a progress request even if an earlier one is unanswered: the cluster ignores them while a watcher lags.
         if !watchers.is_empty() {
-            *wants_progress = true;
+            *awaits_progress = true;
             let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
-            self.upstreams[*upstream].request(request);
+            self.upstreams[*upstream].queue_request(request);
         }
     }
 
-    /// Removes watcher `key` from its shared watch and from its client's stream, without a response.
-    pub(super) fn remove(&mut self, key: usize) {
-        self.detach(key);
-        let ProxyWatcher { stream, id, is_ready, .. } = self.watchers.remove(key);
+    /// Removes a watcher from its shared watch and from its client's stream, without a response.
+    pub(super) fn remove_watcher(&mut self, watcher_key: usize) {
+        self.detach(watcher_key);
+        let ProxyWatcher { stream, id, is_ready, .. } = self.watchers.remove(watcher_key);
         let stream = &mut self.streams[stream];
         stream.watchers.remove(&id);
         if is_ready {
-            stream.ready.retain(|ready| *ready != key);
+            stream.ready_watchers.retain(|ready| *ready != watcher_key);
         }
     }
 
     /// Removes a watcher from its shared watch, which ends with its last watcher.
-    fn detach(&mut self, key: usize) {
-        let place = self.watchers[key].feed;
-        let feed = &mut self.feeds[place];
-        feed.watchers.remove(&key);
+    fn detach(&mut self, watcher_key: usize) {
+        let feed_key = self.watchers[watcher_key].feed_key;
+        let feed = &mut self.feeds[feed_key];
+        feed.watchers.remove(&watcher_key);
         if feed.watchers.is_empty() {
-            self.end(place);
+            self.drop_feed(feed_key);
         }
     }
 
-    /// Cancels the shared watch (feed) `place` at the cluster, and drops it with its buffered events.
-    pub(super) fn end(&mut self, place: usize) {
-        self.stop(place);
-        let feed = self.feeds.remove(place);
-        self.bytes -= feed.bytes();
-        if let Some(feeds) = self.topics.get_mut(&feed.topic) {
-            feeds.retain(|other| *other != place);
+    /// Cancels a feed (a shared watch) at the cluster, and drops it with its buffered events.
+    pub(super) fn drop_feed(&mut self, feed_key: usize) {
+        self.cancel_at_cluster(feed_key);
+        let feed = self.feeds.remove(feed_key);
+        self.buffered_bytes -= feed.buffered_bytes();
+        if let Some(feeds) = self.feeds_by_topic.get_mut(&feed.topic) {
+            feeds.retain(|other| *other != feed_key);
             if feeds.is_empty() {
-                self.topics.remove(&feed.topic);
+                self.feeds_by_topic.remove(&feed.topic);
             }
         }
     }
 
     /// Cancels a shared watch at the cluster. Its buffered events stay.
-    pub(super) fn stop(&mut self, place: usize) {
-        let feed = &self.feeds[place];
+    pub(super) fn cancel_at_cluster(&mut self, feed_key: usize) {
+        let feed = &self.feeds[feed_key];
         let upstream = &mut self.upstreams[feed.topic.upstream];
         match feed.state {
             FeedState::Opening => {
                 // The cluster has not sent the watch's id yet. `None` makes the proxy cancel the watch when the id arrives.
-                for creating in &mut upstream.creating {
-                    if *creating == Some(place) {
-                        *creating = None;
+                for unconfirmed in &mut upstream.unconfirmed_feeds {
+                    if *unconfirmed == Some(feed_key) {
+                        *unconfirmed = None;
                     }
                 }
             }
             FeedState::Open(watch_id) => {
-                upstream.open.remove(&watch_id);
-                upstream.request(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+                upstream.feed_by_watch_id.remove(&watch_id);
+                upstream
+                    .queue_request(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
             }
             FeedState::Paused => {}
         }
@@ -449,15 +472,15 @@ impl ProxyWatchHub {
 }
 
 /// Adds a watcher to its stream's list of watchers with events.
-pub(super) fn make_ready(
+pub(super) fn mark_ready(
     watchers: &mut Slab<ProxyWatcher>,
     streams: &mut Slab<ProxyWatchStream>,
-    key: usize,
+    watcher_key: usize,
 ) {
-    let watcher = &mut watchers[key];
+    let watcher = &mut watchers[watcher_key];
     if !std::mem::replace(&mut watcher.is_ready, true) {
         let stream = &mut streams[watcher.stream];
-        stream.ready.push_back(key);
+        stream.ready_watchers.push_back(watcher_key);
         stream.waker.wake();
     }
 }

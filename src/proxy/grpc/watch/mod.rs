@@ -29,9 +29,9 @@ use super::proxy::{Proxy, is_transient};
 use super::users::WatchIdentity;
 
 /// Most requests that one poll of a client's watch stream handles.
-const POLL_REQUESTS: usize = 64;
+const REQUESTS_PER_POLL_MAX: usize = 64;
 /// Pause before a broken stream to the cluster is opened again.
-const PAUSE: Duration = Duration::from_millis(50);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// How long the stream to the cluster may be broken before the watch streams of clients that require a leader are ended.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
@@ -40,15 +40,16 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box<dyn ReplyStream>) {
     let Metadata { token, needs_leader } = metadata;
     let identity = proxy.users.borrow().identity(&token);
-    let (key, upstream) = proxy.hub.borrow_mut().open(identity.clone(), needs_leader);
+    let (stream_key, upstream) = proxy.hub.borrow_mut().open_stream(identity.clone(), needs_leader);
     if let Some(upstream) = upstream {
-        runtime::spawn_local(keep_upstream(Rc::clone(proxy), upstream, identity.clone())).detach();
+        runtime::spawn_local(run_upstream(Rc::clone(proxy), upstream, identity.clone())).detach();
     }
-    let client = Client { proxy, key, identity, token };
-    let mut requests = Requests { client: &client, creating: None, has_ended: false };
-    let served = poll_fn(|context| poll(&mut *stream, &mut requests, context));
-    let end = until_stopped(proxy.drained(), served).await;
-    proxy.hub.borrow_mut().close(key);
+    let client = Client { proxy, stream_key, identity, token };
+    let mut requests =
+        RequestReader { client: &client, pending_create: None, has_sent_last_request: false };
+    let serving = poll_fn(|context| poll_client_stream(&mut *stream, &mut requests, context));
+    let end = until_stopped(proxy.wait_for_shutdown(), serving).await;
+    proxy.hub.borrow_mut().close_stream(stream_key);
     if let Some(status) = end {
         stream.finish(status);
     }
@@ -58,41 +59,44 @@ pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box
 struct Client<'a> {
     proxy: &'a Proxy,
     /// The stream's key in the hub.
-    key: usize,
+    stream_key: usize,
     identity: WatchIdentity,
     token: Option<Bytes>,
 }
 
-struct Requests<'a> {
+struct RequestReader<'a> {
     client: &'a Client<'a>,
     /// The create request whose permission is being checked. Later requests wait, because clients expect responses in order.
-    creating: Option<Pin<Box<dyn Future<Output = ()> + 'a>>>,
+    pending_create: Option<Pin<Box<dyn Future<Output = ()> + 'a>>>,
     /// The client has closed its sending side. Its watchers continue until it cancels the call.
-    has_ended: bool,
+    has_sent_last_request: bool,
 }
 
-impl Requests<'_> {
+impl RequestReader<'_> {
     /// Polls the create request in progress. Returns false while its permission check runs.
-    fn is_idle(&mut self, context: &mut Context<'_>) -> bool {
-        if let Some(creating) = &mut self.creating
-            && creating.as_mut().poll(context).is_ready()
+    fn poll_pending_create(&mut self, context: &mut Context<'_>) -> bool {
+        if let Some(pending_create) = &mut self.pending_create
+            && pending_create.as_mut().poll(context).is_ready()
         {
-            self.creating = None;
+            self.pending_create = None;
         }
-        self.creating.is_none()
+        self.pending_create.is_none()
     }
 
-    /// Handles one request of a client's watch stream. A create request is left in `creating` while its permission is checked.
-    fn take(&mut self, message: Bytes) -> Result<(), Status> {
-        let Client { proxy, key, .. } = *self.client;
+    /// Handles one request of a client's watch stream. A create request stays in `pending_create` while its permission is
+    /// checked.
+    fn handle_request(&mut self, message: Bytes) -> Result<(), Status> {
+        let Client { proxy, stream_key, .. } = *self.client;
         match decode::<WatchRequest>(&message)?.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
-                self.creating = Some(Box::pin(create(self.client, request)));
+                self.pending_create = Some(Box::pin(create_if_permitted(self.client, request)));
             }
             Some(RequestUnion::CancelRequest(cancel)) => {
-                proxy.hub.borrow_mut().cancel(key, cancel.watch_id);
+                proxy.hub.borrow_mut().cancel_watcher(stream_key, cancel.watch_id);
             }
-            Some(RequestUnion::ProgressRequest(_)) => proxy.hub.borrow_mut().progress(key),
+            Some(RequestUnion::ProgressRequest(_)) => {
+                proxy.hub.borrow_mut().request_progress(stream_key)
+            }
             // As in etcd, unknown requests are ignored.
             None => {}
         }
@@ -101,64 +105,67 @@ impl Requests<'_> {
 }
 
 /// Creates a watcher if the client may read its keys, and refuses it otherwise.
-async fn create(client: &Client<'_>, request: WatchCreateRequest) {
-    let checked = check(client, &request).await;
+async fn create_if_permitted(client: &Client<'_>, request: WatchCreateRequest) {
+    let checked = check_read_permission(client, &request).await;
     let mut hub = client.proxy.hub.borrow_mut();
     match checked {
-        Ok(()) => hub.create(client.key, &request),
+        Ok(()) => hub.create_watcher(client.stream_key, &request),
         // End the stream after a transient error, so that the client retries as after the loss of its member.
-        Err(status) if is_transient(&status) => hub.streams[client.key].end = Some(status),
-        Err(status) => hub.refuse(client.key, &reason(&status)),
+        Err(status) if is_transient(&status) => {
+            hub.streams[client.stream_key].end_status = Some(status)
+        }
+        Err(status) => hub.refuse(client.stream_key, &cancel_reason(&status)),
     }
 }
 
 /// Formats `status` as etcd does in the `cancel_reason` of a refused watch.
-fn reason(status: &Status) -> String {
+fn cancel_reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code, status.message)
 }
 
-/// Serves a client's stream. Ready when the stream ends: with its status, or with `None` if the client has cancelled it.
-fn poll(
+/// Serves a client's watch stream: reads its requests, and then sends the responses that the hub of all watches has for it. Ready
+/// when the stream ends: with its status, or with `None` if the client has cancelled it.
+fn poll_client_stream(
     stream: &mut dyn ReplyStream,
-    requests: &mut Requests<'_>,
+    requests: &mut RequestReader<'_>,
     context: &mut Context<'_>,
 ) -> Poll<Option<Status>> {
-    let Client { proxy, key, .. } = *requests.client;
-    let mut taken = 0;
-    let mut is_unfinished = false;
-    while requests.is_idle(context) && !requests.has_ended {
-        // Stop reading requests after `POLL_REQUESTS` of them in this poll, or while the client leaves too many responses unread.
-        if taken >= POLL_REQUESTS || proxy.hub.borrow().is_full(key) {
-            is_unfinished = true;
+    let Client { proxy, stream_key, .. } = *requests.client;
+    let mut requests_read = 0;
+    let mut has_stopped_early = false;
+    while requests.poll_pending_create(context) && !requests.has_sent_last_request {
+        // Limit the requests of one poll, and read none while the client leaves too many responses unread.
+        if requests_read >= REQUESTS_PER_POLL_MAX || proxy.hub.borrow().is_full(stream_key) {
+            has_stopped_early = true;
             break;
         }
-        taken += 1;
+        requests_read += 1;
         match stream.poll_request(context) {
             Poll::Ready(Some(message)) => {
-                if let Err(status) = message.and_then(|it| requests.take(it)) {
+                if let Err(status) = message.and_then(|it| requests.handle_request(it)) {
                     return Poll::Ready(Some(status));
                 }
             }
-            Poll::Ready(None) => requests.has_ended = true,
+            Poll::Ready(None) => requests.has_sent_last_request = true,
             Poll::Pending => break,
         }
     }
-    if requests.has_ended && stream.poll_cancelled(context).is_ready() {
+    if requests.has_sent_last_request && stream.poll_cancelled(context).is_ready() {
         return Poll::Ready(None);
     }
-    proxy.hub.borrow_mut().register(key, context.waker());
+    proxy.hub.borrow_mut().register_waker(stream_key, context.waker());
     loop {
         let mut hub = proxy.hub.borrow_mut();
-        if let Some(status) = hub.ended(key) {
+        if let Some(status) = hub.take_end_status(stream_key) {
             return Poll::Ready(Some(status));
         }
-        if !hub.has_output(key) {
+        if !hub.has_output(stream_key) {
             break;
         }
         if ready!(stream.poll_ready(context)).is_err() {
             return Poll::Ready(None);
         }
-        let message = hub.pop(key);
+        let message = hub.pop_response(stream_key);
         drop(hub);
         if let Some(message) = message
             && let Err(status) = send(stream, message)
@@ -166,7 +173,8 @@ fn poll(
             return Poll::Ready(Some(status));
         }
     }
-    if is_unfinished {
+    if has_stopped_early {
+        // Nothing else wakes this task for requests that are still unread, so poll again after the other tasks.
         context.waker().wake_by_ref();
     }
     Poll::Pending
@@ -174,7 +182,10 @@ fn poll(
 
 /// Checks by a `Range` at the cluster that a client may read the keys that it wants to watch. Joining a watch that the proxy
 /// already has would skip the cluster's check, although tokens, permissions or the auth setting may have changed since it began.
-async fn check(client: &Client<'_>, create: &WatchCreateRequest) -> Result<(), Status> {
+async fn check_read_permission(
+    client: &Client<'_>,
+    create: &WatchCreateRequest,
+) -> Result<(), Status> {
     let (key, range_end) = watched_keys(create);
     let range = RangeRequest {
         key,
@@ -187,15 +198,17 @@ async fn check(client: &Client<'_>, create: &WatchCreateRequest) -> Result<(), S
     let metadata = Metadata { token: client.token.clone(), needs_leader: false };
     // Send the `Range` that tests the permission through the proxy's cache: many clients may begin the same watch at once.
     client.proxy.respond(Method::Range, metadata, range.encode_to_vec().into()).await?;
-    client.proxy.users.borrow_mut().accept(&client.identity, &client.token);
+    client.proxy.users.borrow_mut().record_accepted_token(&client.identity, &client.token);
     Ok(())
 }
 
-/// Keeps a stream to the cluster for the watches of one user, until no client needs it.
-async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: WatchIdentity) {
+/// Keeps a stream to the cluster for the watches of one user: sends the requests that the hub of all watches queues, passes the
+/// responses to the hub, and reconnects if the stream breaks. Ends when no client needs it.
+async fn run_upstream(proxy: Rc<Proxy>, upstream_key: usize, identity: WatchIdentity) {
     let mut broken_since = None;
     loop {
-        if !poll_fn(|context| proxy.hub.borrow_mut().poll_needed(upstream, context)).await {
+        if !poll_fn(|context| proxy.hub.borrow_mut().poll_has_request(upstream_key, context)).await
+        {
             return;
         }
         let token = proxy.users.borrow().token(&identity);
@@ -203,60 +216,66 @@ async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: WatchIdentit
         let metadata = Metadata { token: token.clone(), needs_leader: true };
         let (requests, mut responses) = proxy.client.pass_stream(Method::Watch.path(), metadata);
         let end = loop {
-            while let Some(request) = proxy.hub.borrow_mut().next_request(upstream) {
+            while let Some(request) = proxy.hub.borrow_mut().next_request(upstream_key) {
                 requests.send(Raw(request.encode_to_vec().into()));
             }
-            let next = poll_fn(|context| poll_upstream(&proxy, upstream, &mut responses, context));
-            match next.await {
-                Next::Request => {}
+            let event =
+                poll_fn(|context| poll_upstream(&proxy, upstream_key, &mut responses, context));
+            match event.await {
+                UpstreamEvent::Request => {}
                 // If the cluster rejects the stream's token and the user has a newer one, reconnect with the newer token.
-                Next::Response(response)
-                    if is_of_old_token(&response)
+                UpstreamEvent::Response(response)
+                    if is_stale_token_refusal(&response)
                         && proxy.users.borrow().token(&identity) != token =>
                 {
                     break Status::new(Code::Unavailable, response.cancel_reason);
                 }
-                Next::Response(response) => {
+                UpstreamEvent::Response(response) => {
                     broken_since = None;
                     let mut hub = proxy.hub.borrow_mut();
-                    if is_of_old_token(&response) && hub.is_restarting(upstream) {
+                    if is_stale_token_refusal(&response) && hub.is_resuming_feed(upstream_key) {
                         // The cluster refuses the auth token that the proxy took from a client. End the clients' watch streams,
                         // so that they reconnect with new tokens.
                         let end = Status::new(Code::Unavailable, response.cancel_reason.clone());
-                        hub.end_streams(upstream, false, &end);
+                        hub.end_streams(upstream_key, false, &end);
                     }
-                    hub.take(upstream, response);
+                    hub.handle_response(upstream_key, response);
                 }
-                Next::End(status) => break status,
-                Next::Unused => return,
+                UpstreamEvent::End(status) => break status,
+                UpstreamEvent::Unused => return,
             }
         };
         tracing::debug!(reason = %end.message, "the stream of watches to the cluster has broken");
         let since = *broken_since.get_or_insert_with(Instant::now);
-        restart(&mut proxy.hub.borrow_mut(), upstream, &end, since);
-        runtime::sleep(PAUSE).await;
+        handle_broken_upstream(&mut proxy.hub.borrow_mut(), upstream_key, &end, since);
+        runtime::sleep(RECONNECT_PAUSE).await;
     }
 }
 
 /// Prepares to recreate the watches of a broken stream to the cluster. A permanent error ends the streams of all its clients. An
 /// outage longer than `LEADERLESS_MAX` ends those that require a leader.
-fn restart(hub: &mut ProxyWatchHub, upstream: usize, end: &Status, broken_since: Instant) {
-    hub.lost(upstream);
-    if !is_transient(end) {
-        hub.end_streams(upstream, false, end);
+fn handle_broken_upstream(
+    hub: &mut ProxyWatchHub,
+    upstream_key: usize,
+    status: &Status,
+    broken_since: Instant,
+) {
+    hub.handle_upstream_loss(upstream_key);
+    if !is_transient(status) {
+        hub.end_streams(upstream_key, false, status);
     } else if broken_since.elapsed() > LEADERLESS_MAX {
-        hub.end_streams(upstream, true, &Unavailable::NoLeader.into());
+        hub.end_streams(upstream_key, true, &Unavailable::NoLeader.into());
     }
 }
 
 /// Whether the cluster has refused a watch because the token has expired, or is older than the newest change of users and roles.
-fn is_of_old_token(response: &WatchResponse) -> bool {
+fn is_stale_token_refusal(response: &WatchResponse) -> bool {
     let reasons = ["invalid auth token", "revision of auth store is old"];
     let is_refused = response.created && response.canceled;
     is_refused && reasons.iter().any(|reason| response.cancel_reason.contains(reason))
 }
 
-enum Next {
+enum UpstreamEvent {
     /// A watch request is ready to be sent to the cluster.
     Request,
     Response(WatchResponse),
@@ -265,23 +284,28 @@ enum Next {
     Unused,
 }
 
-/// The next event of the proxy's watch stream `upstream` to the cluster: a request to send, a response, or the stream's end.
+/// The next event of one of the proxy's watch streams to the cluster: a request to send, a response, or the stream's end.
 /// `Unused`: its last client has gone.
 fn poll_upstream(
     proxy: &Proxy,
-    upstream: usize,
+    upstream_key: usize,
     responses: &mut ResponseReceiver<Raw>,
     context: &mut Context<'_>,
-) -> Poll<Next> {
-    if let Poll::Ready(is_needed) = proxy.hub.borrow_mut().poll_needed(upstream, context) {
-        return Poll::Ready(if is_needed { Next::Request } else { Next::Unused });
+) -> Poll<UpstreamEvent> {
+    if let Poll::Ready(has_request) = proxy.hub.borrow_mut().poll_has_request(upstream_key, context)
+    {
+        return Poll::Ready(if has_request {
+            UpstreamEvent::Request
+        } else {
+            UpstreamEvent::Unused
+        });
     }
     responses.poll_next(context).map(|response| match response {
         Some(Ok(Raw(message))) => match WatchResponse::decode(message) {
-            Ok(response) => Next::Response(response),
-            Err(error) => Next::End(Status::new(Code::Internal, error.to_string())),
+            Ok(response) => UpstreamEvent::Response(response),
+            Err(error) => UpstreamEvent::End(Status::new(Code::Internal, error.to_string())),
         },
-        Some(Err(status)) => Next::End(Status::from(status)),
-        None => Next::End(Status::OK),
+        Some(Err(status)) => UpstreamEvent::End(Status::from(status)),
+        None => UpstreamEvent::End(Status::OK),
     })
 }

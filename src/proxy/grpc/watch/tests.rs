@@ -91,7 +91,7 @@ impl Cluster {
 
     fn response(&mut self, hub: &mut ProxyWatchHub) -> bool {
         let Some(response) = self.responses.pop_front() else { return false };
-        hub.take(UPSTREAM, response);
+        hub.handle_response(UPSTREAM, response);
         true
     }
 
@@ -106,7 +106,7 @@ impl Cluster {
     fn lose_connection(&mut self, hub: &mut ProxyWatchHub) {
         self.responses.clear();
         self.watches.clear();
-        hub.lost(UPSTREAM);
+        hub.handle_upstream_loss(UPSTREAM);
     }
 }
 
@@ -121,7 +121,7 @@ fn request(start_revision: i64) -> WatchCreateRequest {
 }
 
 fn next(hub: &mut ProxyWatchHub, stream: usize) -> Option<WatchResponse> {
-    let message = hub.pop(stream)?;
+    let message = hub.pop_response(stream)?;
     let mut payload = message.head.into_payload().chain(message.events);
     let bytes = payload.copy_to_bytes(payload.remaining());
     Some(WatchResponse::decode(bytes).unwrap())
@@ -141,8 +141,8 @@ fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
     let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 7, ..Cluster::default() };
     let mut watch = |fragment| {
-        let stream = hub.open(WatchIdentity::Guest, false).0;
-        hub.create(stream, &WatchCreateRequest { fragment, ..request(0) });
+        let stream = hub.open_stream(WatchIdentity::Guest, false).0;
+        hub.create_watcher(stream, &WatchCreateRequest { fragment, ..request(0) });
         stream
     };
     let whole = watch(false);
@@ -154,12 +154,12 @@ fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
         WatchResponse { watch_id, fragment, events, ..WatchResponse::default() }
     };
     // The first attempt breaks off.
-    hub.take(UPSTREAM, fragment(&cluster, true));
+    hub.handle_response(UPSTREAM, fragment(&cluster, true));
     cluster.lose_connection(&mut hub);
     cluster.settle(&mut hub);
-    hub.take(UPSTREAM, fragment(&cluster, true));
+    hub.handle_response(UPSTREAM, fragment(&cluster, true));
     assert_eq!((seen(&mut hub, whole), seen(&mut hub, divided)), (vec![], vec![]));
-    hub.take(UPSTREAM, fragment(&cluster, false));
+    hub.handle_response(UPSTREAM, fragment(&cluster, false));
     let mut shape = |stream| {
         let responses = std::iter::from_fn(|| next(&mut hub, stream));
         responses.map(|it| (it.events.len(), it.fragment)).collect::<Vec<_>>()
@@ -171,9 +171,10 @@ fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
 fn watchers_of_the_same_keys_share_a_watch() {
     let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 7, ..Cluster::default() };
-    let streams: Vec<usize> = (0..100).map(|_| hub.open(WatchIdentity::Guest, false).0).collect();
+    let streams: Vec<usize> =
+        (0..100).map(|_| hub.open_stream(WatchIdentity::Guest, false).0).collect();
     for stream in &streams {
-        hub.create(*stream, &request(0));
+        hub.create_watcher(*stream, &request(0));
     }
     cluster.settle(&mut hub);
     for stream in &streams {
@@ -183,11 +184,11 @@ fn watchers_of_the_same_keys_share_a_watch() {
     cluster.put();
     cluster.settle(&mut hub);
     // One watcher begins in the past, and one after the newest revision that the proxy knows.
-    let past = hub.open(WatchIdentity::Guest, false).0;
-    let now = hub.open(WatchIdentity::Guest, false).0;
-    hub.create(past, &request(8));
+    let past = hub.open_stream(WatchIdentity::Guest, false).0;
+    let now = hub.open_stream(WatchIdentity::Guest, false).0;
+    hub.create_watcher(past, &request(8));
     hub.raise_revision(Revision(9));
-    hub.create(now, &request(0));
+    hub.create_watcher(now, &request(0));
     cluster.put();
     cluster.put();
     cluster.settle(&mut hub);
@@ -195,7 +196,7 @@ fn watchers_of_the_same_keys_share_a_watch() {
         assert_eq!(seen(&mut hub, stream), [8, 9, 10]);
     }
     assert_eq!((seen(&mut hub, past), seen(&mut hub, now)), (vec![8, 9, 10], vec![10]));
-    assert_eq!((cluster.created, hub.watched().watchers, hub.watched().feeds), (1, 102, 1));
+    assert_eq!((cluster.created, hub.counts().watchers, hub.counts().feeds), (1, 102, 1));
 }
 
 #[test]
@@ -203,12 +204,12 @@ fn an_older_start_gets_its_own_watch_until_it_has_caught_up() {
     let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster::default();
     (0..5).for_each(|_| cluster.put());
-    let now = hub.open(WatchIdentity::Guest, false).0;
-    let past = hub.open(WatchIdentity::Guest, false).0;
-    hub.create(now, &request(0));
+    let now = hub.open_stream(WatchIdentity::Guest, false).0;
+    let past = hub.open_stream(WatchIdentity::Guest, false).0;
+    hub.create_watcher(now, &request(0));
     cluster.settle(&mut hub);
-    hub.create(past, &request(3));
-    assert_eq!(hub.watched().feeds, 2);
+    hub.create_watcher(past, &request(3));
+    assert_eq!(hub.counts().feeds, 2);
     cluster.settle(&mut hub);
     cluster.put();
     cluster.settle(&mut hub);
@@ -216,7 +217,7 @@ fn an_older_start_gets_its_own_watch_until_it_has_caught_up() {
     cluster.put();
     cluster.settle(&mut hub);
     assert_eq!((seen(&mut hub, now), seen(&mut hub, past)), (vec![7], vec![7]));
-    assert_eq!((hub.watched().feeds, cluster.watches.len()), (1, 1));
+    assert_eq!((hub.counts().feeds, cluster.watches.len()), (1, 1));
 }
 
 #[test]
@@ -225,9 +226,9 @@ fn a_compacted_start_ends_only_the_watchers_that_need_it() {
     let mut cluster = Cluster::default();
     (0..9).for_each(|_| cluster.put());
     cluster.compacted = 5;
-    let stream = hub.open(WatchIdentity::Guest, false).0;
-    hub.create(stream, &request(2));
-    hub.create(stream, &request(7));
+    let stream = hub.open_stream(WatchIdentity::Guest, false).0;
+    hub.create_watcher(stream, &request(2));
+    hub.create_watcher(stream, &request(7));
     cluster.settle(&mut hub);
     let responses: Vec<WatchResponse> = std::iter::from_fn(|| next(&mut hub, stream)).collect();
     let ended = responses.iter().find(|response| response.canceled).unwrap();
@@ -240,15 +241,15 @@ fn a_compacted_start_ends_only_the_watchers_that_need_it() {
 fn a_compacted_start_does_not_end_other_watchers() {
     let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 10, ..Cluster::default() };
-    let live = hub.open(WatchIdentity::Guest, false).0;
-    let old = hub.open(WatchIdentity::Guest, false).0;
-    hub.create(live, &request(0));
+    let live = hub.open_stream(WatchIdentity::Guest, false).0;
+    let old = hub.open_stream(WatchIdentity::Guest, false).0;
+    hub.create_watcher(live, &request(0));
     cluster.settle(&mut hub);
     // Other keys were written since.
     cluster.revision = 100;
     cluster.serve(&mut hub);
     cluster.compacted = 90;
-    hub.create(old, &request(5));
+    hub.create_watcher(old, &request(5));
     cluster.settle(&mut hub);
     cluster.put();
     cluster.settle(&mut hub);
@@ -259,11 +260,11 @@ fn a_compacted_start_does_not_end_other_watchers() {
 fn a_start_in_the_future_does_not_delay_others() {
     let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 3, ..Cluster::default() };
-    let future = hub.open(WatchIdentity::Guest, false).0;
-    let now = hub.open(WatchIdentity::Guest, false).0;
-    hub.create(future, &request(6));
+    let future = hub.open_stream(WatchIdentity::Guest, false).0;
+    let now = hub.open_stream(WatchIdentity::Guest, false).0;
+    hub.create_watcher(future, &request(6));
     cluster.settle(&mut hub);
-    hub.create(now, &request(0));
+    hub.create_watcher(now, &request(0));
     for _ in 0..4 {
         cluster.settle(&mut hub);
         cluster.put();
@@ -281,7 +282,7 @@ fn no_event_is_lost_or_repeated() {
         let mut cluster = Cluster { revision: 3, ..Default::default() };
         // Start and next expected revision of each watcher. 0: known when the watcher is created.
         let mut watchers: BTreeMap<usize, i64> = BTreeMap::new();
-        let keeper = hub.open(WatchIdentity::Guest, false).0;
+        let keeper = hub.open_stream(WatchIdentity::Guest, false).0;
         let check =
             |watchers: &mut BTreeMap<usize, i64>, stream: usize, response: &WatchResponse| {
                 let expected = watchers.get_mut(&stream).unwrap();
@@ -297,15 +298,15 @@ fn no_event_is_lost_or_repeated() {
             match random.u8(..100) {
                 0..30 => cluster.put(),
                 30..40 if watchers.len() < 8 => {
-                    let stream = hub.open(WatchIdentity::Guest, false).0;
+                    let stream = hub.open_stream(WatchIdentity::Guest, false).0;
                     let start =
                         if random.bool() { 0 } else { random.i64(4..=cluster.revision.max(4)) };
-                    hub.create(stream, &request(start));
+                    hub.create_watcher(stream, &request(start));
                     watchers.insert(stream, start);
                 }
                 40..43 => {
                     if let Some(stream) = watchers.keys().copied().next() {
-                        hub.close(stream);
+                        hub.close_stream(stream);
                         watchers.remove(&stream);
                     }
                 }
@@ -332,8 +333,8 @@ fn no_event_is_lost_or_repeated() {
         for (stream, expected) in &watchers {
             assert_eq!(*expected, cluster.revision + 1, "seed {seed}, stream {stream}");
         }
-        watchers.keys().for_each(|stream| hub.close(*stream));
-        hub.close(keeper);
-        assert_eq!((hub.watched().watchers, hub.watched().feeds, hub.bytes), (0, 0, 0));
+        watchers.keys().for_each(|stream| hub.close_stream(*stream));
+        hub.close_stream(keeper);
+        assert_eq!((hub.counts().watchers, hub.counts().feeds, hub.buffered_bytes), (0, 0, 0));
     }
 }
