@@ -81,30 +81,31 @@ fn is_change(method: Method) -> bool {
     }
 }
 
-/// Has the audit log record a call at its end, if the call may change something.
+/// Attaches an observer to a call that may change something. The observer records the call in the audit log at its end.
 pub fn observe(log: &Arc<AuditLog>, mut call: Call) -> Call {
     if !is_change(call.method) {
         return call;
     }
-    let entry = Entry {
+    let audited_call = AuditedCall {
         log: Arc::clone(log),
         actor: Actor::from(&*call.credentials.client),
         method: call.method,
         message: call.message.clone(),
     };
-    call.reply = entry.attach(call.reply);
+    call.reply = audited_call.attach(call.reply);
     call
 }
 
 /// A call in progress, which the audit log records when it ends.
-struct Entry {
+struct AuditedCall {
     log: Arc<AuditLog>,
     actor: Actor,
     method: Method,
     message: Bytes,
 }
 
-impl CallObserver for Entry {
+impl CallObserver for AuditedCall {
+    /// Remembers the user once the call is authenticated, for its audit record.
     fn observe(&mut self, step: CallStep<'_>) {
         if let CallStep::Event(CallEvent::Identified(caller)) = step {
             self.actor.user = Some(Arc::clone(&caller.user));
@@ -116,14 +117,14 @@ impl CallObserver for Entry {
     fn ended(self, end: CallEnding<'_>) {
         let Self { log, actor, method, message } = self;
         let outcome = match end {
-            CallEnding::Message(response) => AuditOutcome::of_response(response),
+            CallEnding::Message(response) => AuditOutcome::from_response(response),
             CallEnding::Status(status) => AuditOutcome::Refused(status.message.clone()),
             CallEnding::Dropped => AuditOutcome::Refused("there was no response".into()),
         };
         let request = if message.len() <= COPIED_BYTES_MAX {
             AuditedRequest::Call(method, Bytes::copy_from_slice(&message))
         } else {
-            match changes::describe(method, &message, outcome.response()) {
+            match changes::describe(method, &message, outcome.response_prefix()) {
                 Some(fields) => AuditedRequest::Described(method, fields),
                 None => return,
             }

@@ -17,16 +17,17 @@ use super::fields::JsonFields;
 /// The JSON fields of a call's audit line; `None` for a read-only call. `response` has the response's first bytes, if any.
 pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Option<String> {
     let mut fields = JsonFields::default();
-    match add(&mut fields, method, message.clone(), response) {
-        Ok(true) => Some(fields.0),
+    match add_call_fields(&mut fields, method, message.clone(), response) {
+        Ok(true) => Some(fields.json),
         Ok(false) => None,
         // A request that cannot be decoded still gets an audit line, with its error but without details.
         Err(_) => Some(String::new()),
     }
 }
 
-/// Adds the JSON fields that describe a call to `fields`. Returns whether the call may have changed something.
-fn add(
+/// Adds the JSON fields that describe a call to `fields`. `message` is its request. `response` has the first bytes of its
+/// response, and is empty if it failed. Returns whether the call may have changed something.
+fn add_call_fields(
     fields: &mut JsonFields,
     method: Method,
     message: Bytes,
@@ -38,20 +39,20 @@ fn add(
             let request = pb::DeleteRangeRequest::decode(message)?;
             add_range(fields, &request.key, &request.range_end);
             // `deleted` is field 2 of the response.
-            if let Some(deleted) = second_number(response) {
-                fields.plain("deleted", deleted);
+            if let Some(deleted) = varint_field_2(response) {
+                fields.unquoted("deleted", deleted);
             }
         }
         Method::Txn => return Ok(add_txn(fields, &urd_proto::txn::decode(&message)?, response)),
         Method::Compact => {
             let request = pb::CompactionRequest::decode(message)?;
-            fields.plain("compacted", request.revision);
+            fields.unquoted("compacted", request.revision);
         }
         Method::LeaseGrant => {
             let request = pb::LeaseGrantRequest::decode(message)?;
             // Prefer the lease id in the response: the server chooses one if the request has 0.
-            let id = second_number(response).unwrap_or(request.id as u64);
-            fields.id("lease", id).plain("ttl", request.ttl);
+            let id = varint_field_2(response).unwrap_or(request.id as u64);
+            fields.id("lease", id).unquoted("ttl", request.ttl);
         }
         Method::LeaseRevoke => {
             let request = pb::LeaseRevokeRequest::decode(message)?;
@@ -102,8 +103,8 @@ fn add_administration(
     match method {
         Method::MemberAdd => {
             let request = pb::MemberAddRequest::decode(message)?;
-            fields.plain("peer_urls", serde_json::Value::from(request.peer_ur_ls));
-            fields.plain("learner", request.is_learner);
+            fields.unquoted("peer_urls", serde_json::Value::from(request.peer_ur_ls));
+            fields.unquoted("learner", request.is_learner);
         }
         Method::MemberRemove => {
             fields.id("member", pb::MemberRemoveRequest::decode(message)?.id);
@@ -111,7 +112,7 @@ fn add_administration(
         Method::MemberUpdate => {
             let request = pb::MemberUpdateRequest::decode(message)?;
             fields.id("member", request.id);
-            fields.plain("peer_urls", serde_json::Value::from(request.peer_ur_ls));
+            fields.unquoted("peer_urls", serde_json::Value::from(request.peer_ur_ls));
         }
         Method::MemberPromote => {
             fields.id("member", pb::MemberPromoteRequest::decode(message)?.id);
@@ -160,6 +161,7 @@ fn add_administration(
     Ok(())
 }
 
+/// Adds a key, or a key range, to an audit line's JSON fields.
 fn add_range(fields: &mut JsonFields, key: &[u8], range_end: &[u8]) {
     fields.bytes("key", key);
     if !range_end.is_empty() {
@@ -167,6 +169,7 @@ fn add_range(fields: &mut JsonFields, key: &[u8], range_end: &[u8]) {
     }
 }
 
+/// Adds a put's key and lease to an audit line's JSON fields. The audit log never has values.
 fn add_put(fields: &mut JsonFields, request: &pb::PutRequest) {
     fields.bytes("key", &request.key);
     if request.lease != 0 {
@@ -174,14 +177,15 @@ fn add_put(fields: &mut JsonFields, request: &pb::PutRequest) {
     }
 }
 
-/// Adds the writes of the branch taken, or of both if `response` is empty. False if the transaction certainly wrote nothing.
+/// Adds a transaction's writes to an audit line: those of the branch taken, or of both if `response` is empty because the call
+/// failed. False if the transaction certainly wrote nothing.
 fn add_txn(fields: &mut JsonFields, request: &pb::TxnRequest, response: &[u8]) -> bool {
     if !store::has_writes(request) {
         return false;
     }
     // `succeeded` is field 2 of a `TxnResponse`. Protobuf omits it if it is false, so a missing field means failure.
     let succeeded =
-        if response.is_empty() { None } else { Some(second_number(response) == Some(1)) };
+        if response.is_empty() { None } else { Some(varint_field_2(response) == Some(1)) };
     let mut writes = String::new();
     if succeeded != Some(false) {
         add_writes(&mut writes, &request.success);
@@ -190,13 +194,13 @@ fn add_txn(fields: &mut JsonFields, request: &pb::TxnRequest, response: &[u8]) -
         add_writes(&mut writes, &request.failure);
     }
     if let Some(succeeded) = succeeded {
-        fields.plain("succeeded", succeeded);
+        fields.unquoted("succeeded", succeeded);
     }
-    fields.plain("writes", format_args!("[{writes}]"));
+    fields.unquoted("writes", format_args!("[{writes}]"));
     succeeded.is_none() || !writes.is_empty()
 }
 
-/// Appends a JSON object for each write. Both branches of a nested transaction are included.
+/// Appends a JSON object for each write to `writes`, separated by commas. Both branches of a nested transaction are included.
 fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
     for operation in operations {
         let mut fields = JsonFields::default();
@@ -219,16 +223,16 @@ fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
         if !writes.is_empty() {
             writes.push(',');
         }
-        writes.extend(["{", &fields.0, "}"]);
+        writes.extend(["{", &fields.json, "}"]);
     }
 }
 
-/// The protobuf tag of `header` in etcd's responses: field 1, length-delimited. `SECOND_NUMBER_TAG` is field 2 as a varint.
+/// The protobuf tag of `header` in etcd's responses: field 1, length-delimited. `FIELD_2_TAG` is field 2 as a varint.
 const HEADER_TAG: u8 = 0x0a;
-const SECOND_NUMBER_TAG: u8 = 0x10;
+const FIELD_2_TAG: u8 = 0x10;
 
 /// Splits an encoded response into its header and the bytes after it. `None` if it does not begin with a valid header.
-fn header(response: &[u8]) -> Option<(pb::ResponseHeader, &[u8])> {
+fn split_header(response: &[u8]) -> Option<(pb::ResponseHeader, &[u8])> {
     let mut rest = response.strip_prefix(&[HEADER_TAG])?;
     let header = pb::ResponseHeader::decode_length_delimited(&mut rest).ok()?;
     Some((header, rest))
@@ -236,11 +240,11 @@ fn header(response: &[u8]) -> Option<(pb::ResponseHeader, &[u8])> {
 
 /// The revision in the header of an encoded response. `None` if it has no valid header.
 pub(super) fn revision(response: &[u8]) -> Option<Revision> {
-    let (header, _) = header(response)?;
+    let (header, _) = split_header(response)?;
     Some(Revision(header.revision))
 }
 
 /// Decodes protobuf field 2 of a response as a varint: `deleted`, a lease's `ID`, or `succeeded`. `None` if it is absent or 0.
-fn second_number(response: &[u8]) -> Option<u64> {
-    decode_varint(&mut header(response)?.1.strip_prefix(&[SECOND_NUMBER_TAG])?).ok()
+fn varint_field_2(response: &[u8]) -> Option<u64> {
+    decode_varint(&mut split_header(response)?.1.strip_prefix(&[FIELD_2_TAG])?).ok()
 }

@@ -7,26 +7,28 @@ use base64::engine::general_purpose::STANDARD;
 
 /// The fields of a JSON object, without its braces.
 #[derive(Debug, Default)]
-pub(super) struct JsonFields(pub(super) String);
+pub(super) struct JsonFields {
+    pub(super) json: String,
+}
 
 impl JsonFields {
     /// Adds a JSON field whose value is written without quotes or escapes: a number, a boolean, or JSON text.
-    pub(super) fn plain(&mut self, name: &str, value: impl Display) -> &mut Self {
-        if !self.0.is_empty() {
-            self.0.push(',');
+    pub(super) fn unquoted(&mut self, name: &str, value: impl Display) -> &mut Self {
+        if !self.json.is_empty() {
+            self.json.push(',');
         }
-        self.0.extend(["\"", name, "\":"]);
-        write!(self.0, "{value}").expect("invariant: writing to a String does not fail");
+        self.json.extend(["\"", name, "\":"]);
+        write!(self.json, "{value}").expect("invariant: writing to a String does not fail");
         self
     }
 
     pub(super) fn text(&mut self, name: &str, value: &str) -> &mut Self {
-        self.plain(name, serde_json::Value::from(value))
+        self.unquoted(name, serde_json::Value::from(value))
     }
 
     /// Adds a JSON field with `id` as a hexadecimal string, as etcdctl prints it. JSON's numbers cannot hold all 64-bit ids.
     pub(super) fn id(&mut self, name: &str, id: u64) -> &mut Self {
-        self.plain(name, format_args!("\"{id:x}\""))
+        self.unquoted(name, format_args!("\"{id:x}\""))
     }
 
     /// Adds a JSON field with `value` as a string. A value that is not UTF-8 is written in base64, and `_base64` ends the name.

@@ -10,10 +10,10 @@ use super::fields::JsonFields;
 use super::record::{AuditOutcome, AuditRecord, AuditedRequest};
 
 /// Appends the JSON line of an audited request, unless the request has only read.
-pub(super) fn write(lines: &mut String, record: &AuditRecord) {
+pub(super) fn append(lines: &mut String, record: &AuditRecord) {
     let (method, details) = match &record.request {
         AuditedRequest::Call(method, message) => {
-            let response = record.outcome.response();
+            let response = record.outcome.response_prefix();
             let Some(details) = changes::describe(*method, message, response) else { return };
             (method.path(), details)
         }
@@ -21,7 +21,7 @@ pub(super) fn write(lines: &mut String, record: &AuditRecord) {
         AuditedRequest::V2(method, path) => {
             let mut details = JsonFields::default();
             details.text("path", path);
-            (method.as_str(), details.0)
+            (method.as_str(), details.json)
         }
     };
     let mut fields = JsonFields::default();
@@ -33,36 +33,36 @@ pub(super) fn write(lines: &mut String, record: &AuditRecord) {
         }
     }
     match actor.address {
-        Some(address) => fields.plain("address", format_args!("\"{address}\"")),
+        Some(address) => fields.unquoted("address", format_args!("\"{address}\"")),
         None => fields.text("address", "unix socket"),
     };
     fields.text("method", method.trim_start_matches('/'));
     if !details.is_empty() {
-        fields.0.extend([",", &details]);
+        fields.json.extend([",", &details]);
     }
     match &record.outcome {
         AuditOutcome::Done(..) => {
-            if let Some(revision) = changes::revision(record.outcome.response()) {
-                fields.plain("revision", revision);
+            if let Some(revision) = changes::revision(record.outcome.response_prefix()) {
+                fields.unquoted("revision", revision);
             }
         }
         AuditOutcome::DoneV2(index) => {
-            fields.plain("index", index);
+            fields.unquoted("index", index);
         }
         AuditOutcome::Refused(error) => {
             fields.text("error", error);
         }
     }
-    lines.extend(["{", &fields.0, "}\n"]);
+    lines.extend(["{", &fields.json, "}\n"]);
 }
 
 /// Formats a notice that `lost` audit lines were dropped. `error` is the write error, or `None` if writing was too slow.
-pub(super) fn of_lost_lines(lost: u64, error: Option<&io::Error>) -> String {
+pub(super) fn lost_lines_notice(lost: u64, error: Option<&io::Error>) -> String {
     let mut fields = JsonFields::default();
-    fields.text("ts", &timestamp(SystemTime::now())).plain("lost", lost);
+    fields.text("ts", &timestamp(SystemTime::now())).unquoted("lost", lost);
     match error {
         Some(error) => fields.text("error", &error.to_string()),
         None => fields.text("error", "the file was written too slowly"),
     };
-    format!("{{{}}}\n", fields.0)
+    format!("{{{}}}\n", fields.json)
 }

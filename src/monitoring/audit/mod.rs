@@ -40,37 +40,40 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The audit log of a member. All shards share it.
 #[derive(Debug)]
-pub struct AuditLog(Arc<WriterQueue<AuditRecord>>);
+pub struct AuditLog {
+    queue: Arc<WriterQueue<AuditRecord>>,
+}
 
 impl AuditLog {
-    /// Opens the file for appending, and starts the thread that writes to it. `begin` is called first on the thread.
+    /// Opens the file for appending, and starts the thread that writes to it. That thread calls `on_thread_start` first, and
+    /// counts written and lost lines in `counts`.
     ///
     /// # Errors
     /// The file cannot be opened, or the thread cannot be started.
     pub fn start(
         path: &Path,
         rotation: Option<&Rotation>,
-        status: Arc<AuditCounts>,
-        begin: impl FnOnce() + Send + 'static,
+        counts: Arc<AuditCounts>,
+        on_thread_start: impl FnOnce() + Send + 'static,
     ) -> Result<Arc<Self>, OpenError> {
-        let failed = |error| OpenError { path: path.to_owned(), error };
-        let sink = Sink::open(path, rotation).map_err(failed)?;
-        let writer = AuditWriter::new(path.to_owned(), sink, status);
+        let open_error = |error| OpenError { path: path.to_owned(), error };
+        let sink = Sink::open(path, rotation).map_err(open_error)?;
+        let writer = AuditWriter::new(path.to_owned(), sink, counts);
         let queue = WriterQueue::start("urd-audit", QUEUED_BYTES_MAX, move |queue| {
-            begin();
+            on_thread_start();
             writer.run(&queue);
         });
-        Ok(Arc::new(Self(queue.map_err(failed)?)))
+        Ok(Arc::new(Self { queue: queue.map_err(open_error)? }))
     }
 
     /// Queues a record, or counts it as lost if the queue is full.
     fn push(&self, record: AuditRecord) {
-        self.0.push(record.bytes(), |records| records.push(record));
+        self.queue.push(record.queued_bytes(), |records| records.push(record));
     }
 
     /// Waits until the queued audit records are written, for `FLUSH_TIMEOUT` at most.
     pub fn flush(&self) {
-        if !self.0.flush(FLUSH_TIMEOUT) {
+        if !self.queue.flush(FLUSH_TIMEOUT) {
             tracing::warn!("the last lines of the audit log were not written in time");
         }
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use urd_rpc::{ClientInfo, Method};
 
 /// Bytes kept from the start of a response: enough for its header and its second field, such as a lease id or `succeeded`.
-const RESPONSE_BYTES: usize = 64;
+const RESPONSE_PREFIX_BYTES: usize = 64;
 
 /// The sender of a request.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +41,7 @@ pub(super) enum AuditedRequest {
 #[derive(Debug)]
 pub(super) enum AuditOutcome {
     /// A gRPC call has succeeded: a buffer with the first bytes of its response, and the length used.
-    Done([u8; RESPONSE_BYTES], usize),
+    Done([u8; RESPONSE_PREFIX_BYTES], usize),
     /// A v2 request has succeeded, with this v2 index after its change.
     DoneV2(u64),
     /// The request has failed with this error text.
@@ -49,16 +49,18 @@ pub(super) enum AuditOutcome {
 }
 
 impl AuditOutcome {
-    pub(super) fn of_response(response: &[u8]) -> Self {
-        let mut kept = [0; RESPONSE_BYTES];
-        kept.iter_mut().zip(response).for_each(|(kept, byte)| *kept = *byte);
-        Self::Done(kept, response.len().min(RESPONSE_BYTES))
+    /// The outcome of a successful gRPC call. It keeps only the first bytes of the encoded response: enough for the header and
+    /// the second field, such as a lease id or `succeeded`.
+    pub(super) fn from_response(response: &[u8]) -> Self {
+        let mut prefix = [0; RESPONSE_PREFIX_BYTES];
+        prefix.iter_mut().zip(response).for_each(|(prefix, byte)| *prefix = *byte);
+        Self::Done(prefix, response.len().min(RESPONSE_PREFIX_BYTES))
     }
 
     /// The first bytes of the gRPC response. Empty for a failed call and for a v2 request.
-    pub(super) fn response(&self) -> &[u8] {
+    pub(super) fn response_prefix(&self) -> &[u8] {
         match self {
-            Self::Done(kept, length) => kept.get(..*length).unwrap_or_default(),
+            Self::Done(prefix, length) => prefix.get(..*length).unwrap_or_default(),
             Self::DoneV2(_) | Self::Refused(_) => &[],
         }
     }
@@ -79,11 +81,11 @@ impl AuditRecord {
     }
 
     /// Bytes of memory that this record takes while it is queued for the audit log's writer thread.
-    pub(super) fn bytes(&self) -> usize {
-        let text = match &self.request {
+    pub(super) fn queued_bytes(&self) -> usize {
+        let request_bytes = match &self.request {
             AuditedRequest::Call(_, message) => message.len(),
             AuditedRequest::Described(_, text) | AuditedRequest::V2(_, text) => text.len(),
         };
-        size_of::<Self>() + text
+        size_of::<Self>() + request_bytes
     }
 }

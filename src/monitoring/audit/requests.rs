@@ -32,24 +32,26 @@ pub fn begin(
         return None;
     }
     let actor = Actor::from(&**client);
-    let logged = AuditedRequest::V2(request.method().clone(), path.to_owned());
+    let audited = AuditedRequest::V2(request.method().clone(), path.to_owned());
+    // The handler of the request stores the authenticated user in this shared cell, for the record.
     let user = v2::ProvenUser::default();
     request.extensions_mut().insert(user.clone());
-    Some(AuditedV2Request { log: Arc::clone(log), request: Some((actor, logged)), user })
+    Some(AuditedV2Request { log: Arc::clone(log), request: Some((actor, audited)), user })
 }
 
 impl AuditedV2Request {
     /// Queues the audit record of a v2 request, with the outcome that `response` shows.
     pub fn end(mut self, response: &Response<Body>) {
         let outcome = if response.status().is_success() {
-            AuditOutcome::DoneV2(index(response.headers()))
+            AuditOutcome::DoneV2(v2_index(response.headers()))
         } else {
-            AuditOutcome::Refused(error(response))
+            AuditOutcome::Refused(error_message(response))
         };
-        self.push(outcome);
+        self.queue_record(outcome);
     }
 
-    fn push(&mut self, outcome: AuditOutcome) {
+    /// Queues the audit record of this v2 request with `outcome`, unless it was queued before.
+    fn queue_record(&mut self, outcome: AuditOutcome) {
         if let Some((actor, request)) = self.request.take() {
             let actor = Actor { user: self.user.0.get().cloned(), ..actor };
             self.log.push(AuditRecord::new(actor, request, outcome));
@@ -59,18 +61,18 @@ impl AuditedV2Request {
 
 impl Drop for AuditedV2Request {
     fn drop(&mut self) {
-        self.push(AuditOutcome::Refused("there was no response".into()));
+        self.queue_record(AuditOutcome::Refused("there was no response".into()));
     }
 }
 
 /// The v2 index of a response. 0 for users, roles and members, whose responses have none.
-fn index(headers: &HeaderMap) -> u64 {
+fn v2_index(headers: &HeaderMap) -> u64 {
     let index = headers.get("x-etcd-index").and_then(|value| value.to_str().ok());
     index.and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
 /// The `message` of an error response. The `cause` is left out, since it may contain a key's value.
-fn error(response: &Response<Body>) -> Cow<'static, str> {
+fn error_message(response: &Response<Body>) -> Cow<'static, str> {
     let body = match response.body() {
         Body::Whole(body) => serde_json::from_slice::<serde_json::Value>(body).ok(),
         Body::Pieces(_) => None,

@@ -30,9 +30,9 @@ fn header() -> Option<pb::ResponseHeader> {
 /// The line of a call without its time, or `Null` if it has none.
 fn line_of(method: Method, request: &impl Message, response: &impl Message) -> Value {
     let request = AuditedRequest::Call(method, request.encode_to_vec().into());
-    let outcome = AuditOutcome::of_response(&response.encode_to_vec());
+    let outcome = AuditOutcome::from_response(&response.encode_to_vec());
     let mut text = String::new();
-    line::write(&mut text, &AuditRecord::new(Actor::default(), request, outcome));
+    line::append(&mut text, &AuditRecord::new(Actor::default(), request, outcome));
     let mut value: Value = serde_json::from_str(&text).unwrap_or_default();
     if let Value::Object(fields) = &mut value {
         fields.remove("ts").expect("a time");
@@ -115,7 +115,7 @@ fn a_malformed_request_has_a_line_without_fields() {
         let request = AuditedRequest::Call(*method, Bytes::from_static(b"\xff\xff\xff"));
         let outcome = AuditOutcome::Refused("malformed".into());
         let mut text = String::new();
-        line::write(&mut text, &AuditRecord::new(Actor::default(), request, outcome));
+        line::append(&mut text, &AuditRecord::new(Actor::default(), request, outcome));
         let line: Value = serde_json::from_str(&text).unwrap();
         assert_eq!((&line["error"], &line["key"]), (&json!("malformed"), &Value::Null));
     }
@@ -166,5 +166,5 @@ fn a_file_that_is_never_written_costs_bounded_memory() {
     for _ in 0..100 {
         push(&log, 1 << 20);
     }
-    assert!((1 << 20..=QUEUED_BYTES_MAX).contains(&log.0.size()));
+    assert!((1 << 20..=QUEUED_BYTES_MAX).contains(&log.queue.size()));
 }

@@ -16,9 +16,9 @@ use super::record::AuditRecord;
 /// Memory limit for audit records that wait to be written. It is enough for tens of thousands.
 pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
 /// How long the writer thread lets records accumulate before it writes a batch.
-const GATHER: Duration = Duration::from_millis(10);
+const GATHER_TIME: Duration = Duration::from_millis(10);
 /// Buffered audit lines are written to the file as soon as they reach this size.
-const WRITE_BYTES: usize = 256 << 10;
+const WRITE_THRESHOLD_BYTES: usize = 256 << 10;
 /// Shortest time between two warnings that audit lines were lost.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -35,63 +35,72 @@ pub struct AuditCounts {
 pub(super) struct AuditWriter {
     path: PathBuf,
     sink: Sink,
-    status: Arc<AuditCounts>,
+    counts: Arc<AuditCounts>,
     /// Limits the warnings about lost audit lines.
-    warnings: Throttle,
+    warning_throttle: Throttle,
     /// Formatted audit lines that are not yet written to the file.
-    text: String,
+    unwritten_lines: String,
 }
 
 impl AuditWriter {
-    pub(super) fn new(path: PathBuf, sink: Sink, status: Arc<AuditCounts>) -> Self {
-        Self { path, sink, status, warnings: Throttle::new(WARNING_INTERVAL), text: String::new() }
+    pub(super) fn new(path: PathBuf, sink: Sink, counts: Arc<AuditCounts>) -> Self {
+        Self {
+            path,
+            sink,
+            counts,
+            warning_throttle: Throttle::new(WARNING_INTERVAL),
+            unwritten_lines: String::new(),
+        }
     }
 
-    /// The loop of the audit log's thread: formats the queued records, and writes them to the file. Records count against the
-    /// queue's limit until they are written. A line reports how many the full queue has dropped.
+    /// The loop of the audit log's thread: formats the queued records, and writes them to the file. Their bytes count against the
+    /// queue's limit until they are written and released. A line reports how many records the full queue has dropped.
     pub(super) fn run(mut self, queue: &WriterQueue<AuditRecord>) {
         loop {
             let mut records = Vec::new();
-            let mut bytes = 0;
+            let mut unreleased_bytes = 0;
+            // `wait` returns true if the queue was empty.
             if queue.wait() {
                 // Let records accumulate, so that a busy shard seldom has to wake the writer thread.
-                queue.pause(GATHER, usize::MAX);
+                queue.pause(GATHER_TIME, usize::MAX);
             }
             let lost = queue.take(&mut records);
             for record in records {
-                bytes += record.bytes();
-                line::write(&mut self.text, &record);
-                if self.text.len() >= WRITE_BYTES {
-                    self.write();
-                    queue.release(mem::take(&mut bytes));
+                unreleased_bytes += record.queued_bytes();
+                line::append(&mut self.unwritten_lines, &record);
+                if self.unwritten_lines.len() >= WRITE_THRESHOLD_BYTES {
+                    self.write_lines();
+                    queue.release(mem::take(&mut unreleased_bytes));
                 }
             }
             if lost > 0 {
-                self.text.push_str(&line::of_lost_lines(lost, None));
+                self.unwritten_lines.push_str(&line::lost_lines_notice(lost, None));
                 self.record_lost(lost, "it is written too slowly");
             }
-            self.write();
-            queue.release(bytes);
+            self.write_lines();
+            queue.release(unreleased_bytes);
         }
     }
 
     /// Writes the buffered lines to the audit file, and counts them as written or lost. Lost lines are not retried.
-    fn write(&mut self) {
-        if self.text.is_empty() {
+    fn write_lines(&mut self) {
+        if self.unwritten_lines.is_empty() {
             return;
         }
-        let lines = self.text.bytes().filter(|byte| *byte == b'\n').count() as u64;
-        let lost = self.sink.write(self.text.as_bytes(), &line::of_lost_lines);
-        self.text.clear();
-        self.status.written.fetch_add(lines.saturating_sub(lost), Relaxed);
+        let lines = self.unwritten_lines.bytes().filter(|byte| *byte == b'\n').count() as u64;
+        // If earlier lines were lost, the sink first writes a notice, which the given function formats.
+        let lost = self.sink.write(self.unwritten_lines.as_bytes(), &line::lost_lines_notice);
+        self.unwritten_lines.clear();
+        self.counts.written.fetch_add(lines.saturating_sub(lost), Relaxed);
         if lost > 0 {
             self.record_lost(lost, "the file cannot be written");
         }
     }
 
+    /// Counts `lost` audit lines for the metrics, and logs a warning, at most one in each `WARNING_INTERVAL`.
     fn record_lost(&mut self, lost: u64, reason: &str) {
-        self.status.lost.fetch_add(lost, Relaxed);
-        if self.warnings.admit() {
+        self.counts.lost.fetch_add(lost, Relaxed);
+        if self.warning_throttle.admit() {
             tracing::warn!(path = %self.path.display(), lost, reason, "lines of the audit log are lost");
         }
     }

@@ -13,9 +13,9 @@ use super::page::MetricsPage;
 /// etcd's bucket bounds for the durations of applying requests.
 const BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));
 
-/// The operations that etcd measures, in the order of [`OPERATIONS`].
+/// The operations that etcd measures, in the order of [`OPERATION_NAMES`].
 #[derive(Clone, Copy)]
-enum Measured {
+enum MeasuredOperation {
     /// The error of a failed request does not name its operation.
     Failed,
     Put,
@@ -28,8 +28,8 @@ enum Measured {
     Alarm,
 }
 
-/// etcd's name of each [`Measured`] operation.
-const OPERATIONS: [&str; 9] = [
+/// etcd's name of each [`MeasuredOperation`].
+const OPERATION_NAMES: [&str; 9] = [
     "unknown",
     "Put",
     "DeleteRange",
@@ -41,26 +41,27 @@ const OPERATIONS: [&str; 9] = [
     "Alarm",
 ];
 
-/// The operation of an outcome, or `None` if etcd does not measure it.
-fn operation(outcome: &CommandOutcome) -> Option<Measured> {
+/// The operation under which an applied request counts in `etcd_server_apply_duration_seconds`. `None` if etcd does not measure
+/// it.
+fn measured_operation(outcome: &CommandOutcome) -> Option<MeasuredOperation> {
     match outcome {
-        Err(_) => Some(Measured::Failed),
-        Ok(CommandResponse::Put(_)) => Some(Measured::Put),
-        Ok(CommandResponse::DeleteRange(_)) => Some(Measured::DeleteRange),
-        Ok(CommandResponse::Txn(_)) => Some(Measured::Txn),
+        Err(_) => Some(MeasuredOperation::Failed),
+        Ok(CommandResponse::Put(_)) => Some(MeasuredOperation::Put),
+        Ok(CommandResponse::DeleteRange(_)) => Some(MeasuredOperation::DeleteRange),
+        Ok(CommandResponse::Txn(_)) => Some(MeasuredOperation::Txn),
         // A draft is a response whose key-values are read later.
         Ok(CommandResponse::Draft(draft)) => match draft.response() {
-            Operation::ResponsePut(_) => Some(Measured::Put),
-            Operation::ResponseDeleteRange(_) => Some(Measured::DeleteRange),
-            Operation::ResponseTxn(_) | Operation::ResponseRange(_) => Some(Measured::Txn),
+            Operation::ResponsePut(_) => Some(MeasuredOperation::Put),
+            Operation::ResponseDeleteRange(_) => Some(MeasuredOperation::DeleteRange),
+            Operation::ResponseTxn(_) | Operation::ResponseRange(_) => Some(MeasuredOperation::Txn),
         },
-        Ok(CommandResponse::Compaction(_)) => Some(Measured::Compaction),
-        Ok(CommandResponse::LeaseGrant(_)) => Some(Measured::LeaseGrant),
+        Ok(CommandResponse::Compaction(_)) => Some(MeasuredOperation::Compaction),
+        Ok(CommandResponse::LeaseGrant(_)) => Some(MeasuredOperation::LeaseGrant),
         Ok(CommandResponse::LeaseRevoke(_) | CommandResponse::LeaseExpiry) => {
-            Some(Measured::LeaseRevoke)
+            Some(MeasuredOperation::LeaseRevoke)
         }
-        Ok(CommandResponse::LeaseCheckpoints) => Some(Measured::LeaseCheckpoint),
-        Ok(CommandResponse::Alarm(_)) => Some(Measured::Alarm),
+        Ok(CommandResponse::LeaseCheckpoints) => Some(MeasuredOperation::LeaseCheckpoint),
+        Ok(CommandResponse::Alarm(_)) => Some(MeasuredOperation::Alarm),
         Ok(
             CommandResponse::MemberAdd(_)
             | CommandResponse::MemberRemove(_)
@@ -77,50 +78,57 @@ fn operation(outcome: &CommandOutcome) -> Option<Measured> {
     }
 }
 
-/// Histograms of the time that applying a request takes, one for each of [`OPERATIONS`].
+/// Histograms of the time that applying a request takes, one for each of [`OPERATION_NAMES`].
 #[derive(Debug)]
-pub(super) struct Applies([Histogram<20>; OPERATIONS.len()]);
+pub(super) struct ApplyDurations {
+    by_operation: [Histogram<20>; OPERATION_NAMES.len()],
+}
 
-impl Default for Applies {
+impl Default for ApplyDurations {
     fn default() -> Self {
-        Self(std::array::from_fn(|_| Histogram::new(&BOUNDS)))
+        Self { by_operation: std::array::from_fn(|_| Histogram::new(&BOUNDS)) }
     }
 }
 
-impl Applies {
+impl ApplyDurations {
     /// Records `took`, the duration of a batch, once for each of its requests, by operation. Returns the number of requests.
-    pub(super) fn count<'a>(
+    pub(super) fn record<'a>(
         &self,
         outcomes: impl Iterator<Item = &'a CommandOutcome>,
         took: Duration,
     ) -> u64 {
-        let mut counts = [0; OPERATIONS.len()];
+        let mut counts = [0; OPERATION_NAMES.len()];
         let mut requests = 0;
         for outcome in outcomes {
             requests += 1;
-            if let Some(operation) = operation(outcome) {
+            if let Some(operation) = measured_operation(outcome) {
                 counts[operation as usize] += 1;
             }
         }
-        for (histogram, count) in self.0.iter().zip(counts).filter(|(_, count)| *count > 0) {
+        for (histogram, count) in
+            self.by_operation.iter().zip(counts).filter(|(_, count)| *count > 0)
+        {
             histogram.observe_many(took, count);
         }
         requests
     }
 
-    pub(super) fn show(&self, page: &mut MetricsPage) {
-        page.head(
+    /// Renders the durations of applying requests, for each operation that has occurred. Failed requests count as one operation.
+    pub(super) fn render(&self, page: &mut MetricsPage) {
+        page.begin_metric(
             "etcd_server_apply_duration_seconds",
             "Durations of applying the batch of each request.",
             "histogram",
         );
-        for (index, (histogram, operation)) in self.0.iter().zip(OPERATIONS).enumerate() {
+        for (index, (histogram, operation)) in
+            self.by_operation.iter().zip(OPERATION_NAMES).enumerate()
+        {
             if histogram.count() > 0 {
-                page.duration_series(
+                page.histogram_series(
                     histogram,
                     &[
                         ("op", &operation),
-                        ("success", &(index != Measured::Failed as usize)),
+                        ("success", &(index != MeasuredOperation::Failed as usize)),
                         ("version", &"v3"),
                     ],
                 );

@@ -8,7 +8,7 @@ use super::page::MetricsPage;
 
 /// Renders the metrics of the backup archive, if this member has one. It holds full copies of the data (bases) and the log
 /// entries since then.
-pub(super) fn show(page: &mut MetricsPage, status: &ArchiveStatus) {
+pub(super) fn render(page: &mut MetricsPage, status: &ArchiveStatus) {
     if !status.is_on.load(Relaxed) {
         return;
     }
@@ -25,6 +25,7 @@ pub(super) fn show(page: &mut MetricsPage, status: &ArchiveStatus) {
     page.gauge("urd_archive_revision", help, status.revision.load(Relaxed));
     let help = "Age of the newest moment that can be restored from the archive, in seconds.";
     page.gauge("urd_archive_age_seconds", help, status.age().as_secs_f64());
+    // `status.time` is in milliseconds.
     let seconds = status.time.load(Relaxed) as f64 / 1000.0;
     let help = "Unix time of the newest entry that can be restored, in seconds.";
     page.gauge("urd_archive_newest_entry_time_seconds", help, seconds);

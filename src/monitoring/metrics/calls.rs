@@ -14,30 +14,31 @@ use urd_rpc::method::Streaming;
 use super::page::{Labels, MetricsPage};
 
 /// Renders the metrics of gRPC calls, summed over all shards.
-pub(super) fn show<'a>(
+pub(super) fn render<'a>(
     page: &mut MetricsPage,
     shards: impl Iterator<Item = &'a CallCounters> + Clone,
 ) {
-    let of_shards = |method| shards.clone().map(move |calls| calls.method(method));
-    type Value = fn(&MethodCounters) -> &Count;
-    let counters: [(&str, &str, Value); 3] = [
+    let counters_of_shards = |method| shards.clone().map(move |calls| calls.method(method));
+    type SelectCounter = fn(&MethodCounters) -> &Count;
+    let counters: [(&str, &str, SelectCounter); 3] = [
         ("grpc_server_started_total", "gRPC calls started.", |it| &it.started),
         ("grpc_server_msg_received_total", "Messages received from gRPC clients.", |it| {
             &it.received
         }),
         ("grpc_server_msg_sent_total", "Messages sent to gRPC clients.", |it| &it.sent),
     ];
-    for (name, help, value) in counters {
-        page.head(name, help, "counter");
+    for (name, help, select) in counters {
+        page.begin_metric(name, help, "counter");
         for method in Method::ALL.iter() {
-            let count: u64 = of_shards(*method).map(|it| value(it).get()).sum();
+            let count: u64 = counters_of_shards(*method).map(|it| select(it).get()).sum();
             with_labels(*method, |labels| page.series(labels, count));
         }
     }
-    page.head("grpc_server_handled_total", "gRPC calls ended, by status code.", "counter");
+    page.begin_metric("grpc_server_handled_total", "gRPC calls ended, by status code.", "counter");
     for method in Method::ALL.iter() {
-        for (number, code) in CODE_NAMES.iter().enumerate() {
-            let count: u64 = of_shards(*method).map(|it| it.handled[number].get()).sum();
+        for (code_number, code) in CODE_NAMES.iter().enumerate() {
+            let count: u64 =
+                counters_of_shards(*method).map(|it| it.handled[code_number].get()).sum();
             with_labels(*method, |labels| {
                 let code: (&str, &dyn fmt::Display) = ("grpc_code", code);
                 let labels = [&[code], labels].concat();
@@ -45,45 +46,46 @@ pub(super) fn show<'a>(
             });
         }
     }
-    page.head("grpc_server_handling_seconds", "Durations of gRPC calls.", "histogram");
+    page.begin_metric("grpc_server_handling_seconds", "Durations of gRPC calls.", "histogram");
     for method in Method::ALL.iter() {
-        let took = Histogram::new(&BOUNDS);
-        of_shards(*method).for_each(|it| took.add(&it.took));
-        with_labels(*method, |labels| page.duration_series(&took, labels));
+        let durations = Histogram::new(&BOUNDS);
+        counters_of_shards(*method).for_each(|it| durations.add(&it.took));
+        with_labels(*method, |labels| page.histogram_series(&durations, labels));
     }
-    show_clients(page, shards);
+    render_client_versions(page, shards);
 }
 
 /// Renders the metrics of calls that a member has and a proxy lacks: durations of requests, and failed promotions.
-pub(super) fn show_requests<'a>(
+pub(super) fn render_requests<'a>(
     page: &mut MetricsPage,
     shards: impl Iterator<Item = &'a CallCounters> + Clone,
 ) {
-    page.head(
+    page.begin_metric(
         "etcd_server_request_duration_seconds",
         "Durations of reads, and of requests that go through raft.",
         "histogram",
     );
     for (method, kind) in Method::ALL.iter().filter_map(|it| Some((*it, request_type(*it)?))) {
         for is_success in [false, true] {
-            let took = Histogram::new(&REQUEST_BOUNDS);
+            let durations = Histogram::new(&REQUEST_BOUNDS);
             for calls in shards.clone() {
-                took.add(&calls.method(method).requests[usize::from(is_success)]);
+                durations.add(&calls.method(method).requests[usize::from(is_success)]);
             }
-            if took.count() > 0 {
-                page.duration_series(&took, &[("success", &is_success), ("type", &kind)]);
+            if durations.count() > 0 {
+                page.histogram_series(&durations, &[("success", &is_success), ("type", &kind)]);
             }
         }
     }
-    page.head(
+    page.begin_metric(
         "etcd_server_learner_promote_failures",
         "Failed calls of MemberPromote, by status code.",
         "counter",
     );
     // Skip code 0, which is `OK`.
     for (code, reason) in CODE_NAMES.iter().enumerate().skip(1) {
-        let of = |calls: &CallCounters| calls.method(Method::MemberPromote).handled[code].get();
-        let count: u64 = shards.clone().map(of).sum();
+        let failures_of_shard =
+            |calls: &CallCounters| calls.method(Method::MemberPromote).handled[code].get();
+        let count: u64 = shards.clone().map(failures_of_shard).sum();
         if count > 0 {
             page.series(&[("Reason", reason)], count);
         }
@@ -104,32 +106,35 @@ fn request_type(method: Method) -> Option<String> {
     }
 }
 
-/// Calls `show` with the labels that go-grpc-middleware, and so etcd, gives the metrics of `method`.
-fn with_labels(method: Method, show: impl FnOnce(Labels<'_>)) {
+/// Calls `render` with the labels that go-grpc-middleware, and so etcd, gives the metrics of `method`.
+fn with_labels(method: Method, render: impl FnOnce(Labels<'_>)) {
     let (service, name) = method.names();
     let kind = match method.streaming() {
         Streaming::Unary => "unary",
         Streaming::Answers => "server_stream",
         Streaming::Both => "bidi_stream",
     };
-    show(&[("grpc_method", &name), ("grpc_service", &service), ("grpc_type", &kind)]);
+    render(&[("grpc_method", &name), ("grpc_service", &service), ("grpc_type", &kind)]);
 }
 
 /// Renders the numbers of calls by the API version that their clients report, summed over all shards.
-fn show_clients<'a>(page: &mut MetricsPage, shards: impl Iterator<Item = &'a CallCounters>) {
+fn render_client_versions<'a>(
+    page: &mut MetricsPage,
+    shards: impl Iterator<Item = &'a CallCounters>,
+) {
     let mut sums = std::collections::BTreeMap::<(String, &str), u64>::new();
     for calls in shards {
-        let known = calls
+        let by_version = calls
             .clients
             .iter()
             .filter_map(|client| client.version.get().map(|version| (version.to_string(), client)));
-        for (version, client) in known.chain([("other".to_owned(), &calls.other_clients)]) {
+        for (version, client) in by_version.chain([("other".to_owned(), &calls.other_clients)]) {
             for (kind, count) in [("stream", &client.streams), ("unary", &client.unary)] {
                 *sums.entry((version.clone(), kind)).or_default() += count.get();
             }
         }
     }
-    page.head(
+    page.begin_metric(
         "etcd_server_client_requests_total",
         "gRPC calls by the API version of the client.",
         "counter",
@@ -150,7 +155,7 @@ mod tests {
 
     fn page(shards: &[CallCounters]) -> String {
         let mut page = MetricsPage::default();
-        show(&mut page, shards.iter());
+        render(&mut page, shards.iter());
         page.text
     }
 

@@ -4,9 +4,10 @@ use urd_client::tls;
 
 use super::page::MetricsPage;
 
-pub(super) fn show(page: &mut MetricsPage) {
+/// Renders when each certificate file that this process watches expires.
+pub(super) fn render(page: &mut MetricsPage) {
     let help = "Unix time at which the certificate in a file expires. For a CA file: the last of its certificates.";
-    page.head("urd_certificate_expiry_timestamp_seconds", help, "gauge");
+    page.begin_metric("urd_certificate_expiry_timestamp_seconds", help, "gauge");
     for tls::CertificateExpiry { purpose, path, time } in tls::expiries() {
         page.series(&[("file", &path.display()), ("purpose", &purpose)], time.0);
     }

@@ -58,7 +58,8 @@ impl ClientMetrics {
         Self { calls: (0..shards).map(|_| OnceLock::new()).collect(), ..Self::default() }
     }
 
-    pub(super) fn show(&self, page: &mut MetricsPage) {
+    /// Renders the metrics of client connections, and of the gRPC calls of all shards that have begun to serve.
+    pub(super) fn render(&self, page: &mut MetricsPage) {
         let open = self.connections.load(Relaxed);
         page.gauge("urd_network_client_connections", "Open client connections.", open);
         let name = "etcd_network_client_grpc_received_bytes_total";
@@ -66,7 +67,7 @@ impl ClientMetrics {
         let name = "etcd_network_client_grpc_sent_bytes_total";
         page.counter(name, "Bytes sent to clients.", self.bytes_sent.load(Relaxed));
         let shards = self.calls.iter().filter_map(OnceLock::get).map(|calls| &**calls);
-        calls::show(page, shards.clone());
-        calls::show_requests(page, shards);
+        calls::render(page, shards.clone());
+        calls::render_requests(page, shards);
     }
 }

@@ -12,7 +12,7 @@ use super::page::MetricsPage;
 /// Bucket bounds for writes: etcd's, which begin at 1 ms, and smaller ones for fast disks.
 const WRITE_BOUNDS: [Duration; 17] = doubling(Duration::from_micros(125));
 /// Bucket bounds for the durations of checkpoints and defragmentations.
-const TREE_BOUNDS: [Duration; 13] = doubling(Duration::from_millis(100));
+const CHECKPOINT_BOUNDS: [Duration; 13] = doubling(Duration::from_millis(100));
 
 #[derive(Debug)]
 pub struct DiskMetrics {
@@ -34,9 +34,9 @@ impl Default for DiskMetrics {
             log_writes: Histogram::new(&WRITE_BOUNDS),
             log_bytes: AtomicU64::new(0),
             commits: Histogram::new(&WRITE_BOUNDS),
-            checkpoints: Histogram::new(&TREE_BOUNDS),
+            checkpoints: Histogram::new(&CHECKPOINT_BOUNDS),
             checkpoint_writes: Histogram::new(&WRITE_BOUNDS),
-            defragmentations: Histogram::new(&TREE_BOUNDS),
+            defragmentations: Histogram::new(&CHECKPOINT_BOUNDS),
             defragmentations_under_way: AtomicU64::new(0),
             transfers: AtomicU64::new(0),
         }
@@ -44,24 +44,24 @@ impl Default for DiskMetrics {
 }
 
 impl DiskMetrics {
-    /// Renders the metrics of disk writes. `own` is this member's id, and `published` its newest state.
-    pub(super) fn show(&self, page: &mut MetricsPage, own: MemberId, published: &Published) {
+    /// Renders the metrics of disk writes. `published` is this member's newest visible state.
+    pub(super) fn render(&self, page: &mut MetricsPage, own_id: MemberId, published: &Published) {
         let help = "Durable writes of the log.";
-        page.durations(&self.log_writes, "etcd_disk_wal_fsync_duration_seconds", help);
+        page.histogram(&self.log_writes, "etcd_disk_wal_fsync_duration_seconds", help);
         let help = "The same durations: a write of the log includes its flush.";
-        page.durations(&self.log_writes, "etcd_disk_wal_write_duration_seconds", help);
+        page.histogram(&self.log_writes, "etcd_disk_wal_write_duration_seconds", help);
         let bytes = self.log_bytes.load(Relaxed);
         page.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", bytes);
         let help = "Time from entries being durable in the logs of a quorum until readers see them. Writes do not wait for \
                     checkpoints.";
-        page.durations(&self.commits, "etcd_disk_backend_commit_duration_seconds", help);
+        page.histogram(&self.commits, "etcd_disk_backend_commit_duration_seconds", help);
         let help =
             "Durations of checkpoints of the store. They are written slowly in the background.";
-        page.durations(&self.checkpoints, "urd_disk_checkpoint_duration_seconds", help);
+        page.histogram(&self.checkpoints, "urd_disk_checkpoint_duration_seconds", help);
         let help = "Time in which a checkpoint was written and flushed.";
-        page.durations(&self.checkpoint_writes, "etcd_snap_fsync_duration_seconds", help);
+        page.histogram(&self.checkpoint_writes, "etcd_snap_fsync_duration_seconds", help);
         let help = "Durations of defragmentations of the store's files.";
-        page.durations(&self.defragmentations, "etcd_disk_backend_defrag_duration_seconds", help);
+        page.histogram(&self.defragmentations, "etcd_disk_backend_defrag_duration_seconds", help);
         let under_way = self.defragmentations_under_way.load(Relaxed);
         let help = "Whether a defragmentation is in progress.";
         page.gauge("etcd_disk_defrag_inflight", help, under_way);
@@ -71,9 +71,9 @@ impl DiskMetrics {
         let help = "Whether this member cannot keep up with the cluster, and sends its clients to the others.";
         page.gauge("urd_sheds_clients", help, u8::from(published.sheds_clients));
         let help = "Whether most writes to a member's log take longer than a heartbeat interval. The leader shows all members.";
-        page.head("urd_disk_slow", help, "gauge");
+        page.begin_metric("urd_disk_slow", help, "gauge");
         let members = published.view.members().iter().map(|member| MemberId(member.id));
-        for member in members.filter(|id| *id == own || published.leader == Some(own)) {
+        for member in members.filter(|id| *id == own_id || published.leader == Some(own_id)) {
             let is_slow = u8::from(published.slow_disks.contains(&member));
             page.series(&[("server_id", &member)], is_slow);
         }

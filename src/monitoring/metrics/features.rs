@@ -5,8 +5,9 @@ use super::page::MetricsPage;
 /// A feature gate: its name, its stage in etcd, and whether this member behaves as if it is on.
 pub type ShownFeatureGate = (&'static str, &'static str, bool);
 
-pub(super) fn show(page: &mut MetricsPage, features: &[ShownFeatureGate]) {
-    page.head(
+/// Renders etcd's feature gates, each with its stage in etcd.
+pub(super) fn render(page: &mut MetricsPage, features: &[ShownFeatureGate]) {
+    page.begin_metric(
         "etcd_server_feature_enabled",
         "Whether this member behaves as if a feature gate is on.",
         "gauge",

@@ -7,12 +7,12 @@ use super::page::MetricsPage;
 
 /// Renders the history of this member's data: random numbers that name their beginning (origin) and their line of log entries
 /// (timeline). `conflicts` has the members that this one refuses.
-pub(super) fn show(page: &mut MetricsPage, conflicts: &Conflicts, published: &Published) {
+pub(super) fn render(page: &mut MetricsPage, conflicts: &Conflicts, published: &Published) {
     let help = "Number of members that this one refuses, because they have another history or another disk.";
     page.gauge("urd_history_conflicts", help, conflicts.get().len());
     if let Some(history) = published.view.members().history() {
         let help = "The origin and the timeline of this member's data.";
-        page.fact(
+        page.info(
             "urd_history",
             help,
             &[("origin", &history.origin), ("timeline", &history.timeline)],

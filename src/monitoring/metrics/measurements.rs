@@ -12,7 +12,8 @@ impl Metrics {
     /// Adds a measurement of the member to its metric. Applying entries counts as slow if it takes longer than `slow_commit`.
     pub fn measure(&self, measurement: Measurement<'_>, slow_commit: Duration) {
         let Self { disk, server, store, .. } = self;
-        let add = |counter: &AtomicU64, more: usize| _ = counter.fetch_add(more as u64, Relaxed);
+        let add =
+            |counter: &AtomicU64, amount: usize| _ = counter.fetch_add(amount as u64, Relaxed);
         match measurement {
             Measurement::LogWrite { took, bytes } => {
                 disk.log_writes.observe(took);
@@ -20,16 +21,16 @@ impl Metrics {
             }
             Measurement::Commit(took) => {
                 disk.commits.observe(took);
-                add(&server.commits_slow, usize::from(took > slow_commit));
+                add(&server.slow_applies, usize::from(took > slow_commit));
             }
             Measurement::Applied { applied, took } => {
-                let requests = self.applies.count(applied.outcomes().flatten(), took);
+                let requests = self.applies.record(applied.outcomes().flatten(), took);
                 server.requests_applied.fetch_add(requests, Relaxed);
-                store.count(applied);
+                store.count_applied(applied);
             }
             Measurement::Stages { stages, requests } => {
                 let EntryStages { queue, log_write, replication, apply, .. } = stages;
-                self.put([queue, log_write, replication, apply], requests as u64);
+                self.record_write_stages([queue, log_write, replication, apply], requests as u64);
             }
             Measurement::Checkpoint(took) => {
                 disk.checkpoint_writes.observe(took);
@@ -37,12 +38,13 @@ impl Metrics {
             }
             Measurement::Compaction { took, changes, ended } => {
                 // Histograms print seconds, but etcd's metrics of compactions are in milliseconds: hence the factor 1000.
-                store.compaction_slices.observe(took * 1000);
+                store.compaction_jobs.observe(took * 1000);
                 store.counts.changes_compacted.fetch_add(changes, Relaxed);
-                if let Some(took) = ended {
+                // After the last job of a compaction, `ended` has the duration of the whole compaction.
+                if let Some(total) = ended {
                     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                    store.compactions.observe(took * 1000);
-                    store.counts.last_compaction.store(now.as_secs(), Relaxed);
+                    store.compactions.observe(total * 1000);
+                    store.counts.last_compaction_unix_seconds.store(now.as_secs(), Relaxed);
                 }
             }
             Measurement::DefragmentationBegun => disk.defragmentations_under_way.store(1, Relaxed),
@@ -51,16 +53,18 @@ impl Metrics {
                 disk.defragmentations.observe(took);
             }
             Measurement::RequestsFailed(requests) => add(&server.proposals_failed, requests),
-            Measurement::ReadsRepeated(reads) => add(&server.reads_slow, reads),
-            Measurement::ReadsFailed(reads) => add(&server.reads_failed, reads),
+            Measurement::ReadsRepeated(reads) => add(&server.read_indexes_repeated, reads),
+            Measurement::ReadsFailed(reads) => add(&server.read_indexes_failed, reads),
             Measurement::LeasesRenewed(leases) => {
                 store.counts.leases_renewed.fetch_add(leases, Relaxed);
             }
             Measurement::EntryPrefetched => add(&server.entries_prefetched, 1),
-            Measurement::Installing(is_so) => server.is_installing.store(is_so.into(), Relaxed),
+            Measurement::Installing(is_installing) => {
+                server.is_installing_snapshot.store(is_installing.into(), Relaxed)
+            }
             Measurement::Pending(count) => server.proposals_pending.store(count as u64, Relaxed),
-            Measurement::QuotaNearlyUsed(is_so) => {
-                server.quota_nearly_used.store(is_so.into(), Relaxed);
+            Measurement::QuotaNearlyUsed(is_nearly_used) => {
+                server.quota_nearly_used.store(is_nearly_used.into(), Relaxed);
             }
         }
     }

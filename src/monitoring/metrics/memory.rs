@@ -4,7 +4,8 @@ use urd_rpc::fair::MemoryBudget;
 
 use super::page::MetricsPage;
 
-pub(super) fn show(page: &mut MetricsPage, memory: &MemoryBudget) {
+/// Renders the process' memory limit, and the use of its budget for requests and responses.
+pub(super) fn render(page: &mut MetricsPage, memory: &MemoryBudget) {
     let help = "Memory that the process may use, in bytes (--memory-limit).";
     page.gauge("urd_memory_limit_bytes", help, memory.limit());
     let help = "The part of it for requests and responses.";

@@ -20,7 +20,7 @@ pub struct MigrationMetrics {
 impl MigrationMetrics {
     /// Renders the metrics of a migration from etcd, if there is one. The `mirror` is the progress of copying etcd's data. The
     /// `hold` follows the switch to this cluster: copied leases do not expire while etcd may still renew them.
-    pub(super) fn show(&self, page: &mut MetricsPage, published: &Published) {
+    pub(super) fn render(&self, page: &mut MetricsPage, published: &Published) {
         if published.view.hold().is_some() {
             let help =
                 "Leases that do not expire because etcd may still renew them. 0 on followers.";

@@ -51,7 +51,7 @@ use self::page::MetricsPage;
 /// The member's counters.
 #[derive(Debug)]
 pub struct Metrics {
-    applies: applies::Applies,
+    applies: applies::ApplyDurations,
     pub archive: Arc<ArchiveStatus>,
     clients: clients::ClientMetrics,
     pub disk: disk::DiskMetrics,
@@ -70,10 +70,11 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Creates the counters of a member with `shards` shards.
+    /// Creates the counters of a member with `shards` shards (threads that serve clients). `features` are the feature gates to
+    /// list.
     pub fn new(shards: usize, features: Vec<features::ShownFeatureGate>) -> Self {
         Self {
-            applies: applies::Applies::default(),
+            applies: applies::ApplyDurations::default(),
             archive: Arc::default(),
             clients: clients::ClientMetrics::new(shards),
             disk: disk::DiskMetrics::default(),
@@ -91,7 +92,7 @@ impl Metrics {
         }
     }
 
-    /// Renders the page of `/metrics`. `v2` has the counters of the v2 API.
+    /// Renders the page of `/metrics`. `published` is the member's newest visible state, and `v2` has the counters of the v2 API.
     pub fn text(
         &self,
         identity: &MemberIdentity,
@@ -101,25 +102,25 @@ impl Metrics {
         v2: &V2Tally,
     ) -> String {
         let mut page = MetricsPage::with_capacity(256 * 1024);
-        self.server.show(&mut page, identity, limits, published);
-        features::show(&mut page, &self.features);
-        self.applies.show(&mut page);
-        self.reads.show(&mut page);
-        self.stages.show(&mut page);
-        self.disk.show(&mut page, identity.member, published);
-        self.snapshots.show(&mut page);
-        scrubs::show(&mut page, &self.scrubs);
-        history::show(&mut page, &self.conflicts, published);
-        archive::show(&mut page, &self.archive);
-        observers::show(&mut page, &self.observers);
-        self.store.show(&mut page, published);
-        self.migration.show(&mut page, published);
-        v2::show(&mut page, v2, published);
-        self.clients.show(&mut page);
-        memory::show(&mut page, memory);
-        peers::show(&mut page, &self.peers.load(), identity.member, published);
-        certificates::show(&mut page);
-        process::show(&mut page);
+        self.server.render(&mut page, identity, limits, published);
+        features::render(&mut page, &self.features);
+        self.applies.render(&mut page);
+        self.reads.render(&mut page);
+        self.stages.render(&mut page);
+        self.disk.render(&mut page, identity.member, published);
+        self.snapshots.render(&mut page);
+        scrubs::render(&mut page, &self.scrubs);
+        history::render(&mut page, &self.conflicts, published);
+        archive::render(&mut page, &self.archive);
+        observers::render(&mut page, &self.observers);
+        self.store.render(&mut page, published);
+        self.migration.render(&mut page, published);
+        v2::render(&mut page, v2, published);
+        self.clients.render(&mut page);
+        memory::render(&mut page, memory);
+        peers::render(&mut page, &self.peers.load(), identity.member, published);
+        certificates::render(&mut page);
+        process::render(&mut page);
         page.text
     }
 }

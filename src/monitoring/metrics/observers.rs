@@ -13,7 +13,8 @@ pub struct Observers {
     pub traces: Arc<traces::SpanCounts>,
 }
 
-pub(super) fn show(page: &mut MetricsPage, Observers { audit, traces }: &Observers) {
+/// Renders how many lines of the audit log and spans of traces were delivered, and how many were lost.
+pub(super) fn render(page: &mut MetricsPage, Observers { audit, traces }: &Observers) {
     let name = "urd_audit_lines_total";
     page.counter(name, "Lines written to the audit log.", audit.written.load(Relaxed));
     let help = "Lines that are missing in the audit log, because the disk was too slow or full.";

@@ -5,16 +5,16 @@ use urd_base::ids::MemberId;
 use urd_base::traffic::PeerTraffic;
 use urd_member::published::Published;
 
-use self::Value::{Between, Number, Pings, Transfers};
+use self::Value::{Number, NumberWithLocalLabel, RoundTripTimes, TransferDurations};
 use super::page::MetricsPage;
 
 /// The value of a metric for one peer.
 enum Value<'a> {
     Number(u64),
     /// A metric's value whose series is labelled with this member's id (`Local`) in addition to the peer's.
-    Between(u64),
-    Pings(&'a Histogram<16>),
-    Transfers(&'a Histogram<10>),
+    NumberWithLocalLabel(u64),
+    RoundTripTimes(&'a Histogram<16>),
+    TransferDurations(&'a Histogram<10>),
 }
 
 /// A metric with a series for each peer: name, help, type, the label that names the peer, and the value.
@@ -22,7 +22,7 @@ type Metric =
     (&'static str, &'static str, &'static str, &'static str, fn(&PeerTraffic) -> Value<'_>);
 
 #[rustfmt::skip] // Keeps the form of a table.
-const METRICS: [Metric; 15] = [
+const PEER_METRICS: [Metric; 15] = [
     ("etcd_network_peer_sent_bytes_total", "Bytes sent to members.", "counter", "To",
         |peer| Number(peer.sent_bytes)),
     ("etcd_network_peer_received_bytes_total", "Bytes received from members.", "counter", "From",
@@ -44,40 +44,42 @@ const METRICS: [Metric; 15] = [
     ("etcd_network_snapshot_receive_inflights_total", "Snapshots being received.", "gauge", "From",
         |peer| Number(peer.snapshots_received.under_way)),
     ("etcd_network_active_peers", "Connected members.", "gauge", "Remote",
-        |peer| Between(peer.is_active.into())),
+        |peer| NumberWithLocalLabel(peer.is_active.into())),
     ("etcd_network_disconnected_peers_total", "Times that the connection to a member was lost.", "counter", "Remote",
-        |peer| Between(peer.disconnects)),
+        |peer| NumberWithLocalLabel(peer.disconnects)),
     ("etcd_network_peer_round_trip_time_seconds", "Round trips to members, measured several times a second.", "histogram", "To",
-        |peer| Pings(&peer.round_trip_times)),
+        |peer| RoundTripTimes(&peer.round_trip_times)),
     ("etcd_network_snapshot_send_total_duration_seconds", "Durations of sending snapshots.", "histogram", "To",
-        |peer| Transfers(&peer.snapshots_sent.succeeded)),
+        |peer| TransferDurations(&peer.snapshots_sent.succeeded)),
     ("etcd_network_snapshot_receive_total_duration_seconds", "Durations of receiving snapshots.", "histogram", "From",
-        |peer| Transfers(&peer.snapshots_received.succeeded)),
+        |peer| TransferDurations(&peer.snapshots_received.succeeded)),
 ];
 
-/// Renders the list of members, and each metric of the table `METRICS` with a series for each peer. `own` is this member's id.
-pub(super) fn show(
+/// Renders the list of members, and each metric of the table `PEER_METRICS` with a series for each peer.
+pub(super) fn render(
     page: &mut MetricsPage,
     peers: &[PeerTraffic],
-    own: MemberId,
+    own_id: MemberId,
     published: &Published,
 ) {
-    page.head("etcd_network_known_peers", "Members, this one included.", "gauge");
+    page.begin_metric("etcd_network_known_peers", "Members, this one included.", "gauge");
     for member in published.view.members().iter() {
-        page.series(&[("Local", &own), ("Remote", &MemberId(member.id))], 1);
+        page.series(&[("Local", &own_id), ("Remote", &MemberId(member.id))], 1);
     }
     if peers.is_empty() {
         return;
     }
-    for (name, help, kind, label, value) in METRICS {
-        page.head(name, help, kind);
+    for (name, help, kind, peer_label, value_of) in PEER_METRICS {
+        page.begin_metric(name, help, kind);
         for peer in peers {
             let member = &peer.member;
-            match value(peer) {
-                Number(number) => page.series(&[(label, member)], number),
-                Between(number) => page.series(&[("Local", &own), (label, member)], number),
-                Pings(times) => page.duration_series(times, &[(label, member)]),
-                Transfers(times) => page.duration_series(times, &[(label, member)]),
+            match value_of(peer) {
+                Number(number) => page.series(&[(peer_label, member)], number),
+                NumberWithLocalLabel(number) => {
+                    page.series(&[("Local", &own_id), (peer_label, member)], number)
+                }
+                RoundTripTimes(times) => page.histogram_series(times, &[(peer_label, member)]),
+                TransferDurations(times) => page.histogram_series(times, &[(peer_label, member)]),
             }
         }
     }

@@ -20,51 +20,54 @@ mod field {
 }
 
 /// Renders the metrics of this process, with the names that etcd has. A metric is left out if `/proc` does not provide its value.
-pub(super) fn show(page: &mut MetricsPage) {
+pub(super) fn render(page: &mut MetricsPage) {
     if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
-        show_stat(page, &stat, start_of_the_system());
+        render_stat(page, &stat, boot_time_seconds());
     }
     // For an unlimited resource, report `u64::MAX`, as Prometheus' Go client does.
     let limit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX);
     let name = "process_virtual_memory_max_bytes";
     page.gauge(name, "Limit of the virtual memory, in bytes.", limit(Resource::As));
-    let descriptors = limit(Resource::Nofile);
-    page.gauge("process_max_fds", "Limit of the open file descriptors.", descriptors);
-    page.gauge("os_fd_limit", "Limit of the open file descriptors.", descriptors);
+    let descriptors_max = limit(Resource::Nofile);
+    page.gauge("process_max_fds", "Limit of the open file descriptors.", descriptors_max);
+    page.gauge("os_fd_limit", "Limit of the open file descriptors.", descriptors_max);
     if let Some(open) = open_descriptors() {
         page.gauge("process_open_fds", "Open file descriptors.", open);
         page.gauge("os_fd_used", "Open file descriptors.", open);
     }
     if let Ok(traffic) = fs::read_to_string("/proc/self/net/netstat") {
-        show_traffic(page, &traffic);
+        render_traffic(page, &traffic);
     }
-    show_io(page);
+    render_io(page);
 }
 
-fn show_io(page: &mut MetricsPage) {
+/// Renders whether this process uses io_uring or epoll.
+fn render_io(page: &mut MetricsPage) {
     let choice = runtime::choice();
 
     let help = "The interface to the kernel, uring or epoll, and how to enable io_uring.";
-    page.fact(
+    page.info(
         "urd_io_info",
         help,
         &[("advice", &choice.advice().unwrap_or_default()), ("io", &choice.io)],
     );
 }
 
-/// Renders the metrics from `/proc/self/stat`. `booted` is the machine's boot time, in seconds of Unix time.
-fn show_stat(page: &mut MetricsPage, stat: &str, booted: Option<u64>) {
+/// Renders the metrics from `/proc/self/stat`. `boot_time` is the machine's boot time, in seconds of Unix time.
+fn render_stat(page: &mut MetricsPage, stat: &str, boot_time: Option<u64>) {
     // The fields follow the command's name, which is in parentheses and may itself contain spaces and parentheses.
     let Some((_, fields)) = stat.rsplit_once(") ") else { return };
     let fields: Vec<&str> = fields.split_whitespace().collect();
-    let number = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok());
-    let ticks = clock_ticks_per_second().max(1) as f64;
-    if let (Some(user), Some(system)) = (number(field::USER_TICKS), number(field::SYSTEM_TICKS)) {
-        let seconds = (user + system) as f64 / ticks;
+    let number = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok());
+    let ticks_per_second = clock_ticks_per_second().max(1) as f64;
+    if let (Some(user_ticks), Some(system_ticks)) =
+        (number(field::USER_TICKS), number(field::SYSTEM_TICKS))
+    {
+        let seconds = (user_ticks + system_ticks) as f64 / ticks_per_second;
         page.counter("process_cpu_seconds_total", "CPU time used, in seconds.", seconds);
     }
-    if let (Some(start), Some(booted)) = (number(field::START_TICKS), booted) {
-        let seconds = booted as f64 + start as f64 / ticks;
+    if let (Some(start_ticks), Some(boot_time)) = (number(field::START_TICKS), boot_time) {
+        let seconds = boot_time as f64 + start_ticks as f64 / ticks_per_second;
         page.gauge("process_start_time_seconds", "Unix time of the start, in seconds.", seconds);
     }
     if let Some(bytes) = number(field::VIRTUAL_BYTES) {
@@ -76,11 +79,12 @@ fn show_stat(page: &mut MetricsPage, stat: &str, booted: Option<u64>) {
     }
 }
 
-fn start_of_the_system() -> Option<u64> {
+fn boot_time_seconds() -> Option<u64> {
     let stat = fs::read_to_string("/proc/stat").ok()?;
     stat.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse().ok())
 }
 
+/// The number of file descriptors that this process has open. `None` if `/proc` cannot be read.
 fn open_descriptors() -> Option<u64> {
     // Since Linux 6.2 the size of `/proc/self/fd` is the number of open files. List it only on older kernels: that is slow.
     match fs::metadata("/proc/self/fd").ok()?.len() {
@@ -90,7 +94,8 @@ fn open_descriptors() -> Option<u64> {
 }
 
 /// Renders the bytes that the process' network namespace has received and sent.
-fn show_traffic(page: &mut MetricsPage, netstat: &str) {
+fn render_traffic(page: &mut MetricsPage, netstat: &str) {
+    // Of the two `IpExt:` lines, the first has the counters' names, and the second their values.
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));
     let (Some(names), Some(values)) = (lines.next(), lines.next()) else { return };
     let value = |wanted: &str| {
@@ -115,7 +120,7 @@ mod tests {
     fn a_command_with_blanks_and_brackets_does_not_shift_the_fields() {
         let mut page = MetricsPage::default();
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 4 0 300 8192 2 1844";
-        show_stat(&mut page, stat, Some(1000));
+        render_stat(&mut page, stat, Some(1000));
         let ticks = clock_ticks_per_second() as f64;
         for line in [
             format!("process_cpu_seconds_total {}", 300.0 / ticks),
@@ -131,7 +136,7 @@ mod tests {
     fn traffic_is_found_by_name() {
         let mut page = MetricsPage::default();
         let netstat = "TcpExt: A B\nTcpExt: 1 2\nIpExt: X InOctets OutOctets\nIpExt: 5 6 7\n";
-        show_traffic(&mut page, netstat);
+        render_traffic(&mut page, netstat);
         assert!(page.text.contains("process_network_receive_bytes_total 6\n"), "{}", page.text);
         assert!(page.text.contains("process_network_transmit_bytes_total 7\n"), "{}", page.text);
     }

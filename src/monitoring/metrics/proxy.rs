@@ -21,7 +21,7 @@ pub struct Saved {
     pub misses: u64,
 }
 
-/// Renders the page of `/proxy/metrics`.
+/// Renders the page of `/proxy/metrics`. `saved` counts the work that shared watches and the cache have saved the cluster.
 pub fn text(saved: &Saved, calls: &CallCounters) -> String {
     let mut page = MetricsPage::with_capacity(64 * 1024);
     let name = "etcd_grpc_proxy_watchers_coalescing_total";
@@ -33,8 +33,8 @@ pub fn text(saved: &Saved, calls: &CallCounters) -> String {
     page.gauge(name, "Requests served from the cache.", saved.hits);
     let name = "etcd_grpc_proxy_cache_misses_total";
     page.gauge(name, "Serializable reads whose response was not in the cache.", saved.misses);
-    calls::show(&mut page, std::iter::once(calls));
-    certificates::show(&mut page);
-    process::show(&mut page);
+    calls::render(&mut page, std::iter::once(calls));
+    certificates::render(&mut page);
+    process::render(&mut page);
     page.text
 }

@@ -16,57 +16,61 @@ const HASH_BOUNDS: [Duration; 15] = doubling(Duration::from_millis(10));
 #[derive(Debug)]
 pub(super) struct ReadMetrics {
     /// Durations of `Range` requests, by shard.
-    ranges: Vec<Ranges>,
-    hashes: Histogram<15>,
-    key_hashes: Histogram<15>,
+    ranges_by_shard: Vec<RangeDurations>,
+    hash_durations: Histogram<15>,
+    hash_kv_durations: Histogram<15>,
 }
 
 /// Durations of one shard's `Range` requests: `[failed, successful]`. Aligned, so that shards share no cache line.
 #[derive(Debug)]
 #[repr(align(128))]
-struct Ranges([Histogram<20>; 2]);
+struct RangeDurations([Histogram<20>; 2]);
 
 impl Metrics {
     /// Records the duration of a `Range`, `Hash` or `HashKV` request that `shard` has served.
     pub fn read(&self, shard: usize, measured: MeasuredRead, took: Duration) {
         match measured {
             MeasuredRead::Range { is_success } => {
-                if let Some(Ranges(ranges)) = self.reads.ranges.get(shard) {
-                    ranges[usize::from(is_success)].observe(took);
+                if let Some(RangeDurations(by_success)) = self.reads.ranges_by_shard.get(shard) {
+                    by_success[usize::from(is_success)].observe(took);
                 }
             }
-            MeasuredRead::Hash => self.reads.hashes.observe(took),
-            MeasuredRead::HashKv => self.reads.key_hashes.observe(took),
+            MeasuredRead::Hash => self.reads.hash_durations.observe(took),
+            MeasuredRead::HashKv => self.reads.hash_kv_durations.observe(took),
         }
     }
 }
 
 impl ReadMetrics {
+    /// Creates empty histograms of reads. Each shard has two for `Range` requests: for failed and for successful ones.
     pub(super) fn new(shards: usize) -> Self {
-        let ranges = |_| Ranges([const { Histogram::new(&RANGE_BOUNDS) }; 2]);
+        let for_shard = |_| RangeDurations([const { Histogram::new(&RANGE_BOUNDS) }; 2]);
         Self {
-            ranges: (0..shards).map(ranges).collect(),
-            hashes: Histogram::new(&HASH_BOUNDS),
-            key_hashes: Histogram::new(&HASH_BOUNDS),
+            ranges_by_shard: (0..shards).map(for_shard).collect(),
+            hash_durations: Histogram::new(&HASH_BOUNDS),
+            hash_kv_durations: Histogram::new(&HASH_BOUNDS),
         }
     }
 
-    pub(super) fn show(&self, page: &mut MetricsPage) {
-        page.head(
+    /// Renders the durations of `Range` requests, summed over all shards, and of `Hash` and `HashKV`.
+    pub(super) fn render(&self, page: &mut MetricsPage) {
+        page.begin_metric(
             "etcd_server_range_duration_seconds",
             "Time to read the keys of a Range, without its read index.",
             "histogram",
         );
         for is_success in [false, true] {
             let sum = Histogram::new(&RANGE_BOUNDS);
-            self.ranges.iter().for_each(|Ranges(of)| sum.add(&of[usize::from(is_success)]));
+            self.ranges_by_shard.iter().for_each(|RangeDurations(by_success)| {
+                sum.add(&by_success[usize::from(is_success)])
+            });
             if sum.count() > 0 {
-                page.duration_series(&sum, &[("success", &is_success)]);
+                page.histogram_series(&sum, &[("success", &is_success)]);
             }
         }
         let help = "Time to hash all data for Hash.";
-        page.durations(&self.hashes, "etcd_mvcc_hash_duration_seconds", help);
+        page.histogram(&self.hash_durations, "etcd_mvcc_hash_duration_seconds", help);
         let help = "Time to hash the history of keys for HashKV.";
-        page.durations(&self.key_hashes, "etcd_mvcc_hash_rev_duration_seconds", help);
+        page.histogram(&self.hash_kv_durations, "etcd_mvcc_hash_rev_duration_seconds", help);
     }
 }

@@ -5,7 +5,7 @@ use urd_api::scrubs::Scrubs;
 use super::page::MetricsPage;
 
 /// Renders the results of scrubs, which read all files of this member to find damage, and of the repairs of such damage.
-pub(super) fn show(page: &mut MetricsPage, scrubs: &Scrubs) {
+pub(super) fn render(page: &mut MetricsPage, scrubs: &Scrubs) {
     let state = scrubs.get();
     let help = "Whether this member knows of damage in its files that is not repaired yet.";
     page.gauge("urd_damaged", help, u8::from(state.damage.is_some()));

@@ -16,29 +16,29 @@ use super::page::MetricsPage;
 #[derive(Debug, Default)]
 pub struct ServerMetrics {
     pub requests_applied: AtomicU64,
-    pub(super) commits_slow: AtomicU64,
+    pub(super) slow_applies: AtomicU64,
     pub(super) proposals_pending: AtomicU64,
     pub(super) proposals_failed: AtomicU64,
     pub(super) entries_prefetched: AtomicU64,
     /// Changes of the leader. As in etcd, a change counts only if the new leader is known.
     pub leader_changes: AtomicU64,
     pub heartbeats_late: AtomicU64,
-    pub(super) reads_failed: AtomicU64,
-    pub(super) reads_slow: AtomicU64,
-    pub(super) is_installing: AtomicU64,
+    pub(super) read_indexes_failed: AtomicU64,
+    pub(super) read_indexes_repeated: AtomicU64,
+    pub(super) is_installing_snapshot: AtomicU64,
     pub learners_promoted: AtomicU64,
     pub(super) quota_nearly_used: AtomicU64,
     /// Outcomes of health checks, by endpoint and check.
-    checks: Mutex<BTreeMap<(&'static str, &'static str), Checks>>,
+    checks: Mutex<BTreeMap<(&'static str, &'static str), CheckOutcomes>>,
 }
 
 /// How often one health check has passed and failed, and its latest result.
 #[derive(Clone, Copy, Debug, Default)]
-struct Checks {
+struct CheckOutcomes {
     passed: u64,
     failed: u64,
     /// Whether this health check passed the last time that it ran.
-    passes: bool,
+    passed_last_time: bool,
 }
 
 impl Metrics {
@@ -48,13 +48,13 @@ impl Metrics {
         let outcomes = checks.entry((endpoint, check)).or_default();
         outcomes.passed += u64::from(passes);
         outcomes.failed += u64::from(!passes);
-        outcomes.passes = passes;
+        outcomes.passed_last_time = passes;
     }
 }
 
 impl ServerMetrics {
     /// Renders the metrics of the member itself: leader, quota, versions, proposals, health checks and alarms.
-    pub(super) fn show(
+    pub(super) fn render(
         &self,
         page: &mut MetricsPage,
         identity: &MemberIdentity,
@@ -73,24 +73,25 @@ impl ServerMetrics {
         let nearly_used = self.quota_nearly_used.load(Relaxed);
         page.gauge("urd_server_quota_nearly_used", help, nearly_used);
         let help = "Version of etcd whose API this member has.";
-        page.fact("etcd_server_version", help, &[("server_version", &ETCD_VERSION)]);
+        page.info("etcd_server_version", help, &[("server_version", &ETCD_VERSION)]);
         let members = published.view.members();
         // Keep only the major and the minor version.
         let cluster = members.etcd_version().rsplit_once('.').map_or("", |(version, _)| version);
         let help = "Cluster version of etcd's API.";
-        page.fact("etcd_cluster_version", help, &[("cluster_version", &cluster)]);
+        page.info("etcd_cluster_version", help, &[("cluster_version", &cluster)]);
         let help =
             "Protocol version that all members understand. It is raised at the end of an upgrade.";
         page.gauge("urd_cluster_version", help, members.version());
-        page.fact("etcd_server_id", "This member's id.", &[("server_id", &identity.member)]);
-        self.show_proposals(page, published);
-        self.show_events(page);
-        self.show_checks(page);
-        page.head(
+        page.info("etcd_server_id", "This member's id.", &[("server_id", &identity.member)]);
+        self.render_proposals(page, published);
+        self.render_events(page);
+        self.render_health_checks(page);
+        page.begin_metric(
             "etcd_debugging_server_alarms",
             "Raised alarms, by type and by the member that caused them.",
             "gauge",
         );
+        // `AlarmType::None` selects the alarms of all types.
         for alarm in published.view.alarms(AlarmType::None) {
             let member = format!("{:x}", alarm.member_id);
             let kind = alarm.alarm().as_str_name();
@@ -98,7 +99,8 @@ impl ServerMetrics {
         }
     }
 
-    fn show_proposals(&self, page: &mut MetricsPage, published: &Published) {
+    /// Renders raft's commit index and applied index, and the counters of proposals and of applying them.
+    fn render_proposals(&self, page: &mut MetricsPage, published: &Published) {
         let committed = published.committed.0;
         page.gauge("etcd_server_proposals_committed_total", "Newest committed entry.", committed);
         let applied = published.view.applied().0;
@@ -108,7 +110,7 @@ impl ServerMetrics {
         let name = "etcd_server_proposals_failed_total";
         page.counter(name, "Failed proposals.", self.proposals_failed.load(Relaxed));
         let help = "Times that applying entries took longer than --warning-apply-duration.";
-        page.counter("etcd_server_slow_apply_total", help, self.commits_slow.load(Relaxed));
+        page.counter("etcd_server_slow_apply_total", help, self.slow_applies.load(Relaxed));
         let name = "urd_server_requests_applied_total";
         page.counter(name, "Requests applied.", self.requests_applied.load(Relaxed));
         let name = "urd_server_entries_touched_total";
@@ -116,7 +118,9 @@ impl ServerMetrics {
         page.counter(name, help, self.entries_prefetched.load(Relaxed));
     }
 
-    fn show_events(&self, page: &mut MetricsPage) {
+    /// Renders the counters of leader changes, late heartbeats, read indexes and promotions, and whether a snapshot is being
+    /// installed.
+    fn render_events(&self, page: &mut MetricsPage) {
         let name = "etcd_server_leader_changes_seen_total";
         let help = "Changes of the leader that this member has seen.";
         page.counter(name, help, self.leader_changes.load(Relaxed));
@@ -125,30 +129,46 @@ impl ServerMetrics {
             "Heartbeats that this member sent too late as the leader, because it was overloaded.";
         page.counter(name, help, self.heartbeats_late.load(Relaxed));
         let help = "Read index requests that were repeated because no response arrived in time.";
-        page.counter("etcd_server_slow_read_indexes_total", help, self.reads_slow.load(Relaxed));
+        page.counter(
+            "etcd_server_slow_read_indexes_total",
+            help,
+            self.read_indexes_repeated.load(Relaxed),
+        );
         let name = "etcd_server_read_indexes_failed_total";
-        page.counter(name, "Read index requests that failed.", self.reads_failed.load(Relaxed));
+        page.counter(
+            name,
+            "Read index requests that failed.",
+            self.read_indexes_failed.load(Relaxed),
+        );
         let name = "etcd_server_learner_promote_successes";
         let help = "Learners that this member promoted as the leader.";
         page.counter(name, help, self.learners_promoted.load(Relaxed));
-        let installing = self.is_installing.load(Relaxed);
+        let installing = self.is_installing_snapshot.load(Relaxed);
         let help = "Whether a snapshot from another member is being installed.";
         page.gauge("etcd_server_snapshot_apply_in_progress_total", help, installing);
     }
 
-    fn show_checks(&self, page: &mut MetricsPage) {
+    /// Renders the results of health checks: `/health` as a whole, and each named check of `/livez` and `/readyz`.
+    fn render_health_checks(&self, page: &mut MetricsPage) {
         let checks = self.checks.lock().clone();
-        let whole = checks.get(&WHOLE).copied().unwrap_or_default();
-        page.counter("etcd_server_health_success", "Passed checks of /health.", whole.passed);
-        page.counter("etcd_server_health_failures", "Failed checks of /health.", whole.failed);
-        let named = checks.iter().filter(|(check, _)| **check != WHOLE);
+        let health = checks.get(&HEALTH_ENDPOINT_KEY).copied().unwrap_or_default();
+        page.counter("etcd_server_health_success", "Passed checks of /health.", health.passed);
+        page.counter("etcd_server_health_failures", "Failed checks of /health.", health.failed);
+        let named_checks = checks.iter().filter(|(check, _)| **check != HEALTH_ENDPOINT_KEY);
         let help = "Last result of each check of /livez and /readyz: 1 if it passed.";
-        page.head("etcd_server_healthcheck", help, "gauge");
-        for ((endpoint, check), outcomes) in named.clone() {
-            page.series(&[("name", check), ("type", endpoint)], u8::from(outcomes.passes));
+        page.begin_metric("etcd_server_healthcheck", help, "gauge");
+        for ((endpoint, check), outcomes) in named_checks.clone() {
+            page.series(
+                &[("name", check), ("type", endpoint)],
+                u8::from(outcomes.passed_last_time),
+            );
         }
-        page.head("etcd_server_healthchecks_total", "Checks of /livez and /readyz.", "counter");
-        for ((endpoint, check), outcomes) in named {
+        page.begin_metric(
+            "etcd_server_healthchecks_total",
+            "Checks of /livez and /readyz.",
+            "counter",
+        );
+        for ((endpoint, check), outcomes) in named_checks {
             for (status, count) in [("success", outcomes.passed), ("error", outcomes.failed)] {
                 let labels: [(&str, &dyn std::fmt::Display); 3] =
                     [("name", check), ("status", &status), ("type", endpoint)];
@@ -159,4 +179,4 @@ impl ServerMetrics {
 }
 
 /// The (endpoint, check name) under which results of `/health` are counted. It is counted as a whole, so the name is empty.
-const WHOLE: (&str, &str) = ("health", "");
+const HEALTH_ENDPOINT_KEY: (&str, &str) = ("health", "");

@@ -11,15 +11,17 @@ use super::page::MetricsPage;
 
 /// Bucket bounds for the stages of a write: from a microsecond to eight seconds.
 const BOUNDS: [Duration; 24] = doubling(Duration::from_micros(1));
-const NAMES: [&str; 5] = ["queue", "log", "replicate", "apply", "answer"];
+const STAGE_NAMES: [&str; 5] = ["queue", "log", "replicate", "apply", "answer"];
 
-/// A histogram of durations for each stage of a write, in the order of `NAMES`.
+/// A histogram of durations for each stage of a write, in the order of `STAGE_NAMES`.
 #[derive(Clone, Debug)]
-pub struct StageHistograms([Histogram<24>; 5]);
+pub struct StageHistograms {
+    by_stage: [Histogram<24>; 5],
+}
 
 impl Default for StageHistograms {
     fn default() -> Self {
-        Self([const { Histogram::new(&BOUNDS) }; 5])
+        Self { by_stage: [const { Histogram::new(&BOUNDS) }; 5] }
     }
 }
 
@@ -27,17 +29,19 @@ impl StageHistograms {
     /// Median and 99th percentile in seconds of each write stage, since the copy `before` was taken. `None` without samples.
     pub fn percentiles_since(&self, before: &Self) -> [Option<[f32; 2]>; 5] {
         std::array::from_fn(|stage| {
-            let quantile = |part| quantile_since(&self.0[stage], &before.0[stage], part);
+            let quantile =
+                |fraction| quantile_since(&self.by_stage[stage], &before.by_stage[stage], fraction);
             Some([quantile(0.5)?, quantile(0.99)?])
         })
     }
 }
 
-/// The quantile `part` (0 to 1), in seconds, of the samples added since `before`, an earlier copy of `histogram`.
+/// The quantile `fraction` (0 to 1), in seconds, of the samples added since `before`, an earlier copy of `histogram`.
 /// Interpolates within a bucket, as Prometheus does. `None` without new samples.
-fn quantile_since(histogram: &Histogram<24>, before: &Histogram<24>, part: f64) -> Option<f32> {
-    let all = histogram.count().checked_sub(before.count()).filter(|all| *all > 0)?;
-    let mut rank = all as f64 * part;
+fn quantile_since(histogram: &Histogram<24>, before: &Histogram<24>, fraction: f64) -> Option<f32> {
+    let new_samples =
+        histogram.count().checked_sub(before.count()).filter(|new_samples| *new_samples > 0)?;
+    let mut rank = new_samples as f64 * fraction;
     let mut lower = 0.0;
     for ((now, earlier), bound) in histogram.buckets().iter().zip(before.buckets()).zip(BOUNDS) {
         let count = now.saturating_sub(earlier) as f64;
@@ -48,6 +52,7 @@ fn quantile_since(histogram: &Histogram<24>, before: &Histogram<24>, part: f64) 
         rank -= count;
         lower = upper;
     }
+    // The quantile is above the last bucket, so report that bucket's upper bound.
     Some(lower)
 }
 
@@ -57,26 +62,28 @@ impl Metrics {
         self.stages.clone()
     }
 
-    /// Counts the `requests` of an applied entry. `took` has the times for queue, log write, replication and apply.
-    pub(super) fn put(&self, took: [Duration; 4], requests: u64) {
-        for (stage, took) in self.stages.0.iter().zip(took) {
+    /// Records the first four stages of a write, once for each of the `requests` of an applied entry. `took` has the times for
+    /// queue, log write, replication and apply. The fifth stage, the response, is recorded separately.
+    pub(super) fn record_write_stages(&self, took: [Duration; 4], requests: u64) {
+        for (stage, took) in self.stages.by_stage.iter().zip(took) {
             stage.observe_many(took, requests);
         }
     }
 
     /// Records the last stage of `requests` writes. `took` is the time from their entry's publication to their responses.
     pub fn answered(&self, took: Duration, requests: u64) {
-        let [.., answer] = &self.stages.0;
+        let [.., answer] = &self.stages.by_stage;
         answer.observe_many(took, requests);
     }
 }
 
 impl StageHistograms {
-    pub(super) fn show(&self, page: &mut MetricsPage) {
+    /// Renders the time that writes spend in each stage, from the queue to the response.
+    pub(super) fn render(&self, page: &mut MetricsPage) {
         let help = "Time that writes of this member's clients spend in each stage.";
-        page.head("urd_put_stage_duration_seconds", help, "histogram");
-        for (stage, durations) in NAMES.iter().zip(&self.0) {
-            page.duration_series(durations, &[("stage", stage)]);
+        page.begin_metric("urd_put_stage_duration_seconds", help, "histogram");
+        for (stage, durations) in STAGE_NAMES.iter().zip(&self.by_stage) {
+            page.histogram_series(durations, &[("stage", stage)]);
         }
     }
 }
@@ -88,10 +95,10 @@ mod tests {
     #[test]
     fn percentiles_are_of_the_requests_between_two_readings() {
         let metrics = Metrics::new(1, Vec::new());
-        metrics.put([Duration::from_secs(1); 4], 1000);
+        metrics.record_write_stages([Duration::from_secs(1); 4], 1000);
         let before = metrics.stage_counts();
-        metrics.put([Duration::from_micros(100); 4], 80);
-        metrics.put([Duration::from_secs(60); 4], 20);
+        metrics.record_write_stages([Duration::from_micros(100); 4], 80);
+        metrics.record_write_stages([Duration::from_secs(60); 4], 20);
         let [queue, .., answer] = metrics.stage_counts().percentiles_since(&before);
         let micros = queue.map(|both| both.map(|seconds| (seconds * 1e6).round() as u32));
         assert_eq!(micros, Some([104, 1 << 23]));
@@ -102,10 +109,10 @@ mod tests {
     fn each_request_of_an_entry_counts() {
         let metrics = Metrics::new(1, Vec::new());
         let millis = Duration::from_millis;
-        metrics.put([1, 2, 3, 4].map(millis), 7);
+        metrics.record_write_stages([1, 2, 3, 4].map(millis), 7);
         metrics.answered(millis(5), 3);
         let mut page = MetricsPage::default();
-        metrics.stages.show(&mut page);
+        metrics.stages.render(&mut page);
         let series = |stage: &str| format!("urd_put_stage_duration_seconds_{stage}");
         for line in [
             series("sum{stage=\"queue\"} 0.007"),

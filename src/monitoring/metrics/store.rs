@@ -28,10 +28,10 @@ pub(super) struct StoreMetrics {
     pub(super) counts: StoreCounters,
     lease_ttls: Histogram<24>,
     /// Duration of each background job of a compaction, multiplied by 1000 because etcd's metric is in milliseconds.
-    pub(super) compaction_slices: Histogram<13>,
+    pub(super) compaction_jobs: Histogram<13>,
     pub(super) compactions: Histogram<14>,
     /// The counts of watch streams, watchers and events that each shard has last reported.
-    watchers: Vec<ArcSwap<WatchCounts>>,
+    watch_counts_by_shard: Vec<ArcSwap<WatchCounts>>,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ pub(super) struct StoreCounters {
     pub(super) leases_renewed: AtomicU64,
     pub(super) changes_compacted: AtomicU64,
     /// When the last compaction ended, in seconds of Unix time.
-    pub(super) last_compaction: AtomicU64,
+    pub(super) last_compaction_unix_seconds: AtomicU64,
 }
 
 impl Metrics {
@@ -56,10 +56,10 @@ impl Metrics {
         self.store.counts.ranges.fetch_add(ranges, Relaxed);
     }
 
-    /// Replaces the counters of a shard's watchers.
-    pub fn watched(&self, shard: usize, watched: WatchCounts) {
-        if let Some(counts) = self.store.watchers.get(shard) {
-            counts.store(Arc::new(watched));
+    /// Replaces the counts of watch streams, watchers and events that `shard` has reported before.
+    pub fn watched(&self, shard: usize, counts: WatchCounts) {
+        if let Some(stored) = self.store.watch_counts_by_shard.get(shard) {
+            stored.store(Arc::new(counts));
         }
     }
 }
@@ -69,14 +69,14 @@ impl StoreMetrics {
         Self {
             counts: StoreCounters::default(),
             lease_ttls: Histogram::new(&TTL_BOUNDS),
-            compaction_slices: Histogram::new(&PAUSE_BOUNDS),
+            compaction_jobs: Histogram::new(&PAUSE_BOUNDS),
             compactions: Histogram::new(&COMPACTION_BOUNDS),
-            watchers: (0..shards).map(|_| ArcSwap::default()).collect(),
+            watch_counts_by_shard: (0..shards).map(|_| ArcSwap::default()).collect(),
         }
     }
 
     /// Adds the applied entries' puts, deletions, transactions, ranges, lease grants and revocations to the metrics.
-    pub(super) fn count(&self, applied: &PassResults) {
+    pub(super) fn count_applied(&self, applied: &PassResults) {
         let counts = &self.counts;
         for change in applied.leases() {
             match change {
@@ -93,6 +93,7 @@ impl StoreMetrics {
             }
         }
         let mut operations = Operations::default();
+        // The outcomes are grouped by entry. The second `flatten` skips failed requests.
         applied.outcomes().flatten().flatten().for_each(|response| operations.add(response));
         counts.puts.fetch_add(operations.puts, Relaxed);
         counts.deletes.fetch_add(operations.deletes, Relaxed);
@@ -101,7 +102,7 @@ impl StoreMetrics {
     }
 
     /// Renders the metrics of the store. `published` is its newest visible state. A run is a sorted part of the key index.
-    pub(super) fn show(&self, page: &mut MetricsPage, published: &Published) {
+    pub(super) fn render(&self, page: &mut MetricsPage, published: &Published) {
         let sizes = &published.sizes;
         let view = &published.view;
         let counts = &self.counts;
@@ -125,12 +126,12 @@ impl StoreMetrics {
         page.counter("etcd_mvcc_delete_total", "Deletions applied.", counts.deletes.load(Relaxed));
         page.counter("etcd_mvcc_txn_total", "Transactions applied.", counts.txns.load(Relaxed));
         page.counter("etcd_mvcc_range_total", "Ranges served.", counts.ranges.load(Relaxed));
-        self.show_leases(page);
-        self.show_watchers(page);
-        self.show_compactions(page);
+        self.render_leases(page);
+        self.render_watchers(page);
+        self.render_compactions(page);
     }
 
-    fn show_leases(&self, page: &mut MetricsPage) {
+    fn render_leases(&self, page: &mut MetricsPage) {
         let counts = &self.counts;
         let name = "etcd_debugging_server_lease_expired_total";
         page.counter(name, "Expired leases.", counts.leases_expired.load(Relaxed));
@@ -141,12 +142,13 @@ impl StoreMetrics {
         let name = "etcd_debugging_lease_renewed_total";
         page.counter(name, "Keep-alives of leases.", counts.leases_renewed.load(Relaxed));
         let help = "TTLs of granted leases, in seconds.";
-        page.durations(&self.lease_ttls, "etcd_debugging_lease_ttl_total", help);
+        page.histogram(&self.lease_ttls, "etcd_debugging_lease_ttl_total", help);
     }
 
-    fn show_watchers(&self, page: &mut MetricsPage) {
+    /// Renders the metrics of watches, summed over the counts that each shard has last reported.
+    fn render_watchers(&self, page: &mut MetricsPage) {
         let sum = |value: fn(&WatchCounts) -> u64| {
-            self.watchers.iter().map(|shard| value(&shard.load())).sum::<u64>()
+            self.watch_counts_by_shard.iter().map(|shard| value(&shard.load())).sum::<u64>()
         };
         let streams = sum(|shard| shard.streams as u64);
         page.gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", streams);
@@ -161,18 +163,18 @@ impl StoreMetrics {
         page.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", sent);
     }
 
-    fn show_compactions(&self, page: &mut MetricsPage) {
+    fn render_compactions(&self, page: &mut MetricsPage) {
         let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
         let help =
             "Durations of the background jobs of compactions. Requests do not wait for them.";
-        page.durations(&self.compaction_slices, name, help);
+        page.histogram(&self.compaction_jobs, name, help);
         let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
-        page.durations(&self.compactions, name, "Durations of compactions.");
+        page.histogram(&self.compactions, name, "Durations of compactions.");
         let removed = self.counts.changes_compacted.load(Relaxed);
         let name = "etcd_debugging_mvcc_db_compaction_keys_total";
         page.counter(name, "Old versions of keys removed by compactions.", removed);
         let name = "etcd_debugging_mvcc_db_compaction_last";
-        let last = self.counts.last_compaction.load(Relaxed);
+        let last = self.counts.last_compaction_unix_seconds.load(Relaxed);
         page.gauge(name, "Unix time of the end of the last compaction.", last);
     }
 }

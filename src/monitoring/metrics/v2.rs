@@ -7,17 +7,18 @@ use urd_member::published::Published;
 
 use super::page::MetricsPage;
 
-pub(super) fn show(page: &mut MetricsPage, tally: &V2Tally, published: &Published) {
+/// Renders etcd's metrics of the v2 API. `tally` has this member's reads and watches. The counts of writes come from the store.
+pub(super) fn render(page: &mut MetricsPage, tally: &V2Tally, published: &Published) {
     let counts = published.view.v2_statistics();
     let found = tally.gets.load(Relaxed);
     let not_found = tally.gets_failed.load(Relaxed);
-    page.head(
+    page.begin_metric(
         "etcd_debugging_store_reads_total",
         "Reads of v2 keys, failed ones included.",
         "counter",
     );
     page.series(&[("action", &"get")], found + not_found);
-    page.head(
+    page.begin_metric(
         "etcd_debugging_store_reads_failed_total",
         "Reads of v2 keys that do not exist.",
         "counter",
@@ -31,21 +32,21 @@ pub(super) fn show(page: &mut MetricsPage, tally: &V2Tally, published: &Publishe
         ("compareAndSwap", counts.swaps),
         ("compareAndDelete", counts.compared_deletes),
     ];
-    page.head(
+    page.begin_metric(
         "etcd_debugging_store_writes_total",
         "Changes of v2 keys, failed ones included.",
         "counter",
     );
-    for (action, ends) in &writes {
-        page.series(&[("action", action)], ends.success + ends.fail);
+    for (action, outcomes) in &writes {
+        page.series(&[("action", action)], outcomes.success + outcomes.fail);
     }
-    page.head(
+    page.begin_metric(
         "etcd_debugging_store_writes_failed_total",
         "Changes of v2 keys that failed.",
         "counter",
     );
-    for (action, ends) in &writes {
-        page.series(&[("action", action)], ends.fail);
+    for (action, outcomes) in &writes {
+        page.series(&[("action", action)], outcomes.fail);
     }
     let name = "etcd_debugging_store_expires_total";
     page.counter(name, "Expired v2 keys.", counts.expired);

@@ -23,15 +23,15 @@ use super::otlp::{
     Span,
 };
 
-/// Most traced calls in the export queue. This limit and `BATCH_MAX` (spans per request) are OpenTelemetry's defaults.
-const QUEUED_MAX: usize = 2048;
-const BATCH_MAX: usize = 512;
+/// Most traced calls in the export queue. This limit and `BATCH_SPANS_MAX` (spans per request) are OpenTelemetry's defaults.
+const QUEUED_CALLS_MAX: usize = 2048;
+const BATCH_SPANS_MAX: usize = 512;
 /// Number of queued calls at which their spans are sent without waiting for more.
-const GATHERED_MAX: usize = 128;
+const GATHERED_CALLS_MAX: usize = 128;
 /// Largest response of the collector: gRPC's default.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Longest time for which the exporter waits for more spans before it sends the queued ones to the collector.
-const GATHER: Duration = Duration::from_secs(5);
+const GATHER_TIME: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before the only retry of a failed export.
@@ -44,16 +44,16 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Exporter {
     /// Spans that wait to be sent to the collector, with one `Vec` for each traced call.
     queue: Arc<WriterQueue<Vec<Span>>>,
-    status: Arc<SpanCounts>,
+    counts: Arc<SpanCounts>,
 }
 
 impl Exporter {
-    /// Starts the thread that sends spans to the collector, and counts them in `status`. `begin` runs first on that thread. The
-    /// connection is made lazily, so the collector need not be reachable yet.
+    /// Starts the thread that sends spans to the collector, and counts them in `counts`. That thread calls `on_thread_start`
+    /// first. The connection has no TLS, and is made lazily, so the collector need not be reachable yet.
     pub(super) fn start(
         options: &Options,
-        status: Arc<SpanCounts>,
-        begin: impl FnOnce() + Send + 'static,
+        counts: Arc<SpanCounts>,
+        on_thread_start: impl FnOnce() + Send + 'static,
     ) -> io::Result<Self> {
         let address = ServerAddress::Tcp(options.collector.clone());
         let endpoint = address.endpoint(false);
@@ -61,8 +61,8 @@ impl Exporter {
             endpoint.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let collector = Collector {
             name: options.collector.clone(),
-            resource: resource(options),
-            status: Arc::clone(&status),
+            resource: describe_service(options),
+            counts: Arc::clone(&counts),
             is_failing: false,
         };
         // Keep tokio's blocking thread for ever: if the process is at its thread limit, tokio panics when it starts a new one.
@@ -71,8 +71,8 @@ impl Exporter {
             .thread_keep_alive(Duration::MAX)
             .enable_all()
             .build()?;
-        let queue = WriterQueue::start("urd-traces", QUEUED_MAX, move |queue| {
-            begin();
+        let queue = WriterQueue::start("urd-traces", QUEUED_CALLS_MAX, move |queue| {
+            on_thread_start();
             runtime.block_on(async move {
                 let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
                 let channel = Connector::new(address, None).lazy_channel(&endpoint);
@@ -81,14 +81,15 @@ impl Exporter {
                     .await;
             });
         })?;
-        Ok(Self { queue, status })
+        Ok(Self { queue, counts })
     }
 
     /// Queues one call's spans for the collector. If the queue is full, drops them and counts them as lost.
     pub(super) fn export(&self, spans: Vec<Span>) {
         let count = spans.len() as u64;
+        // The queue's capacity is counted in calls, so this item has size 1.
         if !self.queue.push(1, |calls| calls.push(spans)) {
-            self.status.lost.fetch_add(count, Relaxed);
+            self.counts.lost.fetch_add(count, Relaxed);
         }
     }
 
@@ -99,7 +100,8 @@ impl Exporter {
     }
 }
 
-fn resource(options: &Options) -> Resource {
+/// The OpenTelemetry resource that names this process in all its spans: the service, and the instance if one is configured.
+fn describe_service(options: &Options) -> Resource {
     let mut attributes = vec![Attribute::text("service.name", &options.service)];
     attributes
         .extend(options.instance.as_ref().map(|id| Attribute::text("service.instance.id", id)));
@@ -110,51 +112,62 @@ struct Collector {
     /// The collector's address, for log messages.
     name: String,
     resource: Resource,
-    status: Arc<SpanCounts>,
+    counts: Arc<SpanCounts>,
     /// Whether the last export lost spans. If so, further losses are not logged.
     is_failing: bool,
 }
 
 impl Collector {
     /// The loop of the export thread: lets spans gather, and sends them in batches. An item of `queue` has one call's spans.
-    async fn run(mut self, queue: Arc<WriterQueue<Vec<Span>>>, link: &EndpointConnection<()>) {
+    async fn run(
+        mut self,
+        queue: Arc<WriterQueue<Vec<Span>>>,
+        connection: &EndpointConnection<()>,
+    ) {
         loop {
             let shared = Arc::clone(&queue);
             // Wait for spans on a blocking thread, so that the runtime can answer the collector's pings meanwhile.
             let gathering = spawn_blocking(move || {
                 shared.wait();
-                shared.pause(GATHER, GATHERED_MAX);
+                shared.pause(GATHER_TIME, GATHERED_CALLS_MAX);
             });
             gathering.await.ok();
             let mut calls = Vec::new();
             queue.take(&mut calls);
             let mut calls = calls.into_iter();
             while calls.len() > 0 {
-                let before = calls.len();
+                let calls_before = calls.len();
                 let mut spans = Vec::new();
-                while spans.len() < BATCH_MAX
+                while spans.len() < BATCH_SPANS_MAX
                     && let Some(call) = calls.next()
                 {
                     spans.extend(call);
                 }
-                queue.release(before - calls.len());
-                self.send(link, spans, !queue.is_ending()).await;
+                // Return the capacity of this batch's calls to the queue.
+                queue.release(calls_before - calls.len());
+                // A failed export is not retried while the process exits.
+                self.send(connection, spans, !queue.is_ending()).await;
             }
         }
     }
 
     /// Sends one batch of spans to the collector, with one retry if `may_retry`, and counts them as exported or lost. Of several
     /// lossy batches in a row, only the first is logged.
-    async fn send(&mut self, link: &EndpointConnection<()>, spans: Vec<Span>, may_retry: bool) {
+    async fn send(
+        &mut self,
+        connection: &EndpointConnection<()>,
+        spans: Vec<Span>,
+        may_retry: bool,
+    ) {
         let count = spans.len() as u64;
         let scope = Scope { name: "urd".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };
         let scopes = vec![ScopeSpans { scope: Some(scope), spans }];
         let resources = vec![ResourceSpans { resource: Some(self.resource.clone()), scopes }];
         let request = ExportRequest { resources };
-        let mut outcome = export(link, request.clone()).await;
+        let mut outcome = call_export(connection, request.clone()).await;
         if outcome.is_err() && may_retry {
             sleep(RETRY_PAUSE).await;
-            outcome = export(link, request).await;
+            outcome = call_export(connection, request).await;
         }
         let (lost, reason) = match outcome {
             Ok(response) => {
@@ -164,8 +177,8 @@ impl Collector {
             }
             Err(failure) => (count, failure.message().to_owned()),
         };
-        self.status.exported.fetch_add(count - lost, Relaxed);
-        self.status.lost.fetch_add(lost, Relaxed);
+        self.counts.exported.fetch_add(count - lost, Relaxed);
+        self.counts.lost.fetch_add(lost, Relaxed);
         let was_failing = std::mem::replace(&mut self.is_failing, lost > 0);
         if lost > 0 && !was_failing {
             let collector = &*self.name;
@@ -179,13 +192,14 @@ impl Collector {
     }
 }
 
-async fn export(
-    link: &EndpointConnection<()>,
+/// Makes one `Export` call to the OpenTelemetry collector, which fails after `EXPORT_TIMEOUT`.
+async fn call_export(
+    connection: &EndpointConnection<()>,
     request: ExportRequest,
 ) -> Result<ExportResponse, Failure> {
-    let call = link.unary(EXPORT, &link.metadata, request);
-    let late = |_| Failure::deadline_exceeded("it does not respond in time");
-    timeout(EXPORT_TIMEOUT, call).await.map_err(late)?
+    let call = connection.unary(EXPORT, &connection.metadata, request);
+    let timed_out = |_| Failure::deadline_exceeded("it does not respond in time");
+    timeout(EXPORT_TIMEOUT, call).await.map_err(timed_out)?
 }
 
 /// Counters of exported and lost spans, for `/metrics`.

@@ -34,28 +34,29 @@ use self::span::{CallSpan, SpanContext};
 #[derive(Debug)]
 pub struct Tracer {
     /// The sampling rate as a fraction of 2^63. A trace is recorded if 63 bits of its random id are below this number.
-    ids_below: u64,
+    sampling_threshold: u64,
     exporter: Exporter,
 }
 
 impl Tracer {
-    /// Starts the thread that sends spans to the collector, which may be unreachable. `begin` runs first on that thread.
+    /// Starts the thread that sends spans to the collector, which may be unreachable. That thread calls `on_thread_start` first,
+    /// and counts exported and lost spans in `counts`.
     ///
     /// # Errors
     /// The thread cannot be started, or the collector's address is invalid.
     pub fn start(
         options: &Options,
-        status: Arc<SpanCounts>,
-        begin: impl FnOnce() + Send + 'static,
+        counts: Arc<SpanCounts>,
+        on_thread_start: impl FnOnce() + Send + 'static,
     ) -> io::Result<Arc<Self>> {
-        let exporter = Exporter::start(options, status, begin)?;
-        Ok(Arc::new(Self { ids_below: ids_below(options.rate), exporter }))
+        let exporter = Exporter::start(options, counts, on_thread_start)?;
+        Ok(Arc::new(Self { sampling_threshold: sampling_threshold(options.rate), exporter }))
     }
 
-    /// Traces a call if it is sampled.
+    /// Decides whether a call is sampled. If so, attaches a span to its reply, which is exported when the call ends.
     pub fn observe(&self, mut call: Call) -> Call {
-        if let Some(place) = self.place(&call) {
-            let span = CallSpan::begin(self.exporter.clone(), place, &call);
+        if let Some(context) = self.sample(&call) {
+            let span = CallSpan::begin(self.exporter.clone(), context, &call);
             call.reply = span.attach(call.reply);
         }
         call
@@ -63,7 +64,7 @@ impl Tracer {
 
     /// The context of a call's span, or `None` if it is not sampled. As in etcd, a call with a `traceparent` follows that
     /// header's "sampled" flag. Other calls are sampled at the configured rate.
-    fn place(&self, call: &Call) -> Option<SpanContext> {
+    fn sample(&self, call: &Call) -> Option<SpanContext> {
         if let Some(parent) = call.parent {
             if !parent.is_sampled {
                 return None;
@@ -71,7 +72,7 @@ impl Tracer {
             return Some(SpanContext { trace: parent.trace, parent: Some(parent.span) });
         }
         let trace = fastrand::u128(1..).to_be_bytes();
-        if !is_sampled(trace, self.ids_below) {
+        if !is_sampled(trace, self.sampling_threshold) {
             return None;
         }
         Some(SpanContext { trace, parent: None })
@@ -83,13 +84,13 @@ impl Tracer {
     }
 }
 
-fn ids_below(rate: u32) -> u64 {
-    let below = u128::from(rate) * (1 << 63) / u128::from(MILLION);
-    u64::try_from(below).unwrap_or(u64::MAX)
+fn sampling_threshold(rate: u32) -> u64 {
+    let threshold = u128::from(rate) * (1 << 63) / u128::from(MILLION);
+    u64::try_from(threshold).unwrap_or(u64::MAX)
 }
 
 /// Whether a trace is recorded. The id alone decides, so all processes with equal rates sample the same traces.
-fn is_sampled(trace: [u8; 16], ids_below: u64) -> bool {
+fn is_sampled(trace: [u8; 16], sampling_threshold: u64) -> bool {
     let id = u128::from_be_bytes(trace) as u64;
-    id >> 1 < ids_below
+    id >> 1 < sampling_threshold
 }

@@ -17,28 +17,28 @@ pub(super) struct TracedOperation {
 }
 
 /// The span name and attributes for a gRPC request. `None` if etcd has no span for it, or if the request is malformed.
-pub(super) fn of(method: Method, message: &Bytes) -> Option<TracedOperation> {
-    fn read<M: Message + Default>(message: &Bytes) -> Option<M> {
+pub(super) fn describe(method: Method, message: &Bytes) -> Option<TracedOperation> {
+    fn decode_request<M: Message + Default>(message: &Bytes) -> Option<M> {
         M::decode(message.clone()).ok()
     }
     let (name, attributes) = match method {
         Method::Range => {
-            let request: pb::RangeRequest = read(message)?;
-            let mut attributes = range(&request);
+            let request: pb::RangeRequest = decode_request(message)?;
+            let mut attributes = range_attributes(&request);
             attributes.push(Attribute::bool("keys_only", request.keys_only));
             ("range", attributes)
         }
-        Method::RangeStream => ("range_streaming", range(&read(message)?)),
+        Method::RangeStream => ("range_streaming", range_attributes(&decode_request(message)?)),
         Method::Put => {
-            ("put", vec![Attribute::bytes("key", &read::<pb::PutRequest>(message)?.key)])
+            ("put", vec![Attribute::bytes("key", &decode_request::<pb::PutRequest>(message)?.key)])
         }
         Method::DeleteRange => {
-            let request: pb::DeleteRangeRequest = read(message)?;
-            ("delete_range", bounds(&request.key, &request.range_end))
+            let request: pb::DeleteRangeRequest = decode_request(message)?;
+            ("delete_range", bounds_attributes(&request.key, &request.range_end))
         }
-        Method::Txn => ("txn", txn(&urd_proto::txn::decode(message).ok()?)),
+        Method::Txn => ("txn", txn_attributes(&urd_proto::txn::decode(message).ok()?)),
         Method::Compact => {
-            let request: pb::CompactionRequest = read(message)?;
+            let request: pb::CompactionRequest = decode_request(message)?;
             let attributes = vec![
                 Attribute::bool("is_physical", request.physical),
                 Attribute::number("rev", request.revision),
@@ -46,21 +46,21 @@ pub(super) fn of(method: Method, message: &Bytes) -> Option<TracedOperation> {
             ("compact", attributes)
         }
         Method::LeaseGrant => {
-            let request: pb::LeaseGrantRequest = read(message)?;
+            let request: pb::LeaseGrantRequest = decode_request(message)?;
             let attributes =
                 vec![Attribute::number("id", request.id), Attribute::number("ttl", request.ttl)];
             ("lease_grant", attributes)
         }
         Method::LeaseRevoke => {
-            let request: pb::LeaseRevokeRequest = read(message)?;
+            let request: pb::LeaseRevokeRequest = decode_request(message)?;
             ("lease_revoke", vec![Attribute::number("id", request.id)])
         }
         Method::LeaseKeepAlive => {
-            let request: pb::LeaseKeepAliveRequest = read(message)?;
+            let request: pb::LeaseKeepAliveRequest = decode_request(message)?;
             ("lease_renew", vec![Attribute::number("id", request.id)])
         }
-        Method::Watch => match read::<pb::WatchRequest>(message)?.request_union? {
-            RequestUnion::CreateRequest(request) => ("watch", watch(&request)),
+        Method::Watch => match decode_request::<pb::WatchRequest>(message)?.request_union? {
+            RequestUnion::CreateRequest(request) => ("watch", watch_attributes(&request)),
             RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_) => return None,
         },
         _ => return None,
@@ -68,12 +68,13 @@ pub(super) fn of(method: Method, message: &Bytes) -> Option<TracedOperation> {
     Some(TracedOperation { name, attributes })
 }
 
-fn bounds(key: &[u8], range_end: &[u8]) -> Vec<Attribute> {
+fn bounds_attributes(key: &[u8], range_end: &[u8]) -> Vec<Attribute> {
     vec![Attribute::bytes("range_begin", key), Attribute::bytes("range_end", range_end)]
 }
 
-fn range(request: &pb::RangeRequest) -> Vec<Attribute> {
-    let mut attributes = bounds(&request.key, &request.range_end);
+/// The attributes that the spans of `Range` and `RangeStream` share, with etcd's names.
+fn range_attributes(request: &pb::RangeRequest) -> Vec<Attribute> {
+    let mut attributes = bounds_attributes(&request.key, &request.range_end);
     attributes.extend([
         Attribute::number("rev", request.revision),
         Attribute::number("limit", request.limit),
@@ -82,7 +83,8 @@ fn range(request: &pb::RangeRequest) -> Vec<Attribute> {
     attributes
 }
 
-fn watch(request: &pb::WatchCreateRequest) -> Vec<Attribute> {
+/// The attributes of the span for creating a watch, with etcd's names.
+fn watch_attributes(request: &pb::WatchCreateRequest) -> Vec<Attribute> {
     vec![
         Attribute::bytes("key", &request.key),
         Attribute::bytes("range_end", &request.range_end),
@@ -94,16 +96,18 @@ fn watch(request: &pb::WatchCreateRequest) -> Vec<Attribute> {
 }
 
 /// The attributes of a transaction's span, with etcd's names.
-fn txn(request: &pb::TxnRequest) -> Vec<Attribute> {
-    let compared = request.compare.iter().map(|compare| &compare.key).find(|key| !key.is_empty());
-    let operations = || request.success.iter().filter_map(|operation| operation.request.as_ref());
-    let key = |operation: &Request| match operation {
+fn txn_attributes(request: &pb::TxnRequest) -> Vec<Attribute> {
+    let first_compared_key =
+        request.compare.iter().map(|compare| &compare.key).find(|key| !key.is_empty());
+    let success_operations =
+        || request.success.iter().filter_map(|operation| operation.request.as_ref());
+    let key_of = |operation: &Request| match operation {
         Request::RequestPut(it) => it.key.clone(),
         Request::RequestRange(it) => it.key.clone(),
         Request::RequestDeleteRange(it) => it.key.clone(),
         Request::RequestTxn(_) => Bytes::new(),
     };
-    let kind = match operations().next() {
+    let first_type = match success_operations().next() {
         Some(Request::RequestPut(_)) => "put",
         Some(Request::RequestRange(_)) => "range",
         Some(Request::RequestDeleteRange(_)) => "delete_range",
@@ -111,22 +115,22 @@ fn txn(request: &pb::TxnRequest) -> Vec<Attribute> {
         None => "",
     };
     // The lease of the first put in the success branch. Without a put, the span reports -1, as in etcd.
-    let lease = operations().find_map(|operation| match operation {
+    let lease = success_operations().find_map(|operation| match operation {
         Request::RequestPut(put) => Some(put.lease),
         _ => None,
     });
-    let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
+    let to_i64 = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
     vec![
-        Attribute::bytes("compare_first_key", compared.map_or(&[][..], |key| &key[..])),
+        Attribute::bytes("compare_first_key", first_compared_key.map_or(&[][..], |key| &key[..])),
         Attribute::bytes(
             "success_first_key",
-            &operations().map(key).find(|key| !key.is_empty()).unwrap_or_default(),
+            &success_operations().map(key_of).find(|key| !key.is_empty()).unwrap_or_default(),
         ),
-        Attribute::text("success_first_type", kind),
+        Attribute::text("success_first_type", first_type),
         Attribute::number("success_first_lease", lease.unwrap_or(-1)),
-        Attribute::number("compare_len", count(request.compare.len())),
-        Attribute::number("success_len", count(request.success.len())),
-        Attribute::number("failure_len", count(request.failure.len())),
+        Attribute::number("compare_len", to_i64(request.compare.len())),
+        Attribute::number("success_len", to_i64(request.success.len())),
+        Attribute::number("failure_len", to_i64(request.failure.len())),
         Attribute::bool("read_only", store::is_read_only(request)),
     ]
 }

@@ -14,50 +14,56 @@ use super::operation::{self, TracedOperation};
 use super::otlp::{self, Attribute, SpanKind, SpanStatus};
 
 /// Most unanswered requests of one gRPC stream that have an open span. One more request ends the oldest span early.
-const WAITING_MAX: usize = 16;
+const UNANSWERED_MAX: usize = 16;
 
 /// The span of one sampled call, from its beginning to its end.
 pub(super) struct CallSpan {
     exporter: Exporter,
-    place: SpanContext,
+    context: SpanContext,
     id: [u8; 8],
     method: Method,
     /// The encoded request of the traced call. Empty if the method streams requests.
     message: Bytes,
-    /// When the call began, on the wall clock and on the monotonic clock.
-    begun: (SystemTime, Instant),
+    started: StartTime,
     /// The durations of the traced write's stages, and when it was published. `None` until then, and for other calls.
-    written: Option<(WriteStages, Instant)>,
+    write_stages: Option<(WriteStages, Instant)>,
     /// The traced stream's requests that still wait for a response, oldest first, each with the start time of its span.
-    waiting: VecDeque<(TracedOperation, Instant)>,
+    unanswered: VecDeque<(TracedOperation, Instant)>,
+}
+
+/// When a call began, on the wall clock and on the monotonic clock.
+struct StartTime {
+    wall: SystemTime,
+    monotonic: Instant,
 }
 
 impl CallSpan {
-    /// Begins the span of a sampled call. `place` names its trace and its parent span.
-    pub(super) fn begin(exporter: Exporter, place: SpanContext, call: &Call) -> Self {
+    /// Begins the span of a sampled call. `context` names its trace and its parent span.
+    pub(super) fn begin(exporter: Exporter, context: SpanContext, call: &Call) -> Self {
         Self {
             exporter,
-            place,
+            context,
             id: new_id(),
             method: call.method,
             message: call.message.clone(),
-            begun: (SystemTime::now(), Instant::now()),
-            written: None,
-            waiting: VecDeque::new(),
+            started: StartTime { wall: SystemTime::now(), monotonic: Instant::now() },
+            write_stages: None,
+            unanswered: VecDeque::new(),
         }
     }
 
-    /// Converts `at` to nanoseconds of Unix time.
-    fn unix(&self, at: Instant) -> u64 {
-        let (time, instant) = self.begun;
-        let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let before = instant.saturating_duration_since(at);
-        let at = (since + at.saturating_duration_since(instant)).saturating_sub(before);
-        u64::try_from(at.as_nanos()).unwrap_or(u64::MAX)
+    /// Converts the monotonic time `at` to nanoseconds of Unix time, by its distance from the call's start, which it may precede.
+    fn unix_nanos(&self, at: Instant) -> u64 {
+        let StartTime { wall, monotonic } = self.started;
+        let start_unix = wall.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let before_start = monotonic.saturating_duration_since(at);
+        let at_unix =
+            (start_unix + at.saturating_duration_since(monotonic)).saturating_sub(before_start);
+        u64::try_from(at_unix.as_nanos()).unwrap_or(u64::MAX)
     }
 
     /// The span of an operation inside this call, below the span with the id `parent`.
-    fn child(
+    fn child_span(
         &self,
         parent: [u8; 8],
         operation: TracedOperation,
@@ -65,45 +71,46 @@ impl CallSpan {
         end: Instant,
     ) -> otlp::Span {
         otlp::Span {
-            trace_id: self.place.trace.to_vec(),
+            trace_id: self.context.trace.to_vec(),
             span_id: new_id().to_vec(),
             parent_span_id: parent.to_vec(),
             name: operation.name.to_owned(),
             kind: SpanKind::Internal.into(),
-            start: self.unix(start),
-            end: self.unix(end),
+            start: self.unix_nanos(start),
+            end: self.unix_nanos(end),
             attributes: operation.attributes,
             status: None,
         }
     }
 
-    /// Adds a child span for each stage of a write. The last stage ends when the write was published.
-    fn stages(&self, parent: [u8; 8], spans: &mut Vec<otlp::Span>) {
-        let Some((stages, published)) = &self.written else { return };
+    /// If the call was a write, adds a span below `parent` for each of its stages. They follow each other without gaps, and the
+    /// last one ends when the write became visible to readers (`published`).
+    fn add_stage_spans(&self, parent: [u8; 8], spans: &mut Vec<otlp::Span>) {
+        let Some((stages, published)) = &self.write_stages else { return };
         let WriteStages { queue, log_write, replication, apply } = *stages;
-        let took =
+        let durations =
             [("queue", queue), ("log", log_write), ("replicate", replication), ("apply", apply)];
-        let whole: Duration = took.iter().map(|(_, took)| *took).sum();
-        let mut start = published.checked_sub(whole).unwrap_or(self.begun.1);
-        for (name, took) in took {
+        let total: Duration = durations.iter().map(|(_, took)| *took).sum();
+        let mut start = published.checked_sub(total).unwrap_or(self.started.monotonic);
+        for (name, took) in durations {
             let end = start + took;
             if !took.is_zero() {
                 let stage = TracedOperation { name, attributes: Vec::new() };
-                spans.push(self.child(parent, stage, start, end));
+                spans.push(self.child_span(parent, stage, start, end));
             }
             start = end;
         }
     }
 
     /// Ends and exports the span of the oldest unanswered request of this gRPC stream, if there is one.
-    fn end_request(&mut self) {
-        if let Some((operation, start)) = self.waiting.pop_front() {
-            self.exporter.export(vec![self.child(self.id, operation, start, Instant::now())]);
+    fn end_oldest_request(&mut self) {
+        if let Some((operation, start)) = self.unanswered.pop_front() {
+            self.exporter.export(vec![self.child_span(self.id, operation, start, Instant::now())]);
         }
     }
 
     /// The span of the whole gRPC call, which has ended at `end` with `status`.
-    fn call(&self, end: Instant, status: &Status) -> otlp::Span {
+    fn call_span(&self, end: Instant, status: &Status) -> otlp::Span {
         let path = self.method.path().trim_start_matches('/');
         let attributes = vec![
             Attribute::text("rpc.method", path),
@@ -113,37 +120,39 @@ impl CallSpan {
         // 2 is OpenTelemetry's status code for an error.
         let failure = SpanStatus { code: 2, message: status.message.clone().into_owned() };
         otlp::Span {
-            trace_id: self.place.trace.to_vec(),
+            trace_id: self.context.trace.to_vec(),
             span_id: self.id.to_vec(),
-            parent_span_id: self.place.parent.map_or_else(Vec::new, |parent| parent.to_vec()),
+            parent_span_id: self.context.parent.map_or_else(Vec::new, |parent| parent.to_vec()),
             name: path.to_owned(),
             kind: SpanKind::Server.into(),
-            start: self.unix(self.begun.1),
-            end: self.unix(end),
+            start: self.unix_nanos(self.started.monotonic),
+            end: self.unix_nanos(end),
             attributes,
-            status: if is_failure(status.code) { Some(failure) } else { None },
+            status: if is_server_error(status.code) { Some(failure) } else { None },
         }
     }
 
     /// Opens a span for a request on a gRPC stream. Each response ends the oldest open span. So does a new request while
-    /// `WAITING_MAX` spans are open.
-    fn requested(&mut self, message: &Bytes) {
-        let Some(operation) = operation::of(self.method, message) else { return };
-        if self.waiting.len() == WAITING_MAX {
-            self.end_request();
+    /// `UNANSWERED_MAX` spans are open.
+    fn begin_request(&mut self, message: &Bytes) {
+        let Some(operation) = operation::describe(self.method, message) else { return };
+        if self.unanswered.len() == UNANSWERED_MAX {
+            self.end_oldest_request();
         }
-        self.waiting.push_back((operation, Instant::now()));
+        self.unanswered.push_back((operation, Instant::now()));
     }
 }
 
 impl CallObserver for CallSpan {
+    /// Follows a traced call: keeps the timing of its write, and on a stream, opens a span for each request and ends one for each
+    /// response.
     fn observe(&mut self, step: CallStep<'_>) {
         match step {
             CallStep::Event(CallEvent::Written(stages, published)) => {
-                self.written = Some((*stages, published))
+                self.write_stages = Some((*stages, published))
             }
-            CallStep::Requested(message) => self.requested(message),
-            CallStep::Sent(_) => self.end_request(),
+            CallStep::Requested(message) => self.begin_request(message),
+            CallStep::Sent(_) => self.end_oldest_request(),
             _ => {}
         }
     }
@@ -156,19 +165,19 @@ impl CallObserver for CallSpan {
             CallEnding::Status(status) => status.clone(),
             CallEnding::Dropped => Status::new(Code::Cancelled, ""),
         };
-        while !self.waiting.is_empty() {
-            self.end_request();
+        while !self.unanswered.is_empty() {
+            self.end_oldest_request();
         }
-        let mut spans = vec![self.call(now, &status)];
+        let mut spans = vec![self.call_span(now, &status)];
         let mut parent = self.id;
         if !self.method.streams_requests()
-            && let Some(operation) = operation::of(self.method, &self.message)
+            && let Some(operation) = operation::describe(self.method, &self.message)
         {
-            let span = self.child(self.id, operation, self.begun.1, now);
+            let span = self.child_span(self.id, operation, self.started.monotonic, now);
             parent = span.span_id.as_slice().try_into().unwrap_or(self.id);
             spans.push(span);
         }
-        self.stages(parent, &mut spans);
+        self.add_stage_spans(parent, &mut spans);
         self.exporter.export(spans);
     }
 }
@@ -178,7 +187,7 @@ fn new_id() -> [u8; 8] {
 }
 
 /// The codes that count as errors of the server, as in OpenTelemetry's conventions.
-fn is_failure(code: Code) -> bool {
+fn is_server_error(code: Code) -> bool {
     use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
     matches!(code, Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss)
 }

@@ -1,11 +1,11 @@
 //! Which traces are sampled. `tools/verify` has tests with a collector.
 
-use super::{MILLION, ids_below, is_sampled};
+use super::{MILLION, is_sampled, sampling_threshold};
 
 #[test]
 fn the_rate_is_of_a_million_traces() {
     let sampled = |rate: u32| {
-        let below = ids_below(rate);
+        let below = sampling_threshold(rate);
         // Ids are random, but these are spread evenly.
         let ids = (0..1024_u128).map(|number| (number << 54).to_be_bytes());
         ids.filter(|id| is_sampled(*id, below)).count()
