@@ -27,6 +27,7 @@ use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use super::files::TakeOverPaths;
 use super::unused::RaftEnd;
+use crate::admission::disk_file;
 use crate::data_dir::{DataDir, DataDirError, StoredIdentity, etcd_paths, has_member, replace};
 use crate::start::bootstrap;
 
@@ -105,6 +106,10 @@ impl RevertedMember {
         let entries = log.entries();
         // A store without members gets the initial ones.
         bootstrap::begin(&mut store, &identity, &entries)?;
+        // This sets the cluster version, on which the outcomes of the entries depend.
+        if let Some(record) = disk_file::read(&config.state_dir())? {
+            record.found(&mut store)?;
+        }
         let commit = replay::hard_state(&entries, log.hard_state(), &store)?.commit;
         replay::replay_all(&entries, Index(commit), MemberId(identity.member_id), &mut store)?;
         Ok((data_dir, Self::new(identity, &log, store)?))

@@ -11,9 +11,7 @@ use urd_store::{Stamp, Store};
 use urd_wal::LogSummary;
 
 use crate::failure::Failure;
-use crate::member::{
-    Directories, OfflineLog, OfflineMember, check_store, open_verified_store, replay,
-};
+use crate::member::{Directories, OfflineLog, OfflineMember, check_store, open_verified_store};
 
 /// Verify checkpoint and log in full, and print what is damaged
 ///
@@ -52,8 +50,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     if faults.lines.is_empty()
         && let (Some(mut store), Some(log)) = (store, log)
     {
-        let replayed = replay(identity.flatten().as_ref(), &log, &mut store)
-            .and_then(|()| check_store(&store));
+        let replayed = member.replay(&log, &mut store).and_then(|()| check_store(&store));
         if faults.record_damage(replayed)?.is_some() {
             let view = store.view();
             writeln!(out, "both: revision {}, {} live keys", view.revision(), view.live_keys())?;

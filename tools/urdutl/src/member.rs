@@ -136,10 +136,20 @@ impl OfflineMember {
     /// The store after the log was applied: the data of a server after its start.
     pub(crate) fn replayed_store(&self) -> Result<Store, Failure> {
         let mut store = self.checkpoint_store()?;
-        let log = self.open_log()?;
-        self.apply_founding_state(&log, &mut store)?;
-        replay(self.identity()?.as_ref(), &log, &mut store)?;
+        self.replay(&self.open_log()?, &mut store)?;
         Ok(store)
+    }
+
+    /// Applies the log's committed entries to `store`, as a server's start does. The checksums of the store's files must have
+    /// been verified.
+    pub(crate) fn replay(&self, log: &OfflineLog, store: &mut Store) -> Result<(), Failure> {
+        // This sets the cluster version, on which the outcomes of the entries depend.
+        self.apply_founding_state(log, store)?;
+        let entries = log.entries();
+        let hard_state = replay::hard_state(&entries, log.hard_state(), store)?;
+        let member_id = MemberId(self.identity()?.map_or(0, |identity| identity.member_id));
+        // If `member_id` is the only voter, the entries after the commit index are applied too.
+        Ok(replay::replay_all(&entries, Index(hard_state.commit), member_id, store)?)
     }
 
     /// Adds to `store` what a server's first start adds without a log entry: the initial members, and the id of the log and the
@@ -169,23 +179,6 @@ pub(crate) fn open_verified_store(engine: Engine) -> Result<Store, Failure> {
 /// Checks the contents of the store's tables. The checksums of its files must have been verified.
 pub(crate) fn check_store(store: &Store) -> Result<(), Failure> {
     Failure::damaged_if_any(&store.check())
-}
-
-/// Applies the log's committed entries to `store`. The checksums of the store's files must have been verified.
-pub(crate) fn replay(
-    identity: Option<&StoredIdentity>,
-    log: &OfflineLog,
-    store: &mut Store,
-) -> Result<(), Failure> {
-    let entries = log.entries();
-    if let Some(identity) = identity {
-        // Add the initial members if the store has none yet.
-        bootstrap::begin(store, identity, &entries)?;
-    }
-    let hard_state = replay::hard_state(&entries, log.hard_state(), store)?;
-    let member_id = identity.map_or(MemberId(0), |identity| MemberId(identity.member_id));
-    // If `member_id` is the only voter, the entries after the commit index are applied too.
-    Ok(replay::replay_all(&entries, Index(hard_state.commit), member_id, store)?)
 }
 
 fn warn(text: &str) {

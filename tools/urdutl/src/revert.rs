@@ -74,7 +74,7 @@ fn read_member_data(member: &OfflineMember) -> Result<back::RevertedMember, Fail
     let identity = member.identity()?.ok_or_else(missing)?;
     let log = member.open_log()?;
     let mut store = member.checkpoint_store()?;
-    crate::member::replay(Some(&identity), &log, &mut store)?;
+    member.replay(&log, &mut store)?;
     crate::member::check_store(&store)?;
     Ok(back::RevertedMember::new(identity, &log, store)?)
 }
