@@ -114,12 +114,13 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
     match command {
         UserCommand::Add { words } => {
             let argument = user_name_argument(words)?;
-            let client = Client::for_all_members(global)?;
             let (name, password) = match argument.split_once(':') {
                 Some((name, password)) => (name, password.to_owned()),
                 None => (argument, ask_new_password()?),
             };
             let user = json!({ "user": name, "password": password, "roles": null });
+            // `--total-timeout` begins with the client, so the prompt comes first.
+            let client = Client::for_all_members(global)?;
             call_auth_api(&client, "PUT", &user_url_path(name), Some(&user))?;
             print(format!("User {name} created\n"))
         }
@@ -134,8 +135,8 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
         UserCommand::Revoke(args) => change_roles(global, args, "revoke"),
         UserCommand::Passwd(UserName { words }) => {
             let name = user_name_argument(words)?;
-            let client = Client::for_all_members(global)?;
             let user = json!({ "user": name, "password": ask_new_password()?, "roles": null });
+            let client = Client::for_all_members(global)?;
             call_auth_api(&client, "PUT", &user_url_path(name), Some(&user))?;
             print("Password updated\n")
         }

@@ -62,7 +62,7 @@ async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
         duration: Some(args.duration),
         puts_max: u64::MAX,
     };
-    let results = load.run(global, Interrupts::new()?).await;
+    let results = load.run(&client, Interrupts::new()?).await;
     // Delete the keys also if the load has failed or was interrupted.
     clean_up(&client, &args.prefix, &args.after).await?;
 

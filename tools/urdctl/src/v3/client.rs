@@ -119,6 +119,11 @@ impl Client {
         })
     }
 
+    /// A client with the same settings and a separate connection. It does not prompt for the password again.
+    pub(crate) fn with_separate_connection(&self) -> Client {
+        Client { failover: Failover::new(self.failover.policy.clone()) }
+    }
+
     /// A client with the same settings that connects only to `endpoint`.
     pub(crate) fn for_endpoint(&self, endpoint: &str) -> Result<Client, Failure> {
         // Called only to fail for a malformed endpoint.

@@ -50,7 +50,7 @@ pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Fail
         duration: None,
         puts_max: key_count,
     };
-    let results = load.run(global, Interrupts::new()?).await;
+    let results = load.run(&client, Interrupts::new()?).await;
     let bytes_after = resident_bytes(&endpoint, &tls, "after");
     // Delete the keys before returning an error of the load or of the measurement.
     clean_up(&client, &args.prefix, &args.after).await?;

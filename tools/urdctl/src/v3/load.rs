@@ -16,7 +16,6 @@ use urd_proto::keys::prefix_end;
 use urd_tools::progress::ProgressLine;
 
 use super::client::Client;
-use super::global::Global;
 use super::interrupts::Interrupts;
 use super::methods::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, RANGE};
 use crate::failure::Failure;
@@ -51,17 +50,17 @@ impl PutLoad {
     /// Sends the puts. Fails if a signal interrupts them. In any case, the caller must then call [`clean_up`].
     pub(crate) async fn run(
         &self,
-        global: &Global,
+        client: &Client,
         mut interrupts: Interrupts,
     ) -> Result<PutResults, Failure> {
-        let results = interrupts.unless(self.run_clients(global)).await;
+        let results = interrupts.unless(self.run_clients(client)).await;
         results.unwrap_or_else(|| {
             Err(Failure::interrupted("interrupted; the keys of the check are deleted"))
         })
     }
 
     /// Runs `clients` tasks that put keys, each on a separate connection, and shows a progress bar. Returns the results of all.
-    async fn run_clients(&self, global: &Global) -> Result<PutResults, Failure> {
+    async fn run_clients(&self, client: &Client) -> Result<PutResults, Failure> {
         let started_at = Instant::now();
         let results = Rc::new(RefCell::new(PutResults::default()));
         let started_puts = Arc::new(AtomicU64::new(0));
@@ -69,7 +68,7 @@ impl PutLoad {
         let mut tasks = JoinSet::new();
         for _ in 0..self.clients {
             let load = self.clone();
-            let client = Client::new(global)?;
+            let client = client.with_separate_connection();
             let results = Rc::clone(&results);
             let started_puts = Arc::clone(&started_puts);
             tasks.spawn_local(async move {
