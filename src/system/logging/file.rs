@@ -10,12 +10,14 @@ use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{self, SyncSender};
 use std::time::{Duration, SystemTime};
 
 use chrono::{DateTime, Local, NaiveDateTime, Utc};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use signal_hook::consts::SIGHUP;
 use urd_base::files::parent;
 use urd_config::log::Rotation;
 
@@ -47,6 +49,8 @@ struct Rotating {
 impl LogFile {
     /// Opens the file for appending. Creates it with `mode` if it is missing, and with rotation its directory too.
     pub(super) fn open(path: &Path, rotation: Option<&Rotation>, mode: u32) -> io::Result<Self> {
+        // Ignore SIGHUP, which tools such as logrotate send and which would end the process. A moved file is reopened anyway.
+        signal_hook::flag::register(SIGHUP, AtomicBool::default().into())?;
         if let (Some(_), Some(directory)) = (rotation, path.parent()) {
             fs::create_dir_all(directory)?;
         }

@@ -21,11 +21,8 @@ use std::io;
 use std::panic;
 use std::path::PathBuf;
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use signal_hook::consts::SIGHUP;
-use signal_hook::flag;
 use thiserror::Error;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
@@ -56,9 +53,6 @@ pub enum LogError {
     /// The thread that writes the log cannot be started.
     #[error("start the thread of the log: {0}")]
     Thread(io::Error),
-    /// The handler for SIGHUP cannot be set.
-    #[error("handle SIGHUP: {0}")]
-    Signal(io::Error),
     /// Logging was already initialized in this process.
     #[error("the log is already set up")]
     Twice,
@@ -79,10 +73,6 @@ impl Drop for Guard {
 /// Sets up the log of the process. Panics are logged too, before the standard message about them.
 pub fn init(options: &Options) -> Result<Guard, LogError> {
     let format = options.format;
-    if options.outputs.iter().any(|output| matches!(output, Output::File(_))) {
-        // Ignore SIGHUP, which tools such as logrotate send and which would end the process. A moved file is reopened anyway.
-        flag::register(SIGHUP, AtomicBool::default().into()).map_err(LogError::Signal)?;
-    }
     let outputs =
         options.outputs.iter().map(|output| open_output(output, options.rotation.as_ref()));
     let outputs = outputs.collect::<Result<Vec<_>, _>>()?;

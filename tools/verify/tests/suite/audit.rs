@@ -49,6 +49,8 @@ async fn changes_through_each_api_are_logged_without_values() {
     let endpoint = server.endpoint();
     let mut client = Client::connect(&endpoint).await;
 
+    // As logrotate does.
+    server.signal(rustix::process::Signal::HUP);
     let put = client.put(put_request("/jobs/7", SECRET.as_bytes())).await.expect("a put");
     let line = await_line(&path, &json!({"method": "etcdserverpb.KV/Put", "key": "/jobs/7"}));
     assert_eq!(line["revision"], put.header.expect("a header").revision);
