@@ -8,6 +8,8 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use urd_base::files::if_present;
+
 use super::map::Mapped;
 use super::{DirectoryEntry, ReadDisk};
 
@@ -62,9 +64,12 @@ fn list(directory: &Path) -> io::Result<Vec<DirectoryEntry>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let bytes = entry.metadata()?.len();
-        files
-            .push(DirectoryEntry { name: entry.file_name().to_string_lossy().into_owned(), bytes });
+        // A checkpoint may rename or delete files meanwhile.
+        let Some(metadata) = if_present(entry.metadata())? else { continue };
+        files.push(DirectoryEntry {
+            name: entry.file_name().to_string_lossy().into_owned(),
+            bytes: metadata.len(),
+        });
     }
     Ok(files)
 }
