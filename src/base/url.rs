@@ -158,6 +158,11 @@ pub fn peer_urls(texts: &[String]) -> Result<Vec<String>, String> {
     texts.iter().map(|text| Ok(Url::parse(text)?.text)).collect()
 }
 
+/// Whether an endpoint begins with a scheme. `unix01:2379` is a host with a port.
+pub fn has_scheme(endpoint: &str) -> bool {
+    endpoint.contains("://") || endpoint.starts_with("unix:") || endpoint.starts_with("unixs:")
+}
+
 /// Splits a URL into its scheme and the rest. `None` without a scheme. `unix:/path` is the same as `unix:///path`.
 fn split_scheme(text: &str) -> Option<(&str, &str)> {
     let without_slashes = || text.split_once(':').filter(|(_, rest)| rest.starts_with('/'));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use urd_base::credentials::ClientCredentials;
 use urd_base::source::{SourceCluster, Timing};
-use urd_base::url::Url;
+use urd_base::url::{Url, has_scheme};
 use urd_base::values;
 
 use super::client_tls;
@@ -149,7 +149,7 @@ fn read_registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry
     let is_encrypted =
         tls != Default::default() || !settings.read(INSECURE_TRANSPORT_FLAG, values::boolean)?;
     let endpoints = endpoints.iter().map(|endpoint| {
-        let added_scheme = match endpoint.starts_with("unix") || endpoint.contains("://") {
+        let added_scheme = match has_scheme(endpoint) {
             true => "",
             false if is_encrypted => "https://",
             false => "http://",
@@ -228,6 +228,7 @@ mod tests {
         let tls = "--discovery-endpoints=b:1,http://a:1 --discovery-insecure-transport=false";
         assert_eq!(urls(tls), ["https://b:1", "http://a:1"]);
         assert_eq!(urls("--discovery-endpoints=b:1 --discovery-cacert=c"), ["https://b:1"]);
+        assert_eq!(urls("--discovery-endpoints=unix01:1"), ["http://unix01:1"]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
-use urd_base::url::{Url, join_host_port};
+use urd_base::url::{Url, has_scheme, join_host_port};
 use urd_base::values;
 use urd_client::dns;
 use urd_client::tls::{self, CertificateNames, CipherSuite, TlsVersion};
@@ -361,8 +361,7 @@ impl ClusterOptions {
         let endpoints: Vec<Url> = endpoints
             .iter()
             .map(|endpoint| {
-                let has_scheme = endpoint.contains("://") || endpoint.starts_with("unix");
-                let url = match has_scheme {
+                let url = match has_scheme(endpoint) {
                     true => endpoint.clone(),
                     false => format!("{scheme}://{endpoint}"),
                 };

@@ -106,7 +106,7 @@ impl Gateway {
             let addresses = (&**host, *port).to_socket_addrs();
             let mut addresses =
                 addresses.map_err(|source| GatewayError::Resolve { host: host.clone(), source })?;
-            if addresses.any(|address| address == self.listen) {
+            if addresses.any(|address| reaches(address, self.listen)) {
                 return Err(GatewayError::OwnAddress {
                     endpoint: endpoint.clone(),
                     listen: self.listen,
@@ -115,6 +115,14 @@ impl Gateway {
         }
         Ok(())
     }
+}
+
+/// Whether a connection to `address` arrives at a listener on `listen`. One on all addresses also has the loopback addresses.
+fn reaches(address: SocketAddr, listen: SocketAddr) -> bool {
+    let is_covered = listen.ip().is_unspecified()
+        && address.ip().is_loopback()
+        && address.is_ipv4() == listen.is_ipv4();
+    address.port() == listen.port() && (address.ip() == listen.ip() || is_covered)
 }
 
 /// Accepts client connections for ever, and forwards each to a member in a separate task.
@@ -227,6 +235,17 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+
+    #[test]
+    fn a_listener_on_all_addresses_is_reached_by_loopback() {
+        let is_reached = |address: &str, listen: &str| {
+            reaches(address.parse().unwrap(), listen.parse().unwrap())
+        };
+        assert!(is_reached("127.0.0.1:1", "127.0.0.1:1"));
+        assert!(is_reached("127.0.0.1:1", "0.0.0.0:1"));
+        assert!(!is_reached("127.0.0.1:2", "0.0.0.0:1"));
+        assert!(!is_reached("10.0.0.1:1", "0.0.0.0:1"));
+    }
 
     #[test]
     fn endpoints_have_hosts_and_ports() {

@@ -1,10 +1,12 @@
 //! Multiplies decimal numbers in texts with units.
 
 /// Returns `number`, such as `1.5`, times `unit`. Computes with integers, so the result is exact. Returns `None` if the text
-/// is not a decimal number or the result overflows.
+/// is not a decimal number without a sign, or the result overflows.
 pub(crate) fn multiply_decimal(number: &str, unit: i64) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+    if (whole.is_empty() && fraction.is_empty())
+        || !whole.chars().chain(fraction.chars()).all(|c| c.is_ascii_digit())
+    {
         return None;
     }
     let mut value = if whole.is_empty() { 0 } else { whole.parse::<i64>().ok()? };

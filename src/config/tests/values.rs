@@ -98,7 +98,9 @@ fn durations_may_begin_with_days() {
     {
         assert_eq!(duration_with_days(text), Ok(expected), "{text}");
     }
-    for text in ["d", "-1d", "1d-1h", "1dd", "7 d", "x", "1000000d"] {
+    for text in
+        ["d", "-1d", "-0.5d", "1.000000000000000000xd", "1d-1h", "1dd", "7 d", "x", "1000000d"]
+    {
         assert!(duration_with_days(text).is_err(), "{text}");
     }
 }
