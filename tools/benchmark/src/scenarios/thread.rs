@@ -178,8 +178,8 @@ impl ScenarioThread {
 
     /// The gRPC connection for the load thread's stream number `nth`. Streams use the thread's connections round-robin.
     pub(crate) fn channel(&self, nth: usize) -> Rc<Channel> {
-        let channels = self.channels.borrow();
-        channels[nth % channels.len()].clone()
+        // Additional connections follow those of `dials`, and get no streams.
+        self.channels.borrow()[nth % self.dials.len()].clone()
     }
 
     /// Opens an additional connection to the server of the thread's first connection.
