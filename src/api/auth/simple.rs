@@ -132,13 +132,13 @@ impl SimpleTokens {
         let mut idle_times: Vec<Duration> =
             self.by_text.values().map(|token| token.idle_time(now)).collect();
         let middle = idle_times.len() / 2;
-        let (_, &mut median, _) = idle_times.select_nth_unstable(middle);
-        // Many tokens may have the median's age, so also count those that stay.
-        let mut survivors_left = middle;
+        let (fresher_half, &mut median, _) = idle_times.select_nth_unstable(middle);
+        // Many tokens may have the median's age. As many of them stay as the fresher half has.
+        let mut ties_left = fresher_half.iter().filter(|idle_time| **idle_time == median).count();
         self.by_text.retain(|_, token| {
-            let stays = token.idle_time(now) <= median && survivors_left > 0;
-            survivors_left -= usize::from(stays);
-            stays
+            let stays_as_tie = token.idle_time(now) == median && ties_left > 0;
+            ties_left -= usize::from(stays_as_tie);
+            stays_as_tie || token.idle_time(now) < median
         });
     }
 
@@ -238,5 +238,10 @@ mod tests {
         }
         tokens.forget_half(later);
         assert_eq!(tokens.by_text.len(), 3);
+        let latest = later + Duration::from_secs(1);
+        tokens.insert(token("fresh", latest), latest);
+        tokens.forget_half(latest);
+        assert_eq!(tokens.by_text.len(), 2);
+        assert!(tokens.by_text.values().any(|token| token.idle_time(latest).is_zero()));
     }
 }
