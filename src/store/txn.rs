@@ -125,7 +125,7 @@ impl TxnProgress {
                 Request::RequestDeleteRange(delete) => Response::ResponseDeleteRange(ready!(
                     drafting.apply_delete(writer, delete, work)
                 )?),
-                Request::RequestTxn(_) => unreachable!("invariant: `run` descends into it"),
+                Request::RequestTxn(_) => unreachable!("invariant: `run_branch` descends into it"),
             }))
         };
         let response = ready!(self.run_branch(request, 0, work, &mut run_operation))?;
