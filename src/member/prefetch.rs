@@ -213,7 +213,6 @@ impl PrefetchedEntries {
 fn prefetch_commands(view: &View, batch: Arc<Batch>, positions: Range<usize>) -> PreparedEntry {
     // Look keys up with direct I/O only if all requests are puts. Other requests read the same pages again when they are applied,
     // and so need them in the page cache.
-    let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
     let are_all_puts = batch.commands()[positions.clone()].iter().all(is_put);
     let residence = if are_all_puts { Residence::uncached_if_possible() } else { Residence::Disk };
     let look_ups = view.look_up(&batch, positions.clone(), residence);
@@ -254,8 +253,7 @@ fn start_page_reads(world: &impl World, view: &View, entry: &Entry) -> usize {
     let term = Term(entry.term);
     // An invalid entry needs no pages. It fails when it is applied.
     let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());
-    let is_put = |command: &&Command| matches!(command, Command::Put(_));
-    let put_count = batch.commands().iter().filter(is_put).count();
+    let put_count = batch.commands().iter().filter(|command| is_put(command)).count();
     // Puts share a job, since waking a thread for each would cost more. Every other request counts as one job.
     let wanted_jobs =
         (put_count.div_ceil(PUTS_PER_JOB) + batch.len() - put_count).min(JOBS_PER_ENTRY_MAX);
@@ -269,6 +267,10 @@ fn start_page_reads(world: &impl World, view: &View, entry: &Entry) -> usize {
         world.prefetch(move || Prefetched::Entry { index, term, prepared: run_job() });
     }
     batch.len().div_ceil(commands_per_job)
+}
+
+fn is_put(command: &Command) -> bool {
+    matches!(command, Command::Put(_) | Command::CompressedPut(_))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! An entry that may take more than the rest of the pass's work begins only when all entries before it are published. It may
 //! then pause, and continue in later passes. Nothing is published meanwhile, so no response must be waiting for that.
 //!
-//! Work takes a hundred times as long if its pages are not in memory. So a pass spends it in slices (*turns*), and the caller
+//! Work takes a hundred times as long if its pages are not in memory. So a pass spends it in *slices*, and the caller
 //! looks at the clock between them. The first slice is small, and each later one is a multiple of the work that the pass has
 //! done.
 
