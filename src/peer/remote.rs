@@ -112,7 +112,8 @@ impl RemotePeer {
         self.control_queue.is_idle() && self.bulk_queue.is_idle()
     }
 
-    /// Ends all connections with a removed peer. The peer learns of its removal when its next handshake is refused.
+    /// Ends the connections that carry raft messages to and from a removed peer.
+    /// The peer learns of its removal when its next handshake is refused.
     pub(super) fn mark_removed(&self) {
         let was_removed = self.is_removed.replace(true);
         debug_assert!(!was_removed, "invariant: a peer is removed once");
