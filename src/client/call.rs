@@ -31,8 +31,8 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// A request with this metadata. A token that is not a valid header value is left out.
-    fn request<T>(&self, message: T) -> Request<T> {
+    /// Wraps `message` in a gRPC request with this metadata. A token that is not a valid header value is left out.
+    fn wrap_in_request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
         let token = self.token.as_ref().map(|token| MetadataValue::try_from(&token[..]));
@@ -54,9 +54,9 @@ pub struct EndpointConnection<T> {
     /// The gRPC metadata for calls on this connection, with the auth token if there is one.
     pub metadata: Metadata,
     /// When this connection got its auth token, or was opened if it has not logged in.
-    pub(crate) since: Instant,
+    pub(crate) token_set_at: Instant,
     /// Serial number that [`Failover`](crate::failover::Failover) assigns when it switches to this connection; 0 until then.
-    pub(crate) number: u64,
+    pub(crate) serial_number: u64,
     grpc: Grpc<Channel>,
 }
 
@@ -69,8 +69,8 @@ impl<T> EndpointConnection<T> {
         EndpointConnection {
             target,
             metadata: Metadata::default(),
-            since: Instant::now(),
-            number: 0,
+            token_set_at: Instant::now(),
+            serial_number: 0,
             grpc,
         }
     }
@@ -78,11 +78,11 @@ impl<T> EndpointConnection<T> {
     /// Stores a new auth token for calls on this connection, and records the current time as the time of the login.
     pub fn set_token(&mut self, token: Option<Bytes>) {
         self.metadata.token = token;
-        self.since = Instant::now();
+        self.token_set_at = Instant::now();
     }
 
     /// Waits until the connection can take another gRPC call, and returns the client with which to make it.
-    async fn ready(&self) -> Result<Grpc<Channel>, Status> {
+    async fn ready_client(&self) -> Result<Grpc<Channel>, Status> {
         let mut grpc = self.grpc.clone();
         grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
         Ok(grpc)
@@ -95,7 +95,7 @@ impl<T> EndpointConnection<T> {
         metadata: &Metadata,
         request: impl Message,
     ) -> Result<A, Status> {
-        self.unary_raw(path, metadata, Raw::of(&request)).await?.parse()
+        self.unary_raw(path, metadata, Raw::from_message(&request)).await?.decode_response()
     }
 
     /// Makes a unary call with an encoded request and response, without a timeout.
@@ -105,9 +105,12 @@ impl<T> EndpointConnection<T> {
         metadata: &Metadata,
         request: Raw,
     ) -> Result<Raw, Status> {
-        let mut grpc = self.ready().await?;
+        let mut grpc = self.ready_client().await?;
         let path = PathAndQuery::from_static(path);
-        Ok(grpc.unary(metadata.request(request), path, ProstCodec::default()).await?.into_inner())
+        Ok(grpc
+            .unary(metadata.wrap_in_request(request), path, ProstCodec::default())
+            .await?
+            .into_inner())
     }
 
     /// Starts a bidirectional streaming call of the gRPC method `path`, without a timeout.
@@ -117,10 +120,10 @@ impl<T> EndpointConnection<T> {
         metadata: &Metadata,
         requests: impl Stream<Item = Q> + Send + 'static,
     ) -> Result<Streaming<A>, Status> {
-        let mut grpc = self.ready().await?;
+        let mut grpc = self.ready_client().await?;
         let path = PathAndQuery::from_static(path);
         Ok(grpc
-            .streaming(metadata.request(requests), path, ProstCodec::default())
+            .streaming(metadata.wrap_in_request(requests), path, ProstCodec::default())
             .await?
             .into_inner())
     }
@@ -130,7 +133,8 @@ impl<T> EndpointConnection<T> {
         self.unary("/etcdserverpb.Maintenance/Status", &self.metadata, pb::StatusRequest {}).await
     }
 
-    /// Whether the member sends its clients to the others. etcd and earlier releases respond with an error.
+    /// Whether the member asks its clients to move to other members. It reports that as NOT_SERVING of a special name in gRPC's
+    /// health check. etcd and earlier releases of Urd respond with an error.
     pub async fn sheds_clients(&self) -> Result<bool, Status> {
         let request = HealthCheckRequest { service: urd_proto::NEW_CLIENTS_SERVICE.to_owned() };
         let response: HealthCheckResponse =

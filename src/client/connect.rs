@@ -83,7 +83,8 @@ impl ServerAddress {
     /// The authority cannot be part of a URL.
     pub fn endpoint(&self, is_encrypted: bool) -> Result<Endpoint, String> {
         let url = |scheme: &str| format!("{scheme}://{}", self.authority());
-        // tonic refuses https:// URLs, because it does not know that the connector uses TLS.
+        // tonic refuses to connect to https:// URLs, because it does not know that the connector uses TLS. So it gets http://,
+        // and the real scheme goes into the origin, which requests carry.
         let endpoint = Endpoint::from_shared(url("http")).map_err(|error| error.to_string())?;
         let scheme = if is_encrypted { "https" } else { "http" };
         let origin = url(scheme).parse::<Uri>().map_err(|error| error.to_string())?;
@@ -145,14 +146,15 @@ impl Connector {
         self.handshake(socket).await
     }
 
-    /// Tries the addresses of the host in turn, each for `time`.
-    pub(super) async fn open_socket(&self, time: Duration) -> io::Result<Socket> {
+    /// Opens a socket without TLS. Tries the addresses of a TCP host in turn, each for `address_timeout`. An error is that of the
+    /// last address.
+    pub(super) async fn open_socket(&self, address_timeout: Duration) -> io::Result<Socket> {
         if let ServerAddress::Unix(path) = &self.server {
             return Ok(Socket(Box::pin(UnixStream::connect(path).await?)));
         }
-        let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         for address in lookup_host(self.host_and_port()).await? {
-            failed = match timeout(time, TcpStream::connect(address)).await {
+            last_error = match timeout(address_timeout, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {
                     return stream.set_nodelay(true).map(|()| Socket(Box::pin(stream)));
                 }
@@ -160,7 +162,7 @@ impl Connector {
                 Err(_) => io::Error::new(io::ErrorKind::TimedOut, "connection timed out"),
             };
         }
-        Err(failed)
+        Err(last_error)
     }
 
     /// Does the TLS handshake, if the connector uses TLS.
@@ -241,10 +243,11 @@ impl Read for HyperConnection {
         cx: &mut Context<'_>,
         mut buffer: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut bytes = [0; READ_BYTES];
+        // hyper's buffer may be uninitialized, but the stream needs initialized bytes. So read into a local buffer, and copy.
+        let mut scratch = [0; READ_BYTES];
         let length = buffer.remaining().min(READ_BYTES);
-        let read = ready!(Pin::new(&mut self.0).poll_read(cx, &mut bytes[..length]))?;
-        buffer.put_slice(&bytes[..read]);
+        let read_bytes = ready!(Pin::new(&mut self.0).poll_read(cx, &mut scratch[..length]))?;
+        buffer.put_slice(&scratch[..read_bytes]);
         Poll::Ready(Ok(()))
     }
 }
@@ -267,21 +270,21 @@ impl Write for HyperConnection {
     }
 }
 
-/// Connects to each of `endpoints`, which are `https://` URLs, and returns those with a valid certificate. `ca` is the file with
-/// trusted CAs; without it, the system's CAs are trusted.
+/// Connects to each of `endpoints`, which are `https://` URLs, and returns those with a valid certificate. `ca_file` is the file
+/// with trusted CAs; without it, the system's CAs are trusted.
 ///
 /// # Errors
 /// The file cannot be used, or no certificate is valid.
-pub fn verified(endpoints: Vec<String>, ca: Option<&Path>) -> Result<Vec<String>, String> {
+pub fn verified(endpoints: Vec<String>, ca_file: Option<&Path>) -> Result<Vec<String>, String> {
     let settings =
-        tls::Settings { trusted_ca_file: ca.map(Path::to_owned), ..tls::Settings::default() };
+        tls::Settings { trusted_ca_file: ca_file.map(Path::to_owned), ..tls::Settings::default() };
     let config = tls::TlsIdentity::load(&settings).map_err(|error| error.to_string())?.client();
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("check certificates: {error}"))?;
     let mut valid = Vec::new();
     let mut reasons = Vec::new();
     for endpoint in endpoints {
-        let verifying = verify(&endpoint, Arc::clone(&config));
+        let verifying = verify_certificate(&endpoint, Arc::clone(&config));
         // The timeout is created inside `block_on`, because it needs the runtime's clock.
         match runtime.block_on(async { timeout(VERIFY_TIMEOUT, verifying).await }) {
             Ok(Ok(())) => valid.push(endpoint),
@@ -293,7 +296,7 @@ pub fn verified(endpoints: Vec<String>, ca: Option<&Path>) -> Result<Vec<String>
 }
 
 /// Connects to the `https://` URL `endpoint`, to check its certificate in the TLS handshake. Sends no request.
-async fn verify(endpoint: &str, config: Arc<ClientConfig>) -> Result<(), String> {
+async fn verify_certificate(endpoint: &str, config: Arc<ClientConfig>) -> Result<(), String> {
     let url = Url::parse(endpoint)?;
     let name = ServerName::try_from(url.host().to_owned()).map_err(|error| error.to_string())?;
     let server = ServerAddress::Tcp(endpoint.trim_start_matches("https://").to_owned());

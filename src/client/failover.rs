@@ -75,7 +75,7 @@ pub trait Policy {
     fn reason(&self, link: &EndpointConnection<Self::Target>, status: &Status) -> String;
 
     /// Whether the member has refused the request and changed nothing, so that the next endpoint should get it.
-    fn is_for_another(&self, _status: &Status) -> bool {
+    fn needs_other_endpoint(&self, _status: &Status) -> bool {
         false
     }
 
@@ -126,18 +126,23 @@ impl Timeout {
     /// Runs one attempt of a call within this timeout. `None` if it times out.
     pub async fn limit<T>(self, attempt: impl Future<Output = T>) -> Option<T> {
         match self {
-            Timeout::Deadline(deadline) => within(deadline, attempt).await,
+            Timeout::Deadline(deadline) => run_until(deadline, attempt).await,
             Timeout::Each { response: None, .. } => Some(attempt.await),
-            Timeout::Each { response: Some(time), .. } if time < TIMEOUT_MIN => None,
-            Timeout::Each { response: Some(time), .. } => {
-                tokio::time::timeout(time, attempt).await.ok()
+            // As in etcdctl, a timeout below the resolution of the timers fails the call before its request is sent.
+            Timeout::Each { response: Some(response_timeout), .. }
+                if response_timeout < TIMEOUT_MIN =>
+            {
+                None
+            }
+            Timeout::Each { response: Some(response_timeout), .. } => {
+                tokio::time::timeout(response_timeout, attempt).await.ok()
             }
         }
     }
 }
 
 /// Runs `work` until `deadline`. Returns `None` if it has not finished by then.
-pub(crate) async fn within<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn run_until<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout_at(deadline.into(), work).await.ok()
 }
 
@@ -145,14 +150,14 @@ pub(crate) async fn within<T>(deadline: Instant, work: impl Future<Output = T>) 
 pub struct Failover<P: Policy> {
     pub policy: P,
     /// Index of the connected endpoint, or of the one to try first, modulo the number of endpoints.
-    next: Cell<usize>,
+    endpoint_index: Cell<usize>,
     current: RefCell<Option<EndpointConnection<P::Target>>>,
     /// Number of connections so far, which is also the serial number of the newest one.
-    links: Cell<u64>,
+    connection_count: Cell<u64>,
     /// Held during a connection attempt or a login, so that waiting calls share its result.
-    connecting: Mutex<()>,
+    connect_lock: Mutex<()>,
     /// Each endpoint's connection error, from the last time that all endpoints failed. Cleared once one is connected.
-    reasons: RefCell<Vec<(P::Target, String)>>,
+    connect_errors: RefCell<Vec<(P::Target, String)>>,
 }
 
 impl<P: Policy> Failover<P> {
@@ -160,11 +165,11 @@ impl<P: Policy> Failover<P> {
     pub fn new(policy: P) -> Self {
         Failover {
             policy,
-            next: Cell::new(0),
+            endpoint_index: Cell::new(0),
             current: RefCell::default(),
-            links: Cell::new(0),
-            connecting: Mutex::default(),
-            reasons: RefCell::default(),
+            connection_count: Cell::new(0),
+            connect_lock: Mutex::default(),
+            connect_errors: RefCell::default(),
         }
     }
 
@@ -178,8 +183,8 @@ impl<P: Policy> Failover<P> {
     ) -> Result<A, CallFailure<P>> {
         // Box the retry loop, so that it is not inlined into the future of each gRPC method.
         let called: Pin<Box<dyn Future<Output = _>>> =
-            Box::pin(self.call_raw(timeout, path, is_read, Raw::of(request)));
-        called.await?.parse().map_err(CallFailure::Refused)
+            Box::pin(self.call_raw(timeout, path, is_read, Raw::from_message(request)));
+        called.await?.decode_response().map_err(CallFailure::Refused)
     }
 
     /// Sends an encoded request. Repeats it after a new login, or at the next endpoint if a member refuses to run it. After a
@@ -191,20 +196,22 @@ impl<P: Policy> Failover<P> {
         is_read: bool,
         request: Raw,
     ) -> Result<Raw, CallFailure<P>> {
-        let mut logins = 0;
-        let mut breaks = 0;
+        let mut login_count = 0;
+        let mut broken_connections = 0;
         loop {
             let link = self.link(timeout).await.map_err(CallFailure::Ended)?;
-            let called = timeout.limit(link.unary_raw(path, &link.metadata, request.clone())).await;
-            let status = match called {
+            let outcome =
+                timeout.limit(link.unary_raw(path, &link.metadata, request.clone())).await;
+            let status = match outcome {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(status)) => status,
                 None => return Err(CallFailure::TimedOut(Box::new(link))),
             };
-            if needs_login(status.message(), self.policy.has_password()) && logins < LOGINS_MAX {
-                logins += 1;
-                self.renew(&link).await.map_err(CallFailure::Ended)?;
-            } else if self.policy.is_for_another(&status) {
+            if needs_login(status.message(), self.policy.has_password()) && login_count < LOGINS_MAX
+            {
+                login_count += 1;
+                self.renew_token(&link).await.map_err(CallFailure::Ended)?;
+            } else if self.policy.needs_other_endpoint(&status) {
                 self.leave(&link, status.message());
             } else if is_broken(&status) {
                 let reason = self.policy.reason(&link, &status);
@@ -212,8 +219,10 @@ impl<P: Policy> Failover<P> {
                 if !is_read {
                     return Err(CallFailure::Broken(link.target, reason));
                 }
-                breaks += 1;
-                self.policy.check_repeat(&link, &reason, breaks).map_err(CallFailure::Ended)?;
+                broken_connections += 1;
+                self.policy
+                    .check_repeat(&link, &reason, broken_connections)
+                    .map_err(CallFailure::Ended)?;
             } else {
                 // A read may be repeated after a temporary error, such as "leader changed".
                 let is_temporary = is_read && status.code() == Code::Unavailable;
@@ -228,30 +237,32 @@ impl<P: Policy> Failover<P> {
         }
     }
 
-    /// The current connection, or a new one.
+    /// The current connection, or a new one to the first endpoint that works. Fails with each endpoint's error if none works in
+    /// time.
     pub async fn link(&self, timeout: Timeout) -> Result<EndpointConnection<P::Target>, P::Error> {
         if let Some(link) = &*self.current.borrow() {
             return Ok(link.clone());
         }
         let connected = match timeout {
             Timeout::Deadline(deadline) => {
-                within(deadline, self.connect(Duration::MAX)).await.flatten()
+                run_until(deadline, self.connect(Duration::MAX)).await.flatten()
             }
             Timeout::Each { connect, .. } => self.connect(connect).await,
         };
-        connected.unwrap_or_else(|| Err(self.policy.unreachable(&self.reasons.borrow())))
+        connected.unwrap_or_else(|| Err(self.policy.unreachable(&self.connect_errors.borrow())))
     }
 
-    /// The current connection or a new one, with a token that is young enough for a new stream.
+    /// The current connection or a new one. Renews an old auth token first: etcd would open a stream with an expired token, and
+    /// then reject the requests on it.
     pub async fn link_for_stream(
         &self,
         timeout: Timeout,
     ) -> Result<EndpointConnection<P::Target>, P::Error> {
         let link = self.link(timeout).await?;
-        if link.metadata.token.is_none() || link.since.elapsed() <= TOKEN_AGE_MAX {
+        if link.metadata.token.is_none() || link.token_set_at.elapsed() <= TOKEN_AGE_MAX {
             return Ok(link);
         }
-        self.renew(&link).await?;
+        self.renew_token(&link).await?;
         self.link(timeout).await
     }
 
@@ -260,30 +271,36 @@ impl<P: Policy> Failover<P> {
         &self,
         timeout: Duration,
     ) -> Option<Result<EndpointConnection<P::Target>, P::Error>> {
-        let begin = Instant::now();
-        let _connecting = self.connecting.lock().await;
+        let started_at = Instant::now();
+        // One call connects at a time. Calls that have waited for the lock use its connection.
+        let _connecting = self.connect_lock.lock().await;
         if let Some(link) = &*self.current.borrow() {
             return Some(Ok(link.clone()));
         }
         let mut is_first_round = true;
         loop {
             let targets = self.policy.targets();
-            let first = self.next.get();
-            let mut reasons = Vec::new();
-            for at in (first..first + targets.len()).map(|nth| nth % targets.len()) {
+            let first_index = self.endpoint_index.get();
+            let mut errors = Vec::new();
+            for index in (first_index..first_index + targets.len()).map(|nth| nth % targets.len()) {
                 // Advance before dialing: if the call ends during this attempt, the next call begins with the next endpoint.
-                self.next.set(at + 1);
-                match self.policy.dial(&targets[at]).await {
+                self.endpoint_index.set(index + 1);
+                match self.policy.dial(&targets[index]).await {
                     Ok(link) => {
-                        let skipped = if is_first_round { &reasons[..] } else { &[] };
-                        return Some(self.make_current(at, link, skipped).await);
+                        // The policy is notified of the endpoints that failed before this one, unless all endpoints have already
+                        // failed once.
+                        let skipped = if is_first_round { &errors[..] } else { &[] };
+                        return Some(self.make_current(index, link, skipped).await);
                     }
                     Err(Unusable::Refused(error)) => return Some(Err(error)),
-                    Err(Unusable::Endpoint(reason)) => reasons.push((targets[at].clone(), reason)),
+                    Err(Unusable::Endpoint(reason)) => {
+                        errors.push((targets[index].clone(), reason))
+                    }
                 }
             }
-            self.reasons.replace(reasons);
-            if begin.elapsed() >= timeout {
+            // Keep the errors for the message of a call that times out.
+            self.connect_errors.replace(errors);
+            if started_at.elapsed() >= timeout {
                 return None;
             }
             is_first_round = false;
@@ -291,29 +308,32 @@ impl<P: Policy> Failover<P> {
         }
     }
 
-    /// Makes `link`, a new connection to the endpoint with index `at`, the one that all calls use. `skipped` has the endpoints
+    /// Makes `link`, a new connection to the endpoint at `index`, the one that all calls use. `skipped` has the endpoints
     /// that failed before it, with their errors.
     async fn make_current(
         &self,
-        at: usize,
+        index: usize,
         mut link: EndpointConnection<P::Target>,
         skipped: &[(P::Target, String)],
     ) -> Result<EndpointConnection<P::Target>, P::Error> {
+        // The policy may log the new connection, log in on it, or refuse it.
         self.policy.accept(&mut link, skipped).await?;
-        self.links.set(self.links.get() + 1);
-        link.number = self.links.get();
-        self.next.set(at);
-        self.reasons.borrow_mut().clear();
+        self.connection_count.set(self.connection_count.get() + 1);
+        link.serial_number = self.connection_count.get();
+        self.endpoint_index.set(index);
+        self.connect_errors.borrow_mut().clear();
         self.current.replace(Some(link.clone()));
         Ok(link)
     }
 
-    /// Replaces the token of `link`, unless another call has already done so.
-    async fn renew(&self, link: &EndpointConnection<P::Target>) -> Result<(), P::Error> {
-        let _connecting = self.connecting.lock().await;
-        let is_current =
-            |it: &EndpointConnection<P::Target>| it.number == link.number && it.since == link.since;
-        if !self.current.borrow().as_ref().is_some_and(is_current) {
+    /// Logs in again to replace the auth token of `link`, unless another call has already replaced the token or the connection.
+    /// Gives up the connection if its endpoint cannot serve the login.
+    async fn renew_token(&self, link: &EndpointConnection<P::Target>) -> Result<(), P::Error> {
+        let _connecting = self.connect_lock.lock().await;
+        let has_same_token = |it: &EndpointConnection<P::Target>| {
+            it.serial_number == link.serial_number && it.token_set_at == link.token_set_at
+        };
+        if !self.current.borrow().as_ref().is_some_and(has_same_token) {
             return Ok(());
         }
         match self.policy.log_in(link).await {
@@ -330,16 +350,22 @@ impl<P: Policy> Failover<P> {
 
     /// Gives up the connection, unless another call has already done so. The next call connects to the next endpoint.
     pub fn leave(&self, link: &EndpointConnection<P::Target>, reason: &str) {
-        if self.current.borrow().as_ref().is_some_and(|current| current.number == link.number) {
+        if self
+            .current
+            .borrow()
+            .as_ref()
+            .is_some_and(|current| current.serial_number == link.serial_number)
+        {
             self.policy.report_leaving(link, reason);
             self.advance();
         }
     }
 
-    /// Makes the next call connect to the next endpoint. Does nothing without a connection, so that no endpoint is skipped.
+    /// Drops the connection, so that the next call connects to the next endpoint. Does nothing without a connection, so that no
+    /// endpoint is skipped.
     pub fn advance(&self) {
         if self.current.take().is_some() {
-            self.next.set(self.next.get() + 1);
+            self.endpoint_index.set(self.endpoint_index.get() + 1);
         }
     }
 
@@ -351,6 +377,6 @@ impl<P: Policy> Failover<P> {
     /// The connected endpoint, or the one that the next call tries first.
     pub fn target(&self) -> P::Target {
         let mut targets = self.policy.targets();
-        targets.swap_remove(self.next.get() % targets.len())
+        targets.swap_remove(self.endpoint_index.get() % targets.len())
     }
 }

@@ -9,7 +9,7 @@ use http::StatusCode;
 use tonic::Status;
 
 use super::connect::Connector;
-use super::failover::{Timeout, within};
+use super::failover::{Timeout, run_until};
 use super::http1::{HttpCause, HttpRequest, HttpSession};
 use super::link::{Endpoints, Target};
 use super::{CALL_TIMEOUT, Client};
@@ -20,7 +20,7 @@ impl Client {
     /// # Errors
     /// `Unavailable` if no endpoint can be used, or if the page does not arrive in time.
     pub async fn get(&self, path: &'static str) -> Result<Bytes, Status> {
-        self.run_while_wanted(async move |endpoints| endpoints.get(path).await).await
+        self.run_cancellable(async move |endpoints| endpoints.get(path).await).await
     }
 
     /// Fetches the page at `path` from each endpoint, within the dial timeout. Returns each URL with its page, or with the
@@ -29,17 +29,20 @@ impl Client {
         let get = async move |_: Rc<Endpoints>, target: Arc<Target>| {
             fetch(target.http1_connector(), path).await.map_err(|error| error.to_string())
         };
-        let fetched = self.run(move |endpoints| async move { Ok(endpoints.ask_each(get).await) });
+        let fetched = self
+            .run_on_thread(move |endpoints| async move { Ok(endpoints.run_on_each(get).await) });
+        // The list is empty only if the client's thread has ended.
         fetched.await.unwrap_or_default()
     }
 }
 
 impl Endpoints {
+    /// Fetches the HTTP page at `path` from the current endpoint, on a separate HTTP/1.1 connection.
     async fn get(&self, path: &str) -> Result<Bytes, Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let link = self.link(Timeout::Deadline(deadline)).await?;
         let connector = link.target.http1_connector();
-        let fetched = within(deadline, fetch(connector, path)).await;
+        let fetched = run_until(deadline, fetch(connector, path)).await;
         let fetched = fetched.unwrap_or_else(|| Err("no response in time".into()));
         fetched.map_err(|error| {
             Status::unavailable(format!("fetch {path} from {}: {error}", link.target.url))

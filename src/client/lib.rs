@@ -123,15 +123,16 @@ impl Client {
     ) -> Result<Client, StartError> {
         let endpoints = Endpoints::new(ServerPolicy::new(source, is_proxy, timing)?);
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-        let (jobs, mut arrived) = mpsc::unbounded_channel::<Job>();
+        let (jobs, mut job_receiver) = mpsc::unbounded_channel::<Job>();
         urd_base::thread::spawn("urd-client", move || {
             let local = LocalSet::new();
             local.spawn_local(async move {
                 let endpoints = Rc::new(endpoints);
-                while let Some(job) = arrived.recv().await {
+                while let Some(job) = job_receiver.recv().await {
                     tokio::task::spawn_local(job(Rc::clone(&endpoints)));
                 }
             });
+            // Runs until all clones of the `Client` are dropped, and all tasks have ended.
             runtime.block_on(local);
         })?;
         let urls: Vec<&str> = source.endpoints.iter().map(Url::as_str).collect();
@@ -166,19 +167,20 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        self.unary_raw(timeout, path, Raw::of(&request)).await?.parse()
+        self.unary_raw(timeout, path, Raw::from_message(&request)).await?.decode_response()
     }
 
-    /// Makes a unary call with an encoded request and response. The box keeps this code out of the callers' crates.
+    /// Makes a unary call with an encoded request and response. The future is boxed, so that the callers' crates do not compile
+    /// it again.
     fn unary_raw(
         &self,
         timeout: Duration,
         path: &'static str,
         request: Raw,
     ) -> Pin<Box<dyn Future<Output = Result<Raw, Status>> + Send + '_>> {
-        Box::pin(
-            self.run(move |endpoints| async move { endpoints.unary(timeout, path, request).await }),
-        )
+        Box::pin(self.run_on_thread(move |endpoints| async move {
+            endpoints.unary(timeout, path, request).await
+        }))
     }
 
     /// Connects to an endpoint, unless there is a connection.
@@ -187,7 +189,8 @@ impl Client {
     /// etcd refuses the login, or `Unavailable` with the reason of each endpoint.
     pub async fn reach(&self, timeout: Duration) -> Result<(), Status> {
         let deadline = Timeout::Deadline(Instant::now() + timeout);
-        self.run(move |endpoints| async move { endpoints.link(deadline).await.map(drop) }).await
+        self.run_on_thread(move |endpoints| async move { endpoints.link(deadline).await.map(drop) })
+            .await
     }
 
     /// Whether authentication is enabled, as of a linearizable read. Tries a login without a name, which works with any etcd.
@@ -207,38 +210,42 @@ impl Client {
         &self,
         ids: Vec<LeaseId>,
     ) -> Result<Vec<LeaseTimeToLiveResponse>, Status> {
-        let ask = async |endpoints: Rc<Endpoints>, id| {
+        let request_ttl = async |endpoints: Rc<Endpoints>, id| {
             let request = LeaseTimeToLiveRequest { id, keys: false };
             endpoints.unary(CALL_TIMEOUT, "/etcdserverpb.Lease/LeaseTimeToLive", request).await
         };
-        self.run_while_wanted(async move |endpoints: Rc<Endpoints>| {
-            let mut found = Vec::with_capacity(ids.len());
-            for ids in ids.chunks(LEASE_REQUESTS_MAX) {
-                let start =
-                    |id: &LeaseId| tokio::task::spawn_local(ask(Rc::clone(&endpoints), id.0));
-                for task in ids.iter().map(start).collect::<Vec<_>>() {
-                    found.push(task.await.map_err(|_| ended())??);
+        self.run_cancellable(async move |endpoints: Rc<Endpoints>| {
+            let mut responses = Vec::with_capacity(ids.len());
+            for batch in ids.chunks(LEASE_REQUESTS_MAX) {
+                let start_request = |id: &LeaseId| {
+                    tokio::task::spawn_local(request_ttl(Rc::clone(&endpoints), id.0))
+                };
+                // Collecting starts all requests of the batch before the first is awaited.
+                for task in batch.iter().map(start_request).collect::<Vec<_>>() {
+                    responses.push(task.await.map_err(|_| client_ended_status())??);
                 }
             }
-            Ok(found)
+            Ok(responses)
         })
         .await
     }
 
     /// Restricts the client to endpoints of the cluster with this id.
     pub fn stay_with(&self, cluster: u64) {
-        self.spawn(async move |endpoints: Rc<Endpoints>| endpoints.stay_with(cluster));
+        self.spawn_on_thread(async move |endpoints: Rc<Endpoints>| endpoints.stay_with(cluster));
     }
 
     /// Each endpoint's URL, with its member's status or the reason why the endpoint cannot be used.
     pub async fn statuses(&self) -> Vec<(String, Result<StatusResponse, String>)> {
-        let asked = self.run(|endpoints| async move { Ok(endpoints.statuses().await) }).await;
+        let asked =
+            self.run_on_thread(|endpoints| async move { Ok(endpoints.statuses().await) }).await;
         asked.unwrap_or_default()
     }
 
     /// Renews a lease. Returns its TTL in seconds, or 0 if the lease does not exist.
     pub async fn keep_alive(&self, id: i64) -> Result<i64, Status> {
         let request = LeaseKeepAliveRequest { id };
+        // Keep the sender until the response has arrived: dropping it would end the stream's requests.
         let (_requests, mut responses) =
             self.streaming::<_, LeaseKeepAliveResponse>(KEEP_ALIVE, request).await?;
         let response =
@@ -246,7 +253,7 @@ impl Client {
         Ok(response?.ttl)
     }
 
-    /// A call with a response stream, such as `Maintenance/Snapshot`.
+    /// Makes a call with one request and a stream of responses, such as `Maintenance/Snapshot`.
     pub async fn server_streaming<Q, A>(
         &self,
         path: &'static str,
@@ -256,27 +263,28 @@ impl Client {
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        self.open(path, stream::once(request)).await
+        self.open_stream(path, stream::once(request)).await
     }
 
-    /// A call with a stream in each direction, such as `Watch/Watch`. `first` is the first request. etcd ends the stream when
-    /// the member loses its leader.
+    /// Opens a call with a stream in each direction, such as `Watch/Watch`. The call carries `hasleader`, so etcd ends the stream
+    /// when the member loses its leader.
     pub async fn streaming<Q, A>(
         &self,
         path: &'static str,
-        first: Q,
+        first_request: Q,
     ) -> Result<(RequestSender<Q>, ResponseReceiver<A>), Status>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        let (requests, later) = requests();
-        let responses = self.open(path, stream::once(first).chain(later)).await?;
-        Ok((requests, responses))
+        let (request_sender, later_requests) = request_channel();
+        let responses =
+            self.open_stream(path, stream::once(first_request).chain(later_requests)).await?;
+        Ok((request_sender, responses))
     }
 
     /// Opens a streaming call on the client's thread. A task there forwards the responses to the returned receiver.
-    async fn open<Q, A>(
+    async fn open_stream<Q, A>(
         &self,
         path: &'static str,
         requests: impl Stream<Item = Q> + Send + 'static,
@@ -286,9 +294,9 @@ impl Client {
         A: Message + Default + 'static,
     {
         let (sender, receiver) = mpsc::channel(RESPONSES_MAX);
-        self.run(move |endpoints| async move {
+        self.run_on_thread(move |endpoints| async move {
             let (responses, link) = endpoints.streaming(CALL_TIMEOUT, path, requests).await?;
-            tokio::task::spawn_local(forward(responses, link, sender));
+            tokio::task::spawn_local(forward_responses(responses, link, sender));
             Ok(())
         })
         .await?;
@@ -296,7 +304,7 @@ impl Client {
     }
 
     /// Starts `work` on the client's thread.
-    fn spawn<F>(&self, work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static)
+    fn spawn_on_thread<F>(&self, work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static)
     where
         F: Future<Output = ()> + 'static,
     {
@@ -304,8 +312,8 @@ impl Client {
         self.jobs.send(Box::new(move |endpoints| Box::pin(work(endpoints)))).ok();
     }
 
-    /// Runs `work` on the client's thread. Unlike with [`Client::run`], dropping the future cancels the work.
-    async fn run_while_wanted<T, F>(
+    /// Runs `work` on the client's thread. Unlike with [`Client::run_on_thread`], dropping the future cancels the work.
+    async fn run_cancellable<T, F>(
         &self,
         work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static,
     ) -> Result<T, Status>
@@ -314,19 +322,19 @@ impl Client {
         F: Future<Output = Result<T, Status>> + 'static,
     {
         let (mut sender, receiver) = oneshot::channel();
-        self.spawn(async move |endpoints| {
-            let done = tokio::select! {
-                done = work(endpoints) => done,
+        self.spawn_on_thread(async move |endpoints| {
+            let result = tokio::select! {
+                result = work(endpoints) => result,
                 () = sender.closed() => return,
             };
             // Ignore a failed send: the caller has dropped its future.
-            sender.send(done).ok();
+            sender.send(result).ok();
         });
-        receiver.await.unwrap_or_else(|_| Err(ended()))
+        receiver.await.unwrap_or_else(|_| Err(client_ended_status()))
     }
 
-    /// Runs `work` on the client's thread.
-    async fn run<T, F>(
+    /// Runs `work` on the client's thread, and returns its result. The work goes on even if this future is dropped.
+    async fn run_on_thread<T, F>(
         &self,
         work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static,
     ) -> Result<T, Status>
@@ -335,28 +343,29 @@ impl Client {
         F: Future<Output = Result<T, Status>> + 'static,
     {
         let (sender, receiver) = oneshot::channel();
-        self.spawn(async move |endpoints| {
+        self.spawn_on_thread(async move |endpoints| {
             // Ignore a failed send: the caller has dropped its future.
             sender.send(work(endpoints).await).ok();
         });
-        receiver.await.unwrap_or_else(|_| Err(ended()))
+        receiver.await.unwrap_or_else(|_| Err(client_ended_status()))
     }
 }
 
-fn ended() -> Status {
+fn client_ended_status() -> Status {
     Status::unavailable("the client for etcd has ended")
 }
 
 /// Creates the request channel of a streaming call: a sender for the caller, and the stream that tonic reads.
-fn requests<Q: Send + 'static>() -> (RequestSender<Q>, impl Stream<Item = Q> + Send + 'static) {
+fn request_channel<Q: Send + 'static>() -> (RequestSender<Q>, impl Stream<Item = Q> + Send + 'static)
+{
     let (sender, mut receiver) = mpsc::unbounded_channel();
-    let later = stream::poll_fn(move |context| receiver.poll_recv(context));
-    (RequestSender(sender), later)
+    let request_stream = stream::poll_fn(move |context| receiver.poll_recv(context));
+    (RequestSender(sender), request_stream)
 }
 
 /// Forwards the messages of a stream until the stream ends or its reader is dropped. `_link` keeps the connection open. Returns
 /// whether the member has ended the stream because it knows no leader.
-async fn forward<A>(
+async fn forward_responses<A>(
     mut responses: Streaming<A>,
     _link: TargetLink,
     sender: mpsc::Sender<Result<A, Status>>,
@@ -367,9 +376,9 @@ async fn forward<A>(
             () = sender.closed() => return false,
         };
         let Some(message) = message.transpose() else { return false };
-        let is_last = message.is_err();
+        let is_error = message.is_err();
         let is_leaderless = message.as_ref().is_err_and(|status| status.message() == NO_LEADER);
-        if sender.send(message).await.is_err() || is_last {
+        if sender.send(message).await.is_err() || is_error {
             return is_leaderless;
         }
     }

@@ -27,7 +27,7 @@ use urd_proto::etcdserverpb as pb;
 use super::connect::{Connector, Encryption, ServerAddress};
 use crate::call::{self, Metadata, causes, is_broken};
 use crate::failover::Timeout::Deadline;
-use crate::failover::{CallFailure, Failover, Policy, Unusable, within};
+use crate::failover::{CallFailure, Failover, Policy, Unusable, run_until};
 use crate::tls::{TlsFailure, TlsIdentity};
 
 /// End of the status text if etcd may have carried out the request.
@@ -38,7 +38,7 @@ pub const LEARNER: &str = "it is a learner";
 
 /// Pause before the client tries again after a failure, such as when no endpoint was usable.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
-const UNTRUSTED: &str = "its certificate is from a CA that is not trusted";
+const UNTRUSTED_CA_REASON: &str = "its certificate is from a CA that is not trusted";
 const NO_RESPONSE: &str = "no response in time";
 /// End of the status text with which a learner refuses a request. Its code and its beginning differ between versions of etcd.
 const REFUSED_BY_LEARNER: &str = "rpc not supported for learner";
@@ -86,15 +86,15 @@ pub(super) struct ServerPolicy {
     /// The configured endpoints, then those that were learned from the list of members. Not empty.
     targets: RefCell<Vec<Arc<Target>>>,
     /// Number of the configured endpoints.
-    configured: usize,
+    configured_count: usize,
     /// The credentials, with the content of a password file in place of its path.
-    login: ClientCredentials,
+    credentials: ClientCredentials,
     /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
     ca_flag: &'static str,
     /// Whether this client forwards calls for a proxy. If so, all its streams share one connection.
     is_proxy: bool,
     /// The cluster id that usable endpoints must have. `None` until `stay_with` or the first usable endpoint sets it.
-    cluster: Cell<Option<u64>>,
+    cluster_id: Cell<Option<u64>>,
     timing: Timing,
 }
 
@@ -106,8 +106,8 @@ impl ServerPolicy {
         is_proxy: bool,
         timing: Timing,
     ) -> Result<Self, StartError> {
-        let is_encrypted = source.endpoints.iter().any(Url::is_encrypted);
-        let config = if is_encrypted {
+        let uses_tls = source.endpoints.iter().any(Url::is_encrypted);
+        let config = if uses_tls {
             let identity = TlsIdentity::load(&source.tls)?;
             for warning in identity.warnings() {
                 tracing::warn!("{warning}; handshakes that need it fail");
@@ -123,18 +123,19 @@ impl ServerPolicy {
         let targets = targets.collect::<Result<_, _>>()?;
         Ok(ServerPolicy {
             targets: RefCell::new(targets),
-            configured: source.endpoints.len(),
-            login: read_password_file(&source.login)?,
+            configured_count: source.endpoints.len(),
+            credentials: read_password_file(&source.login)?,
             ca_flag: source.ca_flag,
             is_proxy,
-            cluster: Cell::new(None),
+            cluster_id: Cell::new(None),
             timing,
         })
     }
 
-    /// Connects to an endpoint, logs in, and checks by `Status` that it is usable, such as having a leader. Has no timeout.
-    async fn open(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
-        let endpoint = target.connector.endpoint(self.timing).map_err(unusable)?;
+    /// Connects to an endpoint, logs in, and checks by `Status` that its member has a leader, is not a learner that should be
+    /// skipped, and belongs to the expected cluster. The first usable endpoint sets the expected cluster id. Has no timeout.
+    async fn open_usable(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
+        let endpoint = target.connector.endpoint(self.timing).map_err(unusable_endpoint)?;
         // A proxy's streams share one connection, whose window must be so large that an unread stream blocks no other.
         let endpoint = match self.is_proxy {
             true => endpoint
@@ -143,47 +144,51 @@ impl ServerPolicy {
             false => endpoint.http2_adaptive_window(true),
         };
         let channel = target.connector.clone().channel(endpoint).await;
-        let channel = channel.map_err(|error| unusable(self.explain(innermost(&error))))?;
+        let channel = channel
+            .map_err(|error| unusable_endpoint(self.add_ca_hint(root_cause_text(&error))))?;
         let mut link = TargetLink::new(Arc::clone(target), channel, usize::MAX);
-        link.metadata.token = self.token(&link).await?;
+        link.metadata.token = self.fetch_token(&link).await?;
         let status = match link.status().await {
             Ok(status) => status,
-            Err(status) if is_broken(&status) => return Err(unusable(reason(&status))),
+            Err(status) if is_broken(&status) => {
+                return Err(unusable_endpoint(failure_text(&status)));
+            }
             // Use the endpoint although `Status` has failed: the user may lack only the permission for `Status`.
             Err(_) => return Ok(link),
         };
         if status.leader == 0 {
-            return Err(unusable("it has no leader"));
+            return Err(unusable_endpoint("it has no leader"));
         }
         if status.is_learner && self.skips_learners() {
-            return Err(unusable(LEARNER));
+            return Err(unusable_endpoint(LEARNER));
         }
-        let cluster = status.header.map_or(0, |header| header.cluster_id);
-        match self.cluster.get() {
-            Some(known) if known != cluster => Err(unusable(format!(
-                "it belongs to another cluster ({cluster:x} instead of {known:x})"
+        let cluster_id = status.header.map_or(0, |header| header.cluster_id);
+        match self.cluster_id.get() {
+            Some(expected_id) if expected_id != cluster_id => Err(unusable_endpoint(format!(
+                "it belongs to another cluster ({cluster_id:x} instead of {expected_id:x})"
             ))),
             _ => {
-                self.cluster.set(Some(cluster));
+                self.cluster_id.set(Some(cluster_id));
                 Ok(link)
             }
         }
     }
 
     /// Logs in, without a timeout, and returns the auth token. `None` if no user is configured, or authentication is disabled.
-    async fn token(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
-        let login = match &self.login {
+    async fn fetch_token(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
+        let login = match &self.credentials {
             ClientCredentials::Password { user, password } => pb::AuthenticateRequest {
                 name: user.clone(),
                 password: password.reveal().to_owned(),
             },
             ClientCredentials::Token(token) => return Ok(Some(token.reveal().to_owned().into())),
+            // `PasswordFile` does not occur: `new` has replaced it by the password.
             ClientCredentials::None | ClientCredentials::PasswordFile { .. } => return Ok(None),
         };
         link.authenticate(login).await.map_err(|status| match status {
-            _ if self.is_of_learner(&status) => unusable(LEARNER),
+            _ if self.is_refused_by_learner(&status) => unusable_endpoint(LEARNER),
             _ if is_broken(&status) || status.code() == Code::Unavailable => {
-                unusable(reason(&status))
+                unusable_endpoint(failure_text(&status))
             }
             _ => Unusable::Refused(status),
         })
@@ -195,35 +200,42 @@ impl ServerPolicy {
     }
 
     /// Whether a learner has refused a request that another endpoint may serve.
-    fn is_of_learner(&self, status: &Status) -> bool {
+    fn is_refused_by_learner(&self, status: &Status) -> bool {
         self.skips_learners() && status.message().ends_with(REFUSED_BY_LEARNER)
     }
 
     /// If `reason` is an untrusted server certificate, appends a hint that names the command-line flag for the CA file.
-    fn explain(&self, reason: String) -> String {
+    fn add_ca_hint(&self, reason: String) -> String {
         match &*reason {
-            UNTRUSTED => format!("{reason} ({} names the file with trusted CAs)", self.ca_flag),
+            UNTRUSTED_CA_REASON => {
+                format!("{reason} ({} names the file with trusted CAs)", self.ca_flag)
+            }
             _ => reason,
         }
     }
 
     /// Replaces the endpoints that came from the cluster's member list by `urls`. Returns all endpoints' URLs if they changed.
     /// Skips plain URLs if all configured endpoints use TLS, to keep auth tokens encrypted, and TLS URLs if none does.
-    pub(super) fn learn(&self, urls: impl Iterator<Item = Url>) -> Option<Vec<String>> {
+    pub(super) fn set_learned_endpoints(
+        &self,
+        urls: impl Iterator<Item = Url>,
+    ) -> Option<Vec<String>> {
         let mut targets = self.targets.borrow_mut();
-        let mut new = targets[..self.configured].to_vec();
+        let mut new_targets = targets[..self.configured_count].to_vec();
         for url in urls {
-            if new.iter().any(|it| it.url == url) {
+            if new_targets.iter().any(|it| it.url == url) {
                 continue;
             }
-            let alike = new.iter().find(|it| it.url.is_encrypted() == url.is_encrypted());
-            let Some(alike) = alike else { continue };
+            // A learned endpoint takes its TLS configuration from a known one with the same use of TLS.
+            let same_security =
+                new_targets.iter().find(|it| it.url.is_encrypted() == url.is_encrypted());
+            let Some(same_security) = same_security else { continue };
             let target =
-                Target::new(&url, alike.connector.encryption.as_ref().map(|it| &it.config));
-            new.extend(target.ok().map(Arc::new));
+                Target::new(&url, same_security.connector.encryption.as_ref().map(|it| &it.config));
+            new_targets.extend(target.ok().map(Arc::new));
         }
-        let before = urls_of(&std::mem::replace(&mut *targets, new));
-        Some(urls_of(&targets)).filter(|after| *after != before)
+        let old_urls = urls_of(&std::mem::replace(&mut *targets, new_targets));
+        Some(urls_of(&targets)).filter(|new_urls| *new_urls != old_urls)
     }
 }
 
@@ -237,9 +249,11 @@ impl Policy for ServerPolicy {
     }
 
     async fn dial(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
-        within_or_unusable(Instant::now() + self.timing.dial_timeout, self.open(target)).await
+        run_until_or_unusable(Instant::now() + self.timing.dial_timeout, self.open_usable(target))
+            .await
     }
 
+    /// Logs the endpoint that becomes the current one. Never refuses it.
     async fn accept(
         &self,
         link: &mut TargetLink,
@@ -249,29 +263,31 @@ impl Policy for ServerPolicy {
         Ok(())
     }
 
+    /// The error if no endpoint was usable in time. `reasons` is empty if the time ran out before all endpoints were tried.
     fn unreachable(&self, reasons: &[(Arc<Target>, String)]) -> Status {
         let texts = reasons.iter().map(|(target, reason)| format!("{}: {reason}", target.url));
-        let mut reasons = texts.collect::<Vec<_>>().join("; ");
-        if reasons.is_empty() {
-            reasons = format!("{}: {NO_RESPONSE}", urls_of(&self.targets.borrow()).join(", "));
+        let mut text = texts.collect::<Vec<_>>().join("; ");
+        if text.is_empty() {
+            text = format!("{}: {NO_RESPONSE}", urls_of(&self.targets.borrow()).join(", "));
         }
-        Status::unavailable(format!("etcd cannot be reached: {reasons}"))
+        Status::unavailable(format!("etcd cannot be reached: {text}"))
     }
 
     fn has_password(&self) -> bool {
-        matches!(self.login, ClientCredentials::Password { .. })
+        matches!(self.credentials, ClientCredentials::Password { .. })
     }
 
     async fn log_in(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
-        within_or_unusable(Instant::now() + self.timing.dial_timeout, self.token(link)).await
+        run_until_or_unusable(Instant::now() + self.timing.dial_timeout, self.fetch_token(link))
+            .await
     }
 
     fn reason(&self, _: &TargetLink, status: &Status) -> String {
-        reason(status)
+        failure_text(status)
     }
 
-    fn is_for_another(&self, status: &Status) -> bool {
-        status.message() == NO_LEADER || self.is_of_learner(status)
+    fn needs_other_endpoint(&self, status: &Status) -> bool {
+        status.message() == NO_LEADER || self.is_refused_by_learner(status)
     }
 
     fn report_leaving(&self, link: &TargetLink, reason: &str) {
@@ -288,17 +304,19 @@ impl Endpoints {
         request: Q,
     ) -> Result<A, Status> {
         let called = self.call(Deadline(Instant::now() + timeout), path, is_read(path), &request);
-        called.await.map_err(|failed| match failed {
+        called.await.map_err(|failure| match failure {
+            // The endpoints could not be reached, the login was refused, or the member has responded with an error.
             CallFailure::Ended(status) | CallFailure::Refused(status) => status,
-            CallFailure::Broken(target, reason) => target.broken(path, &reason),
+            CallFailure::Broken(target, reason) => target.unanswered_status(path, &reason),
             CallFailure::TimedOut(link) => {
                 self.leave(&link, NO_RESPONSE);
-                link.target.broken(path, NO_RESPONSE)
+                link.target.unanswered_status(path, NO_RESPONSE)
             }
         })
     }
 
-    /// Opens a stream. The caller must keep the returned link until the stream ends.
+    /// Opens a streaming call that fails while the member knows no leader. The caller must keep the returned connection until the
+    /// stream ends. If connecting fails or times out, this call fails, and later ones go to the next endpoint.
     pub(super) async fn streaming<Q: Message + 'static, A: Message + Default + 'static>(
         &self,
         timeout: Duration,
@@ -308,37 +326,43 @@ impl Endpoints {
         let deadline = Instant::now() + timeout;
         // A stream gets its own connection, so that a slow reader cannot fill the window of all calls. `LeaseKeepAlive` has only
         // short messages, and uses the shared one.
-        let (shared, link) = if path == KEEP_ALIVE {
-            let shared = self.link_for_stream(Deadline(deadline)).await?;
-            (shared.clone(), shared)
+        let (shared_link, stream_link) = if path == KEEP_ALIVE {
+            let shared_link = self.link_for_stream(Deadline(deadline)).await?;
+            (shared_link.clone(), shared_link)
         } else {
-            let shared = self.link(Deadline(deadline)).await?;
-            match within_or_unusable(deadline, self.policy.open(&shared.target)).await {
-                Ok(own) => (shared, own),
+            let shared_link = self.link(Deadline(deadline)).await?;
+            match run_until_or_unusable(deadline, self.policy.open_usable(&shared_link.target))
+                .await
+            {
+                Ok(separate_link) => (shared_link, separate_link),
                 Err(Unusable::Refused(status)) => return Err(status),
-                Err(Unusable::Endpoint(reason)) => return Err(self.lost(&shared, &reason)),
+                Err(Unusable::Endpoint(reason)) => {
+                    return Err(self.leave_with_error(&shared_link, &reason));
+                }
             }
         };
-        let metadata = Metadata { needs_leader: true, ..link.metadata.clone() };
-        match within(deadline, link.streaming(path, &metadata, requests)).await {
-            Some(Ok(stream)) => Ok((stream, link)),
-            Some(Err(status)) if is_broken(&status) || self.policy.is_of_learner(&status) => {
-                Err(self.lost(&shared, &reason(&status)))
+        let metadata = Metadata { needs_leader: true, ..stream_link.metadata.clone() };
+        match run_until(deadline, stream_link.streaming(path, &metadata, requests)).await {
+            Some(Ok(stream)) => Ok((stream, stream_link)),
+            Some(Err(status))
+                if is_broken(&status) || self.policy.is_refused_by_learner(&status) =>
+            {
+                Err(self.leave_with_error(&shared_link, &failure_text(&status)))
             }
             Some(Err(status)) => Err(status),
-            None => Err(self.lost(&shared, NO_RESPONSE)),
+            None => Err(self.leave_with_error(&shared_link, NO_RESPONSE)),
         }
     }
 
     /// Stops using `link` after a stream could not be opened on it. Returns the `Unavailable` status for the caller.
-    pub(super) fn lost(&self, link: &TargetLink, reason: &str) -> Status {
+    pub(super) fn leave_with_error(&self, link: &TargetLink, reason: &str) -> Status {
         self.leave(link, reason);
         Status::unavailable(format!("etcd at {}: {reason}", link.target.url))
     }
 
     /// Restricts the client to endpoints of the cluster with this id.
-    pub(super) fn stay_with(&self, cluster: u64) {
-        if self.policy.cluster.replace(Some(cluster)) != Some(cluster) {
+    pub(super) fn stay_with(&self, cluster_id: u64) {
+        if self.policy.cluster_id.replace(Some(cluster_id)) != Some(cluster_id) {
             // The required cluster id has changed, and the current connection was not checked against the new id.
             self.disconnect();
         }
@@ -348,24 +372,27 @@ impl Endpoints {
     pub(super) async fn statuses(
         self: Rc<Self>,
     ) -> Vec<(String, Result<pb::StatusResponse, String>)> {
-        self.ask_each(async |endpoints, target| match endpoints.policy.open(&target).await {
-            Ok(link) => link.status().await.map_err(|status| reason(&status)),
-            Err(Unusable::Endpoint(reason)) => Err(reason),
-            Err(Unusable::Refused(status)) => Err(status.message().to_owned()),
+        self.run_on_each(async |endpoints, target| {
+            match endpoints.policy.open_usable(&target).await {
+                Ok(link) => link.status().await.map_err(|status| failure_text(&status)),
+                Err(Unusable::Endpoint(reason)) => Err(reason),
+                Err(Unusable::Refused(status)) => Err(status.message().to_owned()),
+            }
         })
         .await
     }
 
-    /// Runs `ask` with each endpoint, all at the same time and within the dial timeout. Returns the URL and the
+    /// Runs `work` with each endpoint, all at the same time and within the dial timeout. Returns the URL and the
     /// outcome of each.
-    pub(super) async fn ask_each<T: 'static>(
+    pub(super) async fn run_on_each<T: 'static>(
         self: Rc<Self>,
-        ask: impl AsyncFnOnce(Rc<Self>, Arc<Target>) -> Result<T, String> + Copy + 'static,
+        work: impl AsyncFnOnce(Rc<Self>, Arc<Target>) -> Result<T, String> + Copy + 'static,
     ) -> Vec<(String, Result<T, String>)> {
         let deadline = Instant::now() + self.policy.timing.dial_timeout;
-        let start = |it| tokio::task::spawn_local(within(deadline, ask(Rc::clone(&self), it)));
+        let start_task =
+            |target| tokio::task::spawn_local(run_until(deadline, work(Rc::clone(&self), target)));
         let targets = self.policy.targets();
-        let tasks: Vec<_> = targets.iter().cloned().map(start).collect();
+        let tasks: Vec<_> = targets.iter().cloned().map(start_task).collect();
         let mut outcomes = Vec::new();
         for (target, task) in targets.iter().zip(tasks) {
             let outcome = task.await.ok().flatten().unwrap_or_else(|| Err(NO_RESPONSE.to_owned()));
@@ -376,10 +403,10 @@ impl Endpoints {
 }
 
 impl Target {
-    /// The status of a call that was sent to this endpoint and got no response.
-    pub(super) fn broken(&self, path: &str, reason: &str) -> Status {
-        let doubt = if is_read(path) { "" } else { OUTCOME_UNKNOWN };
-        Status::unavailable(format!("etcd at {}: {reason}{doubt}", self.url))
+    /// The status of a call that was sent to this endpoint and got no response. For a write, it says that the outcome is unknown.
+    pub(super) fn unanswered_status(&self, path: &str, reason: &str) -> Status {
+        let outcome_hint = if is_read(path) { "" } else { OUTCOME_UNKNOWN };
+        Status::unavailable(format!("etcd at {}: {reason}{outcome_hint}", self.url))
     }
 
     /// A connector to this endpoint that offers HTTP/1.1 instead of HTTP/2.
@@ -391,6 +418,8 @@ impl Target {
         connector
     }
 
+    /// The endpoint at `url`. It uses TLS with `config` if its scheme asks for that. Over a unix socket, the server's certificate
+    /// must be for `localhost`.
     fn new(url: &Url, config: Option<&Arc<ClientConfig>>) -> Result<Target, StartError> {
         let host = url.host();
         let is_unix = matches!(url.scheme(), Scheme::Unix | Scheme::Unixs);
@@ -415,27 +444,28 @@ fn urls_of(targets: &[Arc<Target>]) -> Vec<String> {
     targets.iter().map(|target| target.url.to_string()).collect()
 }
 
-fn unusable(reason: impl Into<String>) -> Unusable<Status> {
+fn unusable_endpoint(reason: impl Into<String>) -> Unusable<Status> {
     Unusable::Endpoint(reason.into())
 }
 
 /// Runs `work` until `deadline`. A timeout reports the endpoint as unusable.
-async fn within_or_unusable<T>(
+async fn run_until_or_unusable<T>(
     deadline: Instant,
     work: impl Future<Output = Result<T, Unusable<Status>>>,
 ) -> Result<T, Unusable<Status>> {
-    within(deadline, work).await.unwrap_or_else(|| Err(unusable(NO_RESPONSE)))
+    run_until(deadline, work).await.unwrap_or_else(|| Err(unusable_endpoint(NO_RESPONSE)))
 }
 
-pub(super) fn reason(status: &Status) -> String {
-    status.source().map_or_else(|| status.message().to_owned(), innermost)
+/// The text of a failed call for messages: the root cause of a transport error, or else the message of the status.
+pub(super) fn failure_text(status: &Status) -> String {
+    status.source().map_or_else(|| status.message().to_owned(), root_cause_text)
 }
 
 /// The text of an error's root cause, such as `Connection refused` instead of `transport error`.
-fn innermost(error: &(dyn Error + 'static)) -> String {
+fn root_cause_text(error: &(dyn Error + 'static)) -> String {
     match causes(error).find_map(TlsFailure::of) {
         Some(TlsFailure(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))) => {
-            UNTRUSTED.to_owned()
+            UNTRUSTED_CA_REASON.to_owned()
         }
         Some(failure) => format!("TLS: {failure}"),
         None => causes(error).last().unwrap_or(error).to_string(),

@@ -13,9 +13,9 @@ use crate::tls::{CertificateNames, Resolver, check_remote};
 const LOOKUPS_MAX: usize = 64;
 
 /// Each lookup holds a permit until the resolver returns.
-static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
+static LOOKUP_PERMITS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
-/// Resolves `host`, which is a name or an address.
+/// Resolves `host`, which is a name or an address. A name is looked up on a new thread, because the system's resolver blocks.
 pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
@@ -32,7 +32,7 @@ pub async fn check_host(names: &CertificateNames, remote: IpAddr) -> Result<(), 
     };
     let reverse = |address: IpAddr| Ok(vec![dns_lookup::lookup_addr(&address)?]);
     let resolver = Resolver { forward, reverse };
-    // In these cases the check makes no DNS lookup, so it needs no thread.
+    // The check makes no DNS lookup if the certificate has no host names, or has the address itself. Then it needs no thread.
     if names.dns.is_empty() || names.include(&remote.to_string()) {
         return check_remote(names, remote, &resolver);
     }
@@ -41,11 +41,12 @@ pub async fn check_host(names: &CertificateNames, remote: IpAddr) -> Result<(), 
     checked.unwrap_or_else(|error| Err(format!("cannot check the certificate's hosts: {error}")))
 }
 
-/// Runs `lookup` on a new thread. It may be any blocking network call, such as a DNS query or a TCP connect.
+/// Runs `lookup` on a new thread. It may be any blocking network call, such as a DNS query or a TCP connect. Fails at once if too
+/// many of them are running in this process.
 pub async fn on_thread<T: Send + 'static>(
     lookup: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let Ok(permit) = LOOKUPS.try_acquire() else {
+    let Ok(permit) = LOOKUP_PERMITS.try_acquire() else {
         return Err(io::Error::other("too many name lookups are waiting for an answer"));
     };
     let (sender, receiver) = oneshot::channel();

@@ -12,17 +12,18 @@ use super::{CALL_TIMEOUT, Client};
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 impl Client {
-    /// Asks for the members now and after each `interval`, until the process ends. The client URLs of voters become endpoints,
-    /// after the configured ones. A working connection stays.
+    /// Requests the member list now and after each `interval`, until the process ends. The client URLs of voters become
+    /// endpoints, after the configured ones. The current connection is kept.
     pub fn sync_endpoints(&self, interval: Duration) {
-        self.spawn(async move |endpoints: Rc<Endpoints>| {
+        self.spawn_on_thread(async move |endpoints: Rc<Endpoints>| {
             let mut is_failing = false;
             loop {
                 let request = MemberListRequest { linearizable: true };
                 let listed = endpoints.unary(CALL_TIMEOUT, MEMBER_LIST, request).await;
                 let was_failing = std::mem::replace(&mut is_failing, listed.is_err());
                 match listed {
-                    Ok(list) => learn(&endpoints, &list),
+                    Ok(list) => learn_endpoints(&endpoints, &list),
+                    // Log only the first failure of a series.
                     Err(_) if was_failing => {}
                     Err(status) => tracing::warn!(
                         reason = status.message(),
@@ -35,10 +36,13 @@ impl Client {
     }
 }
 
-fn learn(endpoints: &Endpoints, list: &MemberListResponse) {
+/// Makes the client URLs of the voters in `list` the client's learned endpoints, and logs a change.
+fn learn_endpoints(endpoints: &Endpoints, list: &MemberListResponse) {
     let voters = list.members.iter().filter(|member| !member.is_learner);
     let urls = voters.flat_map(|member| &member.client_ur_ls);
-    if let Some(endpoints) = endpoints.policy.learn(urls.filter_map(|url| Url::parse(url).ok())) {
-        tracing::info!(?endpoints, "the endpoints have changed with the members");
+    if let Some(all_urls) =
+        endpoints.policy.set_learned_endpoints(urls.filter_map(|url| Url::parse(url).ok()))
+    {
+        tracing::info!(endpoints = ?all_urls, "the endpoints have changed with the members");
     }
 }

@@ -11,9 +11,10 @@ use futures_lite::stream::Stream;
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-use super::link::{Endpoints, NO_LEADER, PAUSE, TargetLink, is_read, reason};
+use super::link::{Endpoints, NO_LEADER, PAUSE, TargetLink, failure_text, is_read};
 use super::{
-    CALL_TIMEOUT, Client, RESPONSES_MAX, Raw, RequestSender, ResponseReceiver, forward, requests,
+    CALL_TIMEOUT, Client, RESPONSES_MAX, Raw, RequestSender, ResponseReceiver, forward_responses,
+    request_channel,
 };
 use crate::call::{Metadata, causes, is_broken};
 use crate::failover::{Policy, Timeout};
@@ -35,7 +36,7 @@ impl Client {
         let passing = async move |endpoints: Rc<Endpoints>| {
             endpoints.pass(path, &metadata, Raw(request)).await
         };
-        self.run_while_wanted(passing).await.map(|Raw(response)| response)
+        self.run_cancellable(passing).await.map(|Raw(response)| response)
     }
 
     /// Forwards a client's streaming gRPC call to the cluster. An error in opening it arrives as the first item of the responses.
@@ -44,18 +45,18 @@ impl Client {
         path: &'static str,
         metadata: Metadata,
     ) -> (RequestSender<Raw>, ResponseReceiver<Raw>) {
-        let (requests, later) = requests();
+        let (request_sender, request_stream) = request_channel();
         let (sender, receiver) = mpsc::channel(RESPONSES_MAX);
-        self.spawn(async move |endpoints: Rc<Endpoints>| {
-            let opening = endpoints.pass_stream(path, &metadata, later);
+        self.spawn_on_thread(async move |endpoints: Rc<Endpoints>| {
+            let opening = endpoints.pass_stream(path, &metadata, request_stream);
             let opened = tokio::select! {
                 opened = opening => opened,
                 () = sender.closed() => return,
             };
             match opened {
                 Ok((responses, link)) => {
-                    // `forward` returns true if the member has ended the stream because it knows no leader.
-                    if forward(responses, link.clone(), sender).await {
+                    // `forward_responses` returns true if the member has ended the stream because it knows no leader.
+                    if forward_responses(responses, link.clone(), sender).await {
                         endpoints.leave(&link, NO_LEADER);
                     }
                 }
@@ -63,7 +64,7 @@ impl Client {
                 Err(status) => drop(sender.send(Err(status)).await),
             }
         });
-        (requests, ResponseReceiver(receiver))
+        (request_sender, ResponseReceiver(receiver))
     }
 }
 
@@ -77,35 +78,36 @@ impl Endpoints {
         message: Raw,
     ) -> Result<Raw, Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
-        let mut refused = None;
+        let mut last_refusal = None;
         loop {
             let link = match self.link(Timeout::Deadline(deadline)).await {
                 Ok(link) => link,
-                Err(status) => return Err(refused.unwrap_or(status)),
+                // A member's earlier refusal says more than "cannot be reached".
+                Err(status) => return Err(last_refusal.unwrap_or(status)),
             };
             let status = match link.unary_raw(path, metadata, message.clone()).await {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };
             if is_broken(&status) {
-                let reason = reason(&status);
+                let reason = failure_text(&status);
                 self.leave(&link, &reason);
                 if !is_read(path) && !was_not_sent(&status) {
-                    return Err(link.target.broken(path, &reason));
+                    return Err(link.target.unanswered_status(path, &reason));
                 }
                 continue;
             }
             // Check whether the member has refused the request without running it, so that another endpoint can be tried.
-            let is_unusable = self.policy.is_for_another(&status);
-            if is_unusable || status.message().starts_with(TIMED_OUT) {
+            let needs_other_endpoint = self.policy.needs_other_endpoint(&status);
+            if needs_other_endpoint || status.message().starts_with(TIMED_OUT) {
                 // Switch to the next endpoint: the member that failed this call may be partitioned from its cluster.
                 self.leave(&link, status.message());
             }
-            let may_repeat = is_read(path) && status.code() == Code::Unavailable;
-            if Instant::now() >= deadline || !(is_unusable || may_repeat) {
+            let is_unavailable_read = is_read(path) && status.code() == Code::Unavailable;
+            if Instant::now() >= deadline || !(needs_other_endpoint || is_unavailable_read) {
                 return Err(status);
             }
-            refused = Some(status);
+            last_refusal = Some(status);
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -122,9 +124,11 @@ impl Endpoints {
         let link = self.link(Timeout::Deadline(deadline)).await?;
         match link.streaming(path, metadata, requests).await {
             Ok(responses) => Ok((responses, link)),
-            Err(status) if is_broken(&status) => Err(self.lost(&link, &reason(&status))),
+            Err(status) if is_broken(&status) => {
+                Err(self.leave_with_error(&link, &failure_text(&status)))
+            }
             Err(status) => {
-                if self.policy.is_for_another(&status) {
+                if self.policy.needs_other_endpoint(&status) {
                     self.leave(&link, status.message());
                 }
                 Err(status)
@@ -136,8 +140,10 @@ impl Endpoints {
 /// Whether the connection broke before the request was sent, or the member has closed it without handling the request.
 fn was_not_sent(status: &Status) -> bool {
     causes(status).any(|error| {
+        // hyper cancels a request that is still queued when its connection closes.
         let is_canceled =
             error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled);
+        // After the server's GOAWAY, h2 gives this error to the streams that the server has not processed.
         let is_refused = error
             .downcast_ref::<h2::Error>()
             .is_some_and(|error| error.is_go_away() && error.is_remote());

@@ -12,12 +12,12 @@ use tonic::Status;
 pub struct Raw(pub Bytes);
 
 impl Raw {
-    pub(crate) fn of(message: &impl Message) -> Raw {
+    pub(crate) fn from_message(message: &impl Message) -> Raw {
         Raw(message.encode_to_vec().into())
     }
 
     /// Decodes the bytes as a response. Fails with `Internal` if they are malformed.
-    pub(crate) fn parse<A: Message + Default>(self) -> Result<A, Status> {
+    pub(crate) fn decode_response<A: Message + Default>(self) -> Result<A, Status> {
         A::decode(self.0).map_err(|error| Status::internal(error.to_string()))
     }
 }

@@ -13,7 +13,7 @@ const SERVERS_MAX: usize = 3;
 pub(super) struct Conf {
     pub(super) servers: Vec<SocketAddr>,
     /// The domains that are appended to a name without a final dot.
-    pub(super) search: Vec<Name<'static>>,
+    pub(super) search_domains: Vec<Name<'static>>,
     /// A name with at least this many dots is looked up unchanged before the search list is tried.
     pub(super) ndots: usize,
     /// How long a name server may take for one query.
@@ -22,7 +22,7 @@ pub(super) struct Conf {
     pub(super) attempts: usize,
     pub(super) is_tcp_only: bool,
     /// Whether queries begin at any of the name servers, to spread the load. Otherwise they begin at the first.
-    pub(super) rotates: bool,
+    pub(super) rotates_servers: bool,
 }
 
 impl Default for Conf {
@@ -30,12 +30,12 @@ impl Default for Conf {
     fn default() -> Conf {
         Conf {
             servers: Vec::new(),
-            search: Vec::new(),
+            search_domains: Vec::new(),
             ndots: 1,
             timeout: Duration::from_secs(5),
             attempts: 2,
             is_tcp_only: false,
-            rotates: false,
+            rotates_servers: false,
         }
     }
 }
@@ -44,6 +44,7 @@ impl Default for Conf {
 pub(super) fn of_system() -> Conf {
     let file = fs::read("/etc/resolv.conf").unwrap_or_default();
     let mut text = String::from_utf8_lossy(&file).into_owned();
+    // Append the variables as lines of the file, because later lines override earlier ones.
     for (keyword, variable) in [("search", "LOCALDOMAIN"), ("options", "RES_OPTIONS")] {
         if let Ok(value) = env::var(variable) {
             text.push_str(&format!("\n{keyword} {value}"));
@@ -55,16 +56,16 @@ pub(super) fn of_system() -> Conf {
 /// Parses the text of a resolv.conf. Without a search list in `text`, the domain of `host_name` is searched.
 fn parse(text: &str, host_name: &str) -> Conf {
     let own_domain = host_name.split_once('.').map(|(_, domain)| domain);
-    let mut conf = Conf { search: search_list(own_domain.into_iter()), ..Conf::default() };
+    let mut conf = Conf { search_domains: search_list(own_domain.into_iter()), ..Conf::default() };
     for line in text.lines() {
         let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
         match words.next() {
             Some("nameserver") if conf.servers.len() < SERVERS_MAX => {
-                conf.servers.extend(words.next().and_then(server));
+                conf.servers.extend(words.next().and_then(parse_server));
             }
-            Some("domain") => conf.search = search_list(words.take(1)),
-            Some("search") => conf.search = search_list(words),
-            Some("options") => words.for_each(|word| set(&mut conf, word)),
+            Some("domain") => conf.search_domains = search_list(words.take(1)),
+            Some("search") => conf.search_domains = search_list(words),
+            Some("options") => words.for_each(|word| apply_option(&mut conf, word)),
             _ => {}
         }
     }
@@ -75,17 +76,17 @@ fn parse(text: &str, host_name: &str) -> Conf {
 }
 
 /// Parses a name server's IP address, which may name an interface: `fe80::1%eth0`. `None` for other text, such as a host name.
-fn server(word: &str) -> Option<SocketAddr> {
+fn parse_server(word: &str) -> Option<SocketAddr> {
     word.split('%').next()?.parse::<IpAddr>().ok()?;
     (word, 53).to_socket_addrs().ok()?.next()
 }
 
 fn search_list<'a>(domains: impl Iterator<Item = &'a str>) -> Vec<Name<'static>> {
-    domains.filter_map(name).collect()
+    domains.filter_map(parse_name).collect()
 }
 
 /// Parses a DNS name, which may end with a dot. `None` if it is too long or not ASCII, or a label is empty or too long.
-pub(super) fn name(text: &str) -> Option<Name<'static>> {
+pub(super) fn parse_name(text: &str) -> Option<Name<'static>> {
     let has_empty_label = text.split_terminator('.').any(str::is_empty) || text.is_empty();
     if !text.is_ascii() || has_empty_label {
         return None;
@@ -94,8 +95,8 @@ pub(super) fn name(text: &str) -> Option<Name<'static>> {
 }
 
 /// Applies one word of an `options` line of resolv.conf, such as `ndots:2`. Numbers are clamped as in resolv.conf(5).
-fn set(conf: &mut Conf, word: &str) {
-    let (name, number) = word.split_once(':').unwrap_or((word, ""));
+fn apply_option(conf: &mut Conf, option: &str) {
+    let (name, number) = option.split_once(':').unwrap_or((option, ""));
     match (name, number.parse::<usize>()) {
         ("ndots", Ok(dots)) => conf.ndots = dots.min(15),
         ("timeout", Ok(seconds)) => {
@@ -103,7 +104,7 @@ fn set(conf: &mut Conf, word: &str) {
         }
         ("attempts", Ok(attempts)) => conf.attempts = attempts.clamp(1, 5),
         ("use-vc" | "usevc" | "tcp", _) => conf.is_tcp_only = true,
-        ("rotate", _) => conf.rotates = true,
+        ("rotate", _) => conf.rotates_servers = true,
         _ => {}
     }
 }
@@ -117,7 +118,7 @@ mod tests {
     }
 
     fn search(conf: &Conf) -> Vec<String> {
-        conf.search.iter().map(ToString::to_string).collect()
+        conf.search_domains.iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -130,7 +131,7 @@ mod tests {
         assert_eq!(search(&conf), ["a.test", "c.test"]);
         let Conf { ndots, timeout, attempts, is_tcp_only, .. } = conf;
         assert_eq!((ndots, timeout.as_secs(), attempts, is_tcp_only), (15, 1, 3, true));
-        assert!(conf.rotates);
+        assert!(conf.rotates_servers);
     }
 
     #[test]

@@ -34,69 +34,83 @@ pub(super) enum DnsFailure {
 
 /// Queries the SRV records of `name`. Returns the first DNS response that has them or says that there are none.
 pub(super) async fn query(conf: &Conf, name: &Name<'static>) -> Result<Vec<u8>, DnsFailure> {
-    let mut failure = DnsFailure::TimedOut;
+    let mut last_failure = DnsFailure::TimedOut;
     let mut servers = conf.servers.clone();
-    if conf.rotates && !servers.is_empty() {
+    if conf.rotates_servers && !servers.is_empty() {
         // Begin at random, as glibc does: most processes send only a few queries.
         servers.rotate_left(fastrand::usize(..conf.servers.len()));
     }
     for _ in 0..conf.attempts {
         for &server in &servers {
-            match query_one(conf, server, name.clone()).await {
+            match query_server(conf, server, name.clone()).await {
                 Ok(response) => return Ok(response),
+                // A timeout does not replace an earlier error, which says more.
                 Err(DnsFailure::TimedOut) => {}
-                Err(reason) => failure = reason,
+                Err(reason) => last_failure = reason,
             }
         }
     }
-    Err(failure)
+    Err(last_failure)
 }
 
 /// Asks one name server for the SRV records of `name`: by UDP, and by TCP if that response is truncated or `conf` forbids UDP.
-async fn query_one(conf: &Conf, server: SocketAddr, name: Name<'_>) -> Result<Vec<u8>, DnsFailure> {
+async fn query_server(
+    conf: &Conf,
+    server: SocketAddr,
+    name: Name<'_>,
+) -> Result<Vec<u8>, DnsFailure> {
+    // An unpredictable id makes it hard to forge a response.
     let mut query = Packet::new_query(urd_base::random::unpredictable()? as u16);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
+    // `false`: the bit of multicast DNS that asks for a unicast response is not set.
     query.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false));
+    // EDNS allows responses by UDP of more than 512 bytes.
     *query.opt_mut() =
         Some(OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES_MAX, version: 0 });
-    let datagram = match conf.is_tcp_only {
+    let udp_response = match conf.is_tcp_only {
         true => None,
-        false => {
-            timeout(conf.timeout, by_udp(server, &query)).await.or(Err(DnsFailure::TimedOut))??
-        }
+        false => timeout(conf.timeout, query_by_udp(server, &query))
+            .await
+            .or(Err(DnsFailure::TimedOut))??,
     };
-    let response = match datagram {
+    let response = match udp_response {
         Some(response) => response,
-        None => {
-            timeout(conf.timeout, by_tcp(server, &query)).await.or(Err(DnsFailure::TimedOut))??
-        }
+        None => timeout(conf.timeout, query_by_tcp(server, &query))
+            .await
+            .or(Err(DnsFailure::TimedOut))??,
     };
-    check(&Packet::parse(&response)?)?;
+    check_response(&Packet::parse(&response)?)?;
     Ok(response)
 }
 
 /// Fails unless `response` has the records, or comes from a server that can know that there are none.
-fn check(response: &Packet<'_>) -> Result<(), DnsFailure> {
-    let can_know = response.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
+fn check_response(response: &Packet<'_>) -> Result<(), DnsFailure> {
+    let can_know_absence = response.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
         || response.has_flags(PacketFlag::RECURSION_AVAILABLE);
     match response.rcode() {
-        RCODE::NoError if response.answers.is_empty() && !can_know => Err(DnsFailure::NoRecursion),
+        RCODE::NoError if response.answers.is_empty() && !can_know_absence => {
+            Err(DnsFailure::NoRecursion)
+        }
+        // `NameError` is NXDOMAIN: the name does not exist.
         RCODE::NoError | RCODE::NameError => Ok(()),
         code => Err(DnsFailure::Refused(code)),
     }
 }
 
 /// Sends a DNS query by UDP, and waits for the datagram that responds to it. `None` if that response is truncated.
-async fn by_udp(server: SocketAddr, query: &Packet<'_>) -> Result<Option<Vec<u8>>, DnsFailure> {
-    let any: IpAddr =
+async fn query_by_udp(
+    server: SocketAddr,
+    query: &Packet<'_>,
+) -> Result<Option<Vec<u8>>, DnsFailure> {
+    let any_address: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
+    let socket = UdpSocket::bind((any_address, 0)).await?;
     socket.connect(server).await?;
     socket.send(&query.build_bytes_vec()?).await?;
     loop {
         let mut response = vec![0; u16::MAX.into()];
-        let bytes = socket.recv(&mut response).await?;
-        response.truncate(bytes);
+        let length = socket.recv(&mut response).await?;
+        response.truncate(length);
         if header_buffer::id(&response).ok() != Some(query.id()) {
             continue;
         }
@@ -110,7 +124,8 @@ async fn by_udp(server: SocketAddr, query: &Packet<'_>) -> Result<Option<Vec<u8>
     }
 }
 
-async fn by_tcp(server: SocketAddr, query: &Packet<'_>) -> Result<Vec<u8>, DnsFailure> {
+/// Sends a DNS query by TCP, and reads its response. Over TCP, each message follows its length of 2 bytes.
+async fn query_by_tcp(server: SocketAddr, query: &Packet<'_>) -> Result<Vec<u8>, DnsFailure> {
     let mut stream = TcpStream::connect(server).await?;
     let bytes = query.build_bytes_vec()?;
     stream.write_all(&[&(bytes.len() as u16).to_be_bytes()[..], &bytes].concat()).await?;
@@ -124,11 +139,11 @@ async fn by_tcp(server: SocketAddr, query: &Packet<'_>) -> Result<Vec<u8>, DnsFa
 
 /// Whether `response` repeats the id and the question of `query`. Name servers may omit the question when they refuse a query.
 fn responds_to(response: &Packet<'_>, query: &Packet<'_>) -> bool {
-    let is_same = match (&response.questions[..], &query.questions[..]) {
+    let matches_question = match (&response.questions[..], &query.questions[..]) {
         ([repeated], [asked]) => repeated.qname == asked.qname && repeated.qtype == asked.qtype,
         _ => !matches!(response.rcode(), RCODE::NoError | RCODE::NameError),
     };
-    is_same && response.id() == query.id() && response.has_flags(PacketFlag::RESPONSE)
+    matches_question && response.id() == query.id() && response.has_flags(PacketFlag::RESPONSE)
 }
 
 /// The name of a DNS response code, as `dig` prints it.
@@ -239,7 +254,7 @@ mod tests {
         let working = server(|response| vec![response]).await;
         let denying = server(|response| vec![flipped(&response, 3, 3)]).await;
         for (rotates, servers_asked) in [(false, 1), (true, 2)] {
-            let conf = Conf { rotates, ..conf(&[working, denying]) };
+            let conf = Conf { rotates_servers: rotates, ..conf(&[working, denying]) };
             let mut codes = BTreeSet::new();
             for _ in 0..64 {
                 codes.insert(mnemonic(code(&conf).await));

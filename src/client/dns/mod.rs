@@ -63,33 +63,33 @@ impl SrvLookup {
 }
 
 /// A server from an SRV record, with the priority and the weighted random number that order it among the other servers.
-struct Ranked {
+struct RankedServer {
     priority: u16,
     /// A random sort key among records of one priority. A record with a higher weight more often gets a high one.
-    chance: f64,
+    random_key: f64,
     server: SrvTarget,
 }
 
-/// Looks up the servers of `kind` (such as `etcd-server`) in `domain`. If a domain has several clusters, each has a
-/// `suffix`: the kind is then `etcd-server-SUFFIX`.
+/// Looks up the SRV records `_KIND-ssl._tcp.DOMAIN` and `_KIND._tcp.DOMAIN`, for a `kind` such as `etcd-server`. If a domain has
+/// several clusters, each has a `suffix`, which is appended as `-SUFFIX` before `._tcp`.
 ///
 /// Blocks until the name servers answer or the timeout passes. Must not be called on a thread that runs tokio tasks.
 pub fn find(kind: &str, suffix: &str, domain: &str) -> SrvLookup {
-    let name = |security: &str| {
+    let srv_name = |ssl_suffix: &str| {
         let dash = if suffix.is_empty() { "" } else { "-" };
-        format!("_{kind}{security}{dash}{suffix}._tcp.{domain}")
+        format!("_{kind}{ssl_suffix}{dash}{suffix}._tcp.{domain}")
     };
-    let encrypted = name("-ssl");
-    let plain = name("");
+    let tls_name = srv_name("-ssl");
+    let plain_name = srv_name("");
     let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            let missing = vec![MissingSrv { name: plain, reason: error.to_string() }];
+            let missing = vec![MissingSrv { name: plain_name, reason: error.to_string() }];
             return SrvLookup { servers: Vec::new(), missing };
         }
     };
     let conf = conf::of_system();
-    let both = zip(look_up(&conf, encrypted, true), look_up(&conf, plain, false));
+    let both = zip(look_up(&conf, tls_name, true), look_up(&conf, plain_name, false));
     let answers: [_; 2] = runtime.block_on(both).into();
     let mut found = SrvLookup::default();
     for answer in answers {
@@ -108,63 +108,79 @@ async fn look_up(
     name: String,
     is_encrypted: bool,
 ) -> Result<Vec<SrvTarget>, MissingSrv> {
-    let mut reason = None;
-    for name in searched(&name, conf) {
-        match query(conf, &name, is_encrypted).await {
+    let mut first_failure = None;
+    for full_name in names_to_search(&name, conf) {
+        match query_servers(conf, &full_name, is_encrypted).await {
             Ok(mut ranked) if !ranked.is_empty() => {
+                // Lower priorities come first. Records of one priority are in a random order that favours high weights.
                 ranked.sort_by(|one, other| {
-                    let by_chance = || other.chance.total_cmp(&one.chance);
-                    one.priority.cmp(&other.priority).then_with(by_chance)
+                    let by_random_key = || other.random_key.total_cmp(&one.random_key);
+                    one.priority.cmp(&other.priority).then_with(by_random_key)
                 });
                 return Ok(ranked.into_iter().map(|ranked| ranked.server).collect());
             }
             Ok(_) => {}
-            Err(failure) => reason = reason.or(Some(failure)),
+            Err(failure) => first_failure = first_failure.or(Some(failure)),
         }
     }
-    let reason = reason.unwrap_or_else(|| "there are no such SRV records".to_owned());
+    let reason = first_failure.unwrap_or_else(|| "there are no such SRV records".to_owned());
     Err(MissingSrv { name, reason })
 }
 
 /// The names to look up in order: `name` with each domain of the search list, and `name` itself, which is first if it has at
 /// least `ndots` dots, and else last. A `name` that ends with a dot is the only one.
-fn searched(name: &str, conf: &Conf) -> Vec<String> {
+fn names_to_search(name: &str, conf: &Conf) -> Vec<String> {
     if name.ends_with('.') {
         return vec![name.to_owned()];
     }
     let mut names: Vec<String> =
-        conf.search.iter().map(|domain| format!("{name}.{domain}")).collect();
+        conf.search_domains.iter().map(|domain| format!("{name}.{domain}")).collect();
     let is_first = name.matches('.').count() >= conf.ndots;
     names.insert(if is_first { 0 } else { names.len() }, name.to_owned());
     names
 }
 
-async fn query(conf: &Conf, name: &str, is_encrypted: bool) -> Result<Vec<Ranked>, String> {
-    let name = conf::name(name)
+/// Asks the name servers for the SRV records of exactly `name`, and returns their servers unsorted. `is_encrypted` marks those
+/// servers as using TLS.
+async fn query_servers(
+    conf: &Conf,
+    name: &str,
+    is_encrypted: bool,
+) -> Result<Vec<RankedServer>, String> {
+    let name = conf::parse_name(name)
         .ok_or("invalid DNS name: labels need 1 to 63 ASCII characters, and names at most 253")?;
     let response = exchange::query(conf, &name).await;
-    let ranked = response.and_then(|it| Ok(read(&Packet::parse(&it)?, &name, is_encrypted)));
+    let ranked =
+        response.and_then(|it| Ok(servers_in_response(&Packet::parse(&it)?, &name, is_encrypted)));
     ranked.map_err(|failure| failure.to_string())
 }
 
 /// The servers in the SRV records that `response` has for `name`, or for its target if `name` is an alias.
-fn read<'a>(response: &Packet<'a>, name: &Name<'a>, is_encrypted: bool) -> Vec<Ranked> {
-    let records = |owner| {
+fn servers_in_response<'a>(
+    response: &Packet<'a>,
+    name: &Name<'a>,
+    is_encrypted: bool,
+) -> Vec<RankedServer> {
+    let records_of = |owner| {
         let all = response.answers.iter();
         all.filter(move |it| &it.name == owner && it.class == CLASS::IN).map(|it| &it.rdata)
     };
+    // Follow the chain of CNAME records. The limit ends a loop in it.
     let aliases = std::iter::successors(Some(name), |&owner| {
-        records(owner).find_map(|it| if let RData::CNAME(to) = it { Some(&to.0) } else { None })
+        records_of(owner).find_map(|it| {
+            if let RData::CNAME(alias_target) = it { Some(&alias_target.0) } else { None }
+        })
     });
     let owner = aliases.take(1 + ALIASES_MAX).last().unwrap_or(name);
-    let ranked = records(owner).filter_map(|record| match record {
+    let ranked = records_of(owner).filter_map(|record| match record {
         // An SRV record with the root domain as its target means that the service does not exist.
-        RData::SRV(srv) if !srv.target.get_labels().is_empty() => Some(Ranked {
+        RData::SRV(srv) if !srv.target.get_labels().is_empty() => Some(RankedServer {
             priority: srv.priority,
             // Sorting by `random ^ (1 / weight)` gives a weighted random order. The 0.001 keeps a weight of 0 from dividing by 0.
-            chance: fastrand::f64().powf(1.0 / f64::from(srv.weight).max(0.001)),
+            random_key: fastrand::f64().powf(1.0 / f64::from(srv.weight).max(0.001)),
             server: SrvTarget {
                 is_encrypted,
+                // The name comes from the network, so control characters are escaped.
                 host: srv.target.to_string().escape_default().collect(),
                 port: srv.port,
             },
@@ -184,16 +200,16 @@ mod tests {
     #[test]
     fn search_list_is_used_unless_the_name_ends_with_a_dot() {
         let options = |ndots| {
-            let search = ["a.test", "b.test"].map(Name::new_unchecked).to_vec();
-            Conf { ndots, search, ..Conf::default() }
+            let search_domains = ["a.test", "b.test"].map(Name::new_unchecked).to_vec();
+            Conf { ndots, search_domains, ..Conf::default() }
         };
         let name = "_etcd-server._tcp.blue";
         assert_eq!(
-            searched(name, &options(1)),
+            names_to_search(name, &options(1)),
             [name, &format!("{name}.a.test"), &format!("{name}.b.test")]
         );
-        assert_eq!(searched(name, &options(5)).last().unwrap(), name);
-        assert_eq!(searched("x.test.", &options(5)), ["x.test."]);
+        assert_eq!(names_to_search(name, &options(5)).last().unwrap(), name);
+        assert_eq!(names_to_search("x.test.", &options(5)), ["x.test."]);
     }
 
     #[test]
@@ -210,13 +226,13 @@ mod tests {
             let srv = SRV { priority, weight: 5, port: 2380, target: name(host) };
             response.answers.push(record(owner, RData::SRV(srv)));
         }
-        assert!(read(&response, &name("circle"), true).is_empty());
-        let read = read(&response, &name("asked.test"), true);
+        assert!(servers_in_response(&response, &name("circle"), true).is_empty());
+        let read = servers_in_response(&response, &name("asked.test"), true);
         let found: Vec<_> = read.iter().map(|it| (it.priority, it.server.to_string())).collect();
         assert_eq!(
             found,
             [(2, "https://b\\n.test:2380".to_owned()), (1, "https://a.test:2380".to_owned())]
         );
-        assert!(read.iter().all(|it| it.chance >= 0.0 && it.chance <= 1.0));
+        assert!(read.iter().all(|it| it.random_key >= 0.0 && it.random_key <= 1.0));
     }
 }

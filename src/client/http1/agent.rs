@@ -57,25 +57,29 @@ type Job = (HttpRequest, oneshot::Sender<Result<HttpAnswer, Error>>);
 /// Sends requests to one server, one at a time. The connection has its own thread, because the caller's may already run tokio.
 /// Clones share that thread, which ends with the last of them.
 #[derive(Clone)]
-pub struct HttpAgent(mpsc::UnboundedSender<Job>);
+pub struct HttpAgent {
+    jobs: mpsc::UnboundedSender<Job>,
+}
 
 impl HttpAgent {
     /// Starts the agent's thread. The first request connects.
     pub fn start(route: Route, timeouts: Timeouts, limits: HttpLimits) -> io::Result<HttpAgent> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-        let (jobs, arrived) = mpsc::unbounded_channel();
-        let worker = Worker { route, timeouts, limits, idle: None };
-        urd_base::thread::spawn("urd-http", move || runtime.block_on(worker.run(arrived)))?;
-        Ok(HttpAgent(jobs))
+        let (jobs, job_receiver) = mpsc::unbounded_channel();
+        let worker = Worker { route, timeouts, limits, idle_session: None };
+        urd_base::thread::spawn("urd-http", move || runtime.block_on(worker.run(job_receiver)))?;
+        Ok(HttpAgent { jobs })
     }
 
     /// Sends a request once, and blocks until the whole response has arrived.
     pub fn send(&self, request: HttpRequest) -> Result<HttpAnswer, Error> {
-        let (reply, replied) = oneshot::channel();
-        self.0.send((request, reply)).ok();
-        // The caller may be a task of tokio. Its budget would run out, and never be refilled while this call blocks it.
-        let answered = block_on(tokio::task::coop::unconstrained(replied));
-        answered.unwrap_or_else(|ended| Err(Error::Broken(io::Error::other(ended))))
+        let (result_sender, result_receiver) = oneshot::channel();
+        // The agent's thread sends the request. If that thread has ended, the receiver below fails.
+        self.jobs.send((request, result_sender)).ok();
+        // The caller may be a task of tokio. Its budget for cooperative scheduling would run out, and never be refilled while
+        // this call blocks the task.
+        let result = block_on(tokio::task::coop::unconstrained(result_receiver));
+        result.unwrap_or_else(|thread_ended| Err(Error::Broken(io::Error::other(thread_ended))))
     }
 }
 
@@ -84,7 +88,7 @@ struct Worker {
     timeouts: Timeouts,
     limits: HttpLimits,
     /// The keep-alive connection. Kept only after a success: a server may leave the body of a refused request unread.
-    idle: Option<HttpSession<MaybeTlsStream<Socket>>>,
+    idle_session: Option<HttpSession<MaybeTlsStream<Socket>>>,
 }
 
 impl Worker {
@@ -92,56 +96,62 @@ impl Worker {
     /// been idle for `IDLE_TIMEOUT`.
     async fn run(mut self, mut jobs: mpsc::UnboundedReceiver<Job>) {
         loop {
-            let expired = async { Some(timeout(IDLE_TIMEOUT, self.idle.as_mut()?.closed()).await) };
+            // Without a kept connection this is `None` at once, which disables its branch below.
+            let idle_ended = async {
+                Some(timeout(IDLE_TIMEOUT, self.idle_session.as_mut()?.wait_until_closed()).await)
+            };
             tokio::select! {
                 biased;
-                Some(_) = expired => self.idle = None,
+                Some(_) = idle_ended => self.idle_session = None,
                 job = jobs.recv() => {
-                    let Some((request, reply)) = job else { return };
-                    let sent = timeout(self.limits.time, self.send(request)).await;
-                    reply.send(sent.unwrap_or_else(|_| Err(Error::Broken(TimedOut.into())))).ok();
+                    let Some((request, sender)) = job else { return };
+                    let result = timeout(self.limits.time, self.send(request)).await;
+                    sender.send(result.unwrap_or_else(|_| Err(Error::Broken(TimedOut.into())))).ok();
                 }
             }
         }
     }
 
+    /// Sends a request on the kept connection or on a new one, and reads the response.
     async fn send(&mut self, request: HttpRequest) -> Result<HttpAnswer, Error> {
         let request = request.encode(self.route.server.authority()).map_err(Error::NotSent)?;
-        let mut session = match self.idle.take() {
+        let mut session = match self.idle_session.take() {
             Some(session) => session,
             None => self.connect().await.map_err(Error::NotSent)?,
         };
         let sending = session.send(&request, self.limits.response_bytes);
-        let answer = unless_stalled(self.timeouts.response, sending).await;
+        let answer = with_stall_timeout(self.timeouts.response, sending).await;
         // Keep the connection only after a success: a server may leave the body of a refused request unread.
         if answer.as_ref().is_ok_and(|it| it.status < 300 && it.keeps_alive()) {
-            self.idle = Some(session);
+            self.idle_session = Some(session);
         }
         answer.map_err(Error::Broken)
     }
 
+    /// Opens a connection to the server, directly or through the proxy, and does the TLS handshake if it uses TLS.
     async fn connect(&self) -> io::Result<HttpSession<MaybeTlsStream<Socket>>> {
         let socket = self.route.open(self.timeouts.connect).await?;
-        unless_stalled(self.timeouts.response, self.route.server.handshake(socket))
+        with_stall_timeout(self.timeouts.response, self.route.server.handshake(socket))
             .await
             .map(HttpSession::new)
     }
 }
 
-/// Runs `work`, and fails once its socket has been inactive for `time`. A slow transfer that makes progress does not time out.
-async fn unless_stalled<T>(
-    time: Duration,
+/// Runs `work`, and fails once its socket has been inactive for `stall_timeout`. A slow transfer that makes progress does not
+/// time out.
+async fn with_stall_timeout<T>(
+    stall_timeout: Duration,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     let mut work = pin!(work);
-    let mut stall = pin!(sleep(time));
+    let mut stall_timer = pin!(sleep(stall_timeout));
     poll_fn(|context| {
         // A wake-up that is not the timer's comes from the socket, so the time starts again.
-        if !stall.is_elapsed() {
-            stall.set(sleep(time));
+        if !stall_timer.is_elapsed() {
+            stall_timer.set(sleep(stall_timeout));
         }
         match work.as_mut().poll(context) {
-            Poll::Pending => stall.as_mut().poll(context).map(|()| Err(TimedOut.into())),
+            Poll::Pending => stall_timer.as_mut().poll(context).map(|()| Err(TimedOut.into())),
             done => done,
         }
     })

@@ -19,20 +19,22 @@ pub struct HttpAnswer {
 }
 
 impl HttpAnswer {
-    /// Reads a response from `stream`, skipping 1xx responses, and no byte after it. Fails if the body exceeds `bytes_max`.
+    /// Reads one response from `stream`, and consumes no byte after it. Skips 1xx responses. Fails if the body exceeds
+    /// `body_bytes_max`.
     pub async fn read(
         stream: &mut (impl AsyncBufRead + Unpin),
-        bytes_max: usize,
+        body_bytes_max: usize,
     ) -> io::Result<HttpAnswer> {
-        let mut reader = Reader { stream, body: Vec::new(), bytes_max };
+        let mut reader = Reader { stream, body: Vec::new(), body_bytes_max };
         loop {
-            let (head, (status, framing)) = reader.parse(parse_head, unanswered).await?;
+            let (head, (status, framing)) = reader.read_item(parse_head, no_response_error).await?;
             match framing {
                 _ if (100..200).contains(&status) => continue,
+                // "No Content" and "Not Modified" never have a body.
                 _ if status == 204 || status == 304 => {}
-                Framing::Length(length) => reader.append(Some(length)).await?,
+                Framing::Length(length) => reader.append_body(Some(length)).await?,
                 Framing::Chunks => reader.append_chunks().await?,
-                Framing::UntilClosed => reader.append(None).await?,
+                Framing::UntilClosed => reader.append_body(None).await?,
             }
             return Ok(HttpAnswer { status, head, body: reader.body });
         }
@@ -40,6 +42,7 @@ impl HttpAnswer {
 
     /// The names and values of the headers. Those that are not UTF-8 are skipped.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
+        // The first line is the status line.
         let lines = self.head.split(|&byte| byte == b'\n').skip(1);
         let headers = lines.filter_map(|line| str::from_utf8(line).ok()?.split_once(':'));
         headers.map(|(name, value)| (name, value.trim()))
@@ -47,7 +50,7 @@ impl HttpAnswer {
 
     /// The value of the first header with this name, in upper or lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
-        Some(self.headers().find(|(known, _)| known.eq_ignore_ascii_case(name))?.1)
+        self.headers().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
     /// Whether the server takes another request on the connection of this response.
@@ -70,17 +73,19 @@ type Parsed<T> = Option<Status<(usize, T)>>;
 
 /// Reads only the head of a response, and returns its status.
 pub(super) async fn read_status(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<u16> {
-    let mut reader = Reader { stream, body: Vec::new(), bytes_max: 0 };
-    reader.parse(parse_head, unanswered).await.map(|(_, (status, _))| status)
+    let mut reader = Reader { stream, body: Vec::new(), body_bytes_max: 0 };
+    reader.read_item(parse_head, no_response_error).await.map(|(_, (status, _))| status)
 }
 
+/// Parses a response's status line and headers. Returns their length in bytes, the status code, and how the end of the body is
+/// marked. `Partial` if more bytes are needed, and `None` if they are invalid.
 fn parse_head(bytes: &[u8]) -> Parsed<(u16, Framing)> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
     let Status::Complete(length) = head.parse(bytes).ok()? else { return Some(Status::Partial) };
-    let value =
+    let header_value =
         |name| Some(head.headers.iter().find(|it| it.name.eq_ignore_ascii_case(name))?.value);
-    let framing = match (value("transfer-encoding"), value("content-length")) {
+    let framing = match (header_value("transfer-encoding"), header_value("content-length")) {
         (Some(coding), _) if coding.eq_ignore_ascii_case(b"chunked") => Framing::Chunks,
         (None, Some(digits)) => Framing::Length(str::from_utf8(digits).ok()?.parse().ok()?),
         _ => Framing::UntilClosed,
@@ -88,7 +93,7 @@ fn parse_head(bytes: &[u8]) -> Parsed<(u16, Framing)> {
     Some(Status::Complete((length, (head.code?, framing))))
 }
 
-/// Parses up to `N` headers, and the empty line after them.
+/// Parses up to `N` headers and the empty line after them, and returns only their length. `None` if they are invalid.
 fn skip_headers<const N: usize>(bytes: &[u8]) -> Parsed<()> {
     Some(match httparse::parse_headers(bytes, &mut [EMPTY_HEADER; N]).ok()? {
         Status::Complete((length, _)) => Status::Complete((length, ())),
@@ -99,73 +104,75 @@ fn skip_headers<const N: usize>(bytes: &[u8]) -> Parsed<()> {
 struct Reader<'a, S> {
     stream: &'a mut S,
     body: Vec<u8>,
-    bytes_max: usize,
+    body_bytes_max: usize,
 }
 
 impl<S: AsyncBufRead + Unpin> Reader<'_, S> {
-    /// Reads until `parser` has a complete item, and returns its bytes and value. `closed` is the error if the stream ends first.
-    async fn parse<T>(
+    /// Reads until `parser` has a complete item, and returns its bytes and value. `closed_error` is the error if the stream ends
+    /// first. Consumes no byte after that item.
+    async fn read_item<T>(
         &mut self,
         parser: fn(&[u8]) -> Parsed<T>,
-        closed: fn() -> io::Error,
+        closed_error: fn() -> io::Error,
     ) -> io::Result<(Vec<u8>, T)> {
         let mut bytes = Vec::new();
         while bytes.len() < HEAD_BYTES_MAX {
-            let consumed = bytes.len();
+            let consumed_bytes = bytes.len();
             bytes.extend_from_slice(self.stream.fill_buf().await?);
-            match parser(&bytes).ok_or_else(invalid)? {
-                Status::Partial if bytes.len() == consumed => return Err(closed()),
-                Status::Partial => self.stream.consume(bytes.len() - consumed),
+            match parser(&bytes).ok_or_else(invalid_response_error)? {
+                Status::Partial if bytes.len() == consumed_bytes => return Err(closed_error()),
+                Status::Partial => self.stream.consume(bytes.len() - consumed_bytes),
                 Status::Complete((length, value)) => {
-                    self.stream.consume(length - consumed);
+                    self.stream.consume(length - consumed_bytes);
                     bytes.truncate(length);
                     return Ok((bytes, value));
                 }
             }
         }
-        Err(invalid())
+        Err(invalid_response_error())
     }
 
     /// Appends `length` bytes of the stream to the body. `None`: all bytes until the server closes the connection.
-    async fn append(&mut self, length: Option<u64>) -> io::Result<()> {
-        let mut missing = length.unwrap_or(u64::MAX);
-        while missing > 0 {
+    async fn append_body(&mut self, length: Option<u64>) -> io::Result<()> {
+        let mut missing_bytes = length.unwrap_or(u64::MAX);
+        while missing_bytes > 0 {
             let received = self.stream.fill_buf().await?;
             if received.is_empty() {
-                return if length.is_some() { Err(cut_short()) } else { Ok(()) };
+                return if length.is_some() { Err(truncated_error()) } else { Ok(()) };
             }
-            let taken = missing.min(received.len() as u64) as usize;
-            if taken > self.bytes_max - self.body.len() {
-                let text = format!("the response is longer than {} bytes", self.bytes_max);
+            let taken_bytes = missing_bytes.min(received.len() as u64) as usize;
+            if taken_bytes > self.body_bytes_max - self.body.len() {
+                let text = format!("the response is longer than {} bytes", self.body_bytes_max);
                 return Err(io::Error::other(text));
             }
-            self.body.extend_from_slice(&received[..taken]);
-            self.stream.consume(taken);
-            missing -= taken as u64;
+            self.body.extend_from_slice(&received[..taken_bytes]);
+            self.stream.consume(taken_bytes);
+            missing_bytes -= taken_bytes as u64;
         }
         Ok(())
     }
 
+    /// Appends a body in chunked transfer encoding: chunks up to one of size 0, and then trailers, which are skipped.
     async fn append_chunks(&mut self) -> io::Result<()> {
-        let size = |bytes: &[u8]| httparse::parse_chunk_size(bytes).ok();
-        while let (_, length @ 1..) = self.parse(size, cut_short).await? {
-            self.append(Some(length)).await?;
-            // A line break follows the data of each chunk.
-            self.parse(skip_headers::<0>, cut_short).await?;
+        let parse_size = |bytes: &[u8]| httparse::parse_chunk_size(bytes).ok();
+        while let (_, length @ 1..) = self.read_item(parse_size, truncated_error).await? {
+            self.append_body(Some(length)).await?;
+            // A line break follows the data of each chunk. It parses as an empty list of headers.
+            self.read_item(skip_headers::<0>, truncated_error).await?;
         }
-        self.parse(skip_headers::<HEADERS_MAX>, cut_short).await.map(drop)
+        self.read_item(skip_headers::<HEADERS_MAX>, truncated_error).await.map(drop)
     }
 }
 
-fn invalid() -> io::Error {
+fn invalid_response_error() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "not an HTTP/1.1 response")
 }
 
-fn unanswered() -> io::Error {
+fn no_response_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the server has closed the connection")
 }
 
-fn cut_short() -> io::Error {
+fn truncated_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the response's end is missing")
 }
 

@@ -28,21 +28,21 @@ impl Route {
         Route { server, proxy: None }
     }
 
-    /// The route to an `http://` or `https://` URL. `proxy` and `exceptions` have the forms of `HTTPS_PROXY` and `NO_PROXY`,
-    /// and may be empty. `tls` is called only if the server or the proxy uses TLS.
+    /// The route to an `http://` or `https://` URL. `proxy` and `no_proxy` have the forms of `HTTPS_PROXY` and `NO_PROXY`,
+    /// and may be empty. `tls_config` is called only if the server or the proxy uses TLS.
     pub fn to(
         url: &str,
         proxy: &str,
-        exceptions: &str,
-        tls: impl Fn() -> Result<ClientConfig, HttpCause>,
+        no_proxy: &str,
+        tls_config: impl Fn() -> Result<ClientConfig, HttpCause>,
     ) -> Result<Route, HttpCause> {
-        let connector = |url: &Uri| {
+        let connector_for = |url: &Uri| {
             let authority = url.authority().ok_or("the URL has no host")?;
             let mut encryption = None;
             if url.scheme_str() == Some("https") {
                 let name =
                     ServerName::try_from(authority.host().trim_matches(['[', ']']).to_owned())?;
-                encryption = Some(Encryption { config: Arc::new(tls()?), name });
+                encryption = Some(Encryption { config: Arc::new(tls_config()?), name });
             }
             Ok::<_, HttpCause>(Connector::new(
                 ServerAddress::Tcp(authority.to_string()),
@@ -50,53 +50,58 @@ impl Route {
             ))
         };
         let url = url.parse()?;
-        let mut route = Route::direct(connector(&url)?);
-        if let Some(proxy) = proxy_for(&url, proxy, exceptions) {
+        let mut route = Route::direct(connector_for(&url)?);
+        if let Some(proxy) = proxy_for(&url, proxy, no_proxy) {
             let mut request = HttpRequest::new("CONNECT", &route.server.host_and_port());
             if let Some(login) = proxy.basic_auth() {
                 request.headers.push(("Proxy-Authorization", login.to_str()?.to_owned()));
             }
-            route.proxy = Some((connector(proxy.uri())?, request.encode(&request.path)?));
+            // The target of a CONNECT request, `host:port`, is also its `Host`.
+            route.proxy = Some((connector_for(proxy.uri())?, request.encode(&request.path)?));
         }
         Ok(route)
     }
 
-    /// Opens a socket or a tunnel to the server. Each address of a host, and the proxy's response, may take `time`.
-    pub(super) async fn open(&self, time: Duration) -> io::Result<Socket> {
-        let Some((proxy, request)) = &self.proxy else {
-            return self.server.open_socket(time).await;
+    /// Opens a socket or a tunnel to the server. Each address of a host, and the proxy's response, may take `step_timeout`.
+    pub(super) async fn open(&self, step_timeout: Duration) -> io::Result<Socket> {
+        let Some((proxy, connect_request)) = &self.proxy else {
+            return self.server.open_socket(step_timeout).await;
         };
         let opening = async {
-            let socket = proxy.open_socket(time).await?;
-            let asking = async {
-                HttpSession::new(proxy.handshake(socket).await?).into_tunnel(request).await
+            let socket = proxy.open_socket(step_timeout).await?;
+            let tunneling = async {
+                HttpSession::new(proxy.handshake(socket).await?).into_tunnel(connect_request).await
             };
-            timeout(time, asking).await?.map(Socket::tunnel)
+            timeout(step_timeout, tunneling).await?.map(Socket::tunnel)
         };
         opening.await.map_err(|it| io::Error::other(format!("proxy {}: {it}", proxy.authority())))
     }
 }
 
-/// The proxy through which `url` is reached, if any. `proxy` and `exceptions` have the forms of `HTTPS_PROXY` and `NO_PROXY`.
-fn proxy_for(url: &Uri, proxy: &str, exceptions: &str) -> Option<Intercept> {
+/// The proxy through which `url` is reached, if any. `proxy` and `no_proxy` have the forms of `HTTPS_PROXY` and `NO_PROXY`.
+fn proxy_for(url: &Uri, proxy: &str, no_proxy: &str) -> Option<Intercept> {
     let host = url.host()?.to_lowercase();
     // `Matcher` knows the domains and networks in `NO_PROXY`, but not patterns such as `*.example.com`, `10.*` and `10.`.
-    let is_excepted = exceptions.to_lowercase().split(',').map(str::trim).any(|pattern| {
-        pattern.strip_prefix('*').is_some_and(|end| host.ends_with(end))
+    let is_excepted = no_proxy.to_lowercase().split(',').map(str::trim).any(|pattern| {
+        pattern.strip_prefix('*').is_some_and(|suffix| host.ends_with(suffix))
             || pattern.ends_with(['*', '.']) && host.starts_with(pattern.trim_end_matches('*'))
     });
     if is_excepted || proxy.is_empty() {
         return None;
     }
-    let find = |no: &str| Matcher::builder().all(escape_login(proxy)).no(no).build().intercept(url);
-    if !find("").is_some_and(|it| matches!(it.uri().scheme_str(), Some("http" | "https"))) {
+    let match_proxy = |excepted: &str| {
+        Matcher::builder().all(escape_login(proxy)).no(excepted).build().intercept(url)
+    };
+    // Match without exceptions first, to tell an unusable proxy URL from a host that is excepted.
+    if !match_proxy("").is_some_and(|it| matches!(it.uri().scheme_str(), Some("http" | "https"))) {
         tracing::warn!("the proxy in the environment is not used: write it like http://host:3128");
         return None;
     }
-    find(exceptions)
+    match_proxy(no_proxy)
 }
 
-/// Percent-encodes the user and password in a proxy's URL, so that no part of a password is taken for the host, and logged.
+/// Percent-encodes the user and password in a proxy's URL. Otherwise a part of a password could be parsed as the host, and so be
+/// logged. Existing escapes stay.
 fn escape_login(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let Some((login, address)) = rest.rsplit_once('@') else { return url.to_owned() };

@@ -36,6 +36,7 @@ impl HttpRequest {
         if !self.path.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(io::Error::other("the path is not percent-encoded"));
         }
+        // The body is appended to the same buffer. The 256 bytes are an estimate for the headers.
         let mut head = String::with_capacity(256 + self.path.len() + self.body.len());
         head.extend([self.method, " ", &self.path, " HTTP/1.1\r\n"]);
         for (name, value) in headers {
@@ -51,38 +52,40 @@ impl HttpRequest {
 }
 
 /// An HTTP/1.1 connection, which carries one request at a time.
-pub struct HttpSession<S>(BufReader<S>);
+pub struct HttpSession<S> {
+    stream: BufReader<S>,
+}
 
 impl<S: AsyncRead + AsyncWrite + Unpin> HttpSession<S> {
     pub fn new(stream: S) -> Self {
-        HttpSession(BufReader::with_capacity(RECEIVE_BYTES, stream))
+        HttpSession { stream: BufReader::with_capacity(RECEIVE_BYTES, stream) }
     }
 
     /// Sends an encoded request and reads the response. Fails if its body exceeds `bytes_max`. After an error, drop the session.
     pub async fn send(&mut self, request: &[u8], bytes_max: usize) -> io::Result<HttpAnswer> {
-        let sent = self.write(request).await;
+        let write_result = self.write(request).await;
         // Read even after a failed write: a server that refuses an upload may respond and close before the upload ends.
-        let answer = HttpAnswer::read(&mut self.0, bytes_max).await;
-        answer.map_err(|error| sent.err().unwrap_or(error))
+        let answer = HttpAnswer::read(&mut self.stream, bytes_max).await;
+        answer.map_err(|error| write_result.err().unwrap_or(error))
     }
 
     /// Sends an encoded `CONNECT` request to a proxy, and returns the stream, which then leads to the requested server.
     pub(super) async fn into_tunnel(mut self, request: &[u8]) -> io::Result<S> {
         self.write(request).await?;
-        match read_status(&mut self.0).await? {
-            200..300 => Ok(self.0.into_inner()),
+        match read_status(&mut self.stream).await? {
+            200..300 => Ok(self.stream.into_inner()),
             status => Err(io::Error::other(format!("it responds {status} to CONNECT"))),
         }
     }
 
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all(bytes).await?;
-        self.0.flush().await
+        self.stream.write_all(bytes).await?;
+        self.stream.flush().await
     }
 
     /// Waits between two requests until the session is unusable: the server has closed it, or has sent bytes unasked.
-    pub(super) async fn closed(&mut self) {
-        self.0.fill_buf().await.ok();
+    pub(super) async fn wait_until_closed(&mut self) {
+        self.stream.fill_buf().await.ok();
     }
 }
 

@@ -57,15 +57,17 @@ impl CertificateRequest {
         }
     }
 
+    /// The parameters with which `rcgen` makes the requested certificate. It may authenticate both servers and clients.
     fn params(&self, serial: &[u8]) -> Result<CertificateParams, AuthorityError> {
         let mut params = CertificateParams::new(self.hosts.clone())?;
         params.serial_number = Some(SerialNumber::from_slice(serial));
+        // Remove the default common name of `rcgen`.
         params.distinguished_name = DistinguishedName::new();
         if !self.common_name.is_empty() {
             params.distinguished_name.push(DnType::CommonName, self.common_name.as_str());
         }
-        params.not_before = date(self.not_before)?.to_datetime();
-        params.not_after = date(self.not_after)?.to_datetime();
+        params.not_before = to_asn1_time(self.not_before)?.to_datetime();
+        params.not_after = to_asn1_time(self.not_after)?.to_datetime();
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages =
@@ -89,7 +91,7 @@ impl Authority {
     /// Creates a self-signed root CA. Fails if the system has no randomness for a key.
     pub fn new(common_name: &str) -> Result<Self, AuthorityError> {
         let serial = random_serial()?;
-        let params = Self::params(common_name, &serial)?;
+        let params = Self::ca_params(common_name, &serial)?;
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
         Ok(Self { issuer, serial })
     }
@@ -97,19 +99,19 @@ impl Authority {
     /// An intermediate authority. Chains of certificates that it issues must include its certificate.
     pub fn intermediate(&self, common_name: &str) -> Result<Self, AuthorityError> {
         let serial = random_serial()?;
-        let params = Self::params(common_name, &serial)?;
+        let params = Self::ca_params(common_name, &serial)?;
         let issuer = CertifiedIssuer::signed_by(params, KeyPair::generate()?, &self.issuer)?;
         Ok(Self { issuer, serial })
     }
 
     /// The parameters of a CA's own certificate. It is valid for ten years: nine more than a request's default.
-    fn params(common_name: &str, serial: &[u8]) -> Result<CertificateParams, AuthorityError> {
+    fn ca_params(common_name: &str, serial: &[u8]) -> Result<CertificateParams, AuthorityError> {
         let request = CertificateRequest::new(common_name, &[]);
         let mut params = request.params(serial)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.extended_key_usages = Vec::new();
-        params.not_after = date(request.not_after + 9 * YEAR)?.to_datetime();
+        params.not_after = to_asn1_time(request.not_after + 9 * YEAR)?.to_datetime();
         Ok(params)
     }
 
@@ -143,7 +145,7 @@ impl Authority {
     /// Signs a revocation list, PEM, of the certificates with these serial numbers.
     pub fn revoke(&self, serials: &[Vec<u8>]) -> Result<String, AuthorityError> {
         let now = SystemTime::now();
-        let revocation_time = date(now)?.to_datetime();
+        let revocation_time = to_asn1_time(now)?.to_datetime();
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: SerialNumber::from(serial.clone()),
             revocation_time,
@@ -151,8 +153,8 @@ impl Authority {
             invalidity_date: None,
         });
         let list = CertificateRevocationListParams {
-            this_update: date(now - CLOCK_SKEW)?.to_datetime(),
-            next_update: date(now + YEAR)?.to_datetime(),
+            this_update: to_asn1_time(now - CLOCK_SKEW)?.to_datetime(),
+            next_update: to_asn1_time(now + YEAR)?.to_datetime(),
             crl_number: SerialNumber::from(1_u64),
             issuing_distribution_point: None,
             revoked_certs: revoked.collect(),
@@ -184,7 +186,8 @@ fn random_serial() -> Result<Vec<u8>, AuthorityError> {
     Ok(serial.to_vec())
 }
 
-fn date(time: SystemTime) -> Result<ASN1Time, AuthorityError> {
+/// Converts `time` to whole seconds for a certificate. A time before 1970 becomes 1970, and one that is out of range fails.
+fn to_asn1_time(time: SystemTime) -> Result<ASN1Time, AuthorityError> {
     let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
     ASN1Time::from_timestamp(seconds).map_err(|error| AuthorityError(error.to_string()))

@@ -28,8 +28,8 @@ pub(super) struct Certificate {
     pub(super) is_version_3: bool,
     pub(super) extensions: Extensions,
     /// The certificate's name in errors.
-    title: String,
-    signed: Vec<u8>,
+    display_name: String,
+    signed_bytes: Vec<u8>,
     scheme: Result<SigningScheme, String>,
     signature: Vec<u8>,
 }
@@ -40,10 +40,10 @@ pub(super) struct Certificate {
 pub(super) struct CertificateViolation(String);
 
 impl CertificateViolation {
-    /// Builds the error text "the certificate TITLE REASON", with both parts truncated.
-    fn new(title: &str, reason: &str) -> Self {
+    /// Builds the error text "the certificate NAME REASON", with both parts truncated.
+    fn new(display_name: &str, reason: &str) -> Self {
         let cut = |text: &str| text.chars().take(QUOTED_CHARS_MAX).collect::<String>();
-        Self(format!("the certificate {:?} {}", cut(title), cut(reason)))
+        Self(format!("the certificate {:?} {}", cut(display_name), cut(reason)))
     }
 }
 
@@ -61,7 +61,7 @@ impl From<CertificateViolation> for rustls::Error {
 
 /// The fields of a certificate, with valid tags and lengths.
 struct Fields<'a> {
-    signed: &'a [u8],
+    signed_bytes: &'a [u8],
     /// The X.509 version as it is encoded: 0 means version 1.
     version: i64,
     serial: DerValue<'a>,
@@ -81,46 +81,49 @@ impl<'a> Fields<'a> {
     /// Splits a DER certificate into the fields of RFC 5280, 4.1. `None` if one is missing or has a wrong tag or length.
     fn split(bytes: &'a [u8]) -> Option<Self> {
         let mut whole = DerReader::new(bytes);
-        let mut parts = whole.enter(SEQUENCE)?;
+        let mut outer = whole.enter(SEQUENCE)?;
         if !whole.is_empty() {
             return None;
         }
-        let signed = parts.value(SEQUENCE)?;
-        let mut body = DerReader::new(signed.content);
-        let version = Self::version(&mut body)?;
+        // A certificate has three parts: the signed one (`TBSCertificate`), the signature's algorithm, and the signature.
+        let signed_part = outer.read_value(SEQUENCE)?;
+        let mut signed_fields = DerReader::new(signed_part.content);
+        let version = Self::read_version(&mut signed_fields)?;
         Some(Self {
-            signed: signed.encoded,
+            signed_bytes: signed_part.encoded,
             version,
-            serial: body.value(INTEGER)?,
-            algorithm: body.value(SEQUENCE)?,
-            outer_algorithm: parts.value(SEQUENCE)?,
-            issuer: body.value(SEQUENCE)?,
-            validity: body.value(SEQUENCE)?,
-            subject: body.value(SEQUENCE)?,
-            key: body.value(SEQUENCE)?,
-            extensions: Self::extensions(&mut body, version)?,
-            signature: parts.bits()?.right_aligned(),
+            serial: signed_fields.read_value(INTEGER)?,
+            algorithm: signed_fields.read_value(SEQUENCE)?,
+            outer_algorithm: outer.read_value(SEQUENCE)?,
+            issuer: signed_fields.read_value(SEQUENCE)?,
+            validity: signed_fields.read_value(SEQUENCE)?,
+            subject: signed_fields.read_value(SEQUENCE)?,
+            key: signed_fields.read_value(SEQUENCE)?,
+            extensions: Self::read_extensions(&mut signed_fields, version)?,
+            signature: outer.read_bit_string()?.right_aligned(),
         })
     }
 
-    fn version(body: &mut DerReader<'a>) -> Option<i64> {
-        if !body.next_is(der::constructed(0)) {
+    /// Reads the optional field `[0]`, the X.509 version as it is encoded: 0 means version 1, which is also the default.
+    fn read_version(signed_fields: &mut DerReader<'a>) -> Option<i64> {
+        if !signed_fields.next_is(der::constructed_field_tag(0)) {
             return Some(0);
         }
-        body.explicit(0)?.number(INTEGER)
+        signed_fields.enter_explicit(0)?.read_i64(INTEGER)
     }
 
-    /// Reads the fields after the key, as far as `version` has them.
-    fn extensions(body: &mut DerReader<'a>, version: i64) -> Option<&'a [u8]> {
+    /// Reads the fields after the key, and returns the content of the list of extensions, which may be empty. `version` is as it
+    /// is encoded: 1 means X.509 version 2, which added unique identifiers, and 2 means version 3, which added extensions.
+    fn read_extensions(signed_fields: &mut DerReader<'a>, version: i64) -> Option<&'a [u8]> {
         if version > 0 {
             // The unique identifiers of the issuer and the subject.
-            body.content_or_empty(der::primitive(1))?;
-            body.content_or_empty(der::primitive(2))?;
+            signed_fields.read_content_or_empty(der::primitive_field_tag(1))?;
+            signed_fields.read_content_or_empty(der::primitive_field_tag(2))?;
         }
-        if version < 2 || !body.next_is(der::constructed(3)) {
+        if version < 2 || !signed_fields.next_is(der::constructed_field_tag(3)) {
             return Some(&[]);
         }
-        body.enter(der::constructed(3))?.content(SEQUENCE)
+        signed_fields.enter(der::constructed_field_tag(3))?.read_content(SEQUENCE)
     }
 }
 
@@ -131,6 +134,7 @@ struct Attribute {
 }
 
 impl Certificate {
+    /// Parses a DER certificate by the rules of Go's `x509.ParseCertificate`, which refuses a negative serial number.
     pub(super) fn parse(der: &[u8]) -> Result<Self, CertificateViolation> {
         let certificate = Self::parse_with_any_serial(der)?;
         if certificate.has_negative_serial {
@@ -144,41 +148,43 @@ impl Certificate {
         let unreadable =
             || CertificateViolation("a certificate cannot be read: it is not X.509".to_owned());
         let fields = Fields::split(der).ok_or_else(unreadable)?;
-        let subject = attributes(fields.subject);
+        let subject = parse_attributes(fields.subject);
         let subject =
             subject.ok_or_else(|| CertificateViolation::new("", "has an invalid subject"))?;
-        // Of several common names, the last one counts, as in Go.
+        // 2.5.4.3 is the OID of the common name. Of several, the last one counts, as in Go.
         let common_name = subject.iter().rfind(|it| it.id == "2.5.4.3").map(|it| &it.text);
-        let title = common_name.cloned().unwrap_or_else(|| {
+        // Errors name the certificate by its common name, or else by its whole subject.
+        let display_name = common_name.cloned().unwrap_or_else(|| {
             subject.iter().map(|it| it.text.as_str()).collect::<Vec<_>>().join(", ")
         });
-        Self::of(&fields, der, common_name.cloned().unwrap_or_default(), &title)
-            .map_err(|reason| CertificateViolation::new(&title, &reason))
+        Self::from_fields(&fields, der, common_name.cloned().unwrap_or_default(), &display_name)
+            .map_err(|reason| CertificateViolation::new(&display_name, &reason))
     }
 
-    /// Validates and decodes the `fields` of the certificate `der`. `title` is its name in errors. An error text continues the
-    /// sentence "the certificate TITLE".
-    fn of(
+    /// Validates and decodes the `fields` of the certificate `der`. `display_name` is its name in errors. An error text continues
+    /// the sentence "the certificate NAME".
+    fn from_fields(
         fields: &Fields<'_>,
         der: &[u8],
         common_name: String,
-        title: &str,
+        display_name: &str,
     ) -> Result<Self, String> {
+        // The encoded versions 0 to 2 mean X.509 versions 1 to 3.
         if !(0..=2).contains(&fields.version) {
             return Err("has an unknown version of X.509".to_owned());
         }
-        let number = DerReader::new(fields.serial.encoded).integer(INTEGER);
-        let number = number.ok_or("has an invalid serial number")?;
+        let serial_bytes = DerReader::new(fields.serial.encoded).read_integer_bytes(INTEGER);
+        let serial_bytes = serial_bytes.ok_or("has an invalid serial number")?;
         if fields.algorithm.encoded != fields.outer_algorithm.encoded {
             return Err("does not name one algorithm for its signature".to_owned());
         }
-        let algorithm = DerReader::new(fields.algorithm.encoded).algorithm();
+        let algorithm = DerReader::new(fields.algorithm.encoded).read_algorithm();
         let algorithm = algorithm.ok_or("has an invalid algorithm for its signature")?;
-        attributes(fields.issuer).ok_or("has an invalid issuer")?;
+        parse_attributes(fields.issuer).ok_or("has an invalid issuer")?;
         Ok(Self {
             der: der.to_vec(),
-            serial: serial(number),
-            has_negative_serial: matches!(number, [0x80..=0xff, ..]),
+            serial: normalize_serial(serial_bytes),
+            has_negative_serial: matches!(serial_bytes, [0x80..=0xff, ..]),
             issuer: fields.issuer.encoded.to_vec(),
             subject: fields.subject.encoded.to_vec(),
             common_name,
@@ -186,8 +192,8 @@ impl Certificate {
             key: PublicKey::parse(fields.key)?,
             is_version_3: fields.version == 2,
             extensions: Extensions::parse(fields.extensions)?,
-            title: title.to_owned(),
-            signed: fields.signed.to_vec(),
+            display_name: display_name.to_owned(),
+            signed_bytes: fields.signed_bytes.to_vec(),
             scheme: SigningScheme::of(&algorithm),
             signature: fields.signature.clone(),
         })
@@ -195,7 +201,7 @@ impl Certificate {
 
     /// An error about this certificate. `reason` continues the sentence "the certificate NAME".
     pub(super) fn violation(&self, reason: impl AsRef<str>) -> CertificateViolation {
-        CertificateViolation::new(&self.title, reason.as_ref())
+        CertificateViolation::new(&self.display_name, reason.as_ref())
     }
 
     /// Fails if the certificate's public key is of an unsupported kind or size.
@@ -209,23 +215,26 @@ impl Certificate {
     /// Whether the key of `issuer` has signed this certificate. Fails if the key or the scheme is not supported.
     pub(super) fn is_signed_by(&self, issuer: &Self) -> Result<bool, CertificateViolation> {
         let scheme = self.scheme.as_ref();
-        let scheme = scheme.map_err(|scheme| self.violation(format!("is signed with {scheme}")))?;
+        let scheme = scheme
+            .map_err(|unsupported| self.violation(format!("is signed with {unsupported}")))?;
         issuer.check_key()?;
-        Ok(issuer.key.has_signed(*scheme, &self.signed, &self.signature))
+        Ok(issuer.key.has_signed(*scheme, &self.signed_bytes, &self.signature))
     }
 }
 
 /// A serial number without leading zeros.
-pub(super) fn serial(bytes: &[u8]) -> Vec<u8> {
+pub(super) fn normalize_serial(bytes: &[u8]) -> Vec<u8> {
     bytes.iter().copied().skip_while(|byte| *byte == 0).collect()
 }
 
 /// The attributes of a subject or issuer. `None` if one is invalid.
-fn attributes(name: DerValue<'_>) -> Option<Vec<Attribute>> {
+fn parse_attributes(name: DerValue<'_>) -> Option<Vec<Attribute>> {
     let attribute = |set: &mut DerReader<'_>| {
         let mut fields = set.enter(SEQUENCE)?;
-        Some(Attribute { id: fields.identifier()?, text: der::text(fields.any()?)? })
+        Some(Attribute { id: fields.read_oid()?, text: der::attribute_text(fields.read_any()?)? })
     };
-    let sets = DerReader::new(name.content).each(|sets| sets.enter(SET)?.each(attribute))?;
+    // The name is a sequence of sets, and each set has pairs of an OID and a text.
+    let sets =
+        DerReader::new(name.content).read_each(|sets| sets.enter(SET)?.read_each(attribute))?;
     Some(sets.into_iter().flatten().collect())
 }

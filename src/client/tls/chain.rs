@@ -18,8 +18,8 @@ const ISSUERS_MAX: usize = 100;
 /// Most comparisons of names with name constraints in the search for a chain.
 const COMPARISONS_MAX: usize = 250_000;
 
-/// Checks that `leaf` is one of `trusted`, or has a valid chain to one through `sent`. Host names are not compared. The kind of
-/// the error decides which alert `rustls` sends.
+/// Checks that `leaf` is one of `trusted`, or has a valid chain to one of them through the certificates that were `sent` with it.
+/// Host names are not compared. The kind of the error decides which alert `rustls` sends.
 pub(super) fn verify(
     leaf: &Certificate,
     sent: &[Certificate],
@@ -27,24 +27,31 @@ pub(super) fn verify(
     purpose: Purpose,
     now: UnixTime,
 ) -> Result<(), CertificateError> {
-    let unix = |time: CertificateTime| {
-        UnixTime::since_unix_epoch(Duration::from_secs(time.0.try_into().unwrap_or_default()))
+    let to_unix_time = |CertificateTime(seconds): CertificateTime| {
+        UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().unwrap_or_default()))
     };
     leaf.period.check(now.into()).map_err(|cause| match cause {
         OutOfDate::Expired(at) => {
-            CertificateError::ExpiredContext { time: now, not_after: unix(at) }
+            CertificateError::ExpiredContext { time: now, not_after: to_unix_time(at) }
         }
         OutOfDate::NotYetValid(at) => {
-            CertificateError::NotValidYetContext { time: now, not_before: unix(at) }
+            CertificateError::NotValidYetContext { time: now, not_before: to_unix_time(at) }
         }
     })?;
-    let mut search =
-        Search { sent, trusted, purpose, now: now.into(), issuers: 0, comparisons: 0, hint: None };
-    search.check_use(leaf)?;
-    if trusted.iter().any(|it| it.der == leaf.der) || search.extend(&mut vec![leaf]) {
+    let mut search = Search {
+        sent,
+        trusted,
+        purpose,
+        now: now.into(),
+        issuers_tried: 0,
+        name_comparisons: 0,
+        first_violation: None,
+    };
+    search.check_usable(leaf)?;
+    if trusted.iter().any(|it| it.der == leaf.der) || search.can_complete(&mut vec![leaf]) {
         return Ok(());
     }
-    Err(search.hint.map_or(CertificateError::UnknownIssuer, Into::into))
+    Err(search.first_violation.map_or(CertificateError::UnknownIssuer, Into::into))
 }
 
 struct Search<'a> {
@@ -53,40 +60,45 @@ struct Search<'a> {
     purpose: Purpose,
     now: CertificateTime,
     /// Issuers tried and names compared so far, up to [`ISSUERS_MAX`] and [`COMPARISONS_MAX`].
-    issuers: usize,
-    comparisons: usize,
+    issuers_tried: usize,
+    name_comparisons: usize,
     /// Why the first certificate chain with valid signatures was refused. Reported if the search finds no valid chain.
-    hint: Option<CertificateViolation>,
+    first_violation: Option<CertificateViolation>,
 }
 
 impl<'a> Search<'a> {
-    /// Whether issuers can be added to `chain`, which begins with the leaf, up to a trusted certificate.
-    fn extend(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
-        let Some(&last) = chain.last() else { return false };
+    /// Whether issuers can be added to `chain`, which begins with the leaf, up to a trusted certificate. Searches depth-first,
+    /// and leaves `chain` as it was. Records the first broken rule, for the error if no chain is valid.
+    fn can_complete(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
+        let Some(&child) = chain.last() else { return false };
         let trusted = self.trusted.iter().map(|issuer| (issuer, true));
-        let all = trusted.chain(self.sent.iter().map(|issuer| (issuer, false)));
-        let mut candidates: Vec<_> = all.filter(|(it, _)| it.subject == last.issuer).collect();
-        // Try trusted issuers first, and in each group those with the key id that `last` names.
+        let issuers_with_trust = trusted.chain(self.sent.iter().map(|issuer| (issuer, false)));
+        let mut candidates: Vec<_> =
+            issuers_with_trust.filter(|(it, _)| it.subject == child.issuer).collect();
+        // Try trusted issuers first, and in each group those with the key id that `child` names.
         candidates.sort_by_key(|(issuer, is_trusted)| {
-            (!is_trusted, issuer.extensions.key_id != last.extensions.issuer_key_id)
+            (!is_trusted, issuer.extensions.key_id != child.extensions.issuer_key_id)
         });
         for (issuer, is_trusted) in candidates {
-            self.issuers += 1;
-            if self.issuers > ISSUERS_MAX {
+            self.issuers_tried += 1;
+            if self.issuers_tried > ISSUERS_MAX {
                 let reason = format!("has no valid chain within the first {ISSUERS_MAX} issuers");
-                self.hint.get_or_insert_with(|| last.violation(reason));
+                self.first_violation.get_or_insert_with(|| child.violation(reason));
                 return false;
             }
-            if chain.iter().any(|used| is_same(used, issuer)) {
+            // Skip an issuer that is already in the chain, which would make a loop.
+            if chain.iter().any(|in_chain| is_same_ca(in_chain, issuer)) {
                 continue;
             }
             chain.push(issuer);
-            let outcome = self.complete_through(last, issuer, is_trusted, chain);
+            let outcome = self.complete_through(child, issuer, is_trusted, chain);
             chain.pop();
             match outcome {
                 Ok(true) => return true,
                 Ok(false) => {}
-                Err(violation) => self.hint = self.hint.take().or(Some(violation)),
+                Err(violation) => {
+                    self.first_violation = self.first_violation.take().or(Some(violation))
+                }
             }
         }
         false
@@ -104,18 +116,20 @@ impl<'a> Search<'a> {
         if !child.is_signed_by(issuer)? {
             return Ok(false);
         }
+        // The intermediate CAs below `issuer` are all of the chain except the leaf and `issuer` itself.
         check_issuer(issuer, is_trusted, chain.len() - 2).map_err(|it| issuer.violation(it))?;
-        self.check_use(issuer)?;
+        self.check_usable(issuer)?;
         if !is_trusted {
-            return Ok(self.extend(chain));
+            return Ok(self.can_complete(chain));
         }
-        self.check_names(chain)?;
+        // The chain is complete, so the rules that span several certificates can be checked.
+        self.check_name_constraints(chain)?;
         check_policies(chain)?;
         Ok(true)
     }
 
     /// Checks the validity period, the critical extensions and the extended key usage of one certificate of a chain.
-    fn check_use(&self, certificate: &Certificate) -> Result<(), CertificateViolation> {
+    fn check_usable(&self, certificate: &Certificate) -> Result<(), CertificateViolation> {
         let Certificate { period, extensions, .. } = certificate;
         period.check(self.now).map_err(|cause| certificate.violation(cause.to_string()))?;
         if let Some(id) = &extensions.unknown_critical {
@@ -126,12 +140,19 @@ impl<'a> Search<'a> {
     }
 
     /// Checks the name constraints of each CA in `chain` against all certificates below that CA.
-    fn check_names(&mut self, chain: &[&Certificate]) -> Result<(), CertificateViolation> {
+    fn check_name_constraints(
+        &mut self,
+        chain: &[&Certificate],
+    ) -> Result<(), CertificateViolation> {
         for (position, issuer) in chain.iter().enumerate() {
             let Some(constraints) = &issuer.extensions.constraints else { continue };
-            for name in chain.iter().take(position).flat_map(|below| &below.extensions.names) {
-                self.comparisons += constraints.count().max(1);
-                if self.comparisons > COMPARISONS_MAX {
+            for name in
+                chain.iter().take(position).flat_map(|below| &below.extensions.alternative_names)
+            {
+                // The work grows with names times constraints, and the other side may choose both. So it is limited for the whole
+                // search.
+                self.name_comparisons += constraints.count().max(1);
+                if self.name_comparisons > COMPARISONS_MAX {
                     return Err(issuer.violation("has too many name constraints for so many names"));
                 }
                 constraints.check(name).map_err(|reason| issuer.violation(reason))?;
@@ -142,10 +163,10 @@ impl<'a> Search<'a> {
 }
 
 /// Whether two certificates are for the same CA, so that a chain with both has a loop.
-fn is_same(one: &Certificate, other: &Certificate) -> bool {
+fn is_same_ca(one: &Certificate, other: &Certificate) -> bool {
     one.subject == other.subject
-        && one.key.info == other.key.info
-        && one.extensions.names == other.extensions.names
+        && one.key.public_key_info == other.key.public_key_info
+        && one.extensions.alternative_names == other.extensions.alternative_names
 }
 
 /// Checks that `issuer` may issue certificates, with `intermediates` intermediate CAs below it.
@@ -173,10 +194,10 @@ fn check_issuer(
 /// Checks the certificate policies (RFC 5280, 6.1) of `chain`, which runs from the leaf to a trusted certificate.
 fn check_policies(chain: &[&Certificate]) -> Result<(), CertificateViolation> {
     let [leaf, intermediates @ .., _trusted] = chain else { return Ok(()) };
-    let downwards = intermediates.iter().rev();
-    // The flag marks a self-issued certificate.
-    let downwards = downwards.map(|it| (&it.extensions.policies, it.subject == it.issuer));
-    if policies::are_valid(downwards, &leaf.extensions.policies) {
+    let from_root = intermediates.iter().rev();
+    // The `bool` marks a self-issued certificate: one whose subject is also its issuer.
+    let from_root = from_root.map(|it| (&it.extensions.policies, it.subject == it.issuer));
+    if policies::is_chain_valid(from_root, &leaf.extensions.policies) {
         return Ok(());
     }
     Err(leaf.violation("lacks a certificate policy that its chain requires and allows"))

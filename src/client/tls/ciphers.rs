@@ -7,7 +7,8 @@ use urd_base::tls::{CipherSuite, TlsVersion};
 use super::server_name::CIPHER_SUITES;
 
 /// A provider with the `allowed` cipher suites, or with all if the list is empty. As in Go, TLS 1.3 keeps all its suites.
-pub(super) fn provider(allowed: &[CipherSuite]) -> CryptoProvider {
+pub(super) fn crypto_provider(allowed: &[CipherSuite]) -> CryptoProvider {
+    // These are the suites of `rustls`, with a hash that undoes the hiding of an invalid server name (see `server_name`).
     let cipher_suites = CIPHER_SUITES.clone();
     let mut provider = CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() };
     if !allowed.is_empty() {
@@ -19,6 +20,7 @@ pub(super) fn provider(allowed: &[CipherSuite]) -> CryptoProvider {
     provider
 }
 
+/// The TLS versions of `rustls` from `min` to `max`, the newest first.
 pub(super) fn versions(min: TlsVersion, max: TlsVersion) -> Vec<&'static SupportedProtocolVersion> {
     let all = [
         (TlsVersion::Tls13, &rustls::version::TLS13),

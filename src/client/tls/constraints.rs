@@ -20,22 +20,28 @@ pub(super) enum Name {
 }
 
 impl Name {
-    /// Converts the DNS, e-mail, URI and IP names in `all`, and skips other kinds as Go does. `None` if a name is invalid.
-    pub(super) fn alternatives(all: DerReader<'_>) -> Option<Vec<Self>> {
+    /// Parses the list of a certificate's subject alternative names. Keeps the DNS, e-mail, URI and IP names, and skips other
+    /// kinds as Go does. `None` if a name is invalid.
+    pub(super) fn parse_alternatives(list: DerReader<'_>) -> Option<Vec<Self>> {
         let is_valid = |name: &Self| match name {
             Self::Dns(text) | Self::Email(text) => text.is_ascii(),
             Self::Uri(text) => text.is_ascii() && uri::host(text).is_some_and(is_domain),
-            Self::Address(bytes) => address(bytes).is_some(),
+            Self::Address(bytes) => parse_ip_address(bytes).is_some(),
         };
-        let names: Vec<Self> = all.each(DerReader::any)?.into_iter().filter_map(Self::of).collect();
+        let names: Vec<Self> = list
+            .read_each(DerReader::read_any)?
+            .into_iter()
+            .filter_map(Self::from_general_name)
+            .collect();
         if names.iter().all(is_valid) { Some(names) } else { None }
     }
 
-    /// Converts a `GeneralName`. `None` for the kinds that Go does not know.
-    fn of(name: DerValue<'_>) -> Option<Self> {
+    /// Converts an X.509 `GeneralName`. `None` for the kinds that Go does not know.
+    fn from_general_name(name: DerValue<'_>) -> Option<Self> {
         // A name that is not UTF-8 gets replacement characters, so that the later checks for ASCII refuse it.
         let text = || String::from_utf8_lossy(name.content).into_owned();
-        Some(match name.tag ^ der::primitive(0) {
+        // The kind is the number of the field's tag (RFC 5280, 4.2.1.6). The XOR removes the bits of the tag's class.
+        Some(match name.tag ^ der::primitive_field_tag(0) {
             1 => Self::Email(text()),
             2 => Self::Dns(text()),
             6 => Self::Uri(text()),
@@ -47,17 +53,20 @@ impl Name {
     /// Whether Go accepts this name in a CA's name constraints. A domain may begin with a dot. An IP range is an IPv4 or IPv6
     /// address, followed by a mask of the same length whose ones all come first.
     fn is_valid_constraint(&self) -> bool {
-        let is_base = |text: &str| text != "." && is_domain(text.strip_prefix('.').unwrap_or(text));
+        let is_domain_constraint =
+            |text: &str| text != "." && is_domain(text.strip_prefix('.').unwrap_or(text));
         match self {
-            Self::Email(text) if text.contains('@') => mailbox(text).is_some(),
-            Self::Dns(text) | Self::Email(text) => is_base(text),
-            Self::Uri(text) => is_base(text) && text.parse::<IpAddr>().is_err(),
+            Self::Email(text) if text.contains('@') => split_mailbox(text).is_some(),
+            Self::Dns(text) | Self::Email(text) => is_domain_constraint(text),
+            Self::Uri(text) => is_domain_constraint(text) && text.parse::<IpAddr>().is_err(),
             Self::Address(bytes) => {
                 let (_, mask) = bytes.split_at(bytes.len() / 2);
-                let mut rest = mask.iter().skip_while(|byte| **byte == 0xff);
+                let mut after_full_bytes = mask.iter().skip_while(|byte| **byte == 0xff);
                 matches!(bytes.len(), 8 | 32)
-                    && rest.next().is_none_or(|byte| byte.leading_ones() == byte.count_ones())
-                    && rest.all(|byte| *byte == 0)
+                    && after_full_bytes
+                        .next()
+                        .is_none_or(|byte| byte.leading_ones() == byte.count_ones())
+                    && after_full_bytes.all(|byte| *byte == 0)
             }
         }
     }
@@ -66,7 +75,7 @@ impl Name {
     fn domain(&self) -> Option<&str> {
         let domain = match self {
             Self::Dns(name) => name.as_str(),
-            Self::Email(text) => mailbox(text)?.1,
+            Self::Email(text) => split_mailbox(text).map(|(_local, domain)| domain)?,
             Self::Uri(text) => {
                 let host = uri::host(text)?;
                 let host = host.rsplit_once(':').map_or(host, |(host, _port)| host);
@@ -95,7 +104,9 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Dns(text) | Self::Email(text) | Self::Uri(text) => write!(f, "{text:?}"),
-            Self::Address(bytes) => address(bytes).map_or(Ok(()), |address| write!(f, "{address}")),
+            Self::Address(bytes) => {
+                parse_ip_address(bytes).map_or(Ok(()), |address| write!(f, "{address}"))
+            }
         }
     }
 }
@@ -112,22 +123,27 @@ impl NameConstraints {
     /// Parses the value of the extension `nameConstraints`. `None` if it is invalid.
     pub(super) fn parse(mut value: DerReader<'_>) -> Option<Self> {
         let mut lists = value.enter(SEQUENCE)?;
-        let permitted = lists.content_or_empty(der::constructed(0))?;
-        let excluded = lists.content_or_empty(der::constructed(1))?;
-        if !value.is_empty() || !lists.is_empty() || (permitted.is_empty() && excluded.is_empty()) {
+        let permitted_subtrees = lists.read_content_or_empty(der::constructed_field_tag(0))?;
+        let excluded_subtrees = lists.read_content_or_empty(der::constructed_field_tag(1))?;
+        // Nothing may follow the two lists, and at least one of them must have a constraint.
+        if !value.is_empty()
+            || !lists.is_empty()
+            || (permitted_subtrees.is_empty() && excluded_subtrees.is_empty())
+        {
             return None;
         }
         let mut constraints = Self::default();
-        constraints.permitted = constraints.bases(permitted)?;
-        constraints.excluded = constraints.bases(excluded)?;
+        constraints.permitted = constraints.parse_subtrees(permitted_subtrees)?;
+        constraints.excluded = constraints.parse_subtrees(excluded_subtrees)?;
         Some(constraints)
     }
 
-    /// Parses the permitted or the excluded `subtrees` of a name constraint into their base names. `None` if one is invalid.
-    fn bases(&mut self, subtrees: &[u8]) -> Option<Vec<Name>> {
+    /// Parses the permitted or the excluded `subtrees` of a name constraint into the names that they cover. `None` if one is
+    /// invalid. A name of an unknown kind is skipped, and sets `has_unknown_kinds`.
+    fn parse_subtrees(&mut self, subtrees: &[u8]) -> Option<Vec<Name>> {
         let mut bases = Vec::new();
-        for base in DerReader::new(subtrees).each(|list| list.enter(SEQUENCE)?.any())? {
-            match Name::of(base) {
+        for base in DerReader::new(subtrees).read_each(|list| list.enter(SEQUENCE)?.read_any())? {
+            match Name::from_general_name(base) {
                 Some(name) if name.is_valid_constraint() => bases.push(name),
                 Some(_) => return None,
                 None => self.has_unknown_kinds = true,
@@ -146,59 +162,72 @@ impl NameConstraints {
         let Some(domain) = name.domain() else {
             return Err(format!("has name constraints, and {name} cannot be compared with them"));
         };
-        let own = match name {
-            Name::Email(text) => mailbox(text).map(|(local, _)| local),
+        let local_part = match name {
+            Name::Email(text) => split_mailbox(text).map(|(local, _)| local),
             _ => None,
         };
-        let covers = |base: &Name, is_excluded: bool| match (base, name) {
+        let covers = |constraint: &Name, is_excluded: bool| match (constraint, name) {
             (Name::Address(network), Name::Address(bytes)) => is_in_network(bytes, network),
-            (Name::Email(base), _) if base.contains('@') => mailbox(base).is_some_and(|base| {
-                Some(&base.0) == own.as_ref() && base.1.eq_ignore_ascii_case(domain)
-            }),
-            (Name::Dns(base) | Name::Email(base) | Name::Uri(base), _) => {
-                is_within(domain, base) || (is_excluded && may_match(domain, base))
+            (Name::Email(constraint), _) if constraint.contains('@') => split_mailbox(constraint)
+                .is_some_and(|(local, host)| {
+                    Some(&local) == local_part.as_ref() && host.eq_ignore_ascii_case(domain)
+                }),
+            // A wildcard name is also excluded if it could match an excluded host.
+            (Name::Dns(constraint) | Name::Email(constraint) | Name::Uri(constraint), _) => {
+                is_within_domain(domain, constraint)
+                    || (is_excluded && wildcard_may_match(domain, constraint))
             }
             (Name::Address(_), _) => false,
         };
-        let is_same_kind = |base: &&Name| discriminant(*base) == discriminant(name);
+        let is_same_kind = |constraint: &&Name| discriminant(*constraint) == discriminant(name);
+        // A kind of name without any permitted constraint is not restricted.
         let mut permitted = self.permitted.iter().filter(is_same_kind).peekable();
-        if permitted.peek().is_some() && !permitted.any(|base| covers(base, false)) {
+        if permitted.peek().is_some() && !permitted.any(|constraint| covers(constraint, false)) {
             return Err(format!("has name constraints that do not permit {name}"));
         }
-        if self.excluded.iter().filter(is_same_kind).any(|base| covers(base, true)) {
+        if self.excluded.iter().filter(is_same_kind).any(|constraint| covers(constraint, true)) {
             return Err(format!("has name constraints that exclude {name}"));
         }
         Ok(())
     }
 }
 
-pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
+pub(super) fn parse_ip_address(bytes: &[u8]) -> Option<IpAddr> {
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
+/// Whether `address` is in `network`, which is an address followed by a mask of the same length.
 fn is_in_network(address: &[u8], network: &[u8]) -> bool {
     let (base, mask) = network.split_at(network.len() / 2);
     address.len() == base.len()
-        && address.iter().zip(base).zip(mask).all(|((own, base), mask)| (own ^ base) & mask == 0)
+        && address
+            .iter()
+            .zip(base)
+            .zip(mask)
+            .all(|((byte, base_byte), mask_byte)| (byte ^ base_byte) & mask_byte == 0)
 }
 
 /// Whether `domain` is `base` or a subdomain of it. A base with a leading dot matches only subdomains, an empty one everything.
-fn is_within(domain: &str, base: &str) -> bool {
+fn is_within_domain(domain: &str, base: &str) -> bool {
     let split = domain.len().checked_sub(base.len()).and_then(|at| domain.split_at_checked(at));
-    split.is_some_and(|(labels, end)| {
-        end.eq_ignore_ascii_case(base)
+    split.is_some_and(|(prefix, suffix)| {
+        // The suffix must begin at a label: `example.com` does not cover `badexample.com`.
+        suffix.eq_ignore_ascii_case(base)
             && (base.is_empty()
                 || base.starts_with('.')
-                || labels.is_empty()
-                || labels.ends_with('.'))
+                || prefix.is_empty()
+                || prefix.ends_with('.'))
     })
 }
 
 /// Whether `pattern` is a wildcard that may match `host`.
-fn may_match(pattern: &str, host: &str) -> bool {
+fn wildcard_may_match(pattern: &str, host: &str) -> bool {
     let parents = pattern.split_once('.').zip(host.split_once('.'));
-    pattern.starts_with('*') && parents.is_some_and(|(one, two)| one.1.eq_ignore_ascii_case(two.1))
+    pattern.starts_with('*')
+        && parents.is_some_and(|((_, pattern_parent), (_, host_parent))| {
+            pattern_parent.eq_ignore_ascii_case(host_parent)
+        })
 }
 
 /// Whether the text is empty, or has only labels of visible ASCII characters.
@@ -208,11 +237,12 @@ fn is_domain(text: &str) -> bool {
 }
 
 /// Splits an e-mail address into its local part, without quoting, and its domain. `None` if the address is invalid.
-fn mailbox(text: &str) -> Option<(String, &str)> {
+fn split_mailbox(text: &str) -> Option<(String, &str)> {
     let is_quoted = text.starts_with('"');
     let is_quotable = |it: char| it.is_ascii() && !"\0\n\r".contains(it);
     let mut rest = text.strip_prefix('"').unwrap_or(text).chars();
     let mut local = String::new();
+    // Read the local part up to its `@`. A backslash escapes the next character, and quotes allow more characters.
     let domain = loop {
         match rest.next()? {
             '"' if is_quoted => break rest.as_str().strip_prefix('@')?,
@@ -224,8 +254,8 @@ fn mailbox(text: &str) -> Option<(String, &str)> {
             _ => return None,
         }
     };
-    let has_empty_atom = !is_quoted && local.split('.').any(str::is_empty);
-    if has_empty_atom || !is_domain(domain) {
+    let has_misplaced_dot = !is_quoted && local.split('.').any(str::is_empty);
+    if has_misplaced_dot || !is_domain(domain) {
         return None;
     }
     Some((local, domain))

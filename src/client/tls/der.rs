@@ -7,7 +7,7 @@ pub(super) const BOOLEAN: u8 = 0x01;
 pub(super) const INTEGER: u8 = 0x02;
 const BIT_STRING: u8 = 0x03;
 pub(super) const OCTET_STRING: u8 = 0x04;
-pub(super) const IDENTIFIER: u8 = 0x06;
+pub(super) const OBJECT_IDENTIFIER: u8 = 0x06;
 const UTF8_STRING: u8 = 0x0c;
 const NUMERIC_STRING: u8 = 0x12;
 const PRINTABLE_STRING: u8 = 0x13;
@@ -23,12 +23,12 @@ pub(super) const SET: u8 = 0x31;
 pub(super) const NULL: &[u8] = &[0x05, 0];
 
 /// The tag of the field `[number]` if it is primitive.
-pub(super) const fn primitive(number: u8) -> u8 {
+pub(super) const fn primitive_field_tag(number: u8) -> u8 {
     0x80 | number
 }
 
 /// The tag of the field `[number]` if it has other values inside.
-pub(super) const fn constructed(number: u8) -> u8 {
+pub(super) const fn constructed_field_tag(number: u8) -> u8 {
     0xa0 | number
 }
 
@@ -42,7 +42,7 @@ pub(super) struct DerValue<'a> {
 
 /// An `AlgorithmIdentifier`.
 pub(super) struct Algorithm<'a> {
-    /// The object identifier, as [`DerReader::identifier`] returns it.
+    /// The object identifier, as [`DerReader::read_oid`] returns it.
     pub(super) id: String,
     /// The encoded parameters. Empty if there are none.
     pub(super) parameters: &'a [u8],
@@ -53,155 +53,166 @@ pub(super) struct Bits<'a> {
     /// The first bit is the highest one of the first byte.
     pub(super) bytes: &'a [u8],
     /// So many bits at the end are not part of the string. They are zeros.
-    unused: u8,
+    unused_bits: u8,
 }
 
 impl Bits<'_> {
-    /// The bits with the padding at their beginning, as keys and signatures are read.
+    /// The bits, shifted right so that the unused ones are at the beginning instead of the end. Keys and signatures are read this
+    /// way.
     pub(super) fn right_aligned(&self) -> Vec<u8> {
-        let before = [0].iter().chain(self.bytes);
-        let pairs = before.zip(self.bytes).map(|(high, low)| u16::from_be_bytes([*high, *low]));
-        pairs.map(|pair| (pair >> self.unused) as u8).collect()
+        // Pair each byte with the one before it, whose low bits are shifted in.
+        let previous_bytes = [0].iter().chain(self.bytes);
+        let pairs =
+            previous_bytes.zip(self.bytes).map(|(high, low)| u16::from_be_bytes([*high, *low]));
+        pairs.map(|pair| (pair >> self.unused_bits) as u8).collect()
     }
 }
 
 /// Reads the values that follow each other in some bytes. Each method returns `None` if the next value is missing, is invalid, or
 /// has another type. Nothing checks what is left after the last value that is read.
-pub(super) struct DerReader<'a>(&'a [u8]);
+pub(super) struct DerReader<'a> {
+    unread: &'a [u8],
+}
 
 impl<'a> DerReader<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self(bytes)
+        Self { unread: bytes }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.unread.is_empty()
     }
 
     pub(super) fn next_is(&self, tag: u8) -> bool {
-        self.0.first() == Some(&tag)
+        self.unread.first() == Some(&tag)
     }
 
     /// Reads the next value, whatever its tag is. `None` if it is cut short, or is not valid DER.
-    pub(super) fn any(&mut self) -> Option<DerValue<'a>> {
-        let &[tag, first, ref rest @ ..] = self.0 else { return None };
+    pub(super) fn read_any(&mut self) -> Option<DerValue<'a>> {
+        let &[tag, length_byte, ref rest @ ..] = self.unread else { return None };
         // These bits announce a tag of several bytes.
         if tag & 0x1f == 0x1f {
             return None;
         }
-        // A first byte below 0x80 is the length. Otherwise it counts the bytes of the length, which must be in its shortest form.
-        let digits = match first {
+        // Below 0x80, the byte after the tag is the length. Otherwise it counts the bytes of the length, which must be in its
+        // shortest form.
+        let long_form_length = match length_byte {
             0..=0x7f => &[],
-            0x81..=0x84 => rest.get(..usize::from(first & 0x7f))?,
+            0x81..=0x84 => rest.get(..usize::from(length_byte & 0x7f))?,
             _ => return None,
         };
-        let length = match digits {
-            [] => usize::from(first),
+        let length = match long_form_length {
+            [] => usize::from(length_byte),
             [0, ..] | [0..0x80] => return None,
-            _ => digits.iter().fold(0, |sum, digit| sum << 8 | usize::from(*digit)),
+            _ => long_form_length.iter().fold(0, |sum, digit| sum << 8 | usize::from(*digit)),
         };
-        let head = 2 + digits.len();
-        let encoded = self.0.split_off(..head.checked_add(length)?)?;
-        Some(DerValue { tag, content: encoded.get(head..)?, encoded })
+        let head_bytes = 2 + long_form_length.len();
+        let encoded = self.unread.split_off(..head_bytes.checked_add(length)?)?;
+        Some(DerValue { tag, content: encoded.get(head_bytes..)?, encoded })
     }
 
-    pub(super) fn value(&mut self, tag: u8) -> Option<DerValue<'a>> {
-        self.any().filter(|value| value.tag == tag)
+    pub(super) fn read_value(&mut self, tag: u8) -> Option<DerValue<'a>> {
+        self.read_any().filter(|value| value.tag == tag)
     }
 
-    pub(super) fn content(&mut self, tag: u8) -> Option<&'a [u8]> {
-        Some(self.value(tag)?.content)
+    pub(super) fn read_content(&mut self, tag: u8) -> Option<&'a [u8]> {
+        Some(self.read_value(tag)?.content)
     }
 
     /// The content of an optional value. It is empty if the next value has another tag.
-    pub(super) fn content_or_empty(&mut self, tag: u8) -> Option<&'a [u8]> {
-        if self.next_is(tag) { self.content(tag) } else { Some(&[]) }
+    pub(super) fn read_content_or_empty(&mut self, tag: u8) -> Option<&'a [u8]> {
+        if self.next_is(tag) { self.read_content(tag) } else { Some(&[]) }
     }
 
     /// A reader of the values inside the next one.
     pub(super) fn enter(&mut self, tag: u8) -> Option<Self> {
-        self.content(tag).map(Self)
+        self.read_content(tag).map(Self::new)
     }
 
-    /// A reader of the value inside the field `[number]`, which must have nothing else.
-    pub(super) fn explicit(&mut self, number: u8) -> Option<Self> {
-        let mut field = self.enter(constructed(number))?;
-        let value = field.any()?;
-        if field.is_empty() { Some(Self(value.encoded)) } else { None }
+    /// Reads the explicitly tagged field `[number]`, and returns a reader of the one value in it. `None` if it has anything else.
+    pub(super) fn enter_explicit(&mut self, number: u8) -> Option<Self> {
+        let mut field = self.enter(constructed_field_tag(number))?;
+        let value = field.read_any()?;
+        if field.is_empty() { Some(Self::new(value.encoded)) } else { None }
     }
 
-    /// Calls `read` until nothing is left. It must consume at least one value.
-    pub(super) fn each<T>(
+    /// Calls `read` until nothing is left, and returns the results. `read` must consume at least one value. `None` if a call
+    /// fails.
+    pub(super) fn read_each<T>(
         mut self,
         mut read: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<Vec<T>> {
-        let mut all = Vec::new();
+        let mut items = Vec::new();
         while !self.is_empty() {
-            all.push(read(&mut self)?);
+            items.push(read(&mut self)?);
         }
-        Some(all)
+        Some(items)
     }
 
-    /// A `BOOLEAN DEFAULT FALSE`.
-    pub(super) fn flag(&mut self) -> Option<bool> {
+    /// Reads a `BOOLEAN DEFAULT FALSE`: false if the next value is not a boolean. `None` if it is not encoded as DER requires.
+    pub(super) fn read_boolean(&mut self) -> Option<bool> {
         if !self.next_is(BOOLEAN) {
             return Some(false);
         }
-        match self.content(BOOLEAN)? {
+        match self.read_content(BOOLEAN)? {
             [0] => Some(false),
             [0xff] => Some(true),
             _ => None,
         }
     }
 
-    /// The bytes of an integer of any size, in two's complement. There is at least one.
-    pub(super) fn integer(&mut self, tag: u8) -> Option<&'a [u8]> {
-        match self.content(tag)? {
+    /// Reads an integer of any size, and returns its bytes in two's complement. There is at least one.
+    pub(super) fn read_integer_bytes(&mut self, tag: u8) -> Option<&'a [u8]> {
+        match self.read_content(tag)? {
             // DER forbids a first byte that only repeats the sign.
             [] | [0, 0..0x80, ..] | [0xff, 0x80..=0xff, ..] => None,
             bytes => Some(bytes),
         }
     }
 
-    /// The bytes of an integer above zero.
-    pub(super) fn positive(&mut self) -> Option<&'a [u8]> {
-        self.integer(INTEGER).filter(|bytes| !matches!(bytes, [0] | [0x80..=0xff, ..]))
+    /// Reads an integer above zero, and returns its bytes.
+    pub(super) fn read_positive_integer(&mut self) -> Option<&'a [u8]> {
+        self.read_integer_bytes(INTEGER).filter(|bytes| !matches!(bytes, [0] | [0x80..=0xff, ..]))
     }
 
-    /// An integer that fits into 64 bits.
-    pub(super) fn number(&mut self, tag: u8) -> Option<i64> {
-        let bytes = self.integer(tag).filter(|bytes| bytes.len() <= 8)?;
+    /// Reads a signed integer. `None` if it is invalid, or does not fit into 64 bits.
+    pub(super) fn read_i64(&mut self, tag: u8) -> Option<i64> {
+        let bytes = self.read_integer_bytes(tag).filter(|bytes| bytes.len() <= 8)?;
+        // Start with all bits set for a negative number, which extends its sign.
         let sign = if *bytes.first()? < 0x80 { 0 } else { -1 };
         Some(bytes.iter().fold(sign, |sum, byte| sum << 8 | i64::from(*byte)))
     }
 
     /// Reads a `BIT STRING`. Its first byte counts the unused bits at the end, which must be zeros.
-    pub(super) fn bits(&mut self) -> Option<Bits<'a>> {
-        let &[unused @ 0..8, ref bytes @ ..] = self.content(BIT_STRING)? else { return None };
-        let zeros = bytes.last().map_or(0, |last| last.trailing_zeros());
-        if zeros < unused.into() {
+    pub(super) fn read_bit_string(&mut self) -> Option<Bits<'a>> {
+        let &[unused_bits @ 0..8, ref bytes @ ..] = self.read_content(BIT_STRING)? else {
+            return None;
+        };
+        let trailing_zero_bits = bytes.last().map_or(0, |last| last.trailing_zeros());
+        if trailing_zero_bits < unused_bits.into() {
             return None;
         }
-        Some(Bits { bytes, unused })
+        Some(Bits { bytes, unused_bits })
     }
 
-    /// The content of an object identifier, whose numbers may have any size.
-    pub(super) fn long_identifier(&mut self) -> Option<&'a [u8]> {
-        let bytes = self.content(IDENTIFIER)?;
-        let is_shortest = numbers(bytes).all(|digits| !digits.starts_with(&[0x80]));
+    /// Reads an object identifier (OID) and returns its content, whose numbers may have any size. Each number is in base 128, and
+    /// the high bit is set in all its digits but the last.
+    pub(super) fn read_oid_bytes(&mut self) -> Option<&'a [u8]> {
+        let bytes = self.read_content(OBJECT_IDENTIFIER)?;
+        let is_shortest = split_oid_numbers(bytes).all(|digits| !digits.starts_with(&[0x80]));
         let is_complete = *bytes.last()? < 0x80;
         if is_shortest && is_complete { Some(bytes) } else { None }
     }
 
-    /// An object identifier as text, such as `2.5.29.17`. As in Go, each number must fit into 31 bits.
-    pub(super) fn identifier(&mut self) -> Option<String> {
+    /// Reads an object identifier (OID) as text, such as `2.5.29.17`. As in Go, each number must fit into 31 bits.
+    pub(super) fn read_oid(&mut self) -> Option<String> {
         let mut text = String::new();
-        for digits in numbers(self.long_identifier()?) {
-            let append =
+        for digits in split_oid_numbers(self.read_oid_bytes()?) {
+            let append_digit =
                 |sum: i32, digit: &u8| Some(sum.checked_mul(128)? | i32::from(digit & 0x7f));
-            let number = digits.iter().try_fold(0, append)?;
+            let number = digits.iter().try_fold(0, append_digit)?;
             if text.is_empty() {
-                // The first number encodes two.
+                // The first encoded number holds the first two of the text, as `40 * first + second`. `first` is at most 2.
                 let first = (number / 40).min(2);
                 text = format!("{first}.{}", number - 40 * first);
             } else {
@@ -211,23 +222,24 @@ impl<'a> DerReader<'a> {
         Some(text)
     }
 
-    pub(super) fn algorithm(&mut self) -> Option<Algorithm<'a>> {
+    /// Reads an `AlgorithmIdentifier`: an object identifier, and optional parameters.
+    pub(super) fn read_algorithm(&mut self) -> Option<Algorithm<'a>> {
         let mut fields = self.enter(SEQUENCE)?;
-        let id = fields.identifier()?;
-        let parameters = if fields.is_empty() { &[] } else { fields.any()?.encoded };
+        let id = fields.read_oid()?;
+        let parameters = if fields.is_empty() { &[] } else { fields.read_any()?.encoded };
         Some(Algorithm { id, parameters })
     }
 }
 
 /// Splits the content of an object identifier into the base-128 digits of each number.
-fn numbers(identifier: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn split_oid_numbers(identifier: &[u8]) -> impl Iterator<Item = &[u8]> {
     identifier.split_inclusive(|digit| *digit < 0x80)
 }
 
 /// The text of an attribute in a subject or issuer. `None` for the types and characters that Go does not read.
-pub(super) fn text(value: DerValue<'_>) -> Option<String> {
+pub(super) fn attribute_text(value: DerValue<'_>) -> Option<String> {
     let bytes = value.content;
-    let ascii = |is_allowed: fn(&u8) -> bool| {
+    let ascii_text = |is_allowed: fn(&u8) -> bool| {
         if !bytes.iter().all(is_allowed) {
             return None;
         }
@@ -236,13 +248,14 @@ pub(super) fn text(value: DerValue<'_>) -> Option<String> {
     match value.tag {
         UTF8_STRING => String::from_utf8(bytes.to_vec()).ok(),
         PRINTABLE_STRING => {
-            ascii(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte))
+            ascii_text(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte))
         }
-        IA5_STRING => ascii(u8::is_ascii),
-        NUMERIC_STRING => ascii(|byte| byte.is_ascii_digit() || *byte == b' '),
+        IA5_STRING => ascii_text(u8::is_ascii),
+        NUMERIC_STRING => ascii_text(|byte| byte.is_ascii_digit() || *byte == b' '),
         // A T61String is read as Latin-1.
         T61_STRING => Some(bytes.iter().copied().map(char::from).collect()),
         BMP_STRING => {
+            // A BMPString has 2 bytes for each character, and may end with a null character.
             let (pairs, []) = bytes.as_chunks::<2>() else { return None };
             let pairs = pairs.strip_suffix(&[[0, 0]]).unwrap_or(pairs);
             let character = |pair: &[u8; 2]| match u16::from_be_bytes(*pair) {

@@ -23,6 +23,7 @@ pub enum TlsFileRole {
 }
 
 impl TlsFileRole {
+    /// The name of this kind of file in error messages.
     fn text(self) -> &'static str {
         match self {
             TlsFileRole::Certificate => "certificate file",

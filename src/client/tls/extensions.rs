@@ -14,7 +14,7 @@ const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
 const KEY_USAGE_BITS: u16 = 0xff80;
 const KEY_CERT_SIGN: u16 = 0x0400;
 /// The tag of a URI among general names.
-const URI: u8 = der::primitive(6);
+const URI_TAG: u8 = der::primitive_field_tag(6);
 
 /// Whether a certificate is used to authenticate a client or a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +32,9 @@ pub(super) struct Extensions {
     /// Whether there is a key usage that lacks `keyCertSign`.
     pub(super) forbids_issuing: bool,
     /// The identifiers in the extended key usage. An empty list allows any usage.
-    usages: Vec<String>,
+    extended_key_usages: Vec<String>,
     /// The subject alternative names: DNS names, e-mail addresses, URIs and IP addresses.
-    pub(super) names: Vec<Name>,
+    pub(super) alternative_names: Vec<Name>,
     pub(super) constraints: Option<NameConstraints>,
     pub(super) policies: Policies,
     /// The subject key identifier. It decides only which issuer is tried first.
@@ -52,12 +52,13 @@ struct Extension<'a> {
 }
 
 impl<'a> Extension<'a> {
+    /// Reads the next extension of a certificate's `list`. Its value stays encoded.
     fn read(list: &mut DerReader<'a>) -> Option<Self> {
         let mut fields = list.enter(SEQUENCE)?;
         Some(Self {
-            id: fields.identifier()?,
-            is_critical: fields.flag()?,
-            value: fields.content(OCTET_STRING)?,
+            id: fields.read_oid()?,
+            is_critical: fields.read_boolean()?,
+            value: fields.read_content(OCTET_STRING)?,
         })
     }
 }
@@ -66,67 +67,79 @@ impl Extensions {
     /// Parses the content of a certificate's list of extensions. An error text, such as "has the extension X twice", follows the
     /// certificate's name.
     pub(super) fn parse(list: &[u8]) -> Result<Self, String> {
-        let all = DerReader::new(list).each(Extension::read).ok_or("has an invalid extension")?;
+        let encoded_extensions =
+            DerReader::new(list).read_each(Extension::read).ok_or("has an invalid extension")?;
         let mut extensions = Self::default();
         let mut seen = BTreeSet::new();
-        for Extension { id, is_critical, value } in all {
-            if !seen.insert(id.clone()) {
-                return Err(format!("has the extension {id} twice"));
+        for Extension { id: oid, is_critical, value } in encoded_extensions {
+            if !seen.insert(oid.clone()) {
+                return Err(format!("has the extension {oid} twice"));
             }
             // The key identifiers and the authority information access must not be critical (RFC 5280, 4.2).
-            if is_critical && matches!(&*id, "2.5.29.14" | "2.5.29.35" | "1.3.6.1.5.5.7.1.1") {
+            if is_critical && matches!(&*oid, "2.5.29.14" | "2.5.29.35" | "1.3.6.1.5.5.7.1.1") {
                 return Err(format!(
-                    "has the extension {id} as a critical one, which is forbidden"
+                    "has the extension {oid} as a critical one, which is forbidden"
                 ));
             }
-            let is_understood = extensions.add(&id, DerReader::new(value));
-            if !is_understood.ok_or_else(|| invalid(&id))? && is_critical {
-                extensions.unknown_critical = Some(id);
+            let is_understood = extensions.add(&oid, DerReader::new(value));
+            if !is_understood.ok_or_else(|| invalid_extension_text(&oid))? && is_critical {
+                extensions.unknown_critical = Some(oid);
             }
         }
         Ok(extensions)
     }
 
-    /// Stores one extension. Returns whether it is understood, or `None` if it is invalid.
+    /// Parses and stores the extension with the OID `id`. Returns whether it is understood, or `None` if it is invalid.
     fn add(&mut self, id: &str, mut value: DerReader<'_>) -> Option<bool> {
         match id {
-            "2.5.29.14" => self.key_id = value.content(OCTET_STRING)?.to_vec(),
+            // Subject key identifier.
+            "2.5.29.14" => self.key_id = value.read_content(OCTET_STRING)?.to_vec(),
             // Key usage. As in Go, one without any bit restricts nothing.
             "2.5.29.15" => {
-                let bytes = value.bits()?.bytes;
-                let first_two = [0, 1].map(|index| bytes.get(index).copied().unwrap_or(0));
-                let usage = u16::from_be_bytes(first_two) & KEY_USAGE_BITS;
+                let bytes = value.read_bit_string()?.bytes;
+                let first_two_bytes = [0, 1].map(|index| bytes.get(index).copied().unwrap_or(0));
+                let usage = u16::from_be_bytes(first_two_bytes) & KEY_USAGE_BITS;
                 self.forbids_issuing = usage != 0 && usage & KEY_CERT_SIGN == 0;
             }
             // Subject alternative names. They count as understood only if one is of a known kind.
             "2.5.29.17" => {
-                self.names = Name::alternatives(value.enter(SEQUENCE)?)?;
-                return Some(!self.names.is_empty());
+                self.alternative_names = Name::parse_alternatives(value.enter(SEQUENCE)?)?;
+                return Some(!self.alternative_names.is_empty());
             }
             // Basic constraints.
             "2.5.29.19" => {
                 let mut fields = value.enter(SEQUENCE)?;
-                self.is_ca = Some(fields.flag()?);
+                self.is_ca = Some(fields.read_boolean()?);
                 if fields.next_is(INTEGER) {
-                    self.path_length = Some(fields.number(INTEGER)?.try_into().ok()?);
+                    self.path_length = Some(fields.read_i64(INTEGER)?.try_into().ok()?);
                 }
             }
+            // Name constraints. They count as understood only if all are of known kinds.
             "2.5.29.30" => {
                 let constraints = self.constraints.insert(NameConstraints::parse(value)?);
                 return Some(!constraints.has_unknown_kinds);
             }
-            // CRL distribution points here, and authority information access below, are only checked for their form, as in Go.
-            "2.5.29.31" => _ = value.enter(SEQUENCE)?.each(skip_distribution_point)?,
+            // CRL distribution points. As in Go, only their form is checked.
+            "2.5.29.31" => _ = value.enter(SEQUENCE)?.read_each(skip_distribution_point)?,
+            // Certificate policies, and policy mappings.
             "2.5.29.32" => self.policies.read_asserted(value)?,
             "2.5.29.33" => self.policies.read_mappings(value)?,
+            // Authority key identifier.
             "2.5.29.35" => {
-                let key_id = value.enter(SEQUENCE)?.content_or_empty(der::primitive(0))?;
+                let key_id =
+                    value.enter(SEQUENCE)?.read_content_or_empty(der::primitive_field_tag(0))?;
                 self.issuer_key_id = key_id.to_vec();
             }
+            // Policy constraints.
             "2.5.29.36" => self.policies.read_constraints(value)?,
-            "2.5.29.37" => self.usages = value.enter(SEQUENCE)?.each(DerReader::identifier)?,
+            // Extended key usage.
+            "2.5.29.37" => {
+                self.extended_key_usages = value.enter(SEQUENCE)?.read_each(DerReader::read_oid)?
+            }
+            // `inhibitAnyPolicy`.
             "2.5.29.54" => self.policies.read_inhibit_any(value)?,
-            "1.3.6.1.5.5.7.1.1" => _ = value.enter(SEQUENCE)?.each(skip_access_description)?,
+            // Authority information access. As in Go, only its form is checked.
+            "1.3.6.1.5.5.7.1.1" => _ = value.enter(SEQUENCE)?.read_each(skip_access_description)?,
             _ => return Some(false),
         }
         Some(true)
@@ -134,39 +147,43 @@ impl Extensions {
 
     /// Fails if the extended key usage excludes the purpose. The error continues the sentence "the certificate NAME".
     pub(super) fn check_purpose(&self, purpose: Purpose) -> Result<(), String> {
-        let (needed, name) = match purpose {
+        let (needed_oid, name) = match purpose {
             Purpose::Client => (CLIENT_AUTH, "clientAuth"),
             Purpose::Server => (SERVER_AUTH, "serverAuth"),
         };
-        let allows = |usage: &String| [needed, ANY_USAGE].contains(&usage.as_str());
-        if self.usages.is_empty() || self.usages.iter().any(allows) {
+        let allows = |usage: &String| [needed_oid, ANY_USAGE].contains(&usage.as_str());
+        if self.extended_key_usages.is_empty() || self.extended_key_usages.iter().any(allows) {
             return Ok(());
         }
         Err(format!("has an extended key usage without {name}"))
     }
 }
 
-/// Reads a CRL distribution point as far as Go does. No check depends on it.
+/// Checks the form of a CRL distribution point as far as Go does, and discards it. `None` if it is malformed.
 fn skip_distribution_point(list: &mut DerReader<'_>) -> Option<()> {
     let mut point = list.enter(SEQUENCE)?;
-    if point.next_is(der::constructed(0)) {
-        let mut names = point.enter(der::constructed(0))?.enter(der::constructed(0))?;
-        while names.next_is(URI) {
-            names.any()?;
+    if point.next_is(der::constructed_field_tag(0)) {
+        // The field `distributionPoint`, and in it the choice `fullName`: both have the tag `[0]`.
+        let mut names =
+            point.enter(der::constructed_field_tag(0))?.enter(der::constructed_field_tag(0))?;
+        while names.next_is(URI_TAG) {
+            names.read_any()?;
         }
     }
     Some(())
 }
 
-/// Reads an element of the authority information access as far as Go does. No check depends on it.
+/// Checks the form of an element of the authority information access as far as Go does, and discards it: the OID of a method, and
+/// an optional URI. `None` if it is malformed.
 fn skip_access_description(list: &mut DerReader<'_>) -> Option<()> {
     let mut description = list.enter(SEQUENCE)?;
-    description.identifier()?;
-    description.content_or_empty(URI)?;
+    description.read_oid()?;
+    description.read_content_or_empty(URI_TAG)?;
     Some(())
 }
 
-fn invalid(id: &str) -> String {
+/// The error text for an invalid extension with the OID `id`. It continues the sentence "the certificate NAME".
+fn invalid_extension_text(id: &str) -> String {
     match id {
         "2.5.29.15" => "has an invalid key usage".to_owned(),
         "2.5.29.17" => "has an invalid subject alternative name".to_owned(),

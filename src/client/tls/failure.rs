@@ -2,7 +2,9 @@
 
 use std::{error, fmt, io};
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
+use rustls::{
+    AlertDescription, CertificateError, Error, InvalidMessage, OtherError, PeerIncompatible,
+};
 
 use super::period::OutOfDate;
 
@@ -26,20 +28,24 @@ impl error::Error for TlsFailure {}
 impl fmt::Display for TlsFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Error::InvalidCertificate(cause) => f.write_str(&certificate(cause)),
+            Error::InvalidCertificate(cause) => f.write_str(&certificate_error_text(cause)),
             Error::NoCertificatesPresented => f.write_str("the other side has sent no certificate"),
             Error::AlertReceived(description) => {
-                write!(f, "{ALERT_RECEIVED}{}", alert(*description))
+                write!(f, "{ALERT_RECEIVED}{}", alert_text(*description))
             }
-            Error::PeerIncompatible(cause) => f.write_str(&incompatible(cause)),
+            Error::PeerIncompatible(cause) => f.write_str(&incompatibility_text(cause)),
             Error::PeerMisbehaved(cause) => {
-                write!(f, "the other side violates the TLS protocol: {}", words(cause))
+                write!(f, "the other side violates the TLS protocol: {}", variant_as_words(cause))
             }
             Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
                 f.write_str("the other side does not speak TLS")
             }
             Error::InvalidMessage(cause) => {
-                write!(f, "the other side has sent an invalid TLS message: {}", words(cause))
+                write!(
+                    f,
+                    "the other side has sent an invalid TLS message: {}",
+                    variant_as_words(cause)
+                )
             }
             Error::InappropriateMessage { .. } | Error::InappropriateHandshakeMessage { .. } => {
                 f.write_str("the other side has sent an unexpected TLS message")
@@ -49,9 +55,10 @@ impl fmt::Display for TlsFailure {
     }
 }
 
-fn certificate(cause: &CertificateError) -> String {
+/// The text for a certificate that this side has refused.
+fn certificate_error_text(cause: &CertificateError) -> String {
     match cause {
-        CertificateError::Other(cause) => cause.0.to_string(),
+        CertificateError::Other(OtherError(violation)) => violation.to_string(),
         CertificateError::UnknownIssuer => {
             "the certificate is signed by an unknown authority, or an intermediate CA is missing"
                 .to_owned()
@@ -74,11 +81,12 @@ fn certificate(cause: &CertificateError) -> String {
             };
             format!("the certificate is not valid for name {:?}: {hosts}", expected.to_str())
         }
-        other => format!("the certificate is invalid: {}", words(other)),
+        other => format!("the certificate is invalid: {}", variant_as_words(other)),
     }
 }
 
-fn alert(description: AlertDescription) -> String {
+/// The meaning of a TLS alert that the other side has sent. "It" in the text is that side.
+fn alert_text(description: AlertDescription) -> String {
     let text = match description {
         AlertDescription::UnknownCA => "it does not trust the CA of this side's certificate",
         AlertDescription::CertificateRequired => "it requires a certificate",
@@ -93,12 +101,13 @@ fn alert(description: AlertDescription) -> String {
         }
         AlertDescription::ProtocolVersion => "there is no TLS version in common",
         AlertDescription::Unknown(number) => return format!("alert {number}"),
-        other => return words(&other),
+        other => return variant_as_words(&other),
     };
     text.to_owned()
 }
 
-fn incompatible(cause: &PeerIncompatible) -> String {
+/// The text for a handshake that failed because the two sides have no parameters in common.
+fn incompatibility_text(cause: &PeerIncompatible) -> String {
     match cause {
         // Clients before TLS 1.2 send no signature algorithms, so this error is reported as a version mismatch.
         PeerIncompatible::SignatureAlgorithmsExtensionRequired
@@ -112,13 +121,14 @@ fn incompatible(cause: &PeerIncompatible) -> String {
         PeerIncompatible::NoKxGroupsInCommon => {
             "there is no curve for the key exchange in common".to_owned()
         }
-        other => format!("the other side is incompatible: {}", words(other)),
+        other => format!("the other side is incompatible: {}", variant_as_words(other)),
     }
 }
 
 /// Turns the name of a `rustls` enum variant into words: `NoCipherSuitesInCommon` becomes "no cipher suites in common".
-fn words(variant: &dyn fmt::Debug) -> String {
+fn variant_as_words(variant: &dyn fmt::Debug) -> String {
     let mut words = String::new();
+    // Begin as if after a capital letter, so that no space precedes the first word.
     let mut previous = 'A';
     for letter in format!("{variant:?}").chars().take_while(char::is_ascii_alphanumeric) {
         if letter.is_ascii_uppercase() && !previous.is_ascii_uppercase() {

@@ -15,12 +15,12 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use urd_base::tls::Settings;
 
-use super::ciphers::{self, provider};
+use super::ciphers::{self, crypto_provider};
 use super::error::{Error, Flaw, TlsFileCause, TlsFileRole, Warning};
 use super::pem;
 use super::period::{CertificateTime, Period};
 use super::rules::Rules;
-use super::verifier::{ClientVerifier, ServerVerifier, Servers, Trusted};
+use super::verifier::{AcceptedServers, ClientVerifier, ServerVerifier, Trusted};
 
 /// The local TLS certificate, and the rules for peers' certificates, shared by all shards. When the files change,
 /// [`watch`](super::watch()) loads them again for new connections.
@@ -85,37 +85,49 @@ impl TlsIdentity {
 
     /// Reads all TLS files again. Fails, and keeps the old ones, if a file is unusable or would cause a new warning.
     pub fn reload(&self) -> Result<(), Error> {
-        let old = self.warnings();
-        let new = Loaded::read(&self.settings)?;
-        let is_known = |new: &Warning| {
-            let kind = discriminant(&new.flaw);
-            old.iter().any(|old| old.path == new.path && discriminant(&old.flaw) == kind)
+        let old_warnings = self.warnings();
+        let reloaded = Loaded::read(&self.settings)?;
+        let is_known = |warning: &Warning| {
+            let kind = discriminant(&warning.flaw);
+            old_warnings
+                .iter()
+                .any(|old| old.path == warning.path && discriminant(&old.flaw) == kind)
         };
-        if let Some(warning) = new.warnings().into_iter().find(|new| !is_known(new)) {
+        if let Some(warning) = reloaded.warnings().into_iter().find(|it| !is_known(it)) {
             return Err(warning.into());
         }
-        self.loaded.store(Arc::new(new));
+        self.loaded.store(Arc::new(reloaded));
         Ok(())
     }
 }
 
 impl Loaded {
+    /// Reads all TLS files of `settings`, and builds the configurations for incoming and outgoing connections.
     fn read(settings: &Settings) -> Result<Self, Error> {
-        let provider = Arc::new(provider(&settings.cipher_suites));
+        let provider = Arc::new(crypto_provider(&settings.cipher_suites));
         let mut files = Vec::new();
-        let own = pair(settings.cert_file.as_deref(), settings.key_file.as_deref(), &mut files)?;
-        let outgoing = pair(
+        let server_certificate =
+            load_key_pair(settings.cert_file.as_deref(), settings.key_file.as_deref(), &mut files)?;
+        let client_certificate = load_key_pair(
             settings.client_cert_file.as_deref(),
             settings.client_key_file.as_deref(),
             &mut files,
         )?;
-        let outgoing = outgoing.or_else(|| own.clone());
+        // Without a separate client certificate, outgoing connections present the server's.
+        let client_certificate = client_certificate.or_else(|| server_certificate.clone());
         let ca_file = settings.trusted_ca_file.as_deref();
-        let trusted = ca_file.map(|path| authorities(path, &mut files)).transpose()?;
-        let revoked = settings.crl_file.as_deref().map_or(Ok(HashSet::new()), pem::revocations)?;
+        let trusted = ca_file.map(|path| load_authorities(path, &mut files)).transpose()?;
+        let revoked =
+            settings.crl_file.as_deref().map_or(Ok(HashSet::new()), pem::read_revocations)?;
         Ok(Self {
-            server: Arc::new(server(settings, own, trusted.clone(), revoked, &provider)?),
-            client: Arc::new(client(settings, outgoing, trusted, &provider)?),
+            server: Arc::new(server_config(
+                settings,
+                server_certificate,
+                trusted.clone(),
+                revoked,
+                &provider,
+            )?),
+            client: Arc::new(client_config(settings, client_certificate, trusted, &provider)?),
             files,
         })
     }
@@ -125,11 +137,11 @@ impl Loaded {
         let now = CertificateTime::now();
         let mut warnings = Vec::new();
         for File { role, path, periods, flaw } in &self.files {
-            let has_valid = periods.iter().any(|period| period.check(now).is_ok());
+            let has_valid_certificate = periods.iter().any(|period| period.check(now).is_ok());
             let mut warn = |flaw| warnings.push(Warning { role: *role, path: path.clone(), flaw });
-            if !has_valid
-                && let Some(last) = periods.iter().max_by_key(|period| period.not_after)
-                && let Err(cause) = last.check(now)
+            if !has_valid_certificate
+                && let Some(last_to_expire) = periods.iter().max_by_key(|period| period.not_after)
+                && let Err(cause) = last_to_expire.check(now)
             {
                 warn(Flaw::OutOfDate(cause));
             }
@@ -141,11 +153,11 @@ impl Loaded {
     }
 }
 
-/// The configuration for incoming connections. `own` is the certificate to present. Clients' certificates, if required, must come
-/// from the CAs in `trusted` (`None`: the system's), and must not have a serial number in `revoked`.
-fn server(
+/// The configuration for incoming connections. `own_certificate` is the certificate to present. Clients' certificates, if
+/// required, must come from the CAs in `trusted` (`None`: the system's), and must not have a serial number in `revoked`.
+fn server_config(
     settings: &Settings,
-    own: Option<Arc<CertifiedKey>>,
+    own_certificate: Option<Arc<CertifiedKey>>,
     trusted: Option<Trusted>,
     revoked: HashSet<Vec<u8>>,
     provider: &Arc<CryptoProvider>,
@@ -153,33 +165,33 @@ fn server(
     let versions = ciphers::versions(settings.min_version, settings.max_version);
     let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&versions)
-        .map_err(setup)?;
+        .map_err(setup_error)?;
     let builder = if settings.needs_client_certificate() {
-        let rules = Rules { revoked, ..rules(settings) };
+        let rules = Rules { revoked_serials: revoked, ..name_rules(settings) };
         builder.with_client_cert_verifier(Arc::new(ClientVerifier::new(trusted, rules)))
     } else {
         builder.with_no_client_auth()
     };
-    let mut config = builder.with_cert_resolver(Arc::new(OwnCertificate(own)));
+    let mut config = builder.with_cert_resolver(Arc::new(OwnCertificate(own_certificate)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // Each reload of the TLS files gets a new session ticket key, so that clients cannot resume sessions that are now forbidden.
-    config.ticketer = aws_lc_rs::Ticketer::new().map_err(setup)?;
+    config.ticketer = aws_lc_rs::Ticketer::new().map_err(setup_error)?;
     Ok(config)
 }
 
-/// The configuration for outgoing connections. `own` is the certificate to present. Servers' certificates must come from the CAs
-/// in `trusted` (`None`: the system's), unless the settings skip that check.
-fn client(
+/// The configuration for outgoing connections. `own_certificate` is the certificate to present. Servers' certificates must come
+/// from the CAs in `trusted` (`None`: the system's), unless the settings skip that check.
+fn client_config(
     settings: &Settings,
-    own: Option<Arc<CertifiedKey>>,
+    own_certificate: Option<Arc<CertifiedKey>>,
     trusted: Option<Trusted>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<ClientConfig, Error> {
     let versions = ciphers::versions(settings.min_version, settings.max_version);
-    let servers = match trusted {
-        _ if settings.skip_server_verification => Servers::Any,
-        Some(trusted) => Servers::IssuedBy(trusted),
-        None => Servers::IssuedBySystem(OnceLock::new()),
+    let accepted_servers = match trusted {
+        _ if settings.skip_server_verification => AcceptedServers::Any,
+        Some(trusted) => AcceptedServers::IssuedBy(trusted),
+        None => AcceptedServers::IssuedBySystem(OnceLock::new()),
     };
     // With DNS discovery, a server's certificate may or must name the discovery's domain instead of the host.
     let domain = settings.server_domain.as_ref().map(|domain| {
@@ -189,69 +201,80 @@ fn client(
         })?;
         Ok::<_, Error>((name, domain.is_required))
     });
-    let verifier = ServerVerifier { servers, domain: domain.transpose()?, rules: rules(settings) };
+    let verifier = ServerVerifier {
+        accepted_servers,
+        domain: domain.transpose()?,
+        rules: name_rules(settings),
+    };
     let config = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&versions)
-        .map_err(setup)?
+        .map_err(setup_error)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_cert_resolver(Arc::new(OwnCertificate(own)));
+        .with_client_cert_resolver(Arc::new(OwnCertificate(own_certificate)));
     Ok(config)
 }
 
-fn rules(settings: &Settings) -> Rules {
+/// The rules for the names in the other side's certificate, without any revoked certificates.
+fn name_rules(settings: &Settings) -> Rules {
     Rules {
-        revoked: HashSet::new(),
-        common_names: settings.allowed_common_names.clone(),
-        hostnames: settings.allowed_hostnames.clone(),
+        revoked_serials: HashSet::new(),
+        allowed_common_names: settings.allowed_common_names.clone(),
+        allowed_hostnames: settings.allowed_hostnames.clone(),
     }
 }
 
-fn setup(error: impl fmt::Display) -> Error {
+fn setup_error(error: impl fmt::Display) -> Error {
     Error::Setup(error.to_string())
 }
 
 /// Reads a CA file, and adds it to `files`.
-fn authorities(path: &Path, files: &mut Vec<File>) -> Result<Trusted, Error> {
-    let (certificates, flaw) = pem::authorities(path)?;
+fn load_authorities(path: &Path, files: &mut Vec<File>) -> Result<Trusted, Error> {
+    let (certificates, flaw) = pem::read_authorities(path)?;
     let periods = certificates.iter().map(|certificate| certificate.period).collect();
     files.push(File { role: TlsFileRole::Authorities, path: path.to_owned(), periods, flaw });
     Ok(certificates.into())
 }
 
 /// Reads a certificate chain and its key, and adds the chain's file to `files`. `None` if no path is given. Fails if only one is.
-fn pair(
-    certificate: Option<&Path>,
-    key: Option<&Path>,
+fn load_key_pair(
+    certificate_path: Option<&Path>,
+    key_path: Option<&Path>,
     files: &mut Vec<File>,
 ) -> Result<Option<Arc<CertifiedKey>>, Error> {
-    let (certificate, key) = match (certificate, key) {
+    let (certificate_path, key_path) = match (certificate_path, key_path) {
         (None, None) => return Ok(None),
-        (Some(certificate), Some(key)) => (certificate, key),
-        (certificate, key) => {
+        (Some(certificate_path), Some(key_path)) => (certificate_path, key_path),
+        (certificate_path, key_path) => {
             return Err(Error::Setup(format!(
                 "KeyFile and CertFile must both be present[key: {}, cert: {}]",
-                key.unwrap_or(Path::new("")).display(),
-                certificate.unwrap_or(Path::new("")).display()
+                key_path.unwrap_or(Path::new("")).display(),
+                certificate_path.unwrap_or(Path::new("")).display()
             )));
         }
     };
-    let pem::Chain { leaf, all, flaw } = pem::chain(certificate)?;
-    let path = certificate.to_owned();
+    let pem::Chain { leaf, all_der, flaw } = pem::read_chain(certificate_path)?;
+    let path = certificate_path.to_owned();
     if !leaf.key.is_supported() {
         let cause = TlsFileCause::UnsupportedKey(leaf.key.kind.to_string());
         return Err(Error::file(TlsFileRole::Certificate, &path, cause));
     }
-    let private = pem::key(key)?;
-    if private.public_key().is_some_and(|public| public.as_ref() != leaf.key.info.as_slice()) {
+    let private_key = pem::read_key(key_path)?;
+    if private_key
+        .public_key()
+        .is_some_and(|public| public.as_ref() != leaf.key.public_key_info.as_slice())
+    {
         return Err(Error::file(
             TlsFileRole::Key,
-            key,
+            key_path,
             TlsFileCause::OtherKey { certificate: path },
         ));
     }
     files.push(File { role: TlsFileRole::Certificate, path, periods: vec![leaf.period], flaw });
-    Ok(Some(Arc::new(CertifiedKey::new(all.into_iter().map(Into::into).collect(), private))))
+    Ok(Some(Arc::new(CertifiedKey::new(
+        all_der.into_iter().map(Into::into).collect(),
+        private_key,
+    ))))
 }
 
 /// Sends the same certificate on all connections. `None`: sends none.

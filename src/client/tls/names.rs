@@ -7,7 +7,7 @@ use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 
 use super::certificate::Certificate;
-use super::constraints::{Name, address};
+use super::constraints::{Name, parse_ip_address};
 use super::error::Error;
 use super::pem;
 
@@ -27,15 +27,16 @@ impl CertificateNames {
     /// # Errors
     /// The file has no certificate, or a damaged one.
     pub fn read(path: &Path) -> Result<Self, Error> {
-        Ok(Self::of(&pem::chain(path)?.leaf))
+        Ok(Self::of(&pem::read_chain(path)?.leaf))
     }
 
+    /// Collects the common name of `certificate`, and the host names and IP addresses among its alternative names.
     pub(super) fn of(certificate: &Certificate) -> Self {
         let mut names = Self { common_name: certificate.common_name.clone(), ..Self::default() };
-        for name in &certificate.extensions.names {
+        for name in &certificate.extensions.alternative_names {
             match name {
                 Name::Dns(name) => names.dns.push(name.clone()),
-                Name::Address(bytes) => names.addresses.extend(address(bytes)),
+                Name::Address(bytes) => names.addresses.extend(parse_ip_address(bytes)),
                 Name::Email(_) | Name::Uri(_) => {}
             }
         }
@@ -61,29 +62,29 @@ impl CertificateNames {
 
     /// Whether the certificate is for `host`, a name or an address. The common name does not count.
     pub fn include(&self, host: &str) -> bool {
-        let literal =
+        let without_brackets =
             host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
-        if let Ok(address) = literal.parse::<IpAddr>() {
+        if let Ok(address) = without_brackets.parse::<IpAddr>() {
             let address = address.to_canonical();
             return self.addresses.iter().any(|named| named.to_canonical() == address);
         }
-        self.dns.iter().any(|pattern| is_match(pattern, host))
+        self.dns.iter().any(|pattern| matches_pattern(pattern, host))
     }
 }
 
 /// Whether `host` matches `pattern`, a name in a certificate. A `*` matches exactly the first label, and the host may end with a
 /// dot. Invalid host names match only literally.
-fn is_match(pattern: &str, host: &str) -> bool {
-    let relative = host.strip_suffix('.').unwrap_or(host);
-    let parent = pattern.strip_prefix("*.");
-    if !is_host_name(relative) || !is_host_name(parent.unwrap_or(pattern)) {
-        return !relative.is_empty() && pattern.eq_ignore_ascii_case(host);
+fn matches_pattern(pattern: &str, host: &str) -> bool {
+    let without_final_dot = host.strip_suffix('.').unwrap_or(host);
+    let wildcard_parent = pattern.strip_prefix("*.");
+    if !is_host_name(without_final_dot) || !is_host_name(wildcard_parent.unwrap_or(pattern)) {
+        return !without_final_dot.is_empty() && pattern.eq_ignore_ascii_case(host);
     }
-    match parent {
-        Some(parent) => {
-            relative.split_once('.').is_some_and(|it| it.1.eq_ignore_ascii_case(parent))
-        }
-        None => pattern.eq_ignore_ascii_case(relative),
+    match wildcard_parent {
+        Some(wildcard_parent) => without_final_dot
+            .split_once('.')
+            .is_some_and(|(_, host_parent)| host_parent.eq_ignore_ascii_case(wildcard_parent)),
+        None => pattern.eq_ignore_ascii_case(without_final_dot),
     }
 }
 

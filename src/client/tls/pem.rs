@@ -14,7 +14,7 @@ use rustls::sign::SigningKey;
 use urd_base::pem::{CERTIFICATE, PemBlock, PemFile};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use super::certificate::{Certificate, serial};
+use super::certificate::{Certificate, normalize_serial};
 use super::der::SEQUENCE as DER_SEQUENCE;
 use super::error::{Error, Flaw, TlsFileCause, TlsFileRole};
 
@@ -26,12 +26,12 @@ const CRL: &str = "X509 CRL";
 pub(super) struct Chain {
     pub(super) leaf: Certificate,
     /// All certificates of the file, DER.
-    pub(super) all: Vec<Vec<u8>>,
+    pub(super) all_der: Vec<Vec<u8>>,
     pub(super) flaw: Option<Flaw>,
 }
 
 /// Reads the PEM file at `path`, and calls `decode` with it. An error names the file and its `role`.
-fn read<T>(
+fn read_and_decode<T>(
     role: TlsFileRole,
     path: &Path,
     decode: fn(&PemFile<'_>) -> Result<T, TlsFileCause>,
@@ -43,25 +43,28 @@ fn read<T>(
     decoded.map_err(|cause| Error::file(role, path, cause))
 }
 
-/// Reads a certificate chain. Only the first certificate must parse: the peer judges the rest.
-pub(super) fn chain(path: &Path) -> Result<Chain, Error> {
-    read(TlsFileRole::Certificate, path, |file| {
-        let all = file.contents(CERTIFICATE);
-        let (first, others) = all.split_first().ok_or_else(|| lacks(file, CERTIFICATE))?;
+/// Reads a certificate chain. Only the first certificate must parse. An invalid later one is reported as a flaw and still sent,
+/// because the other side decides whether it matters.
+pub(super) fn read_chain(path: &Path) -> Result<Chain, Error> {
+    read_and_decode(TlsFileRole::Certificate, path, |file| {
+        let all_der = file.contents(CERTIFICATE);
+        let (first, others) =
+            all_der.split_first().ok_or_else(|| missing_block_error(file, CERTIFICATE))?;
         let leaf = Certificate::parse(first).map_err(|it| TlsFileCause::Invalid(it.to_string()))?;
-        let invalid = others.iter().find_map(|der| Certificate::parse(der).err());
-        let damage = invalid.map(|it| it.to_string()).or(file.damage.map(str::to_owned));
-        Ok(Chain { leaf, all, flaw: damage.map(Flaw::Damaged) })
+        let first_violation = others.iter().find_map(|der| Certificate::parse(der).err());
+        let damage = first_violation.map(|it| it.to_string()).or(file.damage.map(str::to_owned));
+        Ok(Chain { leaf, all_der, flaw: damage.map(Flaw::Damaged) })
     })
 }
 
-/// Reads the certificates of a CA file, whatever their PEM labels are. A file without PEM blocks gives an empty list.
-pub(super) fn authorities(path: &Path) -> Result<(Vec<Certificate>, Option<Flaw>), Error> {
-    read(TlsFileRole::Authorities, path, |file| {
-        let mut found = Vec::new();
+/// Reads the certificates of a CA file, whatever their PEM labels are. A file without PEM blocks gives an empty list. The `Flaw`
+/// describes such a file, or one with a damaged block, which can be used anyway.
+pub(super) fn read_authorities(path: &Path) -> Result<(Vec<Certificate>, Option<Flaw>), Error> {
+    read_and_decode(TlsFileRole::Authorities, path, |file| {
+        let mut certificates = Vec::new();
         for block in &file.blocks {
             match Certificate::parse(&block.contents) {
-                Ok(certificate) => found.push(certificate),
+                Ok(certificate) => certificates.push(certificate),
                 Err(violation) if block.label == CERTIFICATE => {
                     return Err(TlsFileCause::Invalid(violation.to_string()));
                 }
@@ -70,21 +73,28 @@ pub(super) fn authorities(path: &Path) -> Result<(Vec<Certificate>, Option<Flaw>
             }
         }
         if file.blocks.is_empty() {
-            return Ok((found, Some(Flaw::Empty(lacks(file, CERTIFICATE).to_string()))));
+            return Ok((
+                certificates,
+                Some(Flaw::Empty(missing_block_error(file, CERTIFICATE).to_string())),
+            ));
         }
-        if found.is_empty() {
-            return Err(lacks(file, CERTIFICATE));
+        if certificates.is_empty() {
+            return Err(missing_block_error(file, CERTIFICATE));
         }
-        Ok((found, file.damage.map(|damage| Flaw::Damaged(damage.to_owned()))))
+        Ok((certificates, file.damage.map(|damage| Flaw::Damaged(damage.to_owned()))))
     })
 }
 
-/// The private key of a file, the first if it has several.
-pub(super) fn key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
-    read(TlsFileRole::Key, path, |file| {
+/// The private key of a file, the first if it has several. Its content decides its format, not its PEM label.
+pub(super) fn read_key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
+    read_and_decode(TlsFileRole::Key, path, |file| {
         let is_key =
             |block: &&PemBlock| block.label == PRIVATE_KEY || block.label.ends_with(" PRIVATE KEY");
-        let block = file.blocks.iter().find(is_key).ok_or_else(|| lacks(file, PRIVATE_KEY))?;
+        let block = file
+            .blocks
+            .iter()
+            .find(is_key)
+            .ok_or_else(|| missing_block_error(file, PRIVATE_KEY))?;
         let der = block.contents.as_slice();
         let formats = [
             PrivateKeyDer::Pkcs8(der.into()),
@@ -93,24 +103,25 @@ pub(super) fn key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
         ];
         formats.iter().find_map(|key| any_supported_type(key).ok()).ok_or_else(|| {
             // Look for "ENCRYPTED": PKCS #8 has it in the PEM label, older formats in a header.
-            let mut marks = block.headers.iter().chain([&block.label]);
-            let is_encrypted = marks.any(|mark| mark.contains("ENCRYPTED"));
+            let mut headers_and_label = block.headers.iter().chain([&block.label]);
+            let is_encrypted = headers_and_label.any(|line| line.contains("ENCRYPTED"));
             if is_encrypted { TlsFileCause::Encrypted } else { TlsFileCause::UnreadableKey }
         })
     })
 }
 
-/// The serial numbers of revoked certificates, without leading zeros.
-pub(super) fn revocations(path: &Path) -> Result<HashSet<Vec<u8>>, Error> {
-    read(TlsFileRole::Revocations, path, |file| {
+/// Reads a file with certificate revocation lists, PEM or DER. Returns the revoked serial numbers, without leading zeros.
+pub(super) fn read_revocations(path: &Path) -> Result<HashSet<Vec<u8>>, Error> {
+    read_and_decode(TlsFileRole::Revocations, path, |file| {
         // Refuse a damaged file: skipping a damaged revocation list would accept the certificates on it.
         if let Some(damage) = file.damage {
             return Err(TlsFileCause::Damaged(damage));
         }
         let mut lists = file.contents(CRL);
         if lists.is_empty() {
+            // A file without any PEM block may be one list in DER, which begins with the tag of a sequence.
             if !file.blocks.is_empty() || file.bytes.first() != Some(&DER_SEQUENCE) {
-                return Err(lacks(file, CRL));
+                return Err(missing_block_error(file, CRL));
             }
             lists.push(file.bytes.to_vec());
         }
@@ -118,19 +129,21 @@ pub(super) fn revocations(path: &Path) -> Result<HashSet<Vec<u8>>, Error> {
         for list in &lists {
             let (_, list) = CertificateRevocationList::from_der(list)
                 .map_err(|_| TlsFileCause::Damaged("a revocation list cannot be read"))?;
-            serials.extend(list.iter_revoked_certificates().map(|it| serial(it.raw_serial())));
+            serials.extend(
+                list.iter_revoked_certificates().map(|it| normalize_serial(it.raw_serial())),
+            );
         }
         Ok(serials)
     })
 }
 
 /// The error for a file without an expected block. It names the blocks that the file has.
-fn lacks(file: &PemFile<'_>, expected: &'static str) -> TlsFileCause {
+fn missing_block_error(file: &PemFile<'_>, expected: &'static str) -> TlsFileCause {
     if let Some(damage) = file.damage {
         return TlsFileCause::Damaged(damage);
     }
     let labels: Vec<String> = file.blocks.iter().map(|it| format!("{:?}", it.label)).collect();
-    let found = match file.bytes {
+    let content_hint = match file.bytes {
             _ if !labels.is_empty() => format!(", only {}", labels.join(", ")),
             [] => ": it is empty".to_owned(),
             [DER_SEQUENCE, ..] => {
@@ -139,7 +152,7 @@ fn lacks(file: &PemFile<'_>, expected: &'static str) -> TlsFileCause {
             [0xef, 0xbb, 0xbf, ..] => ": it begins with a byte order mark, which must be removed".to_owned(),
             _ => String::new(),
         };
-    TlsFileCause::NoBlock { expected, found }
+    TlsFileCause::NoBlock { expected, found: content_hint }
 }
 
 /// The system's trusted CAs, without those that cannot be parsed. There may be none. Does blocking I/O.

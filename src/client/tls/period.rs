@@ -22,33 +22,34 @@ impl CertificateTime {
         let (digits, zone) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
         // A `UTCTime` has a year of two digits, which means 1950 to 2049.
         let century = if digits < "50" { "20" } else { "19" };
-        let whole = match (value.tag, digits.len()) {
+        let full_digits = match (value.tag, digits.len()) {
             (UTC_TIME, 10) => format!("{century}{digits}00"),
             (UTC_TIME, 12) => format!("{century}{digits}"),
             (GENERALIZED_TIME, 14) => digits.to_owned(),
             _ => return None,
         };
         // Go knows no leap seconds.
-        if whole.ends_with("60") {
+        if full_digits.ends_with("60") {
             return None;
         }
-        let local = NaiveDateTime::parse_from_str(&whole, "%Y%m%d%H%M%S").ok()?;
-        Some(Self(local.and_utc().timestamp() - zone_seconds(zone)?))
+        let local_time = NaiveDateTime::parse_from_str(&full_digits, "%Y%m%d%H%M%S").ok()?;
+        Some(Self(local_time.and_utc().timestamp() - zone_offset_seconds(zone)?))
     }
 }
 
-/// The seconds by which a zone is ahead of UTC. UTC itself must be written as `Z`.
-fn zone_seconds(zone: &str) -> Option<i64> {
+/// The seconds by which a zone, written `+HHMM` or `-HHMM`, is ahead of UTC. UTC itself must be written as `Z`. `None` if it is
+/// invalid.
+fn zone_offset_seconds(zone: &str) -> Option<i64> {
     let sign = match zone.as_bytes() {
         b"Z" => return Some(0),
         [b'+', b'0'..=b'9', _, _, _] => 1,
         [b'-', b'0'..=b'9', _, _, _] => -1,
         _ => return None,
     };
-    let number: i64 = zone.get(1..)?.parse().ok()?;
-    let hours = number / 100;
-    let minutes = number % 100;
-    if number <= 0 || hours > 24 || minutes >= 60 {
+    let hhmm: i64 = zone.get(1..)?.parse().ok()?;
+    let hours = hhmm / 100;
+    let minutes = hhmm % 100;
+    if hhmm <= 0 || hours > 24 || minutes >= 60 {
         return None;
     }
     Some(sign * (hours * 60 + minutes) * 60)
@@ -61,6 +62,7 @@ impl From<UnixTime> for CertificateTime {
 }
 
 impl fmt::Display for CertificateTime {
+    /// Prints the time, which is in Unix seconds, as in RFC 3339.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match DateTime::from_timestamp(self.0, 0) {
             Some(time) => write!(f, "{}", time.format("%FT%TZ")),
@@ -86,14 +88,16 @@ pub enum OutOfDate {
 }
 
 impl Period {
+    /// Parses the content of a certificate's field `validity`: two times. `None` if one is invalid.
     pub(super) fn parse(validity: &[u8]) -> Option<Self> {
         let mut times = DerReader::new(validity);
         Some(Self {
-            not_before: CertificateTime::parse(times.any()?)?,
-            not_after: CertificateTime::parse(times.any()?)?,
+            not_before: CertificateTime::parse(times.read_any()?)?,
+            not_after: CertificateTime::parse(times.read_any()?)?,
         })
     }
 
+    /// Fails unless `now` is within the validity period.
     pub(super) fn check(self, now: CertificateTime) -> Result<(), OutOfDate> {
         if now > self.not_after {
             return Err(OutOfDate::Expired(self.not_after));

@@ -15,7 +15,7 @@ pub struct Resolver<Forward, Reverse> {
 }
 
 /// Checks that a verified certificate with `names` is for the address `remote`, and fails if it is for other hosts. DNS is used
-/// only if no IP address in the certificate matches.
+/// only if no IP address in the certificate matches. A certificate without any host name or address is accepted from everywhere.
 pub fn check_remote<Forward, Reverse>(
     names: &CertificateNames,
     remote: IpAddr,
@@ -26,17 +26,17 @@ where
     Reverse: Fn(IpAddr) -> io::Result<Vec<String>>,
 {
     let remote = remote.to_canonical();
-    let is_for_any = names.addresses.is_empty() && names.dns.is_empty();
-    if is_for_any || names.include(&remote.to_string()) {
+    let is_for_any_host = names.addresses.is_empty() && names.dns.is_empty();
+    if is_for_any_host || names.include(&remote.to_string()) {
         return Ok(());
     }
-    let mut failures = String::new();
+    let mut lookup_errors = String::new();
     if !names.dns.is_empty() {
         // A wildcard name cannot be resolved, so compare the certificate with a reverse lookup of the remote address.
         match (resolver.reverse)(remote) {
-            Ok(found) if found.iter().any(|name| includes(names, name)) => return Ok(()),
+            Ok(found) if found.iter().any(|name| matches_dns_name(names, name)) => return Ok(()),
             Ok(_) => {}
-            Err(error) => failures = format!("; looking up the name of {remote}: {error}"),
+            Err(error) => lookup_errors = format!("; looking up the name of {remote}: {error}"),
         }
         for name in names.dns.iter().filter(|name| !name.starts_with("*.")) {
             match (resolver.forward)(name) {
@@ -44,23 +44,25 @@ where
                     return Ok(());
                 }
                 Ok(_) => {}
-                Err(error) => failures = format!("{failures}; looking up {name}: {error}"),
+                Err(error) => {
+                    lookup_errors = format!("{lookup_errors}; looking up {name}: {error}")
+                }
             }
         }
     }
     Err(format!(
-        "the certificate is for {}, and its owner connects from {remote}{failures}",
+        "the certificate is for {}, and its owner connects from {remote}{lookup_errors}",
         names.hosts().join(", ")
     ))
 }
 
 /// Whether a DNS name of the certificate matches `host`. As in etcd, a wildcard matches any number of labels.
-fn includes(names: &CertificateNames, host: &str) -> bool {
+fn matches_dns_name(names: &CertificateNames, host: &str) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     names.dns.iter().any(|name| {
         let name = name.to_ascii_lowercase();
         name.strip_prefix('*')
-            .map_or(name == host, |end| end.starts_with('.') && host.ends_with(end))
+            .map_or(name == host, |suffix| suffix.starts_with('.') && host.ends_with(suffix))
     })
 }
 

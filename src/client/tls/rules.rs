@@ -10,29 +10,34 @@ use super::names::CertificateNames;
 #[derive(Debug, Default)]
 pub(super) struct Rules {
     /// Serial numbers of revoked certificates, without leading zeros. As in etcd, they apply to all issuers.
-    pub(super) revoked: HashSet<Vec<u8>>,
-    /// Allowed common names. If `hostnames` is also empty, any certificate is allowed.
-    pub(super) common_names: Vec<String>,
-    /// Allowed host names and addresses. A certificate needs one of them or one of `common_names`, unless both are empty.
-    pub(super) hostnames: Vec<String>,
+    pub(super) revoked_serials: HashSet<Vec<u8>>,
+    /// Allowed common names. If `allowed_hostnames` is also empty, any certificate is allowed.
+    pub(super) allowed_common_names: Vec<String>,
+    /// Allowed host names and addresses. A certificate needs one of them or one of `allowed_common_names`, unless both are empty.
+    pub(super) allowed_hostnames: Vec<String>,
 }
 
 impl Rules {
     /// Checks that no certificate sent by the other side of a TLS connection is revoked, and that `leaf` has an allowed name.
+    /// Without a list of allowed names, any name is allowed.
     pub(super) fn check(
         &self,
         leaf: &Certificate,
-        sent: &[Certificate],
+        intermediates: &[Certificate],
     ) -> Result<(), CertificateError> {
-        if sent.iter().chain([leaf]).any(|certificate| self.revoked.contains(&certificate.serial)) {
+        if intermediates
+            .iter()
+            .chain([leaf])
+            .any(|certificate| self.revoked_serials.contains(&certificate.serial))
+        {
             return Err(CertificateError::Revoked);
         }
-        if self.common_names.is_empty() && self.hostnames.is_empty() {
+        if self.allowed_common_names.is_empty() && self.allowed_hostnames.is_empty() {
             return Ok(());
         }
         let names = CertificateNames::of(leaf);
-        let is_allowed = self.common_names.contains(&names.common_name)
-            || self.hostnames.iter().any(|host| names.include(host));
+        let is_allowed = self.allowed_common_names.contains(&names.common_name)
+            || self.allowed_hostnames.iter().any(|host| names.include(host));
         if is_allowed {
             return Ok(());
         }
@@ -40,7 +45,7 @@ impl Rules {
             "has names that are not allowed: common name {:?}, hosts {}; allowed: {}",
             names.common_name,
             names.hosts().join(" "),
-            [&self.common_names[..], &self.hostnames].concat().join(" "),
+            [&self.allowed_common_names[..], &self.allowed_hostnames].concat().join(" "),
         );
         Err(leaf.violation(reason).into())
     }

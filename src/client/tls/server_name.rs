@@ -1,8 +1,8 @@
 //! Lets a client's handshake succeed although its server name (SNI) is not a host name, such as `example.com:2379`.
 //!
 //! A server has one certificate and ignores the name, as etcd does. `rustls` 0.23 refuses such a `ClientHello` and has no
-//! option against that. So [`hide`] gives the extension a type that `rustls` ignores. Both sides must hash the same bytes,
-//! so [`restored`] changes the type back wherever the message is hashed or its signature is checked.
+//! option against that. So [`hide_invalid_name`] gives the extension a type that `rustls` ignores. Both sides must hash the same
+//! bytes, so [`with_name_restored`] changes the type back wherever the message is hashed or its signature is checked.
 //!
 //! Messages with a valid name, or without one, are not changed. All bytes stay authenticated except the choice between the
 //! two types, which has no effect here.
@@ -22,11 +22,11 @@ const RECORD_HEAD_BYTES: usize = 5;
 const CLIENT_HELLO: u8 = 1;
 
 /// Extension types: `server_name`, and a private-use type (RFC 8446, 11) that hides an invalid name from `rustls`.
-const SERVER_NAME: [u8; 2] = [0, 0];
-const HIDDEN: [u8; 2] = [0xff, 0x75];
+const SERVER_NAME_TYPE: [u8; 2] = [0, 0];
+const HIDDEN_NAME_TYPE: [u8; 2] = [0xff, 0x75];
 
 /// Most bytes that are buffered while a `ClientHello` is incomplete. Usual ones have less than 2 KiB.
-const HELD_BYTES_MAX: usize = 8 * 1024;
+const BUFFERED_HELLO_BYTES_MAX: usize = 8 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hello {
@@ -37,43 +37,50 @@ pub(super) enum Hello {
     Hidden,
 }
 
-/// Changes the extension type of an invalid server name in a `ClientHello`, so that `rustls` ignores the name. The message may
-/// span several records.
-pub(super) fn hide(records: &mut [u8]) -> Hello {
-    let incomplete =
-        if records.len() < HELD_BYTES_MAX { Hello::Incomplete } else { Hello::Unchanged };
+/// Changes the extension type of an invalid server name (SNI) in a `ClientHello`, so that `rustls` ignores the name instead of
+/// refusing the handshake. `records` are the TLS records received so far: the message may span several.
+pub(super) fn hide_invalid_name(records: &mut [u8]) -> Hello {
+    // Stop waiting for more bytes once too many are buffered, and leave the message to `rustls`.
+    let if_incomplete =
+        if records.len() < BUFFERED_HELLO_BYTES_MAX { Hello::Incomplete } else { Hello::Unchanged };
     let mut message = Vec::new();
-    let mut fragments = Vec::new();
-    let mut start = 0;
+    let mut fragment_ranges = Vec::new();
+    let mut record_start = 0;
+    // Join the handshake records into the message, and remember where its bytes are in `records`.
     while !is_complete(&message) {
-        let Some(&[kind, major, _, high, low]) = records.get(start..start + RECORD_HEAD_BYTES)
+        let Some(&[kind, major_version, _, length_high, length_low]) =
+            records.get(record_start..record_start + RECORD_HEAD_BYTES)
         else {
-            return incomplete;
+            return if_incomplete;
         };
-        let length = usize::from(u16::from_be_bytes([high, low]));
+        let length = usize::from(u16::from_be_bytes([length_high, length_low]));
         let is_expected =
-            major == 3 && matches!(kind, HANDSHAKE_RECORD | CHANGE_CIPHER_SPEC_RECORD);
-        if !is_expected || !(1..HELD_BYTES_MAX).contains(&length) {
+            major_version == 3 && matches!(kind, HANDSHAKE_RECORD | CHANGE_CIPHER_SPEC_RECORD);
+        if !is_expected || !(1..BUFFERED_HELLO_BYTES_MAX).contains(&length) {
             return Hello::Unchanged;
         }
-        let fragment = start + RECORD_HEAD_BYTES..start + RECORD_HEAD_BYTES + length;
-        let Some(bytes) = records.get(fragment.clone()) else { return incomplete };
-        start = fragment.end;
+        let fragment = record_start + RECORD_HEAD_BYTES..record_start + RECORD_HEAD_BYTES + length;
+        let Some(bytes) = records.get(fragment.clone()) else { return if_incomplete };
+        record_start = fragment.end;
         if kind == HANDSHAKE_RECORD {
             message.extend_from_slice(bytes);
-            fragments.push(fragment);
+            fragment_ranges.push(fragment);
         }
     }
     // In the SNI extension, the name begins after 5 bytes: the list's length, the name's type and the name's length.
     let is_invalid =
         |value: &[u8]| value.get(5..).is_some_and(|it| ServerName::try_from(it).is_err());
-    let Some((position, _)) = find(&message, SERVER_NAME).filter(|(_, value)| is_invalid(value))
+    let Some((offset_in_message, _)) =
+        find_extension(&message, SERVER_NAME_TYPE).filter(|(_, value)| is_invalid(value))
     else {
         return Hello::Unchanged;
     };
-    for (position, new) in fragments.into_iter().flatten().skip(position).zip(HIDDEN) {
+    // Overwrite the 2 bytes of the extension's type, which may be in different records.
+    for (position, type_byte) in
+        fragment_ranges.into_iter().flatten().skip(offset_in_message).zip(HIDDEN_NAME_TYPE)
+    {
         if let Some(byte) = records.get_mut(position) {
-            *byte = new;
+            *byte = type_byte;
         }
     }
     Hello::Hidden
@@ -82,6 +89,7 @@ pub(super) fn hide(records: &mut [u8]) -> Hello {
 /// Whether `message` needs no more bytes: it has a whole `ClientHello`, or is a handshake message of another type.
 fn is_complete(message: &[u8]) -> bool {
     match *message {
+        // The message's type is followed by the length of its body, in 3 bytes.
         [CLIENT_HELLO, a, b, c, ref body @ ..] => {
             body.len() >= u32::from_be_bytes([0, a, b, c]) as usize
         }
@@ -90,43 +98,49 @@ fn is_complete(message: &[u8]) -> bool {
     }
 }
 
-/// The position and value of extension `wanted`, if `messages` begin with a `ClientHello`. Accepts a truncated `ClientHello`,
-/// because TLS hashes a truncated one when it resumes a session.
-fn find(messages: &[u8], wanted: [u8; 2]) -> Option<(usize, &[u8])> {
-    let length = |at: usize, bytes: usize| {
-        let number = messages.get(at..at + bytes)?;
+/// The position and value of extension `wanted_type`, if `messages` begin with a `ClientHello`. Accepts a truncated
+/// `ClientHello`, because TLS hashes a truncated one when it resumes a session.
+fn find_extension(messages: &[u8], wanted_type: [u8; 2]) -> Option<(usize, &[u8])> {
+    // Reads a big-endian number of `width` bytes.
+    let read_length = |offset: usize, width: usize| {
+        let number = messages.get(offset..offset + width)?;
         Some(number.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
     };
     if messages.first() != Some(&CLIENT_HELLO) {
         return None;
     }
-    let end = 4 + length(1, 3)?;
-    // Skip to the extensions: past header, version and random, then past session id, cipher suites and compression methods.
-    let mut at = 4 + 2 + 32;
-    for bytes in [1, 2, 1] {
-        at += bytes + length(at, bytes)?;
+    // The message's header has 4 bytes: its type, and the length of its body in 3 bytes.
+    let hello_end = 4 + read_length(1, 3)?;
+    // Skip the header, the version (2 bytes) and the random (32). Then skip session id, cipher suites and compression methods,
+    // whose lengths have 1, 2 and 1 bytes. Then skip the length of the list of extensions.
+    let mut offset = 4 + 2 + 32;
+    for width in [1, 2, 1] {
+        offset += width + read_length(offset, width)?;
     }
-    at += 2;
-    while at < end {
-        let next = at + 4 + length(at + 2, 2)?;
-        if messages.get(at..at + 2)? == wanted {
-            return Some((at, messages.get(at + 4..next)?));
+    offset += 2;
+    while offset < hello_end {
+        // An extension has a type and a length of 2 bytes each, and then its value.
+        let next_extension = offset + 4 + read_length(offset + 2, 2)?;
+        if messages.get(offset..offset + 2)? == wanted_type {
+            return Some((offset, messages.get(offset + 4..next_extension)?));
         }
-        at = next;
+        offset = next_extension;
     }
     None
 }
 
-/// Undoes [`hide`]: gives the server name its extension type back, so that `messages` are as the client has sent them.
-pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
+/// Undoes [`hide_invalid_name`]: gives the server name (SNI) its extension type back. So `messages` are as the client has sent
+/// them, and both sides hash and sign the same bytes.
+pub(super) fn with_name_restored(messages: &[u8]) -> Cow<'_, [u8]> {
     let mut restored = Cow::Borrowed(messages);
-    if let Some((at, _)) = find(messages, HIDDEN) {
-        restored.to_mut().splice(at..at + 2, SERVER_NAME);
+    if let Some((at, _)) = find_extension(messages, HIDDEN_NAME_TYPE) {
+        restored.to_mut().splice(at..at + 2, SERVER_NAME_TYPE);
     }
     restored
 }
 
-/// The cipher suites of `rustls`, changed to hash the `ClientHello` as the client sent it, before `hide` edited its SNI.
+/// The cipher suites of `rustls`, changed to hash the `ClientHello` as the client sent it, before `hide_invalid_name` edited its
+/// SNI.
 pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock::new(|| {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
         hash_provider: Box::leak(Box::new(Restoring(common.hash_provider))),
@@ -145,8 +159,8 @@ pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock:
     suites.collect()
 });
 
-/// Wraps the TLS handshake's hash. Restores the SNI extension type that `hide` changed in the `ClientHello`, so that client and
-/// server hash the same bytes. Relies on `rustls` passing each `ClientHello` in one call.
+/// Wraps the TLS handshake's hash. Restores the SNI extension type that `hide_invalid_name` changed in the `ClientHello`, so that
+/// client and server hash the same bytes. Relies on `rustls` passing each `ClientHello` in one call.
 struct Restoring<T>(T);
 
 impl Hash for Restoring<&'static dyn Hash> {
@@ -181,6 +195,6 @@ impl Context for Restoring<Box<dyn Context>> {
     }
 
     fn update(&mut self, data: &[u8]) {
-        self.0.update(&restored(data));
+        self.0.update(&with_name_restored(data));
     }
 }

@@ -43,7 +43,8 @@ pub(super) enum SigningScheme {
 }
 
 impl SigningScheme {
-    /// Parses a certificate's signature algorithm. If it is unsupported, the error text completes the phrase "signed with ...".
+    /// Parses a certificate's signature algorithm by its OID. If it is unsupported, the error text completes the phrase "signed
+    /// with ...".
     pub(super) fn of(algorithm: &Algorithm<'_>) -> Result<Self, String> {
         let id = &algorithm.id;
         Ok(match id.as_str() {
@@ -66,16 +67,17 @@ impl SigningScheme {
     }
 }
 
-/// The hash in the parameters of RSA-PSS. `None` unless the mask has the same one, and the salt is as long.
+/// The hash in the parameters of RSA-PSS (RFC 4055). `None` unless the mask generation function is MGF1 with the same hash, the
+/// salt is as long as the hash, and the trailer field has its default of 1.
 fn pss_hash(parameters: &[u8]) -> Option<SignatureHash> {
     let mut fields = DerReader::new(parameters).enter(SEQUENCE)?;
-    let digest = fields.explicit(0)?.algorithm()?;
-    let mask = fields.explicit(1)?.algorithm()?;
-    let mask_digest = DerReader::new(mask.parameters).algorithm()?;
-    let salt_bytes = fields.explicit(2)?.number(INTEGER)?;
+    let digest = fields.enter_explicit(0)?.read_algorithm()?;
+    let mask_function = fields.enter_explicit(1)?.read_algorithm()?;
+    let mask_digest = DerReader::new(mask_function.parameters).read_algorithm()?;
+    let salt_bytes = fields.enter_explicit(2)?.read_i64(INTEGER)?;
     let trailer = match fields.is_empty() {
         true => 1,
-        false => fields.explicit(3)?.number(INTEGER)?,
+        false => fields.enter_explicit(3)?.read_i64(INTEGER)?,
     };
     let hash = match (digest.id.as_str(), salt_bytes) {
         ("2.16.840.1.101.3.4.2.1", 32) => SignatureHash::Sha256,
@@ -83,11 +85,12 @@ fn pss_hash(parameters: &[u8]) -> Option<SignatureHash> {
         ("2.16.840.1.101.3.4.2.3", 64) => SignatureHash::Sha512,
         _ => return None,
     };
-    let is_usual = mask.id == "1.2.840.113549.1.1.8"
+    // 1.2.840.113549.1.1.8 is the OID of MGF1.
+    let is_supported = mask_function.id == "1.2.840.113549.1.1.8"
         && mask_digest.id == digest.id
         && [digest, mask_digest].iter().all(|it| matches!(it.parameters, [] | NULL))
         && trailer == 1;
-    if is_usual { Some(hash) } else { None }
+    if is_supported { Some(hash) } else { None }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,7 +124,7 @@ impl fmt::Display for PublicKeyKind {
 pub(super) struct PublicKey {
     pub(super) kind: PublicKeyKind,
     /// The `SubjectPublicKeyInfo`, DER.
-    pub(super) info: Vec<u8>,
+    pub(super) public_key_info: Vec<u8>,
     bytes: Vec<u8>,
 }
 
@@ -129,13 +132,14 @@ impl PublicKey {
     /// Parses a certificate's public key. Fails if Go's parser would. A key of an unknown kind parses, but verifies no signature.
     pub(super) fn parse(info: DerValue<'_>) -> Result<Self, String> {
         let mut fields = DerReader::new(info.content);
-        let Algorithm { id, parameters } = fields.algorithm().ok_or("has an invalid key")?;
-        let bytes = fields.bits().ok_or("has an invalid key")?.right_aligned();
+        let Algorithm { id, parameters } = fields.read_algorithm().ok_or("has an invalid key")?;
+        let bytes = fields.read_bit_string().ok_or("has an invalid key")?.right_aligned();
         let kind = match id.as_str() {
+            // The OIDs of RSA, ECDSA, Ed25519 and DSA keys.
             "1.2.840.113549.1.1.1" => PublicKeyKind::Rsa(
                 modulus_bits(parameters, &bytes).ok_or("has an invalid RSA key")?,
             ),
-            "1.2.840.10045.2.1" => PublicKeyKind::Ecdsa(curve(parameters, &bytes)?),
+            "1.2.840.10045.2.1" => PublicKeyKind::Ecdsa(curve_bits(parameters, &bytes)?),
             "1.3.101.112" if parameters.is_empty() && bytes.len() == 32 => PublicKeyKind::Ed25519,
             "1.3.101.112" => return Err("has an invalid Ed25519 key".to_owned()),
             "1.2.840.10040.4.1" if !is_dsa_key(parameters, &bytes) => {
@@ -143,9 +147,10 @@ impl PublicKey {
             }
             _ => PublicKeyKind::Other(id),
         };
-        Ok(Self { kind, info: info.encoded.to_vec(), bytes })
+        Ok(Self { kind, public_key_info: info.encoded.to_vec(), bytes })
     }
 
+    /// Whether the key's algorithm and size in bits are among those with which signatures can be checked.
     pub(super) fn is_supported(&self) -> bool {
         matches!(
             self.kind,
@@ -166,6 +171,7 @@ impl PublicKey {
         }
     }
 
+    /// Whether `signature` is this key's signature of `message`. False also if `scheme` is for another kind of key.
     pub(super) fn has_signed(
         &self,
         scheme: SigningScheme,
@@ -199,32 +205,34 @@ impl PublicKey {
 }
 
 /// The bit length of a big-endian number, without leading zeros.
-fn bits(number: &[u8]) -> usize {
+fn bit_length(number: &[u8]) -> usize {
     let mut bytes = number.iter().skip_while(|byte| **byte == 0);
-    let first = bytes.next().map_or(0, |byte| 8 - byte.leading_zeros() as usize);
-    first + 8 * bytes.count()
+    let first_byte_bits = bytes.next().map_or(0, |byte| 8 - byte.leading_zeros() as usize);
+    first_byte_bits + 8 * bytes.count()
 }
 
-/// The size in bits of an RSA key. `None` if the key is invalid.
+/// The size in bits of an RSA key, which is a modulus and an exponent. `None` if the key is invalid, or its algorithm's
+/// `parameters` are not the DER `NULL`.
 fn modulus_bits(parameters: &[u8], key: &[u8]) -> Option<usize> {
     let mut numbers = DerReader::new(key).enter(SEQUENCE)?;
-    let modulus = numbers.positive()?;
-    let exponent = numbers.number(INTEGER)?;
-    if parameters == NULL && exponent > 0 { Some(bits(modulus)) } else { None }
+    let modulus = numbers.read_positive_integer()?;
+    let exponent = numbers.read_i64(INTEGER)?;
+    if parameters == NULL && exponent > 0 { Some(bit_length(modulus)) } else { None }
 }
 
 /// Whether a DSA key and its three parameters are positive numbers.
 fn is_dsa_key(parameters: &[u8], key: &[u8]) -> bool {
     let Some(mut numbers) = DerReader::new(parameters).enter(SEQUENCE) else { return false };
-    DerReader::new(key).positive().is_some() && (0..3).all(|_| numbers.positive().is_some())
+    DerReader::new(key).read_positive_integer().is_some()
+        && (0..3).all(|_| numbers.read_positive_integer().is_some())
 }
 
 /// The size in bits of the named curve in an ECDSA key's `parameters`. Fails if `point` is not on that curve.
-fn curve(parameters: &[u8], point: &[u8]) -> Result<usize, String> {
-    let named = DerReader::new(parameters).identifier();
-    let named =
-        named.ok_or("has an ECDSA key with explicit parameters instead of a curve's name")?;
-    let bits: usize = match named.as_str() {
+fn curve_bits(parameters: &[u8], point: &[u8]) -> Result<usize, String> {
+    let curve_oid = DerReader::new(parameters).read_oid();
+    let curve_oid =
+        curve_oid.ok_or("has an ECDSA key with explicit parameters instead of a curve's name")?;
+    let bits: usize = match curve_oid.as_str() {
         "1.3.132.0.33" => 224,
         "1.2.840.10045.3.1.7" => 256,
         "1.3.132.0.34" => 384,

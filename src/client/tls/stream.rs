@@ -35,9 +35,9 @@ const UNSENT_BYTES_MAX: usize = 256 * 1024;
 const NOT_TLS: &str = "first record does not look like a TLS handshake";
 
 thread_local! {
-    static RECEIVED: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    static RECEIVE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
     /// A buffer that joins several TLS records for one write to the socket.
-    static GATHERED: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    static GATHER_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
 /// Lends one of this thread's buffers to `work`. A nested call, as for TLS through a proxy's TLS, gets an empty buffer.
@@ -64,10 +64,10 @@ pub struct Encrypted<S> {
     /// Encrypted bytes that were read from the socket, but do not fit into the buffers of `rustls` yet.
     undecrypted: Vec<u8>,
     /// True on the server side until the client's first byte arrives, which shows whether the client uses TLS.
-    is_new: bool,
+    awaits_first_byte: bool,
     /// The bytes of a `ClientHello` that have arrived so far. `None` if no `ClientHello` is expected.
-    hello: Option<Vec<u8>>,
-    names: Option<CertificateNames>,
+    partial_hello: Option<Vec<u8>>,
+    peer_names: Option<CertificateNames>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
@@ -76,7 +76,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     /// # Errors
     /// The client does not use TLS, its certificate is refused, or it has disconnected.
     pub async fn accept(stream: S, config: Arc<ServerConfig>) -> io::Result<Self> {
-        let tls = ServerConnection::new(config).map_err(failed)?;
+        let tls = ServerConnection::new(config).map_err(tls_io_error)?;
         Self::handshake(stream, tls.into()).await
     }
 
@@ -89,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
     ) -> io::Result<Self> {
-        let tls = ClientConnection::new(config, name).map_err(failed)?;
+        let tls = ClientConnection::new(config, name).map_err(tls_io_error)?;
         Self::handshake(stream, tls.into()).await
     }
 
@@ -97,23 +97,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     async fn handshake(stream: S, mut tls: Connection) -> io::Result<Self> {
         tls.set_buffer_limit(Some(UNSENT_BYTES_MAX));
         // A server inspects the client's first bytes: whether they are TLS at all, and the server name in the `ClientHello`.
-        let is_new = matches!(tls, Connection::Server(_));
+        let awaits_first_byte = matches!(tls, Connection::Server(_));
         let undecrypted = Vec::new();
-        let hello = if is_new { Some(Vec::new()) } else { None };
-        let mut encrypted =
-            Box::new(Encrypted { stream, tls, undecrypted, is_new, hello, names: None });
+        let partial_hello = if awaits_first_byte { Some(Vec::new()) } else { None };
+        let mut encrypted = Box::new(Encrypted {
+            stream,
+            tls,
+            undecrypted,
+            awaits_first_byte,
+            partial_hello,
+            peer_names: None,
+        });
         poll_fn(|context| encrypted.poll_handshake(context)).await?;
         let certificate = encrypted.tls.peer_certificates().and_then(<[_]>::first);
         if let Some(certificate) = certificate {
             // The verifier has decided whether a negative serial number is allowed.
-            let certificate = Certificate::parse_with_any_serial(certificate).map_err(failed)?;
+            let certificate =
+                Certificate::parse_with_any_serial(certificate).map_err(tls_io_error)?;
             let is_resumed = encrypted.tls.handshake_kind() == Some(HandshakeKind::Resumed);
             if is_resumed && matches!(encrypted.tls, Connection::Server(_)) {
                 // Check the validity period again: for a resumed session, `rustls` does not verify the certificate.
                 let checked = certificate.period.check(CertificateTime::now());
-                checked.map_err(|cause| failed(certificate.violation(cause.to_string())))?;
+                checked.map_err(|cause| tls_io_error(certificate.violation(cause.to_string())))?;
             }
-            encrypted.names = Some(CertificateNames::of(&certificate));
+            encrypted.peer_names = Some(CertificateNames::of(&certificate));
         }
         Ok(Self::Tls(encrypted))
     }
@@ -133,7 +140,7 @@ impl<S> MaybeTlsStream<S> {
     pub fn names(&self) -> Option<&CertificateNames> {
         match self {
             Self::Plain(_) => None,
-            Self::Tls(encrypted) => encrypted.names.as_ref(),
+            Self::Tls(encrypted) => encrypted.peer_names.as_ref(),
         }
     }
 
@@ -145,6 +152,7 @@ impl<S> MaybeTlsStream<S> {
         }
     }
 
+    /// The underlying stream, without TLS.
     pub fn inner(&self) -> &S {
         match self {
             Self::Plain(stream) => stream,
@@ -153,19 +161,21 @@ impl<S> MaybeTlsStream<S> {
     }
 }
 
-fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+fn invalid_data_error(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-fn failed(error: impl Into<rustls::Error>) -> io::Error {
-    invalid(TlsFailure(error.into()))
+fn tls_io_error(error: impl Into<rustls::Error>) -> io::Error {
+    invalid_data_error(TlsFailure(error.into()))
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
+    /// Sends and receives handshake messages until the handshake is complete. Fails if the other side closes the connection
+    /// first.
     fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             // Send pending handshake messages first. Data that arrives with the handshake stays in `rustls` until a read.
-            ready!(self.poll_send(context))?;
+            ready!(self.poll_send_records(context))?;
             if !self.tls.is_handshaking() {
                 return Poll::Ready(Ok(()));
             }
@@ -177,46 +187,49 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
 
     /// Reads from the socket once and decrypts the bytes. Returns the number of bytes read, 0 at the end of the stream.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let received = with_buffer(&RECEIVED, |buffer| {
+        let result = with_buffer(&RECEIVE_BUFFER, |buffer| {
             buffer.resize(RECEIVE_BYTES, 0);
-            let received = ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-            let records = buffer.get(..received).unwrap_or_default();
-            let is_other = records.first().is_some_and(|first| *first != HANDSHAKE_RECORD);
-            if std::mem::take(&mut self.is_new) && is_other {
+            let received_bytes = ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+            let records = buffer.get(..received_bytes).unwrap_or_default();
+            let is_not_handshake = records.first().is_some_and(|first| *first != HANDSHAKE_RECORD);
+            if std::mem::take(&mut self.awaits_first_byte) && is_not_handshake {
                 // As in etcd, a client without TLS gets no alert, which it would not understand.
-                return Poll::Ready(Err(invalid(NOT_TLS)));
+                return Poll::Ready(Err(invalid_data_error(NOT_TLS)));
             }
-            match self.hello.take() {
-                Some(held) if received > 0 => self.receive_hello(held, records)?,
+            // A server buffers the `ClientHello` until it is complete, to hide an invalid server name from `rustls`.
+            match self.partial_hello.take() {
+                Some(partial_hello) if received_bytes > 0 => {
+                    self.receive_hello(partial_hello, records)?
+                }
                 _ => self.decrypt(records)?,
             }
-            Poll::Ready(Ok(received))
+            Poll::Ready(Ok(received_bytes))
         });
         // If `rustls` has queued an alert or another TLS message, send it now instead of with the next write.
         if self.tls.wants_write()
-            && let Poll::Ready(Err(error)) = self.poll_send(context)
+            && let Poll::Ready(Err(error)) = self.poll_send_records(context)
         {
             return Poll::Ready(Err(error));
         }
-        received
+        result
     }
 
-    /// Adds bytes to a `ClientHello`, and passes it to `rustls` once it is complete.
-    fn receive_hello(&mut self, mut held: Vec<u8>, received: &[u8]) -> io::Result<()> {
-        held.extend_from_slice(received);
-        let hello = server_name::hide(&mut held);
+    /// Appends `received` to the records of a `ClientHello`, and passes them to `rustls` once the message is complete.
+    fn receive_hello(&mut self, mut hello_records: Vec<u8>, received: &[u8]) -> io::Result<()> {
+        hello_records.extend_from_slice(received);
+        let hello = server_name::hide_invalid_name(&mut hello_records);
         if hello == Hello::Incomplete {
-            self.hello = Some(held);
+            self.partial_hello = Some(hello_records);
             return Ok(());
         }
-        let is_first = self.tls.handshake_kind().is_none();
-        self.decrypt(&held)?;
+        let is_first_hello = self.tls.handshake_kind().is_none();
+        self.decrypt(&hello_records)?;
         // `rustls` refuses an invalid server name (SNI), so such a name is hidden from it. After a HelloRetryRequest the client
         // repeats the name in a second `ClientHello`, so intercept that one too.
-        let is_retried =
+        let is_retry_requested =
             self.tls.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest);
-        let awaits_second = hello == Hello::Hidden && is_first && is_retried;
-        self.hello = if awaits_second { Some(Vec::new()) } else { None };
+        let awaits_second_hello = hello == Hello::Hidden && is_first_hello && is_retry_requested;
+        self.partial_hello = if awaits_second_hello { Some(Vec::new()) } else { None };
         Ok(())
     }
 
@@ -224,7 +237,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
     fn decrypt(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         loop {
             self.tls.read_tls(&mut bytes)?;
-            let state = self.tls.process_new_packets().map_err(failed)?;
+            let state = self.tls.process_new_packets().map_err(tls_io_error)?;
             if bytes.is_empty() {
                 return Ok(());
             }
@@ -232,6 +245,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
                 self.undecrypted.extend_from_slice(bytes);
                 return Ok(());
             }
+            // Bytes after the other side's `close_notify` are dropped.
             if state.peer_has_closed() {
                 return Ok(());
             }
@@ -239,9 +253,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
     }
 
     /// Writes all TLS records that `rustls` has queued to the socket.
-    fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_send_records(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.tls.wants_write() {
-            let mut socket = Socket { stream: &mut self.stream, context };
+            let mut socket = SyncWriter { stream: &mut self.stream, context };
             match self.tls.write_tls(&mut socket) {
                 Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Ok(_) => {}
@@ -252,6 +266,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         Poll::Ready(Ok(()))
     }
 
+    /// Reads decrypted bytes. While `rustls` has none, passes it more encrypted ones: first those kept back, then from the
+    /// socket.
     fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -276,10 +292,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         }
     }
 
+    /// Encrypts as many of `bytes` as `rustls` accepts, and starts to send them. First waits until earlier records are sent,
+    /// which slows the caller down to the socket's speed.
     fn poll_write(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_send(context))?;
+        ready!(self.poll_send_records(context))?;
         let written = self.tls.writer().write(bytes)?;
-        match self.poll_send(context) {
+        match self.poll_send_records(context) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             // `rustls` keeps the records that the socket did not take. The next write or `poll_flush` sends them.
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Ready(Ok(written)),
@@ -288,12 +306,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
 }
 
 /// Adapts an asynchronous stream to the `std::io::Write` that `rustls` needs.
-struct Socket<'a, 'b, S> {
+struct SyncWriter<'a, 'b, S> {
     stream: &'a mut S,
     context: &'a mut Context<'b>,
 }
 
-impl<S: AsyncWrite + Unpin> Write for Socket<'_, '_, S> {
+impl<S: AsyncWrite + Unpin> Write for SyncWriter<'_, '_, S> {
+    /// Polls the stream once. `Pending` becomes `WouldBlock`, and the task is woken when the stream is writable.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match Pin::new(&mut *self.stream).poll_write(self.context, bytes) {
             Poll::Ready(result) => result,
@@ -306,7 +325,7 @@ impl<S: AsyncWrite + Unpin> Write for Socket<'_, '_, S> {
         if let [record] = records {
             return self.write(record);
         }
-        with_buffer(&GATHERED, |gathered| {
+        with_buffer(&GATHER_BUFFER, |gathered| {
             gathered.clear();
             for record in records {
                 gathered.extend_from_slice(record);
@@ -349,7 +368,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MaybeTlsStream<S> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_flush(context),
             Self::Tls(encrypted) => {
-                ready!(encrypted.poll_send(context))?;
+                ready!(encrypted.poll_send_records(context))?;
                 Pin::new(&mut encrypted.stream).poll_flush(context)
             }
         }
@@ -361,7 +380,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MaybeTlsStream<S> {
             Self::Tls(encrypted) => {
                 // `rustls` queues `close_notify` only once, so each poll may make this call.
                 encrypted.tls.send_close_notify();
-                ready!(encrypted.poll_send(context))?;
+                ready!(encrypted.poll_send_records(context))?;
                 Pin::new(&mut encrypted.stream).poll_close(context)
             }
         }

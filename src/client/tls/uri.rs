@@ -11,20 +11,21 @@ pub(super) fn host(uri: &str) -> Option<&str> {
         return None;
     }
     let scheme = uri.split_once(':').map(|(before, _)| before).filter(|it| is_scheme(it));
-    let rest = uri.get(scheme.map_or(0, |scheme| scheme.len() + 1)..)?;
-    let rest = rest.split('?').next()?;
-    if scheme.is_some() && !rest.starts_with('/') {
+    let after_scheme = uri.get(scheme.map_or(0, |scheme| scheme.len() + 1)..)?;
+    let without_query = after_scheme.split('?').next()?;
+    if scheme.is_some() && !without_query.starts_with('/') {
         // The rest of a URI such as `urn:a:b` has no structure.
         return Some("");
     }
-    if rest.split('/').next()?.contains(':') || !has_valid_escapes(rest) {
+    // Without a scheme, the first segment of the path must not have a colon.
+    if without_query.split('/').next()?.contains(':') || !has_valid_escapes(without_query) {
         return None;
     }
-    let Some(rest) = rest.strip_prefix("//") else { return Some("") };
-    let authority = rest.split('/').next()?;
+    let Some(authority_and_path) = without_query.strip_prefix("//") else { return Some("") };
+    let authority = authority_and_path.split('/').next()?;
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-    let is_web = ["http", "https"].iter().any(|it| it.eq_ignore_ascii_case(scheme.unwrap_or("")));
-    if has_only(user, b"@%") && is_host(host, is_web) { Some(host) } else { None }
+    let is_http = ["http", "https"].iter().any(|it| it.eq_ignore_ascii_case(scheme.unwrap_or("")));
+    if has_only_allowed(user, b"@%") && is_host(host, is_http) { Some(host) } else { None }
 }
 
 fn is_scheme(text: &str) -> bool {
@@ -37,19 +38,23 @@ fn has_valid_escapes(text: &str) -> bool {
     text.split('%').skip(1).all(|after| escaped(after.as_bytes()).is_some())
 }
 
-/// Whether a user or a host may have this byte without an escape. Each of the two allows some `others`.
-fn is_plain(byte: u8, others: &[u8]) -> bool {
-    byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:".contains(&byte) || others.contains(&byte)
+/// Whether a user or a host may have this byte without an escape. `also_allowed` has the bytes that depend on which of the two it
+/// is.
+fn is_allowed_unescaped(byte: u8, also_allowed: &[u8]) -> bool {
+    byte.is_ascii_alphanumeric()
+        || b"-._~!$&'()*+,;=:".contains(&byte)
+        || also_allowed.contains(&byte)
 }
 
-fn has_only(text: &str, others: &[u8]) -> bool {
-    text.bytes().all(|byte| is_plain(byte, others))
+fn has_only_allowed(text: &str, also_allowed: &[u8]) -> bool {
+    text.bytes().all(|byte| is_allowed_unescaped(byte, also_allowed))
 }
 
-/// Whether `text` is a host with an optional port. Unless `is_web`, the host may have colons, too.
-fn is_host(text: &str, is_web: bool) -> bool {
+/// Whether `text` is a URI's host with an optional port, by the rules of Go's `url.Parse`. Unless the URI's scheme is `http` or
+/// `https`, the host may have colons, too.
+fn is_host(text: &str, is_http: bool) -> bool {
     let is_port = |port: &str| port.bytes().all(|digit| digit.is_ascii_digit());
-    if !has_only(text.strip_prefix('[').unwrap_or(text), b"]<>\"%") {
+    if !has_only_allowed(text.strip_prefix('[').unwrap_or(text), b"]<>\"%") {
         return false;
     }
     if let Some(rest) = text.strip_prefix('[') {
@@ -57,8 +62,8 @@ fn is_host(text: &str, is_web: bool) -> bool {
         return is_ipv6(address)
             && (after.is_empty() || after.strip_prefix(':').is_some_and(is_port));
     }
-    let parts = if is_web { text.split_once(':') } else { text.rsplit_once(':') };
-    // Other escapes are invalid in a host, or give bytes that are invalid in a domain.
+    let parts = if is_http { text.split_once(':') } else { text.rsplit_once(':') };
+    // Only `%25`, an escaped `%`, is allowed. Other escapes are invalid in a host, or give bytes that are invalid in a domain.
     text.split('%').skip(1).all(|after| escaped(after.as_bytes()) == Some(b'%'))
         && parts.is_none_or(|(_, port)| is_port(port))
 }
@@ -68,8 +73,9 @@ fn is_ipv6(text: &str) -> bool {
     let Some((address, zone)) = text.split_once("%25") else {
         return text.parse::<Ipv6Addr>().is_ok();
     };
+    // In the zone, an escape may only encode a byte that a host could also have unescaped.
     let mut escapes = zone.split('%').skip(1).map(str::as_bytes).map(escaped);
     address.parse::<Ipv6Addr>().is_ok()
         && !zone.is_empty()
-        && escapes.all(|byte| byte.is_some_and(|byte| is_plain(byte, b"[]<>\"%")))
+        && escapes.all(|byte| byte.is_some_and(|byte| is_allowed_unescaped(byte, b"[]<>\"%")))
 }

@@ -34,7 +34,14 @@ macro_rules! check_signatures {
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let certificate = Certificate::parse(certificate)?;
-            check_signature(TlsVersion::Tls12, &Self::signed(message), &certificate, signature)
+            // A client's signature covers its `ClientHello` as it was sent, before an invalid server name was hidden from
+            // `rustls`.
+            check_signature(
+                TlsVersion::Tls12,
+                &Self::signed_bytes(message),
+                &certificate,
+                signature,
+            )
         }
 
         fn verify_tls13_signature(
@@ -63,22 +70,22 @@ pub(super) fn check_signature(
     version: TlsVersion,
     message: &[u8],
     certificate: &Certificate,
-    signed: &DigitallySignedStruct,
+    signature: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     certificate.check_key()?;
-    let offered = HANDSHAKE_SCHEMES.iter().find(|(number, _)| *number == signed.scheme);
+    let offered = HANDSHAKE_SCHEMES.iter().find(|(code_point, _)| *code_point == signature.scheme);
     let scheme = offered
         .map(|(_, scheme)| *scheme)
         .filter(|scheme| version == TlsVersion::Tls12 || certificate.key.suits_tls13(*scheme))
         .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-    if !certificate.key.has_signed(scheme, message, signed.signature()) {
+    if !certificate.key.has_signed(scheme, message, signature.signature()) {
         return Err(CertificateError::BadSignature.into());
     }
     Ok(HandshakeSignatureValid::assertion())
 }
 
 /// Parses the certificates sent after the leaf, without duplicates. As in Go, a malformed one is an error even if it is unneeded.
-fn parse_all(sent: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, CertificateViolation> {
+fn parse_distinct(sent: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, CertificateViolation> {
     let mut seen: BTreeSet<&[u8]> = BTreeSet::new();
     sent.iter().filter(|der| seen.insert(der)).map(|der| Certificate::parse(der)).collect()
 }
@@ -93,7 +100,7 @@ pub fn check_client(
     trusted: &[CertificateDer<'_>],
 ) -> Result<CertificateNames, TlsFailure> {
     let check = || {
-        let verifier = ClientVerifier::new(Some(parse_all(trusted)?.into()), Rules::default());
+        let verifier = ClientVerifier::new(Some(parse_distinct(trusted)?.into()), Rules::default());
         verifier.verify_client_cert(leaf, sent, UnixTime::now())?;
         Ok(CertificateNames::of(&Certificate::parse(leaf)?))
     };
@@ -121,8 +128,8 @@ impl ClientVerifier {
     }
 
     /// The bytes that a client has signed in TLS 1.2: all messages so far, with its `ClientHello` as it was sent.
-    fn signed(message: &[u8]) -> Cow<'_, [u8]> {
-        server_name::restored(message)
+    fn signed_bytes(message: &[u8]) -> Cow<'_, [u8]> {
+        server_name::with_name_restored(message)
     }
 }
 
@@ -131,6 +138,7 @@ impl ClientCertVerifier for ClientVerifier {
         &self.subjects
     }
 
+    /// Checks that a client's certificate has a valid chain to a trusted CA, is not revoked, and has an allowed name.
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -138,7 +146,7 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let leaf = Certificate::parse(end_entity)?;
-        let sent = parse_all(intermediates)?;
+        let sent = parse_distinct(intermediates)?;
         chain::verify(&leaf, &sent, &self.trusted, Purpose::Client, now)?;
         self.rules.check(&leaf, &sent)?;
         Ok(ClientCertVerified::assertion())
@@ -149,7 +157,7 @@ impl ClientCertVerifier for ClientVerifier {
 
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
-    pub(super) servers: Servers,
+    pub(super) accepted_servers: AcceptedServers,
     /// The domain of DNS discovery. With `true` the server's certificate must name it; with `false` it may name the host instead.
     pub(super) domain: Option<(ServerName<'static>, bool)>,
     pub(super) rules: Rules,
@@ -157,7 +165,7 @@ pub(super) struct ServerVerifier {
 
 /// Which server certificates a client accepts.
 #[derive(Debug)]
-pub(super) enum Servers {
+pub(super) enum AcceptedServers {
     Any,
     /// A trusted CA must have issued the certificate to the server's name.
     IssuedBy(Trusted),
@@ -167,13 +175,15 @@ pub(super) enum Servers {
 
 impl ServerVerifier {
     /// The bytes that a server has signed in TLS 1.2: `message` unchanged. Unlike a client's signature, a server's does not cover
-    /// the whole `ClientHello`, whose SNI extension `server_name::hide` may have altered.
-    fn signed(message: &[u8]) -> Cow<'_, [u8]> {
+    /// the whole `ClientHello`, whose SNI extension `hide_invalid_name` may have altered.
+    fn signed_bytes(message: &[u8]) -> Cow<'_, [u8]> {
         Cow::Borrowed(message)
     }
 }
 
 impl ServerCertVerifier for ServerVerifier {
+    /// Checks that a server's certificate has a valid chain to a trusted CA, is for `server_name`, and has an allowed name.
+    /// Accepts any certificate if verification is switched off.
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -182,20 +192,20 @@ impl ServerCertVerifier for ServerVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let trusted = match &self.servers {
-            Servers::Any => return Ok(ServerCertVerified::assertion()),
-            Servers::IssuedBy(trusted) => trusted,
-            Servers::IssuedBySystem(trusted) => {
+        let trusted = match &self.accepted_servers {
+            AcceptedServers::Any => return Ok(ServerCertVerified::assertion()),
+            AcceptedServers::IssuedBy(trusted) => trusted,
+            AcceptedServers::IssuedBySystem(trusted) => {
                 trusted.get_or_init(|| pem::system_authorities().into())
             }
         };
         let leaf = Certificate::parse(end_entity)?;
-        let sent = parse_all(intermediates)?;
+        let sent = parse_distinct(intermediates)?;
         chain::verify(&leaf, &sent, trusted, Purpose::Server, now)?;
         let names = CertificateNames::of(&leaf);
-        // With DNS discovery the certificate must name the discovery's domain. If the flag is false, the host will do too.
+        // With DNS discovery, the certificate must name the discovery's domain. Unless that is required, the host will do too.
         match &self.domain {
-            Some((_, false)) if names.include(&server_name.to_str()) => {}
+            Some((_, is_required)) if !is_required && names.include(&server_name.to_str()) => {}
             Some((domain, _)) => names.check_server(domain)?,
             None => names.check_server(server_name)?,
         }

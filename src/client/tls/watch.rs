@@ -17,11 +17,11 @@ use super::identity::TlsIdentity;
 use super::period::{CertificateTime, OutOfDate};
 
 /// Interval between checks for changed TLS files.
-const INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The metadata that show whether a file has changed. Times are seconds and nanoseconds.
 #[derive(PartialEq)]
-struct Stamp {
+struct FileStamp {
     device: u64,
     inode: u64,
     bytes: u64,
@@ -47,23 +47,26 @@ pub fn expiries() -> Vec<CertificateExpiry> {
         let files = identity.upgrade().map(|identity| identity.expiries()).unwrap_or_default();
         all.extend(files.into_iter().map(|(path, time)| CertificateExpiry { purpose, path, time }));
     }
+    // Several identities may use one file for one purpose. The earliest time is kept.
     all.sort();
     all.dedup_by(|one, other| (one.purpose, &one.path) == (other.purpose, &other.path));
     all
 }
 
 /// Reloads the TLS files of `identity` when they change, until it is dropped. `purpose`, such as "client", labels log messages.
+/// Does nothing if the identity has no files.
 pub fn watch(identity: &Arc<TlsIdentity>, purpose: &'static str) {
     if identity.settings().files().next().is_none() {
         return;
     }
+    // Register the identity, so that `expiries` reports its certificates.
     WATCHED.lock().push((purpose, Arc::downgrade(identity)));
     let mut watched = WatchedIdentity::new(identity, purpose);
-    watched.warn(identity);
+    watched.log_new_warnings(identity);
     let spawned = urd_base::thread::spawn("urd-certs", move || {
         loop {
-            thread::sleep(INTERVAL);
-            if !watched.check() {
+            thread::sleep(CHECK_INTERVAL);
+            if !watched.reload_if_changed() {
                 return;
             }
         }
@@ -77,68 +80,79 @@ pub(super) struct WatchedIdentity {
     identity: Weak<TlsIdentity>,
     purpose: &'static str,
     /// Metadata of the TLS files when they were last loaded or refused. A change causes a reload.
-    settled: Vec<Option<Stamp>>,
+    handled_stamps: Vec<Option<FileStamp>>,
     /// Metadata of the TLS files, if they failed to load at the last check.
-    failed: Option<Vec<Option<Stamp>>>,
+    failed_stamps: Option<Vec<Option<FileStamp>>>,
     /// When to reload files that were refused because their certificate was not valid yet.
     retry_at: Option<CertificateTime>,
     /// The warnings that have been logged, so that they are not repeated.
-    warned: Vec<Warning>,
+    logged_warnings: Vec<Warning>,
 }
 
 impl WatchedIdentity {
+    /// Starts to watch `identity`. Its files count as loaded in their current state.
     pub(super) fn new(identity: &Arc<TlsIdentity>, purpose: &'static str) -> Self {
-        let settled = stamps(identity);
+        let handled_stamps = file_stamps(identity);
         let identity = Arc::downgrade(identity);
-        Self { identity, purpose, settled, failed: None, retry_at: None, warned: Vec::new() }
+        Self {
+            identity,
+            purpose,
+            handled_stamps,
+            failed_stamps: None,
+            retry_at: None,
+            logged_warnings: Vec::new(),
+        }
     }
 
     /// Logs each new warning about the TLS files, for example that a certificate has expired while in use.
-    fn warn(&mut self, identity: &TlsIdentity) {
+    fn log_new_warnings(&mut self, identity: &TlsIdentity) {
         let purpose = self.purpose;
         let warnings = identity.warnings();
-        for warning in warnings.iter().filter(|warning| !self.warned.contains(warning)) {
+        for warning in warnings.iter().filter(|warning| !self.logged_warnings.contains(warning)) {
             tracing::warn!(purpose, "{warning}; handshakes that need it fail until it is replaced");
         }
-        self.warned = warnings;
+        self.logged_warnings = warnings;
     }
 
     /// Reloads the TLS files if they have changed. Returns false once their `TlsIdentity` was dropped and needs no more checks.
-    pub(super) fn check(&mut self) -> bool {
+    pub(super) fn reload_if_changed(&mut self) -> bool {
         let Some(identity) = self.identity.upgrade() else { return false };
-        self.warn(&identity);
+        self.log_new_warnings(&identity);
         // Read the TLS files' metadata before their content, so that the next check detects a change in between.
-        let stamps = stamps(&identity);
-        let is_due = self.retry_at.take_if(|time| CertificateTime::now() >= *time).is_some();
-        let failed = self.failed.take();
-        if stamps == self.settled && !is_due {
+        let current_stamps = file_stamps(&identity);
+        let is_retry_due = self.retry_at.take_if(|time| CertificateTime::now() >= *time).is_some();
+        let failed_stamps = self.failed_stamps.take();
+        if current_stamps == self.handled_stamps && !is_retry_due {
             return true;
         }
         let purpose = self.purpose;
         match identity.reload() {
             Ok(()) => {
                 tracing::info!(purpose, "using the changed certificates for new connections");
-                self.settled = stamps;
+                self.handled_stamps = current_stamps;
             }
             // Retry once before logging a failed reload: certificate and key are often written one after the other.
-            Err(_) if failed.as_ref() != Some(&stamps) => self.failed = Some(stamps),
+            Err(_) if failed_stamps.as_ref() != Some(&current_stamps) => {
+                self.failed_stamps = Some(current_stamps)
+            }
             Err(error) => {
                 tracing::warn!(purpose, %error, "cannot use the changed certificates; the old ones stay in use");
+                // A certificate that is not valid yet is loaded again when its validity begins, even if the files do not change.
                 if let Error::File { cause: TlsFileCause::Flawed(flaw), .. } = error
                     && let Flaw::OutOfDate(OutOfDate::NotYetValid(time)) = flaw
                 {
                     self.retry_at = Some(time);
                 }
-                self.settled = stamps;
+                self.handled_stamps = current_stamps;
             }
         }
         true
     }
 }
 
-/// The stamp of each TLS file. `None` if `stat` fails.
-fn stamps(identity: &TlsIdentity) -> Vec<Option<Stamp>> {
-    let stamp = |file: fs::Metadata| Stamp {
+/// The metadata of each TLS file that show whether it has changed. `None` for a file whose `stat` fails.
+fn file_stamps(identity: &TlsIdentity) -> Vec<Option<FileStamp>> {
+    let stamp = |file: fs::Metadata| FileStamp {
         device: file.dev(),
         inode: file.ino(),
         bytes: file.size(),

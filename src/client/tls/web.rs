@@ -27,7 +27,8 @@ use super::names::CertificateNames;
 use super::signature::HANDSHAKE_SCHEMES;
 use super::verifier::check_signature;
 
-/// The configuration of a client that trusts `authorities`, which are DER. Those that cannot be parsed are skipped.
+/// The TLS configuration for connections to web servers, such as S3, which trusts the CAs in `authorities` (DER). Those that
+/// cannot be parsed are skipped. A certificate is accepted if it passes the rules of `rustls` or those of Go.
 ///
 /// # Errors
 /// `rustls` supports no version of TLS with its own cipher suites.
@@ -35,14 +36,14 @@ pub fn web_client(authorities: &[Vec<u8>]) -> Result<ClientConfig, Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities.iter().map(|der| der.as_slice().into()));
-    let of_rustls =
+    let verifier_builder =
         WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
     let verifier = WebVerifier {
         trusted: authorities
             .iter()
             .filter_map(|der| Certificate::parse_with_any_serial(der).ok())
             .collect(),
-        of_rustls: of_rustls.build().ok(),
+        rustls_verifier: verifier_builder.build().ok(),
         provider: Arc::clone(&provider),
     };
     let builder =
@@ -57,7 +58,7 @@ pub fn web_client(authorities: &[Vec<u8>]) -> Result<ClientConfig, Error> {
 struct WebVerifier {
     trusted: Vec<Certificate>,
     /// `None` if `rustls` can use none of the trusted certificates.
-    of_rustls: Option<Arc<WebPkiServerVerifier>>,
+    rustls_verifier: Option<Arc<WebPkiServerVerifier>>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -77,7 +78,7 @@ impl WebVerifier {
             // The common name becomes an alternative name before the chain is checked, so that name constraints hold for it.
             let address = leaf.common_name.parse::<IpAddr>();
             let name = address.map_or_else(|_| Name::Dns(leaf.common_name.clone()), Name::from);
-            leaf.extensions.names.push(name);
+            leaf.extensions.alternative_names.push(name);
         }
         let sent: Vec<_> =
             sent.iter().filter_map(|der| Certificate::parse_with_any_serial(der).ok()).collect();
@@ -97,7 +98,7 @@ impl ServerCertVerifier for WebVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(verifier) = &self.of_rustls
+        if let Some(verifier) = &self.rustls_verifier
             && let Ok(verified) = verifier.verify_server_cert(leaf, sent, host, ocsp_response, now)
         {
             return Ok(verified);

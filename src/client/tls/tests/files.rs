@@ -215,7 +215,7 @@ fn changed_files_are_reloaded_unless_they_are_invalid() {
     let first = identity.server();
     let mut is_changed_after = |looks: usize| {
         let before = identity.server();
-        (0..looks).for_each(|_| assert!(watched.check()));
+        (0..looks).for_each(|_| assert!(watched.reload_if_changed()));
         !std::sync::Arc::ptr_eq(&before, &identity.server())
     };
     assert!(!is_changed_after(2));
@@ -226,5 +226,5 @@ fn changed_files_are_reloaded_unless_they_are_invalid() {
     assert!(!is_changed_after(2));
     assert!(!std::sync::Arc::ptr_eq(&first, &identity.server()));
     drop(identity);
-    assert!(!watched.check(), "nobody uses it any more");
+    assert!(!watched.reload_if_changed(), "nobody uses it any more");
 }

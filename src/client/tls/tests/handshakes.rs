@@ -233,7 +233,7 @@ fn a_ca_counts_only_while_it_is_valid() {
     let own = CertificateDer::from_pem_slice(own.certificate.as_bytes()).unwrap();
     let own = Certificate::parse(&own).unwrap();
     let both = files.authority.certificate() + &ca.certificate;
-    let (trusted, _) = pem::authorities(&files.file("both.pem", both)).unwrap();
+    let (trusted, _) = pem::read_authorities(&files.file("both.pem", both)).unwrap();
     for (year, expected) in [(2999, false), (3005, true), (3011, false)] {
         let seconds = rcgen::date_time_ymd(year, 1, 1).unix_timestamp().unsigned_abs();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
@@ -320,7 +320,7 @@ fn a_certificate_without_its_key_is_refused() {
     let shown = files.issue("alice");
     let other = files.issue("mallory");
     let chain = vec![CertificateDer::from_pem_slice(shown.certificate.as_bytes()).unwrap()];
-    let key = pem::key(&files.file("other.key", &other.key)).unwrap();
+    let key = pem::read_key(&files.file("other.key", &other.key)).unwrap();
     let wrong = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
     for max_version in [TlsVersion::Tls12, TlsVersion::Tls13] {
         let settings = Settings { max_version, ..files.settings("good", &files.issue("good")) };
@@ -341,7 +341,8 @@ fn a_certificate_without_its_key_is_refused() {
 #[test]
 fn a_certificate_with_a_changed_byte_is_refused() {
     let files = Files::new();
-    let (trusted, _) = pem::authorities(&files.file("ca", files.authority.certificate())).unwrap();
+    let (trusted, _) =
+        pem::read_authorities(&files.file("ca", files.authority.certificate())).unwrap();
     let der = CertificateDer::from_pem_slice(files.issue("alice").certificate.as_bytes()).unwrap();
     let is_accepted = |der: &[u8]| {
         let verify = |own| chain::verify(&own, &[], &trusted, Purpose::Client, UnixTime::now());
@@ -364,7 +365,7 @@ fn an_invalid_server_name_is_hidden_in_records_of_any_size() {
     let mut client = ClientConnection::new(Files::new().identity("a").client(), name).unwrap();
     let mut valid = Vec::new();
     client.write_tls(&mut valid).unwrap();
-    assert_eq!(server_name::hide(&mut valid), Hello::Unchanged);
+    assert_eq!(server_name::hide_invalid_name(&mut valid), Hello::Unchanged);
     let mut message = valid[5..].to_vec();
     let hyphen = message.windows(10).position(|it| it == b"example-1x").unwrap() + 7;
     message[hyphen] = b':';
@@ -372,11 +373,11 @@ fn an_invalid_server_name_is_hidden_in_records_of_any_size() {
         let record = |part: &[u8]| [&[22, 3, 1, 0, part.len() as u8], part].concat();
         let mut records: Vec<u8> = message.chunks(size).flat_map(record).collect();
         for end in (0..records.len()).step_by(97) {
-            assert_eq!(server_name::hide(&mut records[..end]), Hello::Incomplete);
+            assert_eq!(server_name::hide_invalid_name(&mut records[..end]), Hello::Incomplete);
         }
-        assert_eq!(server_name::hide(&mut records), Hello::Hidden);
+        assert_eq!(server_name::hide_invalid_name(&mut records), Hello::Hidden);
         let hidden: Vec<u8> = records.chunks(5 + size).flat_map(|it| it[5..].to_vec()).collect();
-        assert!(hidden != message && *server_name::restored(&hidden) == *message);
+        assert!(hidden != message && *server_name::with_name_restored(&hidden) == *message);
     }
 }
 
@@ -394,9 +395,9 @@ fn hiding_a_name_changes_nothing_else_in_damaged_records() {
             sent[random.usize(5..valid.len())] = random.u8(..);
         }
         let mut records = sent.clone();
-        if server_name::hide(&mut records) == Hello::Hidden {
+        if server_name::hide_invalid_name(&mut records) == Hello::Hidden {
             hidden += 1;
-            records.splice(5.., server_name::restored(&records[5..]).into_owned());
+            records.splice(5.., server_name::with_name_restored(&records[5..]).into_owned());
         }
         assert_eq!(records, sent);
     }
