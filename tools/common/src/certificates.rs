@@ -21,9 +21,9 @@ use urd_client::tls::authority::{Authority, CertificateRequest, Issued};
 use crate::tls::{ClientTls, HTTP_2, TlsError};
 
 const HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-const CLIENT: &str = "client";
+const CLIENT_FILE_STEM: &str = "client";
 /// The common name in the client certificate. With authentication enabled, it makes the client the user `root`.
-const CLIENT_NAME: &str = "root";
+const CLIENT_COMMON_NAME: &str = "root";
 const CLIENT_CA: &str = "ca";
 const PEER_CA: &str = "peer-ca";
 
@@ -45,19 +45,28 @@ impl Certificates {
         members: impl Iterator<Item = &'a str>,
     ) -> io::Result<Certificates> {
         fs::create_dir_all(directory)?;
-        let all = Certificates::at(directory);
-        let clients = Authority::new("clients of a local cluster").map_err(io::Error::other)?;
-        let peers = Authority::new("peers of a local cluster").map_err(io::Error::other)?;
-        all.write(CLIENT_CA, &clients.certificate(), &clients.key())?;
-        all.write(PEER_CA, &peers.certificate(), &peers.key())?;
-        all.issue(&clients, CLIENT, &CertificateRequest::new(CLIENT_NAME, &[]))?;
+        let certificates = Certificates::at(directory);
+        let client_ca = Authority::new("clients of a local cluster").map_err(io::Error::other)?;
+        let peer_ca = Authority::new("peers of a local cluster").map_err(io::Error::other)?;
+        certificates.write(CLIENT_CA, &client_ca.certificate(), &client_ca.key())?;
+        certificates.write(PEER_CA, &peer_ca.certificate(), &peer_ca.key())?;
+        certificates.issue(
+            &client_ca,
+            CLIENT_FILE_STEM,
+            &CertificateRequest::new(CLIENT_COMMON_NAME, &[]),
+        )?;
         for name in members {
-            all.issue(&clients, name, &CertificateRequest::new(name, &HOSTS))?;
-            all.issue(&peers, &peer(name), &CertificateRequest::new(name, &HOSTS))?;
+            certificates.issue(&client_ca, name, &CertificateRequest::new(name, &HOSTS))?;
+            certificates.issue(
+                &peer_ca,
+                &peer_file_stem(name),
+                &CertificateRequest::new(name, &HOSTS),
+            )?;
         }
-        Ok(all)
+        Ok(certificates)
     }
 
+    /// Has `authority` issue a certificate, and writes it with its key to `NAME.crt` and `NAME.key`.
     fn issue(
         &self,
         authority: &Authority,
@@ -68,32 +77,33 @@ impl Certificates {
         self.write(name, &certificate, &key)
     }
 
+    /// Writes `NAME.crt`, and `NAME.key`, which only its owner may read.
     fn write(&self, name: &str, certificate: &str, key: &str) -> io::Result<()> {
-        fs::write(self.certificate(name), certificate)?;
-        let mut file = File::options();
-        file.write(true).create(true).truncate(true).mode(0o600);
-        file.open(self.key(name))?.write_all(key.as_bytes())
+        fs::write(self.certificate_path(name), certificate)?;
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        options.open(self.key_path(name))?.write_all(key.as_bytes())
     }
 
-    fn certificate(&self, name: &str) -> PathBuf {
+    fn certificate_path(&self, name: &str) -> PathBuf {
         self.directory.join(format!("{name}.crt"))
     }
 
-    fn key(&self, name: &str) -> PathBuf {
+    fn key_path(&self, name: &str) -> PathBuf {
         self.directory.join(format!("{name}.key"))
     }
 
     /// Flags of etcd and Urd for member `name`. With them a member requires certificates from clients and peers.
     pub fn member_flags(&self, name: &str) -> Vec<String> {
-        let peer = peer(name);
+        let peer_stem = peer_file_stem(name);
         vec![
-            format!("--cert-file={}", self.certificate(name).display()),
-            format!("--key-file={}", self.key(name).display()),
-            format!("--trusted-ca-file={}", self.certificate(CLIENT_CA).display()),
+            format!("--cert-file={}", self.certificate_path(name).display()),
+            format!("--key-file={}", self.key_path(name).display()),
+            format!("--trusted-ca-file={}", self.certificate_path(CLIENT_CA).display()),
             "--client-cert-auth".into(),
-            format!("--peer-cert-file={}", self.certificate(&peer).display()),
-            format!("--peer-key-file={}", self.key(&peer).display()),
-            format!("--peer-trusted-ca-file={}", self.certificate(PEER_CA).display()),
+            format!("--peer-cert-file={}", self.certificate_path(&peer_stem).display()),
+            format!("--peer-key-file={}", self.key_path(&peer_stem).display()),
+            format!("--peer-trusted-ca-file={}", self.certificate_path(PEER_CA).display()),
             "--peer-client-cert-auth".into(),
         ]
     }
@@ -101,25 +111,26 @@ impl Certificates {
     /// The paths that a client passes to `--cacert`, `--cert` and `--key`, each with the flag's name.
     pub fn client_files(&self) -> [(&'static str, PathBuf); 3] {
         [
-            ("cacert", self.certificate(CLIENT_CA)),
-            ("cert", self.certificate(CLIENT)),
-            ("key", self.key(CLIENT)),
+            ("cacert", self.certificate_path(CLIENT_CA)),
+            ("cert", self.certificate_path(CLIENT_FILE_STEM)),
+            ("key", self.key_path(CLIENT_FILE_STEM)),
         ]
     }
 
     /// Loads the client certificate for this crate's gRPC clients.
     pub fn client_tls(&self) -> Result<ClientTls, TlsError> {
         let settings = Settings {
-            trusted_ca_file: Some(self.certificate(CLIENT_CA)),
-            client_cert_file: Some(self.certificate(CLIENT)),
-            client_key_file: Some(self.key(CLIENT)),
+            trusted_ca_file: Some(self.certificate_path(CLIENT_CA)),
+            client_cert_file: Some(self.certificate_path(CLIENT_FILE_STEM)),
+            client_key_file: Some(self.key_path(CLIENT_FILE_STEM)),
             ..Settings::default()
         };
         ClientTls::load(&settings, HTTP_2)
     }
 }
 
-fn peer(name: &str) -> String {
+/// The name, without an extension, of the files with a member's certificate and key for peers.
+fn peer_file_stem(name: &str) -> String {
     format!("{name}-peer")
 }
 

@@ -19,24 +19,25 @@ pub fn parse<C: Parser>() -> C {
     try_parse(std::env::args_os().collect(), |command| command).unwrap_or_else(|error| error.exit())
 }
 
-/// Parses `line`, after `adapt` has modified `C`'s clap command. Unlike [`parse`], returns the error or the help.
+/// Parses `arguments`, after `adapt` has modified `C`'s clap command. Unlike [`parse`], returns the error or the help. If the
+/// user chooses the added subcommand `completion` or `manual`, runs it and exits.
 pub fn try_parse<C: Parser>(
-    line: Vec<OsString>,
+    arguments: Vec<OsString>,
     adapt: fn(Command) -> Command,
 ) -> Result<C, clap::Error> {
-    let program = || {
+    let build_command = || {
         let command = adapt(C::command());
         if command.has_subcommands() { ManualCommand::add_to(command) } else { command }
     };
-    let mut command = program();
-    let parsed = command.try_get_matches_from_mut(line).and_then(|matches| {
-        if let Ok(request) = ManualCommand::from_arg_matches(&matches) {
-            let is_served = request.serve(program()) == ExitCode::SUCCESS;
-            exit(if is_served { 0 } else { 1 });
+    let mut command = build_command();
+    let parsed = command.try_get_matches_from_mut(arguments).and_then(|matches| {
+        if let Ok(manual_command) = ManualCommand::from_arg_matches(&matches) {
+            let has_succeeded = manual_command.serve(build_command()) == ExitCode::SUCCESS;
+            exit(if has_succeeded { 0 } else { 1 });
         }
         C::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     });
-    parsed.map_err(with_the_right_form)
+    parsed.map_err(with_number_advice)
 }
 
 /// Parses a duration with a unit, or a plain number of seconds.
@@ -48,17 +49,18 @@ pub fn seconds(text: &str) -> Result<Duration, String> {
 }
 
 /// If clap's error is about a malformed integer, adds a suggestion of how to write the number.
-fn with_the_right_form(mut error: clap::Error) -> clap::Error {
-    let is_no_number = error.source().is_some_and(|source| source.is::<ParseIntError>());
+fn with_number_advice(mut error: clap::Error) -> clap::Error {
+    let is_invalid_integer = error.source().is_some_and(|source| source.is::<ParseIntError>());
     if error.kind() == ErrorKind::ValueValidation
-        && is_no_number
+        && is_invalid_integer
         && let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
     {
-        let form = match unsigned(value) {
+        // The parser of `urd` reads more forms than Rust's, such as `0x10`. For others, such as `1K`, its error has the advice.
+        let advice = match unsigned(value) {
             Ok(number) => format!("write {number}"),
             Err(reason) => reason.trim_start_matches("parse error; ").to_owned(),
         };
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![form.into()]));
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![advice.into()]));
     }
     error
 }
@@ -77,7 +79,7 @@ mod tests {
 
     fn failure(argument: &str) -> String {
         let error = Cli::try_parse_from(["tool", argument]).unwrap_err();
-        with_the_right_form(error).to_string()
+        with_number_advice(error).to_string()
     }
 
     #[test]

@@ -11,12 +11,12 @@ use crate::target::EndpointTarget;
 use crate::tls::{ClientTls, first_cause};
 
 /// Timeouts of `get`, which serves auxiliary requests such as `/health` and `/metrics`.
-const DEFAULT: Timeouts =
+const GET_TIMEOUTS: Timeouts =
     Timeouts { connect: Duration::from_secs(2), response: Duration::from_secs(5) };
 
 /// `GET path` at an endpoint with or without a scheme.
 pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<HttpAnswer, Error> {
-    send(endpoint, tls, HttpRequest::new("GET", path), DEFAULT)
+    send(endpoint, tls, HttpRequest::new("GET", path), GET_TIMEOUTS)
 }
 
 /// Sends a request with the tools' `User-Agent`, and reads the whole response. An error's text is just its cause, such as
@@ -29,13 +29,14 @@ pub fn send(
 ) -> Result<HttpAnswer, Error> {
     request.headers.push(("User-Agent", "urd-tools".to_owned()));
     request.headers.push(("Connection", "close".to_owned()));
-    let start = || {
+    let start_agent = || {
         let target: EndpointTarget = endpoint.parse()?;
+        // The second argument is the client's first endpoint, whose use of TLS applies to all. This endpoint is its own first.
         let encryption = tls.encryption(&target, &target)?;
         let connector = Connector::new(target.server, encryption);
         Ok::<_, HttpCause>(HttpAgent::start(Route::direct(connector), timeouts, HttpLimits::NONE)?)
     };
-    let agent = start().map_err(|error| Error::NotSent(io::Error::other(error.to_string())));
+    let agent = start_agent().map_err(|error| Error::NotSent(io::Error::other(error.to_string())));
     agent.and_then(|agent| agent.send(request)).map_err(|error| match error {
         Error::NotSent(cause) => Error::NotSent(io::Error::other(first_cause(&cause))),
         Error::Broken(cause) => Error::Broken(io::Error::other(first_cause(&cause))),
@@ -44,25 +45,27 @@ pub fn send(
 
 /// Percent-encodes the path of a URL. Slashes are kept.
 pub fn escape_path(path: &str) -> String {
-    escape(path, |byte| b"-_.~/$&+,:;=@".contains(&byte))
+    percent_encode(path, |byte| b"-_.~/$&+,:;=@".contains(&byte))
 }
 
 /// URL-encodes pairs of names and values, for a query string or a form body.
 pub fn form(pairs: &[(&str, String)]) -> String {
-    let escape = |text: &str| escape(text, |byte| b"-_.~ ".contains(&byte)).replace(' ', "+");
-    let pairs = pairs.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value)));
+    let encode =
+        |text: &str| percent_encode(text, |byte| b"-_.~ ".contains(&byte)).replace(' ', "+");
+    let pairs = pairs.iter().map(|(name, value)| format!("{}={}", encode(name), encode(value)));
     pairs.collect::<Vec<_>>().join("&")
 }
 
-fn escape(text: &str, is_kept: impl Fn(u8) -> bool) -> String {
-    let escape = |byte: u8| {
+/// Percent-encodes all bytes of `text` except ASCII letters, digits, and those for which `is_kept` is true.
+fn percent_encode(text: &str, is_kept: impl Fn(u8) -> bool) -> String {
+    let encode_byte = |byte: u8| {
         if byte.is_ascii_alphanumeric() || is_kept(byte) {
             char::from(byte).to_string()
         } else {
             format!("%{byte:02X}")
         }
     };
-    text.bytes().map(escape).collect()
+    text.bytes().map(encode_byte).collect()
 }
 
 #[cfg(test)]
@@ -116,7 +119,7 @@ mod tests {
     fn a_silent_server_times_out_also_within_a_runtime() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let timeouts = Timeouts { response: Duration::from_millis(20), ..DEFAULT };
+        let timeouts = Timeouts { response: Duration::from_millis(20), ..GET_TIMEOUTS };
         let tls = ClientTls::none(HTTP_1);
         let request = HttpRequest::new("PUT", "/");
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -131,7 +134,7 @@ mod tests {
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let tls = ClientTls::none(HTTP_1);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let fails = |_| send(&closed, &tls, HttpRequest::new("GET", "/"), DEFAULT).is_err();
+        let fails = |_| send(&closed, &tls, HttpRequest::new("GET", "/"), GET_TIMEOUTS).is_err();
         assert!(runtime.block_on(async { (0..200).all(fails) }));
     }
 

@@ -9,25 +9,27 @@ pub use urd_base::credentials::{ClientCredentials, Secret};
 pub fn ask_password(question: &str) -> io::Result<Secret> {
     let stdin = io::stdin();
     if !stdin.is_terminal() {
-        return ask(question);
+        return prompt_and_read_line(question);
     }
-    let shown = tcgetattr(&stdin)?;
-    let mut hidden = shown.clone();
-    hidden.local_modes.remove(LocalModes::ECHO);
+    let original_mode = tcgetattr(&stdin)?;
+    let mut mode_without_echo = original_mode.clone();
+    mode_without_echo.local_modes.remove(LocalModes::ECHO);
     // Turn off the echo before the prompt, as the user may type at once.
-    tcsetattr(&stdin, OptionalActions::Now, &hidden)?;
-    let response = ask(question);
+    tcsetattr(&stdin, OptionalActions::Now, &mode_without_echo)?;
+    let response = prompt_and_read_line(question);
     // The terminal must show later input again, even if reading failed.
-    tcsetattr(&stdin, OptionalActions::Now, &shown)?;
+    tcsetattr(&stdin, OptionalActions::Now, &original_mode)?;
     response
 }
 
-fn ask(question: &str) -> io::Result<Secret> {
+/// Prints `question` on standard error, and returns the next line of standard input without its line break.
+fn prompt_and_read_line(question: &str) -> io::Result<Secret> {
     let mut stderr = io::stderr();
     stderr.write_all(question.as_bytes())?;
     stderr.flush()?;
     let mut line = String::new();
     io::stdin().read_line(&mut line)?;
+    // End the prompt's line: without echo, the terminal does not show the user's line break.
     stderr.write_all(b"\n")?;
     Ok(Secret::from(line.trim_end_matches(['\n', '\r']).to_owned()))
 }

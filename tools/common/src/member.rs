@@ -82,6 +82,7 @@ impl MemberProcess {
             client: format!("127.0.0.1:{client_port}"),
             peer: format!("127.0.0.1:{peer_port}"),
             advertised_peer_url: None,
+            // No wrapper command, such as `ip netns exec NAME`.
             through: Vec::new(),
             initial_cluster: String::new(),
             initial_state: "new",
@@ -94,9 +95,9 @@ impl MemberProcess {
 
     /// Sets `--initial-cluster` of all `members`, so that they start as one new cluster.
     pub fn join(members: &mut [MemberProcess]) {
-        let all = initial_cluster(members);
+        let cluster = initial_cluster(members);
         for member in members {
-            member.initial_cluster.clone_from(&all);
+            member.initial_cluster.clone_from(&cluster);
         }
     }
 
@@ -124,7 +125,7 @@ impl MemberProcess {
         format!("{}={}", self.name, self.peer_url())
     }
 
-    /// The member's name, directory, URLs and first cluster: the names of etcd's flags, with their values.
+    /// The names of etcd's flags for the member's name, data directory, URLs and initial cluster, each with its value.
     pub fn settings(&self) -> [(&'static str, String); 7] {
         [
             ("name", self.name.clone()),
@@ -142,7 +143,8 @@ impl MemberProcess {
         self.settings().map(|(name, value)| format!("--{name}={value}"))
     }
 
-    /// The command that runs `program` in the log's directory, with the member's flags and then `arguments`.
+    /// The command that runs `program` in the log's directory, with the member's flags and then `arguments`. The words of
+    /// `through`, such as `ip netns exec NAME`, come before `program`.
     pub fn command(&self, program: &Path, arguments: &[String]) -> Command {
         let mut command = server::command(program, &self.through);
         command.args(self.flags()).arg(format!("--initial-cluster-state={}", self.initial_state));
@@ -179,7 +181,8 @@ impl MemberProcess {
         Ok(status)
     }
 
-    /// Whether the member's process runs, paused or not.
+    /// Whether the member's process runs, paused or not. If it has ended, forgets the process, so that the member can be started
+    /// again.
     pub fn runs(&mut self) -> bool {
         let runs = self.child.as_mut().is_some_and(|child| matches!(child.ended(), Ok(None)));
         if !runs {
@@ -218,6 +221,7 @@ impl MemberProcess {
     pub fn kill(&mut self) -> Instant {
         self.signal(Signal::KILL);
         let killed = Instant::now();
+        // Dropping the `Child` waits for its exit.
         self.child = None;
         self.paused = false;
         killed
@@ -239,6 +243,7 @@ impl MemberProcess {
         self.signal(Signal::TERM);
     }
 
+    /// Sends a signal to the member's process, if it has one.
     fn signal(&self, signal: Signal) {
         if let Some(child) = &self.child {
             child.signal(signal);

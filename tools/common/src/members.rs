@@ -19,14 +19,14 @@ pub async fn statuses(
     endpoints: &[Endpoint],
     timeout: Duration,
 ) -> Vec<Result<StatusResponse, UnaryError>> {
-    let ask = |endpoint: &Endpoint| {
+    let start_request = |endpoint: &Endpoint| {
         let endpoint = endpoint.clone();
         runtime::spawn_local(async move { status(&endpoint, timeout).await })
     };
-    let asked: Vec<_> = endpoints.iter().map(ask).collect();
-    let mut responses = Vec::with_capacity(asked.len());
-    for response in asked {
-        responses.push(response.await);
+    let tasks: Vec<_> = endpoints.iter().map(start_request).collect();
+    let mut responses = Vec::with_capacity(tasks.len());
+    for task in tasks {
+        responses.push(task.await);
     }
     responses
 }
@@ -49,10 +49,10 @@ pub fn is_leader(status: &StatusResponse) -> bool {
 /// The index of the leader in `statuses`, or `None` if no member reports that it leads. If several do, the highest term wins: the
 /// others are deposed leaders.
 pub fn leader<'a>(statuses: impl Iterator<Item = Option<&'a StatusResponse>>) -> Option<usize> {
-    let leading = |(nth, status): (usize, Option<&StatusResponse>)| {
-        status.filter(|status| is_leader(status)).map(|status| (status.raft_term, nth))
+    let term_and_index = |(index, status): (usize, Option<&StatusResponse>)| {
+        status.filter(|status| is_leader(status)).map(|status| (status.raft_term, index))
     };
-    statuses.enumerate().filter_map(leading).max().map(|(_, nth)| nth)
+    statuses.enumerate().filter_map(term_and_index).max().map(|(_, index)| index)
 }
 
 #[cfg(test)]

@@ -14,13 +14,13 @@ use signal_hook::iterator::Signals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Shells expect this exit code, plus the signal's number, of a program that a signal ended.
-const EXIT_CODE_SIGNAL: i32 = 128;
+const SIGNAL_EXIT_CODE_BASE: i32 = 128;
 
-static RUNNING: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
-static INTERRUPTS: Once = Once::new();
+static CHILD_PIDS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
+static SIGNAL_THREAD: Once = Once::new();
 
-fn running() -> MutexGuard<'static, BTreeSet<i32>> {
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_child_pids() -> MutexGuard<'static, BTreeSet<i32>> {
+    CHILD_PIDS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A child process. It is killed when the `Child` is dropped, and when a signal interrupts the parent.
@@ -39,14 +39,15 @@ pub struct Child {
 impl Child {
     /// Starts `command`. An error names the program.
     pub fn spawn(command: &mut Command) -> io::Result<Child> {
-        INTERRUPTS.call_once(kill_all_when_interrupted);
+        // The first child starts the thread that kills all children when a signal interrupts this process.
+        SIGNAL_THREAD.call_once(kill_all_when_interrupted);
         // Hold the lock until the child is registered, so that the thread that kills all children on a signal cannot miss it.
-        let mut running = running();
+        let mut child_pids = lock_child_pids();
         let mut child = command.spawn().map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", command.get_program().display()))
         })?;
         let pid = Pid::from_child(&child);
-        running.insert(pid.as_raw_nonzero().get());
+        child_pids.insert(pid.as_raw_nonzero().get());
         let stdin = child.stdin.take();
         let stdout = child.stdout.take();
         let stderr = child.stderr.take();
@@ -59,21 +60,22 @@ impl Child {
 
     /// The child's exit status, if it has ended.
     pub fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
-        let ended = self.child.try_wait()?;
-        if ended.is_some() {
+        let status = self.child.try_wait()?;
+        if status.is_some() {
+            // The kernel may now give the pid to another process, which must not get this child's signals.
             self.has_ended = true;
-            running().remove(&self.pid.as_raw_nonzero().get());
+            lock_child_pids().remove(&self.pid.as_raw_nonzero().get());
         }
-        Ok(ended)
+        Ok(status)
     }
 
     /// Waits for the child to end, and returns its exit status. `None` if it still runs after `timeout`.
     pub fn wait(&mut self, timeout: Duration) -> io::Result<Option<ExitStatus>> {
         let deadline = Instant::now() + timeout;
         loop {
-            let ended = self.ended()?;
-            if ended.is_some() || Instant::now() >= deadline {
-                return Ok(ended);
+            let status = self.ended()?;
+            if status.is_some() || Instant::now() >= deadline {
+                return Ok(status);
             }
             thread::sleep(POLL_INTERVAL);
         }
@@ -88,24 +90,26 @@ impl Child {
 }
 
 impl Drop for Child {
+    /// Kills the child, and waits for its exit.
     fn drop(&mut self) {
         // Errors are ignored: `kill` and `wait` fail only if the process has already ended.
         self.child.kill().ok();
         self.child.wait().ok();
-        running().remove(&self.pid.as_raw_nonzero().get());
+        lock_child_pids().remove(&self.pid.as_raw_nonzero().get());
     }
 }
 
+/// Starts a thread that, on SIGINT, SIGTERM or SIGHUP, kills all running children and exits this process.
 fn kill_all_when_interrupted() {
     let Ok(mut signals) = Signals::new([SIGINT, SIGTERM, SIGHUP]) else { return };
     thread::spawn(move || {
         if let Some(signal) = signals.forever().next() {
             // Hold the lock on the set of children until this process exits, so that no further child starts.
-            let running = running();
-            for pid in running.iter().copied().filter_map(Pid::from_raw) {
+            let child_pids = lock_child_pids();
+            for pid in child_pids.iter().copied().filter_map(Pid::from_raw) {
                 kill_process(pid, Signal::KILL).ok();
             }
-            std::process::exit(EXIT_CODE_SIGNAL + signal);
+            std::process::exit(SIGNAL_EXIT_CODE_BASE + signal);
         }
     });
 }
@@ -129,6 +133,7 @@ impl Stat {
         Stat::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
     }
 
+    /// Parses the text of `/proc/PID/stat`. `None` if it is malformed.
     fn parse(stat: &str) -> Option<Stat> {
         // Split after the last `)`: the second field is the program's name, which may contain spaces and parentheses.
         let (_, rest) = stat.rsplit_once(") ")?;
@@ -139,6 +144,7 @@ impl Stat {
             state: field(3)?.chars().next()?,
             parent: field(4)?.parse().ok()?,
             group: field(5)?.parse().ok()?,
+            // `utime` and `stime`.
             cpu_ticks: field(14)?.parse::<u64>().ok()? + field(15)?.parse::<u64>().ok()?,
             start_ticks: field(22)?.parse().ok()?,
         })

@@ -118,6 +118,7 @@ pub struct Second {
 }
 
 impl Latency {
+    /// Summarizes a histogram of latencies in nanoseconds. All figures are 0 if it is empty.
     pub fn of(histogram: &Histogram<u64>) -> Latency {
         if histogram.is_empty() {
             return Latency::default();
@@ -167,8 +168,8 @@ impl BenchmarkReport {
 /// Rebuilds a histogram of latencies from the result of [`histogram_pairs`].
 pub fn histogram_of_pairs(pairs: &[(u64, u64)]) -> Histogram<u64> {
     let mut histogram = latency_histogram();
-    for &(value, count) in pairs {
-        histogram.saturating_record_n(value, count);
+    for &(nanoseconds, count) in pairs {
+        histogram.saturating_record_n(nanoseconds, count);
     }
     histogram
 }

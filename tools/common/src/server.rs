@@ -11,12 +11,12 @@ use crate::http;
 use crate::tls::{ClientTls, HTTP_1};
 
 /// Maximum number of bytes that [`log_end`] reads from the end of a server's output file.
-const LOG_BYTES_READ: u64 = 64 << 10;
+const LOG_END_BYTES: u64 = 64 << 10;
 
 /// The path of another binary of the same build: in the running binary's directory, or its parent for a test binary.
 pub fn built(program: &str) -> io::Result<PathBuf> {
-    let own = env::current_exe()?;
-    let directory = own.parent().unwrap_or(Path::new("/"));
+    let current_binary = env::current_exe()?;
+    let directory = current_binary.parent().unwrap_or(Path::new("/"));
     // Cargo puts test binaries into `deps`, and the other binaries into its parent directory.
     let directory =
         if directory.ends_with("deps") { directory.join("..") } else { directory.into() };
@@ -84,12 +84,12 @@ pub fn log_end(log: &Path, lines: usize) -> io::Result<String> {
         file => file?,
     };
     let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES_READ)))?;
+    file.seek(SeekFrom::Start(length.saturating_sub(LOG_END_BYTES)))?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
-    let all: Vec<&str> = text.lines().collect();
-    Ok(all[all.len().saturating_sub(lines)..].join("\n"))
+    let all_lines: Vec<&str> = text.lines().collect();
+    Ok(all_lines[all_lines.len().saturating_sub(lines)..].join("\n"))
 }
 
 #[cfg(test)]

@@ -3,14 +3,15 @@
 /// Formats a size in powers of 1000, with one decimal digit below ten: `2.5 kB`, `25 MB`.
 #[must_use]
 pub fn show_size(bytes: u64) -> String {
-    const NAMES: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");
     }
     let exponent = bytes.ilog(1000);
+    // Round to one decimal digit, halves upwards.
     let value = (bytes as f64 / 1000_u64.pow(exponent) as f64 * 10.0 + 0.5).floor() / 10.0;
-    let name = NAMES[exponent as usize];
-    if value < 10.0 { format!("{value:.1} {name}") } else { format!("{value:.0} {name}") }
+    let unit = UNITS[exponent as usize];
+    if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 
 #[cfg(test)]

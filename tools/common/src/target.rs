@@ -17,7 +17,7 @@ pub use urd_client::connect::ServerAddress;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointTarget {
     pub server: ServerAddress,
-    pub security: TlsUse,
+    pub tls_use: TlsUse,
 }
 
 /// Whether connections to an endpoint use TLS.
@@ -41,21 +41,22 @@ pub enum TargetError {
 impl FromStr for EndpointTarget {
     type Err = TargetError;
 
+    /// Parses `host:port`, `http://…`, `https://…`, `unix:PATH` or `unixs:PATH`. A URL's user, path and query are ignored.
     fn from_str(text: &str) -> Result<EndpointTarget, TargetError> {
         let text = text.trim();
-        let unix = [("unix:", TlsUse::IfConfigured), ("unixs:", TlsUse::Always)];
-        for (scheme, security) in unix {
+        let unix_schemes = [("unix:", TlsUse::IfConfigured), ("unixs:", TlsUse::Always)];
+        for (scheme, tls_use) in unix_schemes {
             if let Some(path) = text.strip_prefix(scheme) {
                 let path = path.strip_prefix("//").unwrap_or(path);
                 return match path {
                     "" => Err(TargetError::Empty("path")),
                     path => {
-                        Ok(EndpointTarget { server: ServerAddress::Unix(path.into()), security })
+                        Ok(EndpointTarget { server: ServerAddress::Unix(path.into()), tls_use })
                     }
                 };
             }
         }
-        let (security, rest) = match text.split_once("://") {
+        let (tls_use, rest) = match text.split_once("://") {
             None => (TlsUse::IfConfigured, text),
             Some(("http", rest)) => (TlsUse::Never, rest),
             Some(("https", rest)) => (TlsUse::Always, rest),
@@ -65,10 +66,9 @@ impl FromStr for EndpointTarget {
         let host_and_port = authority.rsplit('@').next().unwrap_or_default();
         match host_and_port {
             "" => Err(TargetError::Empty("host")),
-            host_and_port => Ok(EndpointTarget {
-                server: ServerAddress::Tcp(host_and_port.to_owned()),
-                security,
-            }),
+            host_and_port => {
+                Ok(EndpointTarget { server: ServerAddress::Tcp(host_and_port.to_owned()), tls_use })
+            }
         }
     }
 }
@@ -78,17 +78,18 @@ impl EndpointTarget {
     /// there too.
     pub fn server_name(&self) -> String {
         match &self.server {
-            ServerAddress::Tcp(authority) => host(authority).to_owned(),
+            ServerAddress::Tcp(authority) => host_without_port(authority).to_owned(),
             ServerAddress::Unix(path) => {
                 // Strip the port from a socket file that is named like `localhost:2379`.
-                host(&path.file_name().unwrap_or_default().to_string_lossy()).to_owned()
+                host_without_port(&path.file_name().unwrap_or_default().to_string_lossy())
+                    .to_owned()
             }
         }
     }
 }
 
 /// `host:port` without the port, and without the brackets of an IPv6 address.
-fn host(authority: &str) -> &str {
+fn host_without_port(authority: &str) -> &str {
     if let Some(rest) = authority.strip_prefix('[') {
         return rest.split(']').next().unwrap_or_default();
     }
@@ -106,14 +107,14 @@ mod tests {
     fn read(text: &str) -> (ServerAddress, TlsUse, String) {
         let target: EndpointTarget = text.parse().unwrap();
         let name = target.server_name();
-        (target.server, target.security, name)
+        (target.server, target.tls_use, name)
     }
 
     #[test]
     fn each_form_of_an_endpoint_determines_tls() {
         let tcp = |server: &str| ServerAddress::Tcp(server.into());
         let unix = |path: &str| ServerAddress::Unix(path.into());
-        for (text, server, security, name) in [
+        for (text, server, tls_use, name) in [
             ("a:1", tcp("a:1"), TlsUse::IfConfigured, "a"),
             (" http://a:1/ ", tcp("a:1"), TlsUse::Never, "a"),
             ("https://me@b.c:2/path?x", tcp("b.c:2"), TlsUse::Always, "b.c"),
@@ -122,7 +123,7 @@ mod tests {
             ("unix:///run/urd:7", unix("/run/urd:7"), TlsUse::IfConfigured, "urd"),
             ("unixs://localhost:7", unix("localhost:7"), TlsUse::Always, "localhost"),
         ] {
-            assert_eq!(read(text), (server, security, name.to_owned()), "{text}");
+            assert_eq!(read(text), (server, tls_use, name.to_owned()), "{text}");
         }
     }
 

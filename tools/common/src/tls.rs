@@ -17,10 +17,10 @@ use crate::target::{EndpointTarget, TlsUse};
 #[derive(Clone, Debug)]
 pub struct ClientTls {
     /// The configuration from the TLS flags. `None` if no flag is set.
-    configured: Option<Arc<ClientConfig>>,
+    config_from_flags: Option<Arc<ClientConfig>>,
     /// The default configuration, for endpoints that require TLS although no flag configures it. Loaded at the first use.
-    plain: Arc<OnceLock<Arc<ClientConfig>>>,
-    protocol: &'static [u8],
+    default_config: Arc<OnceLock<Arc<ClientConfig>>>,
+    alpn_protocol: &'static [u8],
 }
 
 /// Why TLS cannot be used for a connection.
@@ -37,42 +37,43 @@ pub const HTTP_2: &[u8] = b"h2";
 /// ALPN name of HTTP/1.1.
 pub const HTTP_1: &[u8] = b"http/1.1";
 
-/// Reads the certificate and key files of `settings`.
-fn config(settings: &Settings, protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
+/// Reads the certificate and key files of `settings` into a client configuration that offers `alpn_protocol` by ALPN.
+fn load_config(settings: &Settings, alpn_protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
     let identity = TlsIdentity::load(settings)?;
     // Fail early for a CA file without certificates: every handshake would fail, with an error that does not name the file.
-    let empty = identity.warnings().into_iter().find(|it| matches!(it.flaw, Flaw::Empty(_)));
-    if let Some(warning) = empty
+    let empty_ca_file =
+        identity.warnings().into_iter().find(|it| matches!(it.flaw, Flaw::Empty(_)));
+    if let Some(warning) = empty_ca_file
         && !settings.skip_server_verification
     {
         return Err(Error::from(warning).into());
     }
     let mut config = (*identity.client()).clone();
-    config.alpn_protocols = vec![protocol.to_vec()];
+    config.alpn_protocols = vec![alpn_protocol.to_vec()];
     Ok(Arc::new(config))
 }
 
 impl ClientTls {
     /// Reads the files of `settings`. Endpoints without a scheme use TLS if any setting differs from its default.
-    pub fn load(settings: &Settings, protocol: &'static [u8]) -> Result<ClientTls, TlsError> {
+    pub fn load(settings: &Settings, alpn_protocol: &'static [u8]) -> Result<ClientTls, TlsError> {
         if *settings == Settings::default() {
-            return Ok(ClientTls::none(protocol));
+            return Ok(ClientTls::none(alpn_protocol));
         }
-        ClientTls::load_secure(settings, protocol)
+        ClientTls::load_secure(settings, alpn_protocol)
     }
 
     /// Reads the files of `settings`. Endpoints without a scheme use TLS, as with `--insecure-transport=false`.
     pub fn load_secure(
         settings: &Settings,
-        protocol: &'static [u8],
+        alpn_protocol: &'static [u8],
     ) -> Result<ClientTls, TlsError> {
-        let configured = Some(config(settings, protocol)?);
-        Ok(ClientTls { configured, plain: Arc::default(), protocol })
+        let config_from_flags = Some(load_config(settings, alpn_protocol)?);
+        Ok(ClientTls { config_from_flags, default_config: Arc::default(), alpn_protocol })
     }
 
     /// Settings without any TLS flags: only endpoints that require TLS use it.
-    pub fn none(protocol: &'static [u8]) -> ClientTls {
-        ClientTls { configured: None, plain: Arc::default(), protocol }
+    pub fn none(alpn_protocol: &'static [u8]) -> ClientTls {
+        ClientTls { config_from_flags: None, default_config: Arc::default(), alpn_protocol }
     }
 
     /// The TLS settings for connections to `target`, or `None` for plain text. Like etcdctl, a client that uses TLS for its
@@ -82,9 +83,9 @@ impl ClientTls {
         target: &EndpointTarget,
         first: &EndpointTarget,
     ) -> Result<Option<Encryption>, TlsError> {
-        let config = match self.config_of(target.security)? {
+        let config = match self.config_for(target.tls_use)? {
             Some(config) => Some(config),
-            None => self.config_of(first.security)?,
+            None => self.config_for(first.tls_use)?,
         };
         let Some(config) = config else { return Ok(None) };
         let name = target.server_name();
@@ -92,16 +93,18 @@ impl ClientTls {
         Ok(Some(Encryption { config, name }))
     }
 
-    fn config_of(&self, security: TlsUse) -> Result<Option<Arc<ClientConfig>>, TlsError> {
-        match (security, &self.configured) {
+    /// The TLS configuration for an endpoint, or `None` for plain text. An endpoint that requires TLS although no flag is set
+    /// gets the default configuration, which is loaded at its first use.
+    fn config_for(&self, tls_use: TlsUse) -> Result<Option<Arc<ClientConfig>>, TlsError> {
+        match (tls_use, &self.config_from_flags) {
             (TlsUse::Never, _) | (TlsUse::IfConfigured, None) => Ok(None),
             (_, Some(config)) => Ok(Some(config.clone())),
             (TlsUse::Always, None) => {
-                if let Some(config) = self.plain.get() {
+                if let Some(config) = self.default_config.get() {
                     return Ok(Some(config.clone()));
                 }
-                let config = config(&Settings::default(), self.protocol)?;
-                Ok(Some(self.plain.get_or_init(|| config).clone()))
+                let config = load_config(&Settings::default(), self.alpn_protocol)?;
+                Ok(Some(self.default_config.get_or_init(|| config).clone()))
             }
         }
     }
@@ -110,12 +113,12 @@ impl ClientTls {
 /// The root cause of an error, for use in a sentence: `connection refused` instead of `transport error`. A TLS error comes with
 /// advice on how to fix it.
 pub fn first_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let plain = || within_sentence(&causes(error).last().unwrap_or(error).to_string());
-    causes(error).find_map(explain).unwrap_or_else(plain)
+    let without_advice = || as_sentence_part(&causes(error).last().unwrap_or(error).to_string());
+    causes(error).find_map(explain).unwrap_or_else(without_advice)
 }
 
 /// An error of the system without its number, for use in a sentence: `connection refused`.
-fn within_sentence(error: &str) -> String {
+fn as_sentence_part(error: &str) -> String {
     let text = error.split(" (os error").next().unwrap_or_default();
     let mut letters = text.chars();
     match (letters.next(), letters.next()) {
@@ -132,7 +135,7 @@ fn within_sentence(error: &str) -> String {
 pub(crate) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let Some(failure) = TlsFailure::of(error) else {
         // The h2 crate keeps only the text of an error, so look for a TLS alert in the text.
-        return refused(&error.to_string());
+        return explain_alert(&error.to_string());
     };
     Some(match &failure.0 {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
@@ -142,14 +145,14 @@ pub(crate) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<Strin
             format!("the server's certificate is not accepted: {failure}")
         }
         rustls::Error::InvalidMessage(_) => NO_TLS.into(),
-        _ => refused(&failure.to_string()).unwrap_or_else(|| format!("TLS: {failure}")),
+        _ => explain_alert(&failure.to_string()).unwrap_or_else(|| format!("TLS: {failure}")),
     })
 }
 
 const NO_TLS: &str = "the server does not speak TLS at this address";
 
 /// Explains why a server has refused the TLS handshake. `None` unless the error `text` reports a received TLS alert.
-fn refused(text: &str) -> Option<String> {
+fn explain_alert(text: &str) -> Option<String> {
     let (_, alert) = text.split_once(ALERT_RECEIVED)?;
     Some(match alert.contains("certificate") {
         true => format!(
@@ -198,9 +201,9 @@ mod tests {
     #[test]
     fn errors_of_the_system_fit_into_sentences() {
         let refused = std::io::Error::from_raw_os_error(111).to_string();
-        assert_eq!(within_sentence(&refused), "connection refused");
-        assert_eq!(within_sentence("TLS: the CA is unknown"), "TLS: the CA is unknown");
-        assert_eq!(within_sentence(""), "");
+        assert_eq!(as_sentence_part(&refused), "connection refused");
+        assert_eq!(as_sentence_part("TLS: the CA is unknown"), "TLS: the CA is unknown");
+        assert_eq!(as_sentence_part(""), "");
     }
 
     #[test]

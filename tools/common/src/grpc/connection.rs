@@ -17,13 +17,13 @@
 //! Not supported: ending a stream before the server does (drop the connection instead), server push, priorities and
 //! compressed messages. `window.rs` has the receive windows.
 
-use super::frames::{put_frame, put_settings, put_update};
+use super::frames::{put_frame, put_settings, put_window_update};
 use super::login::Token;
 use super::request_head::{HeadEncoder, RequestHead};
 use super::response::IncomingResponse;
 pub use super::response::{CallResponse, Keep, MESSAGE_HEAD_BYTES};
 use super::status::CallError;
-use super::window::Windows;
+use super::window::ReceiveWindows;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use urd_proto::http2::frame::{
@@ -35,7 +35,7 @@ use urd_proto::http2::hpack::{HeaderDecoder, HeaderError, HeaderFields};
 /// Limit of a header block in several CONTINUATION frames.
 const HEADER_BLOCK_BYTES_MAX: usize = 64 * 1024;
 /// Limit of unsent bytes while no call is open. Exceeding it ends the connection: the server reads no ACKs of PING or SETTINGS.
-const ANSWERS_BYTES_MAX: usize = 1024 * 1024;
+const UNSENT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why a connection cannot continue. All its open calls fail.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,24 +63,24 @@ pub struct ArrivedMessage {
 }
 
 /// Request bytes of an HTTP/2 stream that wait for the server's flow-control windows.
-struct Upload {
+struct SendBuffer {
     stream: u32,
     /// The request messages to send on the HTTP/2 stream, each with gRPC's 5-byte prefix.
     bytes: Vec<u8>,
     /// Number of the stream's buffered request bytes that are already written as DATA frames.
-    sent: usize,
+    sent_bytes: usize,
     /// The stream's HTTP/2 send window in bytes, minus the server's initial window size. May be negative.
-    credit: i64,
+    window_beyond_initial: i64,
     /// Whether the request ends with the pending data, so that the last DATA frame gets END_STREAM.
-    ends: bool,
+    ends_request: bool,
 }
 
 /// The server's HTTP/2 settings.
-struct Peer {
+struct ServerSettings {
     /// False until SETTINGS arrive. No call may start before, as the limits are unknown.
-    known: bool,
+    have_arrived: bool,
     streams_max: usize,
-    window_initial: i64,
+    initial_window_bytes: i64,
     frame_bytes_max: usize,
 }
 
@@ -93,6 +93,7 @@ impl Hasher for StreamIdHasher {
         self.0
     }
 
+    /// Hashes any bytes, as the trait requires. Stream ids go through `write_u32` directly.
     fn write(&mut self, bytes: &[u8]) {
         for &byte in bytes {
             self.write_u32(byte.into());
@@ -107,57 +108,59 @@ impl Hasher for StreamIdHasher {
 type StreamMap<T> = HashMap<u32, IncomingResponse<T>, BuildHasherDefault<StreamIdHasher>>;
 
 pub struct Connection<T> {
-    head: HeadEncoder,
-    peer: Peer,
+    header_encoder: HeadEncoder,
+    server_settings: ServerSettings,
     /// Whole frames to send.
     output: Vec<u8>,
     /// The gRPC calls that have not ended, by HTTP/2 stream id.
-    streams: StreamMap<T>,
-    stream_next: u32,
+    open_calls: StreamMap<T>,
+    next_stream_id: u32,
     /// Bytes that the server's connection-level flow-control window still admits.
-    send_window: i64,
+    send_window_bytes: i64,
     /// Requests with bytes left to send.
-    uploads: VecDeque<Upload>,
+    blocked_requests: VecDeque<SendBuffer>,
     /// The send buffers of streaming calls on which the client may send more messages, by stream id.
-    open_ended: BTreeMap<u32, Upload>,
-    windows: Windows,
+    bidirectional_buffers: BTreeMap<u32, SendBuffer>,
+    receive_windows: ReceiveWindows,
     /// The frame header and the bytes so far of an HTTP/2 header block that waits for CONTINUATION frames.
-    continued: Option<(FrameHeader, Vec<u8>)>,
+    partial_header_block: Option<(FrameHeader, Vec<u8>)>,
     /// The encoded trailers of the last successful response. Equal trailers are not decoded again.
-    trailers_ok: Vec<u8>,
+    last_ok_trailers: Vec<u8>,
     /// The encoded headers of the last successful response. Equal headers are not decoded again.
-    headers_ok: Vec<u8>,
+    last_ok_headers: Vec<u8>,
     draining: bool,
-    finished: Vec<FinishedCall<T>>,
-    arrived: Vec<ArrivedMessage>,
+    finished_calls: Vec<FinishedCall<T>>,
+    arrived_messages: Vec<ArrivedMessage>,
 }
 
 impl<T> Connection<T> {
     /// Creates a connection with the HTTP/2 preface and the client's SETTINGS ready to send.
-    pub fn new(head: RequestHead) -> Connection<T> {
+    pub fn new(request_head: RequestHead) -> Connection<T> {
         let mut output = PREFACE.to_vec();
+        // With a table size of 0, the server's header blocks depend on no earlier ones. So they can be compared or skipped
+        // undecoded.
         put_settings(&mut output, &[(setting::HEADER_TABLE_SIZE, 0), (setting::ENABLE_PUSH, 0)]);
         Connection {
-            head: HeadEncoder::new(head),
-            peer: Peer {
-                known: false,
+            header_encoder: HeadEncoder::new(request_head),
+            server_settings: ServerSettings {
+                have_arrived: false,
                 streams_max: usize::MAX,
-                window_initial: WINDOW_DEFAULT,
+                initial_window_bytes: WINDOW_DEFAULT,
                 frame_bytes_max: PAYLOAD_BYTES_MAX,
             },
             output,
-            streams: StreamMap::default(),
-            stream_next: 1,
-            send_window: WINDOW_DEFAULT,
-            uploads: VecDeque::new(),
-            open_ended: BTreeMap::new(),
-            windows: Windows::new(),
-            continued: None,
-            trailers_ok: Vec::new(),
-            headers_ok: Vec::new(),
+            open_calls: StreamMap::default(),
+            next_stream_id: 1,
+            send_window_bytes: WINDOW_DEFAULT,
+            blocked_requests: VecDeque::new(),
+            bidirectional_buffers: BTreeMap::new(),
+            receive_windows: ReceiveWindows::new(),
+            partial_header_block: None,
+            last_ok_trailers: Vec::new(),
+            last_ok_headers: Vec::new(),
             draining: false,
-            finished: Vec::new(),
-            arrived: Vec::new(),
+            finished_calls: Vec::new(),
+            arrived_messages: Vec::new(),
         }
     }
 
@@ -168,30 +171,31 @@ impl<T> Connection<T> {
 
     /// Whether the server's SETTINGS have arrived, so that calls may start.
     pub fn is_open(&self) -> bool {
-        self.peer.known
+        self.server_settings.have_arrived
     }
 
     /// Sets the auth token that later calls send in their headers.
     pub fn set_token(&mut self, token: Token) {
-        self.head.set_token(token);
+        self.header_encoder.set_token(token);
     }
 
     /// The sequence number of the auth token that calls are sent with. Each new login increments it.
     pub fn token_number(&self) -> u64 {
-        self.head.token_number()
+        self.header_encoder.token_number()
     }
 
-    /// The number of calls that may start now.
+    /// The number of calls that may start now. 0 until the server's SETTINGS arrive, and once the connection accepts no more
+    /// calls.
     pub fn capacity(&self) -> usize {
-        if !self.peer.known || self.draining {
+        if !self.server_settings.have_arrived || self.draining {
             return 0;
         }
-        self.peer.streams_max.saturating_sub(self.streams.len())
+        self.server_settings.streams_max.saturating_sub(self.open_calls.len())
     }
 
     /// Calls that have not ended.
     pub fn calls_open(&self) -> usize {
-        self.streams.len()
+        self.open_calls.len()
     }
 
     /// Whether no further call may start. Open calls continue.
@@ -202,17 +206,17 @@ impl<T> Connection<T> {
     /// Removes the gRPC calls that have ended.
     pub fn take_finished(&mut self) -> Vec<FinishedCall<T>> {
         // Unlike `mem::take`, this keeps the buffer, which would otherwise grow anew for each receive.
-        self.finished.split_off(0)
+        self.finished_calls.split_off(0)
     }
 
     /// Removes the received messages of streaming calls. Messages of one stream are in order.
     pub fn take_messages(&mut self) -> Vec<ArrivedMessage> {
-        self.arrived.split_off(0)
+        self.arrived_messages.split_off(0)
     }
 
     /// Ends the connection. Returns the contexts of its open calls.
     pub fn abandon(self) -> impl Iterator<Item = T> {
-        self.streams.into_values().map(|incoming| incoming.context)
+        self.open_calls.into_values().map(|incoming| incoming.context)
     }
 
     /// Starts a call of the first gRPC method that the connection was created with. `message` begins with gRPC's 5-byte prefix.
@@ -221,105 +225,134 @@ impl<T> Connection<T> {
         self.start_at(0, message, keep, context);
     }
 
-    /// Starts a call, and returns its stream id. `path` indexes the gRPC methods that the connection was created with.
-    pub fn start_at(&mut self, path: usize, message: &[u8], keep: Keep, context: T) -> u32 {
-        let stream = self.begin(path, keep, context);
+    /// Starts a call with one request, and returns its stream id. `method_index` indexes the gRPC methods that the connection was
+    /// created with. `message` begins with gRPC's 5-byte prefix. `context` is returned with the call's outcome.
+    pub fn start_at(&mut self, method_index: usize, message: &[u8], keep: Keep, context: T) -> u32 {
+        let stream = self.put_request_headers(method_index, keep, context);
         let length = message.len() as i64;
-        let fits = length <= self.send_window
-            && length <= self.peer.window_initial
-            && message.len() <= self.peer.frame_bytes_max;
-        if fits && self.uploads.is_empty() {
-            self.send_window -= length;
+        let fits_one_frame = length <= self.send_window_bytes
+            && length <= self.server_settings.initial_window_bytes
+            && message.len() <= self.server_settings.frame_bytes_max;
+        // Write the request at once if flow control admits it and no earlier request waits. Otherwise buffer a copy.
+        if fits_one_frame && self.blocked_requests.is_empty() {
+            self.send_window_bytes -= length;
             put_frame(&mut self.output, kind::DATA, flag::END_STREAM, stream, message);
         } else {
             let bytes = message.into();
-            self.uploads.push_back(Upload { stream, bytes, sent: 0, credit: 0, ends: true });
-            self.upload();
+            self.blocked_requests.push_back(SendBuffer {
+                stream,
+                bytes,
+                sent_bytes: 0,
+                window_beyond_initial: 0,
+                ends_request: true,
+            });
+            self.send_buffered_requests();
         }
         stream
     }
 
-    /// Starts a streaming call, and returns its stream id for [`send`](Self::send). `path` indexes the gRPC methods that the
-    /// connection was created with. [`capacity`](Self::capacity) must be above 0.
-    pub fn open_stream(&mut self, path: usize, context: T) -> u32 {
-        let stream = self.begin(path, Keep::Each, context);
-        let upload = Upload { stream, bytes: Vec::new(), sent: 0, credit: 0, ends: false };
-        self.open_ended.insert(stream, upload);
+    /// Starts a streaming call, and returns its stream id for [`send`](Self::send). `method_index` indexes the gRPC methods that
+    /// the connection was created with. [`capacity`](Self::capacity) must be above 0.
+    pub fn open_stream(&mut self, method_index: usize, context: T) -> u32 {
+        let stream = self.put_request_headers(method_index, Keep::EachMessage, context);
+        let buffer = SendBuffer {
+            stream,
+            bytes: Vec::new(),
+            sent_bytes: 0,
+            window_beyond_initial: 0,
+            ends_request: false,
+        };
+        self.bidirectional_buffers.insert(stream, buffer);
         stream
     }
 
     /// Sends a message, which begins with gRPC's 5-byte prefix, on an open stream. Does nothing if the stream has ended.
     pub fn send(&mut self, stream: u32, message: &[u8]) {
-        if let Some(upload) = self.open_ended.get_mut(&stream) {
-            upload.bytes.extend_from_slice(message);
-            upload.put(&self.peer, &mut self.send_window, &mut self.output);
+        if let Some(buffer) = self.bidirectional_buffers.get_mut(&stream) {
+            buffer.bytes.extend_from_slice(message);
+            buffer.put_data_frames(
+                &self.server_settings,
+                &mut self.send_window_bytes,
+                &mut self.output,
+            );
         }
     }
 
-    fn begin(&mut self, path: usize, keep: Keep, context: T) -> u32 {
+    /// Takes the next stream id for a new call, appends the call's HEADERS frame to the output, and returns that id.
+    fn put_request_headers(&mut self, method_index: usize, keep: Keep, context: T) -> u32 {
         assert!(self.capacity() > 0, "no capacity for a call");
-        let stream = self.stream_next;
-        self.stream_next += 2;
+        let stream = self.next_stream_id;
+        // A client's streams have odd ids.
+        self.next_stream_id += 2;
         // HTTP/2 stream ids cannot be reused. Once they run out, the connection finishes its open calls and is replaced.
-        self.draining |= self.stream_next > STREAM_ID_MAX;
+        self.draining |= self.next_stream_id > STREAM_ID_MAX;
 
         put_frame(
             &mut self.output,
             kind::HEADERS,
             flag::END_HEADERS,
             stream,
-            self.head.block(path),
+            self.header_encoder.block(method_index),
         );
-        self.streams.insert(stream, IncomingResponse::new(context, keep));
+        self.open_calls.insert(stream, IncomingResponse::new(context, keep));
         stream
     }
 
     /// Sends as many pending request bytes as the server's flow-control windows admit.
-    fn upload(&mut self) {
-        let peer = &self.peer;
-        let window = &mut self.send_window;
+    fn send_buffered_requests(&mut self) {
+        let server_settings = &self.server_settings;
+        let window = &mut self.send_window_bytes;
         let output = &mut self.output;
-        // Send pending request bytes. Drop those of calls that were reset or already have a response.
-        self.uploads.retain_mut(|upload| {
-            self.streams.contains_key(&upload.stream) && !upload.put(peer, window, output)
+        // Keep a request until it is sent completely, unless its call has ended by a reset or an early response.
+        self.blocked_requests.retain_mut(|buffer| {
+            self.open_calls.contains_key(&buffer.stream)
+                && !buffer.put_data_frames(server_settings, window, output)
         });
-        for upload in self.open_ended.values_mut() {
-            upload.put(peer, window, output);
+        for buffer in self.bidirectional_buffers.values_mut() {
+            buffer.put_data_frames(server_settings, window, output);
         }
     }
 
     /// Parses the complete HTTP/2 frames in `bytes`, and returns their total length. The caller must pass the remaining bytes,
     /// fewer than [`RECEIVE_BYTES_MIN`], again when more have arrived.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<usize, ConnectionError> {
-        let mut parsed = 0;
-        while let Some(head) = FrameHeader::parse(&bytes[parsed..]) {
-            if head.length > PAYLOAD_BYTES_MAX {
+        let mut parsed_bytes = 0;
+        while let Some(frame_header) = FrameHeader::parse(&bytes[parsed_bytes..]) {
+            if frame_header.length > PAYLOAD_BYTES_MAX {
                 return Err(ConnectionError::Protocol("frame larger than allowed"));
             }
-            let begin = parsed + HEAD_BYTES;
-            let Some(payload) = bytes.get(begin..begin + head.length) else { break };
-            self.frame(head, payload)?;
-            parsed = begin + head.length;
+            let payload_start = parsed_bytes + HEAD_BYTES;
+            let Some(payload) = bytes.get(payload_start..payload_start + frame_header.length)
+            else {
+                break;
+            };
+            self.handle_frame(frame_header, payload)?;
+            parsed_bytes = payload_start + frame_header.length;
         }
-        Ok(parsed)
+        Ok(parsed_bytes)
     }
 
-    fn frame(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
-        if self.continued.is_some() && head.kind != kind::CONTINUATION {
+    /// Handles one HTTP/2 frame from the server.
+    fn handle_frame(
+        &mut self,
+        frame_header: FrameHeader,
+        payload: &[u8],
+    ) -> Result<(), ConnectionError> {
+        if self.partial_header_block.is_some() && frame_header.kind != kind::CONTINUATION {
             return Err(ConnectionError::Protocol("header block interrupted"));
         }
-        if !self.peer.known && head.kind != kind::SETTINGS {
+        if !self.server_settings.have_arrived && frame_header.kind != kind::SETTINGS {
             return Err(ConnectionError::Protocol("not HTTP/2: the first frame is not SETTINGS"));
         }
-        match head.kind {
-            kind::DATA => self.data(head, payload),
-            kind::HEADERS => self.headers(head, payload),
-            kind::CONTINUATION => self.continuation(head, payload),
-            kind::RST_STREAM => self.reset(head, payload),
-            kind::SETTINGS => self.settings(head, payload),
-            kind::PING => self.ping(head, payload),
-            kind::GOAWAY => self.goaway(payload),
-            kind::WINDOW_UPDATE => self.window_update(head, payload),
+        match frame_header.kind {
+            kind::DATA => self.handle_data(frame_header, payload),
+            kind::HEADERS => self.handle_headers(frame_header, payload),
+            kind::CONTINUATION => self.handle_continuation(frame_header, payload),
+            kind::RST_STREAM => self.handle_reset(frame_header, payload),
+            kind::SETTINGS => self.handle_settings(frame_header, payload),
+            kind::PING => self.handle_ping(frame_header, payload),
+            kind::GOAWAY => self.handle_goaway(payload),
+            kind::WINDOW_UPDATE => self.handle_window_update(frame_header, payload),
             kind::PUSH_PROMISE => {
                 Err(ConnectionError::Protocol("PUSH_PROMISE although push is disabled"))
             }
@@ -327,116 +360,157 @@ impl<T> Connection<T> {
         }
     }
 
-    fn data(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
+    /// Handles a DATA frame: adds its payload to the call's response, and refills the receive windows. Fails the call if the
+    /// response is malformed.
+    fn handle_data(
+        &mut self,
+        frame_header: FrameHeader,
+        payload: &[u8],
+    ) -> Result<(), ConnectionError> {
         // The whole payload counts for flow control, including padding and data of ended streams.
-        self.windows.on_data(head.length as u32, &mut self.output);
-        let payload = without_padding(head, payload)?;
-        let Some(incoming) = self.streams.get_mut(&head.stream) else { return Ok(()) };
-        let stream = head.stream;
-        let arrived = |message| self.arrived.push(ArrivedMessage { stream, message });
-        let outcome = match incoming.body.receive(payload, arrived) {
+        self.receive_windows.on_data(frame_header.length as u32, &mut self.output);
+        let payload = without_padding(frame_header, payload)?;
+        let Some(incoming) = self.open_calls.get_mut(&frame_header.stream) else { return Ok(()) };
+        let stream = frame_header.stream;
+        let on_message = |message| self.arrived_messages.push(ArrivedMessage { stream, message });
+        let outcome = match incoming.body.receive(payload, on_message) {
             Err(error) => Err(error),
-            Ok(()) if !head.has(flag::END_STREAM) => {
-                let missing = incoming.body.missing();
-                let update = incoming.window.on_data(head.length as u32, missing, &self.windows);
-                if update > 0 {
-                    put_update(&mut self.output, stream, update);
+            Ok(()) if !frame_header.has(flag::END_STREAM) => {
+                let missing_bytes = incoming.body.missing_bytes();
+                let increment = incoming.window.on_data(
+                    frame_header.length as u32,
+                    missing_bytes,
+                    &self.receive_windows,
+                );
+                if increment > 0 {
+                    put_window_update(&mut self.output, stream, increment);
                 }
                 return Ok(());
             }
+            // A gRPC response must end with trailers, not with DATA.
             Ok(()) => Err(CallError::Malformed("it has no status")),
         };
-        if !head.has(flag::END_STREAM) {
-            self.put_reset(head.stream);
+        if !frame_header.has(flag::END_STREAM) {
+            self.put_reset(frame_header.stream);
         }
-        self.finish(head.stream, outcome);
+        self.finish_call(frame_header.stream, outcome);
         Ok(())
     }
 
-    fn headers(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
-        let mut block = without_padding(head, payload)?;
-        if head.has(flag::PRIORITY) {
-            let short = ConnectionError::Protocol("HEADERS too short for its priority");
-            block = block.get(5..).ok_or(short)?;
+    /// Handles a HEADERS frame. Keeps an incomplete header block until its CONTINUATION frames arrive.
+    fn handle_headers(
+        &mut self,
+        frame_header: FrameHeader,
+        payload: &[u8],
+    ) -> Result<(), ConnectionError> {
+        let mut block = without_padding(frame_header, payload)?;
+        if frame_header.has(flag::PRIORITY) {
+            let too_short = ConnectionError::Protocol("HEADERS too short for its priority");
+            // Skip the priority fields: 4 bytes of stream dependency and 1 byte of weight.
+            block = block.get(5..).ok_or(too_short)?;
         }
-        if head.has(flag::END_HEADERS) {
-            self.header_block(head, block)
+        if frame_header.has(flag::END_HEADERS) {
+            self.handle_header_block(frame_header, block)
         } else {
-            self.continued = Some((head, block.to_vec()));
+            self.partial_header_block = Some((frame_header, block.to_vec()));
             Ok(())
         }
     }
 
-    fn continuation(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
-        let Some((first, mut block)) = self.continued.take() else {
+    /// Handles a CONTINUATION frame: appends it to the incomplete header block, and handles that block after its last frame.
+    fn handle_continuation(
+        &mut self,
+        frame_header: FrameHeader,
+        payload: &[u8],
+    ) -> Result<(), ConnectionError> {
+        let Some((headers_frame, mut block)) = self.partial_header_block.take() else {
             return Err(ConnectionError::Protocol("CONTINUATION without HEADERS"));
         };
-        if first.stream != head.stream || block.len() + payload.len() > HEADER_BLOCK_BYTES_MAX {
+        if headers_frame.stream != frame_header.stream
+            || block.len() + payload.len() > HEADER_BLOCK_BYTES_MAX
+        {
             return Err(ConnectionError::Protocol("CONTINUATION of another stream, or too long"));
         }
         block.extend_from_slice(payload);
-        if head.has(flag::END_HEADERS) {
-            self.header_block(first, &block)
+        if frame_header.has(flag::END_HEADERS) {
+            self.handle_header_block(headers_frame, &block)
         } else {
-            self.continued = Some((first, block));
+            self.partial_header_block = Some((headers_frame, block));
             Ok(())
         }
     }
 
     /// Handles a complete header block: the headers or the trailers of a response.
-    fn header_block(&mut self, head: FrameHeader, block: &[u8]) -> Result<(), ConnectionError> {
-        let Some(incoming) = self.streams.get_mut(&head.stream) else {
+    fn handle_header_block(
+        &mut self,
+        frame_header: FrameHeader,
+        block: &[u8],
+    ) -> Result<(), ConnectionError> {
+        let Some(incoming) = self.open_calls.get_mut(&frame_header.stream) else {
             // Skip the headers of a stream that was reset. That is safe, as the client has no HPACK dynamic table to update.
             return Ok(());
         };
-        let ends = head.has(flag::END_STREAM);
-        let known = if ends { &mut self.trailers_ok } else { &mut self.headers_ok };
-        let known_good = (!ends || incoming.begun) && known == block;
-        let checked = if known_good {
+        let ends_response = frame_header.has(flag::END_STREAM);
+        let cached_block =
+            if ends_response { &mut self.last_ok_trailers } else { &mut self.last_ok_headers };
+        let equals_cached = (!ends_response || incoming.has_headers) && cached_block == block;
+        let checked = if equals_cached {
             Ok(())
         } else {
             let mut fields = HeaderFields::new(HEADER_BLOCK_BYTES_MAX);
             HeaderDecoder::new(0).decode(block, &mut fields)?;
-            let checked = super::status::check_block(&fields, ends, incoming.begun);
+            let checked = super::status::check_block(&fields, ends_response, incoming.has_headers);
             // Cache a valid header block, to skip decoding an equal one. gRPC's Trailers-Only responses bypass the cache: a block
             // that is valid as trailers may be invalid as a whole response.
-            if checked.is_ok() && (!ends || incoming.begun) {
-                known.clear();
-                known.extend_from_slice(block);
+            if checked.is_ok() && (!ends_response || incoming.has_headers) {
+                cached_block.clear();
+                cached_block.extend_from_slice(block);
             }
             checked
         };
-        match (checked, ends) {
-            (Ok(()), false) => incoming.begun = true,
+        match (checked, ends_response) {
+            (Ok(()), false) => incoming.has_headers = true,
             (Ok(()), true) => {
                 let outcome = incoming.body.take_response();
-                self.finish(head.stream, outcome);
+                self.finish_call(frame_header.stream, outcome);
             }
+            // Skip an informational (1xx) response: the final headers follow.
             (Err(CallError::Interim), false) => {}
-            (Err(error), ends) => {
-                if !ends {
-                    self.put_reset(head.stream);
+            (Err(error), ends_response) => {
+                if !ends_response {
+                    self.put_reset(frame_header.stream);
                 }
-                self.finish(head.stream, Err(error));
+                self.finish_call(frame_header.stream, Err(error));
             }
         }
         Ok(())
     }
 
-    fn reset(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
-        let code = ErrorCode(take_u32(payload, "RST_STREAM of the wrong size")?);
+    /// Handles RST_STREAM: fails the stream's call. A refused stream was not processed, so its call is safe to repeat.
+    fn handle_reset(
+        &mut self,
+        frame_header: FrameHeader,
+        payload: &[u8],
+    ) -> Result<(), ConnectionError> {
+        let code = ErrorCode(parse_u32(payload, "RST_STREAM of the wrong size")?);
         let error = match code {
             ErrorCode::REFUSED_STREAM => CallError::Unprocessed,
             code => CallError::Reset(code),
         };
-        self.finish(head.stream, Err(error));
+        self.finish_call(frame_header.stream, Err(error));
         Ok(())
     }
 
-    fn settings(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
-        if head.has(flag::ACK) {
+    /// Handles SETTINGS: applies the server's limits, acknowledges them, and sends the request bytes that they now admit.
+    fn handle_settings(
+        &mut self,
+        frame_header: FrameHeader,
+        payload: &[u8],
+    ) -> Result<(), ConnectionError> {
+        if frame_header.has(flag::ACK) {
             return Ok(());
         }
+        // Each setting has an id of 2 bytes and a value of 4.
         let (settings, rest) = payload.as_chunks::<6>();
         if !rest.is_empty() {
             return Err(ConnectionError::Protocol("SETTINGS of the wrong size"));
@@ -444,40 +518,52 @@ impl<T> Connection<T> {
         for &[id_high, id_low, v0, v1, v2, v3] in settings {
             let value = u32::from_be_bytes([v0, v1, v2, v3]);
             match u16::from_be_bytes([id_high, id_low]) {
-                setting::HEADER_TABLE_SIZE => self.head.table_size(value as usize),
-                setting::MAX_CONCURRENT_STREAMS => self.peer.streams_max = value as usize,
+                setting::HEADER_TABLE_SIZE => {
+                    self.header_encoder.set_table_size_limit(value as usize)
+                }
+                setting::MAX_CONCURRENT_STREAMS => {
+                    self.server_settings.streams_max = value as usize
+                }
                 setting::INITIAL_WINDOW_SIZE => {
                     if i64::from(value) > WINDOW_MAX {
                         return Err(ConnectionError::Protocol("initial window too large"));
                     }
-                    self.peer.window_initial = value.into();
+                    self.server_settings.initial_window_bytes = value.into();
                 }
                 setting::MAX_FRAME_SIZE => {
                     // Keep frames at 16 KiB even if the server allows more: larger frames would not be faster.
-                    self.peer.frame_bytes_max = PAYLOAD_BYTES_MAX.min(value as usize).max(1);
+                    self.server_settings.frame_bytes_max =
+                        PAYLOAD_BYTES_MAX.min(value as usize).max(1);
                 }
                 _ => {}
             }
         }
-        self.peer.known = true;
-        self.put_answer(kind::SETTINGS, &[])?;
-        self.upload();
+        self.server_settings.have_arrived = true;
+        self.put_ack(kind::SETTINGS, &[])?;
+        self.send_buffered_requests();
         Ok(())
     }
 
-    fn ping(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
-        if head.has(flag::ACK) {
-            self.windows.on_pong(payload, &mut self.output);
+    /// Handles PING: acknowledges the server's ping, or measures the round trip of the client's own.
+    fn handle_ping(
+        &mut self,
+        frame_header: FrameHeader,
+        payload: &[u8],
+    ) -> Result<(), ConnectionError> {
+        if frame_header.has(flag::ACK) {
+            self.receive_windows.on_ping_ack(payload, &mut self.output);
             return Ok(());
         }
         if payload.len() != 8 {
             return Err(ConnectionError::Protocol("PING of the wrong size"));
         }
-        self.put_answer(kind::PING, payload)
+        self.put_ack(kind::PING, payload)
     }
 
-    fn put_answer(&mut self, kind: u8, payload: &[u8]) -> Result<(), ConnectionError> {
-        if self.output.len() > ANSWERS_BYTES_MAX && self.streams.is_empty() {
+    /// Appends the acknowledgement of a PING or SETTINGS frame to the output. Fails if the server floods the client with them.
+    fn put_ack(&mut self, kind: u8, payload: &[u8]) -> Result<(), ConnectionError> {
+        // While calls are open, a large output may be their requests. Without calls, it shows that the server does not read.
+        if self.output.len() > UNSENT_BYTES_MAX && self.open_calls.is_empty() {
             return Err(ConnectionError::Protocol(
                 "the server sends PING or SETTINGS without reading the responses",
             ));
@@ -487,39 +573,55 @@ impl<T> Connection<T> {
     }
 
     /// Handles GOAWAY: no new calls start, and those that the server has not processed fail as safe to repeat.
-    fn goaway(&mut self, payload: &[u8]) -> Result<(), ConnectionError> {
-        let (Some(last), Some(code)) = (payload.first_chunk::<4>(), payload.get(4..8)) else {
+    fn handle_goaway(&mut self, payload: &[u8]) -> Result<(), ConnectionError> {
+        // The payload has a stream id of 31 bits, an error code of 4 bytes, and then text for debugging.
+        let (Some(last_processed_stream), Some(code)) =
+            (payload.first_chunk::<4>(), payload.get(4..8))
+        else {
             return Err(ConnectionError::Protocol("GOAWAY too short"));
         };
-        let last = u32::from_be_bytes(*last) & STREAM_ID_MAX;
-        let code = ErrorCode(take_u32(code, "GOAWAY too short")?);
+        let last_processed_stream = u32::from_be_bytes(*last_processed_stream) & STREAM_ID_MAX;
+        let code = ErrorCode(parse_u32(code, "GOAWAY too short")?);
         if code != ErrorCode::NO_ERROR {
             let debug = String::from_utf8_lossy(&payload[8..]).into_owned();
             return Err(ConnectionError::Goaway { code, debug });
         }
         self.draining = true;
-        let unprocessed: Vec<u32> = self.streams.keys().copied().filter(|&id| id > last).collect();
+        let unprocessed: Vec<u32> =
+            self.open_calls.keys().copied().filter(|&id| id > last_processed_stream).collect();
         for stream in unprocessed {
-            self.finish(stream, Err(CallError::Unprocessed));
+            self.finish_call(stream, Err(CallError::Unprocessed));
         }
         Ok(())
     }
 
-    fn window_update(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
-        let increment = take_u32(payload, "WINDOW_UPDATE of the wrong size")? & STREAM_ID_MAX;
-        if head.stream == 0 {
-            self.send_window += i64::from(increment);
-            if self.send_window > WINDOW_MAX {
+    /// Handles WINDOW_UPDATE: grows the send window of a stream, or of the connection (stream 0), and sends what that admits.
+    fn handle_window_update(
+        &mut self,
+        frame_header: FrameHeader,
+        payload: &[u8],
+    ) -> Result<(), ConnectionError> {
+        // Like a stream id, the increment has 31 bits after a reserved one.
+        let increment = parse_u32(payload, "WINDOW_UPDATE of the wrong size")? & STREAM_ID_MAX;
+        if frame_header.stream == 0 {
+            self.send_window_bytes += i64::from(increment);
+            if self.send_window_bytes > WINDOW_MAX {
                 return Err(ConnectionError::Protocol("window of the connection too large"));
             }
-        } else if let Some(upload) = self.open_ended.get_mut(&head.stream) {
-            upload.credit += i64::from(increment);
-            upload.put(&self.peer, &mut self.send_window, &mut self.output);
+        } else if let Some(buffer) = self.bidirectional_buffers.get_mut(&frame_header.stream) {
+            buffer.window_beyond_initial += i64::from(increment);
+            buffer.put_data_frames(
+                &self.server_settings,
+                &mut self.send_window_bytes,
+                &mut self.output,
+            );
             return Ok(());
-        } else if let Some(upload) = self.uploads.iter_mut().find(|u| u.stream == head.stream) {
-            upload.credit += i64::from(increment);
+        } else if let Some(buffer) =
+            self.blocked_requests.iter_mut().find(|it| it.stream == frame_header.stream)
+        {
+            buffer.window_beyond_initial += i64::from(increment);
         }
-        self.upload();
+        self.send_buffered_requests();
         Ok(())
     }
 
@@ -534,51 +636,62 @@ impl<T> Connection<T> {
         );
     }
 
-    fn finish(&mut self, stream: u32, outcome: Result<CallResponse, CallError>) {
-        self.open_ended.remove(&stream);
-        if let Some(incoming) = self.streams.remove(&stream) {
-            self.finished.push(FinishedCall { context: incoming.context, outcome });
+    /// Ends the call on `stream`, and queues its outcome for [`take_finished`](Self::take_finished). Does nothing if it has
+    /// ended.
+    fn finish_call(&mut self, stream: u32, outcome: Result<CallResponse, CallError>) {
+        self.bidirectional_buffers.remove(&stream);
+        if let Some(incoming) = self.open_calls.remove(&stream) {
+            self.finished_calls.push(FinishedCall { context: incoming.context, outcome });
         }
     }
 }
 
-impl Upload {
+impl SendBuffer {
     /// Writes as many of the stream's pending bytes to `output` as HTTP/2 flow control allows. True once the request has ended.
-    fn put(&mut self, peer: &Peer, send_window: &mut i64, output: &mut Vec<u8>) -> bool {
+    /// `send_window_bytes` is the connection's window, and shrinks by the bytes written.
+    fn put_data_frames(
+        &mut self,
+        server_settings: &ServerSettings,
+        send_window_bytes: &mut i64,
+        output: &mut Vec<u8>,
+    ) -> bool {
         loop {
-            let rest = self.bytes.len() - self.sent;
-            let window = (peer.window_initial + self.credit).min(*send_window);
-            let admitted = usize::try_from(window.max(0)).unwrap_or(usize::MAX);
-            let length = rest.min(admitted).min(peer.frame_bytes_max);
+            let unsent_bytes = self.bytes.len() - self.sent_bytes;
+            let window_bytes = (server_settings.initial_window_bytes + self.window_beyond_initial)
+                .min(*send_window_bytes);
+            let admitted_bytes = usize::try_from(window_bytes.max(0)).unwrap_or(usize::MAX);
+            let length = unsent_bytes.min(admitted_bytes).min(server_settings.frame_bytes_max);
             if length == 0 {
                 break;
             }
-            let end = self.sent + length;
-            let flags = if self.ends && length == rest { flag::END_STREAM } else { 0 };
-            put_frame(output, kind::DATA, flags, self.stream, &self.bytes[self.sent..end]);
-            *send_window -= length as i64;
-            self.credit -= length as i64;
-            self.sent = end;
+            let end = self.sent_bytes + length;
+            let flags =
+                if self.ends_request && length == unsent_bytes { flag::END_STREAM } else { 0 };
+            put_frame(output, kind::DATA, flags, self.stream, &self.bytes[self.sent_bytes..end]);
+            *send_window_bytes -= length as i64;
+            self.window_beyond_initial -= length as i64;
+            self.sent_bytes = end;
         }
-        let all = self.sent == self.bytes.len();
-        if all {
+        let is_all_sent = self.sent_bytes == self.bytes.len();
+        if is_all_sent {
             self.bytes.clear();
-            self.sent = 0;
+            self.sent_bytes = 0;
         }
-        all && self.ends
+        is_all_sent && self.ends_request
     }
 }
 
 /// A receive buffer must hold one whole frame.
 pub const RECEIVE_BYTES_MIN: usize = HEAD_BYTES + PAYLOAD_BYTES_MAX;
 
-fn take_u32(payload: &[u8], wrong: &'static str) -> Result<u32, ConnectionError> {
-    let bytes = payload.try_into().map_err(|_| ConnectionError::Protocol(wrong))?;
+fn parse_u32(payload: &[u8], wrong_size_error: &'static str) -> Result<u32, ConnectionError> {
+    let bytes = payload.try_into().map_err(|_| ConnectionError::Protocol(wrong_size_error))?;
     Ok(u32::from_be_bytes(bytes))
 }
 
-fn without_padding(head: FrameHeader, payload: &[u8]) -> Result<&[u8], ConnectionError> {
-    if !head.has(flag::PADDED) {
+/// The payload of a DATA or HEADERS frame without its padding. In a padded frame, the first byte is the padding's length.
+fn without_padding(frame_header: FrameHeader, payload: &[u8]) -> Result<&[u8], ConnectionError> {
+    if !frame_header.has(flag::PADDED) {
         return Ok(payload);
     }
     let split = payload.split_first();

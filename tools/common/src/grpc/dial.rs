@@ -24,8 +24,8 @@ const BRIEF_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 pub struct Dial {
     pub address: ResolvedAddress,
     /// The server's `host:port`, which is resolved again if connecting to `address` fails. `None` for a unix socket.
-    pub name: Option<String>,
-    pub head: RequestHead,
+    pub host_and_port: Option<String>,
+    pub request_head: RequestHead,
     pub timeout: Duration,
     /// The TLS settings. `None` for a connection without TLS.
     pub encryption: Option<Encryption>,
@@ -43,7 +43,14 @@ impl Dial {
     /// Connection settings without TLS and without a login.
     #[cfg(test)]
     pub fn plain(address: ResolvedAddress, head: RequestHead, timeout: Duration) -> Dial {
-        Dial { address, name: None, head, timeout, encryption: None, login: None }
+        Dial {
+            address,
+            host_and_port: None,
+            request_head: head,
+            timeout,
+            encryption: None,
+            login: None,
+        }
     }
 
     /// Connects and waits for the server's settings.
@@ -56,17 +63,17 @@ impl Dial {
         self.connect_within(self.timeout.min(BRIEF_TIMEOUT_MAX)).await
     }
 
-    /// Reconnects after a loss, with retries until the timeout. Pauses first if the lost connection got no response (`used` is
-    /// false), to avoid a busy loop with a server that accepts connections and closes them at once.
-    pub async fn again<T>(&self, used: bool) -> Result<Connected<T>, TransportError> {
+    /// Reconnects after a loss, with retries until the timeout. Pauses first if the lost connection got no response
+    /// (`had_response` is false), to avoid a busy loop with a server that accepts connections and closes them at once.
+    pub async fn again<T>(&self, had_response: bool) -> Result<Connected<T>, TransportError> {
         let deadline = Instant::now() + self.timeout;
-        let mut pause = if used { Duration::ZERO } else { PAUSE_MIN };
+        let mut pause = if had_response { Duration::ZERO } else { PAUSE_MIN };
         loop {
             if !pause.is_zero() {
                 Timer::new(pause).await;
             }
-            let rest = deadline.saturating_duration_since(Instant::now());
-            match self.connect_within(rest.max(PAUSE_MIN)).await {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            match self.connect_within(time_left.max(PAUSE_MIN)).await {
                 Ok(connected) => return Ok(connected),
                 Err(error) if Instant::now() >= deadline => return Err(error),
                 Err(_) => {}
@@ -75,6 +82,8 @@ impl Dial {
         }
     }
 
+    /// Connects to the known address. If that fails, tries the other addresses of the server's name. Each attempt may take
+    /// `timeout`. An error is that of the known address.
     async fn connect_within<T>(&self, timeout: Duration) -> Result<Connected<T>, TransportError> {
         let error = match self.connect_to(&self.address, timeout).await {
             Ok(connected) => return Ok(connected),
@@ -88,12 +97,14 @@ impl Dial {
         Err(error)
     }
 
-    /// The addresses to which `name` resolves now, other than `address`.
+    /// The addresses to which the server's name resolves now, other than the known `address`. Empty if the server has no host
+    /// name, or if the lookup fails.
     async fn other_addresses(&self) -> Vec<ResolvedAddress> {
-        let name = self.name.clone().filter(|name| name.parse::<SocketAddr>().is_err());
-        let Some(name) = name else { return Vec::new() };
-        let looked_up = move || name.to_socket_addrs().map(Iterator::collect::<Vec<_>>);
-        let found = runtime::spawn_blocking(looked_up).await.unwrap_or_default();
+        let host_and_port =
+            self.host_and_port.clone().filter(|it| it.parse::<SocketAddr>().is_err());
+        let Some(host_and_port) = host_and_port else { return Vec::new() };
+        let look_up = move || host_and_port.to_socket_addrs().map(Iterator::collect::<Vec<_>>);
+        let found = runtime::spawn_blocking(look_up).await.unwrap_or_default();
         found
             .into_iter()
             .map(ResolvedAddress::Tcp)
@@ -101,13 +112,14 @@ impl Dial {
             .collect()
     }
 
+    /// Connects to one address and waits for the server's HTTP/2 settings, all within `timeout`.
     async fn connect_to<T>(
         &self,
         address: &ResolvedAddress,
         timeout: Duration,
     ) -> Result<Connected<T>, TransportError> {
         let connected = async {
-            let mut connection = Connection::new(self.head.clone());
+            let mut connection = Connection::new(self.request_head.clone());
             if let Some(login) = &self.login {
                 connection.set_token(login.token());
             }
@@ -116,11 +128,11 @@ impl Dial {
             transport.open(&mut connection).await?;
             Ok(Connected { transport, connection })
         };
-        let expired = async {
+        let timed_out = async {
             Timer::new(timeout).await;
             let reason = format!("no HTTP/2 settings within {timeout:?}");
             Err(TransportError::Connect { address: address.clone(), reason })
         };
-        connected.or(expired).await
+        connected.or(timed_out).await
     }
 }

@@ -50,15 +50,18 @@ impl FromStr for Endpoint {
 }
 
 impl Endpoint {
+    /// Parses an endpoint such as `host:port`, `https://host:port` or `unix://path`. Its scheme and `tls` decide whether it uses
+    /// TLS.
     pub fn new(text: &str, tls: &ClientTls) -> Result<Endpoint, EndpointError> {
         let target: EndpointTarget =
             text.parse().map_err(|error| EndpointError::Target(text.into(), error))?;
+        // The second argument is the client's first endpoint, whose use of TLS applies to all. This endpoint is its own first.
         let encryption = tls.encryption(&target, &target);
         let encryption = encryption.map_err(|error| EndpointError::Tls(text.into(), error))?;
         let authority = match &target.server {
             ServerAddress::Unix(_) => target.server.authority().to_owned(),
             ServerAddress::Tcp(authority) => {
-                with_port(authority).ok_or_else(|| EndpointError::Malformed(text.into()))?
+                with_default_port(authority).ok_or_else(|| EndpointError::Malformed(text.into()))?
             }
         };
         Ok(Endpoint { authority, server: target.server, encryption, login: None })
@@ -82,15 +85,22 @@ impl Endpoint {
     /// Prepares connections for calls of `paths` (`/package.Service/Method` each). Blocks if the host must be looked up
     /// in DNS.
     pub fn dial(&self, paths: &[&'static str], timeout: Duration) -> Result<Dial, EndpointError> {
-        let head = RequestHead::new(&self.authority, paths)
+        let request_head = RequestHead::new(&self.authority, paths)
             .ok_or_else(|| EndpointError::Authority(self.authority.clone()))?;
         let encryption = self.encryption.clone();
         let login = self.login.clone();
-        let name = match self.server {
+        let host_and_port = match self.server {
             ServerAddress::Tcp(_) => Some(self.authority.clone()),
             ServerAddress::Unix(_) => None,
         };
-        Ok(Dial { address: self.resolve()?, name, head, timeout, encryption, login })
+        Ok(Dial {
+            address: self.resolve()?,
+            host_and_port,
+            request_head,
+            timeout,
+            encryption,
+            login,
+        })
     }
 
     /// The first address of the host.
@@ -107,7 +117,7 @@ impl Endpoint {
 }
 
 /// `authority` with the default port if it has none. `None` if it is invalid.
-fn with_port(authority: &str) -> Option<String> {
+fn with_default_port(authority: &str) -> Option<String> {
     if authority.contains(' ') {
         return None;
     }

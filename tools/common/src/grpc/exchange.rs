@@ -20,7 +20,7 @@ use super::transport::{Transport, TransportError};
 use super::unary::UnaryError;
 
 /// Maximum number of reads in a row from one connection before other connections are served.
-const RECEIVES_PER_TURN: usize = 16;
+const RECEIVES_PER_POLL: usize = 16;
 
 /// The source of the requests of an [`Exchange`], and the recipient of its responses. The defaults suit unary calls.
 pub trait Caller {
@@ -71,8 +71,9 @@ pub enum Departure {
 /// The calls that wait for a connection, and the statistics of all connections so far. It outlives reconnections.
 pub struct Exchange<T> {
     /// Calls that wait until the connection admits another stream.
-    waiting: RefCell<VecDeque<Attempt<T>>>,
-    departure: Cell<Option<Departure>>,
+    waiting_calls: RefCell<VecDeque<Attempt<T>>>,
+    /// When to give up the connection. `None` unless [`leave`](Self::leave) was called.
+    leave_request: Cell<Option<Departure>>,
     /// Wakes the task that runs [`converse`](Self::converse).
     waker: RefCell<Option<Waker>>,
     calls_open: Cell<usize>,
@@ -104,16 +105,16 @@ struct Link<'a, T> {
     transport: Transport,
     connection: Connection<Attempt<T>>,
     /// The login that replaces an expired token. No call starts meanwhile.
-    login: Option<BoxedLocal<Result<Token, UnaryError>>>,
+    running_login: Option<BoxedLocal<Result<Token, UnaryError>>>,
     /// Whether the connection has received a response.
-    used: bool,
+    has_received_response: bool,
 }
 
 impl<T> Default for Exchange<T> {
     fn default() -> Exchange<T> {
         Exchange {
-            waiting: RefCell::default(),
-            departure: Cell::default(),
+            waiting_calls: RefCell::default(),
+            leave_request: Cell::default(),
             waker: RefCell::default(),
             calls_open: Cell::default(),
             bytes_sent: Cell::default(),
@@ -125,21 +126,21 @@ impl<T> Default for Exchange<T> {
 impl<T> Exchange<T> {
     /// Queues a call. Outside the methods of [`Caller`], [`wake`](Self::wake) must follow.
     pub fn push_back(&self, call: T) {
-        self.waiting.borrow_mut().push_back(Attempt { call, retries: 0, token_number: 0 });
+        self.waiting_calls.borrow_mut().push_back(Attempt { call, retries: 0, token_number: 0 });
     }
 
     /// Queues a call before all that wait. Outside the methods of [`Caller`], [`wake`](Self::wake) must follow.
     pub fn push_front(&self, call: T) {
-        self.waiting.borrow_mut().push_front(Attempt { call, retries: 0, token_number: 0 });
+        self.waiting_calls.borrow_mut().push_front(Attempt { call, retries: 0, token_number: 0 });
     }
 
     /// Removes the calls that have not started.
     pub fn take_waiting(&self) -> Vec<T> {
-        self.waiting.take().into_iter().map(|attempt| attempt.call).collect()
+        self.waiting_calls.take().into_iter().map(|attempt| attempt.call).collect()
     }
 
     pub fn has_waiting_calls(&self) -> bool {
-        !self.waiting.borrow().is_empty()
+        !self.waiting_calls.borrow().is_empty()
     }
 
     pub fn has_open_calls(&self) -> bool {
@@ -151,7 +152,7 @@ impl<T> Exchange<T> {
         (self.bytes_sent.get(), self.bytes_received.get())
     }
 
-    /// Makes the loop look for new calls and messages.
+    /// Wakes the task that runs [`converse`](Self::converse), so that it looks for new calls and messages.
     pub fn wake(&self) {
         if let Some(waker) = &*self.waker.borrow() {
             waker.wake_by_ref();
@@ -160,13 +161,13 @@ impl<T> Exchange<T> {
 
     /// Gives up the connection, and each further one until [`take_departure`](Self::take_departure).
     pub fn leave(&self, departure: Departure) {
-        self.departure.update(|earlier| earlier.max(Some(departure)));
+        self.leave_request.update(|earlier| earlier.max(Some(departure)));
         self.wake();
     }
 
     /// Withdraws the request to leave, and returns it.
     pub fn take_departure(&self) -> Option<Departure> {
-        self.departure.take()
+        self.leave_request.take()
     }
 
     /// Makes the calls of `caller` on a connection to the server of `dial`, until that connection ends.
@@ -177,40 +178,44 @@ impl<T> Exchange<T> {
         connected: Connected<Attempt<T>>,
     ) -> Disconnection<T> {
         let Connected { transport, connection } = connected;
-        let mut link = Link { dial, transport, connection, login: None, used: false };
+        let mut link =
+            Link { dial, transport, connection, running_login: None, has_received_response: false };
         let cause = poll_fn(|cx| {
-            let polled = self.poll_converse(cx, caller, &mut link);
+            let polled = self.poll_send_and_receive(cx, caller, &mut link);
             self.update_statistics(&mut link);
             polled
         })
         .await;
+        // The calls that are still open have no outcome. They are returned to the caller.
         let abandoned = link.connection.abandon().map(|attempt| attempt.call).collect();
-        Disconnection { cause, abandoned, used: link.used }
+        Disconnection { cause, abandoned, used: link.has_received_response }
     }
 
-    /// Sends and receives until both would block.
-    fn poll_converse(
+    /// Starts waiting calls, sends, receives and delivers responses until the socket would block. Ready once the connection has
+    /// ended.
+    fn poll_send_and_receive(
         &self,
         cx: &mut Context<'_>,
         caller: &impl Caller<Call = T>,
         link: &mut Link<'_, T>,
     ) -> Poll<DisconnectionCause> {
-        remember(&mut self.waker.borrow_mut(), cx);
-        for _ in 0..RECEIVES_PER_TURN {
-            if self.departure.get() == Some(Departure::AtOnce) {
+        store_waker(&mut self.waker.borrow_mut(), cx);
+        for _ in 0..RECEIVES_PER_POLL {
+            if self.leave_request.get() == Some(Departure::AtOnce) {
                 return Poll::Ready(DisconnectionCause::Left);
             }
             if let Err(error) = link.poll_login(cx) {
                 caller.login_failed(error);
             }
-            if link.login.is_none() && self.departure.get().is_none() {
+            // No call starts while the auth token is being renewed, or once the caller has asked to give up the connection.
+            if link.running_login.is_none() && self.leave_request.get().is_none() {
                 self.start_calls(caller, &mut link.connection);
             }
             caller.send_messages(&mut link.connection);
             if let Poll::Ready(Err(error)) = link.transport.poll_send(cx, &mut link.connection) {
                 return Poll::Ready(DisconnectionCause::Lost(error));
             }
-            if link.connection.calls_open() == 0 && self.starts_no_more(caller, link) {
+            if link.connection.calls_open() == 0 && self.starts_no_more_calls(caller, link) {
                 return Poll::Ready(DisconnectionCause::Drained);
             }
             let Poll::Ready(received) = link.transport.poll_receive(cx, &mut link.connection)
@@ -218,41 +223,45 @@ impl<T> Exchange<T> {
                 return Poll::Pending;
             };
             // Deliver the responses that are complete, even if the read failed.
-            self.deliver(caller, link);
+            self.deliver_responses(caller, link);
             if let Err(error) = received {
                 return Poll::Ready(DisconnectionCause::Lost(error));
             }
         }
+        // Yield to the executor's other tasks, and continue afterwards.
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
-    fn starts_no_more(&self, caller: &impl Caller<Call = T>, link: &Link<'_, T>) -> bool {
+    fn starts_no_more_calls(&self, caller: &impl Caller<Call = T>, link: &Link<'_, T>) -> bool {
         let is_done = caller.is_done() && !self.has_waiting_calls();
-        is_done || link.connection.draining() || self.departure.get().is_some()
+        is_done || link.connection.draining() || self.leave_request.get().is_some()
     }
 
+    /// Starts as many waiting calls as `connection` admits.
     fn start_calls(&self, caller: &impl Caller<Call = T>, connection: &mut Connection<Attempt<T>>) {
-        let mut waiting = self.waiting.borrow_mut();
+        let mut waiting_calls = self.waiting_calls.borrow_mut();
         while connection.capacity() > 0
-            && let Some(attempt) = waiting.pop_front()
+            && let Some(attempt) = waiting_calls.pop_front()
         {
+            // Record which auth token the call carries: if the server refuses it, that token is the one to replace.
             let token_number = connection.token_number();
             caller.start(connection, Attempt { token_number, ..attempt });
         }
     }
 
-    /// Passes the received messages and outcomes to `caller`, and queues the calls that are to be repeated.
-    fn deliver(&self, caller: &impl Caller<Call = T>, link: &mut Link<'_, T>) {
+    /// Passes the received messages and outcomes to `caller`, and queues the calls that are to be repeated. A call is repeated if
+    /// the server has not processed it, or has refused its auth token.
+    fn deliver_responses(&self, caller: &impl Caller<Call = T>, link: &mut Link<'_, T>) {
         let messages = link.connection.take_messages();
         let finished = link.connection.take_finished();
         if messages.is_empty() && finished.is_empty() {
             return;
         }
-        link.used = true;
-        let at = Instant::now();
+        link.has_received_response = true;
+        let arrived_at = Instant::now();
         for message in messages {
-            caller.receive_message(message, at);
+            caller.receive_message(message, arrived_at);
         }
         for FinishedCall { context: mut attempt, outcome } in finished {
             if let Err(error) = &outcome
@@ -264,13 +273,14 @@ impl<T> Exchange<T> {
                     link.begin_login(attempt.token_number);
                 }
                 attempt.retries += 1;
-                self.waiting.borrow_mut().push_front(attempt);
+                self.waiting_calls.borrow_mut().push_front(attempt);
             } else {
-                caller.finish(attempt.call, at, outcome);
+                caller.finish(attempt.call, arrived_at, outcome);
             }
         }
     }
 
+    /// Records the number of open calls, and moves the socket's byte counts into the totals of all connections.
     fn update_statistics(&self, link: &mut Link<'_, T>) {
         self.calls_open.set(link.connection.calls_open());
         self.bytes_sent.update(|bytes| bytes + std::mem::take(&mut link.transport.bytes_sent));
@@ -285,22 +295,23 @@ impl<T> Link<'_, T> {
         *error == CallError::Unprocessed || (error.needs_login() && self.dial.login.is_some())
     }
 
-    /// Begins to replace the token with the sequence number `refused`, unless a login is under way.
-    fn begin_login(&mut self, refused: u64) {
-        if self.login.is_none()
+    /// Begins a login that replaces the refused auth token, unless a login is under way or the client has no credentials.
+    fn begin_login(&mut self, refused_token_number: u64) {
+        if self.running_login.is_none()
             && let Some(login) = self.dial.login.clone()
         {
             let dial = self.dial.clone();
-            self.login = Some(Box::pin(async move { login.renew(&dial, refused).await }));
+            self.running_login =
+                Some(Box::pin(async move { login.renew(&dial, refused_token_number).await }));
         }
     }
 
     /// Advances the login, if one is under way. Once it has succeeded, calls use its token.
     fn poll_login(&mut self, cx: &mut Context<'_>) -> Result<(), UnaryError> {
-        if let Some(login) = &mut self.login
+        if let Some(login) = &mut self.running_login
             && let Poll::Ready(token) = login.poll(cx)
         {
-            self.login = None;
+            self.running_login = None;
             self.connection.set_token(token?);
         }
         Ok(())
@@ -309,7 +320,7 @@ impl<T> Link<'_, T> {
 
 /// Stores the waker of the current task, unless `slot` has it already.
 #[inline]
-pub(super) fn remember(slot: &mut Option<Waker>, cx: &Context<'_>) {
+pub(super) fn store_waker(slot: &mut Option<Waker>, cx: &Context<'_>) {
     match slot {
         Some(waker) if waker.will_wake(cx.waker()) => {}
         _ => *slot = Some(cx.waker().clone()),

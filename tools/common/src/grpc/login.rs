@@ -17,7 +17,7 @@ pub struct SharedLogin {
 pub(super) struct TokenState {
     pub(super) token: Token,
     /// Whether a task is logging in to renew the shared auth token. Other tasks wait for that token.
-    pub(super) renewing: bool,
+    pub(super) is_renewing: bool,
 }
 
 /// An auth token with a sequence number, which starts at 0 and grows with each new login.
@@ -25,7 +25,7 @@ pub(super) struct TokenState {
 pub struct Token {
     /// The token that requests carry. `None` while authentication is disabled.
     pub text: Option<Arc<Secret>>,
-    pub number: u64,
+    pub sequence_number: u64,
 }
 
 impl SharedLogin {

@@ -20,7 +20,7 @@ pub struct RequestHead {
 }
 
 /// `:method: POST` and `:scheme: http`, both in the static table.
-const POST_HTTP: [u8; 2] = [0x83, 0x86];
+const METHOD_AND_SCHEME: [u8; 2] = [0x83, 0x86];
 /// HPACK's table size update to 0, which empties the dynamic table. It must be at the start of a header block.
 pub(super) const TABLE_RESIZE_TO_0: u8 = 0x20;
 
@@ -39,6 +39,7 @@ impl RequestHead {
         let authority = authority.into();
         let token = Token::default();
         let head = RequestHead { authority, paths: paths.into(), token };
+        // The encoder refers to fields by their index in the server's HPACK dynamic table, so the server must evict none of them.
         assert!(head.table_bytes() <= TABLE_BYTES_DEFAULT, "all fields stay in the peer's table");
         Some(head)
     }
@@ -58,7 +59,8 @@ impl RequestHead {
         shared + self.paths.iter().map(|path| entry_bytes(path_field(path))).sum::<usize>()
     }
 
-    /// The header fields that all calls share, in the order in which grpc-go sends them after `:path`.
+    /// The header fields that all calls share, in the order in which grpc-go sends them after `:path`. Each has the index of its
+    /// name in HPACK's static table (0 if it is not there), its name and its value.
     fn shared_fields(&self) -> impl Iterator<Item = Field<'_>> {
         let fields = [
             (1, ":authority", self.authority.as_str()),
@@ -76,8 +78,9 @@ fn path_field(path: &str) -> Field<'_> {
 }
 
 /// Appends the headers specific to the gRPC method `path`: `hasleader` for `Watch`, which Kubernetes and etcdctl also send.
-fn put_own_fields(block: &mut Vec<u8>, path: &str) {
+fn put_method_fields(block: &mut Vec<u8>, path: &str) {
     if path == "/etcdserverpb.Watch/Watch" {
+        // HPACK's "literal without indexing" (0x00, with a 4-bit index). The index 0 means that the name follows as text.
         put_literal(block, 0x00, 4, 0, b"hasleader", b"true");
     }
 }
@@ -85,139 +88,157 @@ fn put_own_fields(block: &mut Vec<u8>, path: &str) {
 /// Encodes the headers of one connection's requests.
 pub struct HeadEncoder {
     head: RequestHead,
-    table: Table,
+    table_use: TableUse,
     /// The number of header fields added to the server's HPACK dynamic table so far. The newest has the lowest index.
-    entered: usize,
+    insertion_count: usize,
     /// The insertion number, in the HPACK dynamic table, of the first header field that all calls share. `None` until added.
-    shared_entered: Option<usize>,
+    first_shared_insertion: Option<usize>,
     /// For each gRPC method: the insertion number of its `:path` field in the HPACK dynamic table. `None` until added.
-    path_entered: Vec<Option<usize>>,
+    path_insertions: Vec<Option<usize>>,
     /// For each gRPC method: the encoded header block that further calls reuse. Empty until it is first needed.
-    ready: Vec<Vec<u8>>,
+    cached_blocks: Vec<Vec<u8>>,
     /// A header block that changes the server's HPACK dynamic table, and so is sent only once.
-    once: Vec<u8>,
+    single_use_block: Vec<u8>,
 }
 
 /// Whether the encoder of request headers still uses the server's HPACK dynamic table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Table {
-    Usual,
+enum TableUse {
+    InUse,
     /// The dynamic table is no longer used. The next header block must set its size to 0.
     ToBeEmptied,
-    None,
+    Unused,
 }
 
 impl HeadEncoder {
+    /// An encoder for a new connection, whose HPACK dynamic table at the server is still empty.
     pub fn new(head: RequestHead) -> HeadEncoder {
-        let paths = head.paths.len();
+        let method_count = head.paths.len();
         HeadEncoder {
             head,
-            table: Table::Usual,
-            entered: 0,
-            shared_entered: None,
-            path_entered: vec![None; paths],
-            ready: vec![Vec::new(); paths],
-            once: Vec::new(),
+            table_use: TableUse::InUse,
+            insertion_count: 0,
+            first_shared_insertion: None,
+            path_insertions: vec![None; method_count],
+            cached_blocks: vec![Vec::new(); method_count],
+            single_use_block: Vec::new(),
         }
     }
 
-    /// Sets the auth token of further calls. The next calls add all header fields to the HPACK dynamic table again.
+    /// Sets the auth token of further calls. The next calls add all header fields to the HPACK dynamic table again. If they no
+    /// longer fit into that table, the encoder stops using it.
     pub(super) fn set_token(&mut self, token: Token) {
         self.head.token = token;
-        self.shared_entered = None;
-        self.path_entered.fill(None);
-        self.ready.fill(Vec::new());
-        if self.head.table_bytes() > TABLE_BYTES_DEFAULT && self.table == Table::Usual {
-            self.table = Table::ToBeEmptied;
+        self.first_shared_insertion = None;
+        self.path_insertions.fill(None);
+        self.cached_blocks.fill(Vec::new());
+        if self.head.table_bytes() > TABLE_BYTES_DEFAULT && self.table_use == TableUse::InUse {
+            self.table_use = TableUse::ToBeEmptied;
         }
     }
 
     pub(super) fn token_number(&self) -> u64 {
-        self.head.token.number
+        self.head.token.sequence_number
     }
 
     /// Handles the server's limit for the HPACK dynamic table. Below the default size, the encoder stops using the table.
-    pub(super) fn table_size(&mut self, bytes: usize) {
-        if bytes < TABLE_BYTES_DEFAULT && self.table == Table::Usual {
-            self.table = Table::ToBeEmptied;
-            self.ready.fill(Vec::new());
+    pub(super) fn set_table_size_limit(&mut self, bytes: usize) {
+        if bytes < TABLE_BYTES_DEFAULT && self.table_use == TableUse::InUse {
+            self.table_use = TableUse::ToBeEmptied;
+            self.cached_blocks.fill(Vec::new());
         }
     }
 
-    /// The encoded header block for a call of the gRPC method with index `path`.
-    pub fn block(&mut self, path: usize) -> &[u8] {
-        if self.ready[path].is_empty() {
-            match self.table {
-                Table::Usual => self.once = self.entering(path),
-                Table::ToBeEmptied => {
-                    self.once = [&[TABLE_RESIZE_TO_0][..], &self.literal(path)].concat();
-                    self.table = Table::None;
+    /// The encoded header block for a call of the gRPC method at `method_index`. The caller must send it, because it may change
+    /// the server's HPACK dynamic table. A block that changes nothing is cached for later calls.
+    pub fn block(&mut self, method_index: usize) -> &[u8] {
+        if self.cached_blocks[method_index].is_empty() {
+            match self.table_use {
+                TableUse::InUse => {
+                    self.single_use_block = self.encode_with_insertions(method_index)
                 }
-                Table::None => {
-                    self.ready[path] = self.literal(path);
-                    return &self.ready[path];
+                TableUse::ToBeEmptied => {
+                    self.single_use_block =
+                        [&[TABLE_RESIZE_TO_0][..], &self.encode_without_table(method_index)]
+                            .concat();
+                    self.table_use = TableUse::Unused;
+                }
+                TableUse::Unused => {
+                    self.cached_blocks[method_index] = self.encode_without_table(method_index);
+                    return &self.cached_blocks[method_index];
                 }
             }
-            return &self.once;
+            return &self.single_use_block;
         }
-        &self.ready[path]
+        &self.cached_blocks[method_index]
     }
 
-    fn literal(&self, path: usize) -> Vec<u8> {
-        let mut block = POST_HTTP.to_vec();
-        for (index, name, value) in self.fields(path) {
-            put_literal(&mut block, 0x00, 4, index, name.as_bytes(), value.as_bytes());
+    /// Encodes a header block that spells out its fields, and neither reads nor changes the server's HPACK dynamic table.
+    fn encode_without_table(&self, method_index: usize) -> Vec<u8> {
+        let mut block = METHOD_AND_SCHEME.to_vec();
+        for (name_index, name, value) in self.fields(method_index) {
+            // HPACK's "literal without indexing" (0x00, with a 4-bit index of the name).
+            put_literal(&mut block, 0x00, 4, name_index, name.as_bytes(), value.as_bytes());
         }
-        put_own_fields(&mut block, self.head.paths[path]);
+        put_method_fields(&mut block, self.head.paths[method_index]);
         block
     }
 
-    fn fields(&self, path: usize) -> impl Iterator<Item = Field<'_>> {
-        std::iter::once(path_field(self.head.paths[path])).chain(self.head.shared_fields())
+    /// The `:path` field of a gRPC method, followed by the fields that all calls share.
+    fn fields(&self, method_index: usize) -> impl Iterator<Item = Field<'_>> {
+        std::iter::once(path_field(self.head.paths[method_index])).chain(self.head.shared_fields())
     }
 
     /// Encodes a header block that adds missing fields to the server's HPACK dynamic table and refers to those already in it.
-    fn entering(&mut self, path: usize) -> Vec<u8> {
-        let shared_entered = self.shared_entered;
-        let mut block = POST_HTTP.to_vec();
-        let mut entered = self.entered;
-        for (nth, (index, name, value)) in self.fields(path).enumerate() {
-            match shared_entered {
-                Some(first) if nth > 0 => put_reference(&mut block, entered, first + nth - 1),
+    /// Records the insertion number of each new field: the count of fields that were added before it.
+    fn encode_with_insertions(&mut self, method_index: usize) -> Vec<u8> {
+        let first_shared_insertion = self.first_shared_insertion;
+        let mut block = METHOD_AND_SCHEME.to_vec();
+        let mut insertion_count = self.insertion_count;
+        // Field 0 is `:path`, which is always new. The shared fields follow, and are new only in the first block with this token.
+        for (nth, (name_index, name, value)) in self.fields(method_index).enumerate() {
+            match first_shared_insertion {
+                Some(first_shared) if nth > 0 => {
+                    put_table_index(&mut block, insertion_count, first_shared + nth - 1)
+                }
                 _ => {
-                    put_literal(&mut block, 0x40, 6, index, name.as_bytes(), value.as_bytes());
-                    entered += 1;
+                    // HPACK's "literal with incremental indexing" (0x40, with a 6-bit index of the name) adds the field to the
+                    // table.
+                    put_literal(&mut block, 0x40, 6, name_index, name.as_bytes(), value.as_bytes());
+                    insertion_count += 1;
                 }
             }
         }
-        put_own_fields(&mut block, self.head.paths[path]);
-        self.path_entered[path] = Some(self.entered);
-        self.shared_entered = shared_entered.or(Some(self.entered + 1));
-        self.entered = entered;
-        self.refer();
+        put_method_fields(&mut block, self.head.paths[method_index]);
+        self.path_insertions[method_index] = Some(self.insertion_count);
+        self.first_shared_insertion = first_shared_insertion.or(Some(self.insertion_count + 1));
+        self.insertion_count = insertion_count;
+        self.reencode_cached_blocks();
         block
     }
 
-    /// Re-encodes the cached header blocks, because each new entry in the HPACK dynamic table shifts all indexes.
-    fn refer(&mut self) {
-        let Some(shared) = self.shared_entered else { return };
-        let paths = self.head.paths.iter().zip(&self.path_entered);
-        for ((path, entered), block) in paths.zip(&mut self.ready) {
-            let Some(nth_entered) = entered else { continue };
+    /// Re-encodes the cached header block of each method whose fields are in the HPACK dynamic table, because each new entry
+    /// shifts all indexes. An insertion number counts the fields that were added to the table before a field.
+    fn reencode_cached_blocks(&mut self) {
+        let Some(first_shared) = self.first_shared_insertion else { return };
+        let paths = self.head.paths.iter().zip(&self.path_insertions);
+        for ((path, insertion), block) in paths.zip(&mut self.cached_blocks) {
+            let Some(path_insertion) = insertion else { continue };
             block.clear();
-            block.extend_from_slice(&POST_HTTP);
-            put_reference(block, self.entered, *nth_entered);
+            block.extend_from_slice(&METHOD_AND_SCHEME);
+            put_table_index(block, self.insertion_count, *path_insertion);
             for nth in 0..self.head.shared_fields().count() {
-                put_reference(block, self.entered, shared + nth);
+                put_table_index(block, self.insertion_count, first_shared + nth);
             }
-            put_own_fields(block, path);
+            put_method_fields(block, path);
         }
     }
 }
 
-/// Appends an HPACK index of the `nth` field that was added to the dynamic table, which has `entered` fields.
-fn put_reference(block: &mut Vec<u8>, entered: usize, nth: usize) {
-    put_integer(block, 0x80, 7, STATIC_ENTRIES + entered - nth);
+/// Appends the HPACK index of a field in the dynamic table, to which `insertion_count` fields were added so far. The newest field
+/// has the lowest index, right after those of the static table.
+fn put_table_index(block: &mut Vec<u8>, insertion_count: usize, insertion_number: usize) {
+    put_integer(block, 0x80, 7, STATIC_ENTRIES + insertion_count - insertion_number);
 }
 
 #[cfg(test)]
@@ -271,7 +292,7 @@ mod tests {
         }
         assert_eq!(block(&mut encoder, 0).len(), 7, "a byte a field");
 
-        encoder.table_size(100);
+        encoder.set_table_size_limit(100);
         for path in [1, 0, 1] {
             let block = block(&mut encoder, path);
             assert_eq!(decode(&mut decoder, &block), expected([PUT, RANGE][path]));
@@ -286,7 +307,7 @@ mod tests {
         let with_leader = [expected(WATCH), vec![("hasleader".into(), "true".into())]].concat();
         for round in 0..4 {
             if round == 2 {
-                encoder.table_size(100);
+                encoder.set_table_size_limit(100);
             }
             let watch = block(&mut encoder, 1);
             let put = block(&mut encoder, 0);
@@ -297,7 +318,10 @@ mod tests {
 
     #[test]
     fn tokens_may_change_between_calls() {
-        let token = |text: String, number| Token { text: Some(Arc::new(text.into())), number };
+        let token = |text: String, number| Token {
+            text: Some(Arc::new(text.into())),
+            sequence_number: number,
+        };
         let with =
             |path, token: &str| [expected(path), vec![("token".into(), token.into())]].concat();
         let mut encoder = encoder(&[PUT, RANGE]);
@@ -323,7 +347,7 @@ mod tests {
     #[test]
     fn table_is_emptied_once() {
         let mut encoder = encoder(&[PUT]);
-        encoder.table_size(100);
+        encoder.set_table_size_limit(100);
         let first = block(&mut encoder, 0);
         let second = block(&mut encoder, 0);
         assert_eq!(first, [&[TABLE_RESIZE_TO_0][..], &second].concat());

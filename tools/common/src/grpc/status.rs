@@ -47,6 +47,7 @@ impl CallError {
 pub struct Code(pub u32);
 
 impl fmt::Display for Code {
+    /// Prints the code's name as Go's gRPC does, such as `NotFound`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match CODE_NAMES.get(self.0 as usize) {
             Some(name) => f.write_str(name),
@@ -64,42 +65,49 @@ impl fmt::Debug for Code {
 /// Whether a write may have been applied although the server responded with this error. After any other error the write
 /// was not applied and never will be, so it may be repeated.
 pub fn leaves_outcome_open(code: Code, message: &str) -> bool {
-    // With these codes a proxy or gRPC itself reports that the request is invalid or impossible.
-    const REFUSALS: [u32; 7] = [3, 5, 6, 8, 9, 11, 12];
+    // With these codes a proxy or gRPC itself reports that the request is invalid or impossible: InvalidArgument, NotFound,
+    // AlreadyExists, ResourceExhausted, FailedPrecondition, OutOfRange and Unimplemented.
+    const REFUSAL_CODES: [u32; 7] = [3, 5, 6, 8, 9, 11, 12];
     match message.strip_prefix("etcdserver: ") {
         Some(reason) => reason.starts_with("request timed out"),
-        None => !REFUSALS.contains(&code.0),
+        None => !REFUSAL_CODES.contains(&code.0),
     }
 }
 
-/// Checks a header block. `ends`: it is the last one of the response. `begun`: the response's headers came before.
-pub(super) fn check_block(fields: &HeaderFields, ends: bool, begun: bool) -> Result<(), CallError> {
-    let value = |wanted: &str| {
+/// Checks the headers or the trailers of a gRPC response. Fails if they are malformed or have a status other than OK.
+/// `ends_response`: the block is the last one. `has_headers`: the response's headers came before.
+pub(super) fn check_block(
+    fields: &HeaderFields,
+    ends_response: bool,
+    has_headers: bool,
+) -> Result<(), CallError> {
+    let field_value = |wanted: &str| {
         fields.iter().find(|(name, _)| *name == wanted.as_bytes()).map(|(_, value)| value)
     };
-    if !begun {
-        let http = value(":status").ok_or(CallError::Malformed("it has no HTTP status"))?;
-        if http.starts_with(b"1") && !ends {
+    if !has_headers {
+        let http_status =
+            field_value(":status").ok_or(CallError::Malformed("it has no HTTP status"))?;
+        if http_status.starts_with(b"1") && !ends_response {
             return Err(CallError::Interim);
         }
-        if http != b"200" {
-            return Err(CallError::Http(String::from_utf8_lossy(http).into_owned()));
+        if http_status != b"200" {
+            return Err(CallError::Http(String::from_utf8_lossy(http_status).into_owned()));
         }
-        let content_type = value("content-type").unwrap_or_default();
+        let content_type = field_value("content-type").unwrap_or_default();
         if !content_type.starts_with(b"application/grpc") {
             return Err(CallError::Malformed("its content type is not gRPC's"));
         }
     }
-    if !ends {
-        return if begun { Err(CallError::Malformed("headers within it")) } else { Ok(()) };
+    if !ends_response {
+        return if has_headers { Err(CallError::Malformed("headers within it")) } else { Ok(()) };
     }
-    let status = value("grpc-status").ok_or(CallError::Malformed("it has no status"))?;
-    if status == b"0" {
+    let grpc_status = field_value("grpc-status").ok_or(CallError::Malformed("it has no status"))?;
+    if grpc_status == b"0" {
         return Ok(());
     }
-    let code = std::str::from_utf8(status).ok().and_then(|digits| digits.parse().ok());
+    let code = std::str::from_utf8(grpc_status).ok().and_then(|digits| digits.parse().ok());
     let code = Code(code.ok_or(CallError::Malformed("its status is not a number"))?);
-    let encoded = value("grpc-message").unwrap_or_default();
+    let encoded = field_value("grpc-message").unwrap_or_default();
     let message = percent_decode(encoded).decode_utf8_lossy().into_owned();
     Err(CallError::Status { code, message })
 }

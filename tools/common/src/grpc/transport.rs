@@ -26,7 +26,7 @@ const RECEIVE_BYTES: usize = 128 * 1024;
 const _: () = assert!(RECEIVE_BYTES >= 2 * RECEIVE_BYTES_MIN);
 
 thread_local! {
-    static RECEIVE: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BYTES]);
+    static RECEIVE_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BYTES]);
 }
 
 /// Why a connection cannot send or receive any more.
@@ -34,7 +34,7 @@ thread_local! {
 pub enum TransportError {
     #[error("cannot connect to {address}: {reason}")]
     Connect { address: ResolvedAddress, reason: String },
-    #[error("connection lost: {}", explained(.0))]
+    #[error("connection lost: {}", text_with_tls_advice(.0))]
     Io(io::Error),
     #[error("connection lost: closed by the server")]
     Closed,
@@ -46,10 +46,10 @@ pub enum TransportError {
 pub struct Transport {
     stream: MaybeTlsStream<TcpStream>,
     /// How many bytes of the connection's output buffer are already written to the socket.
-    sent: usize,
+    output_offset: usize,
     /// Received bytes of an incomplete frame.
-    partial: Vec<u8>,
-    /// Total bytes sent, without those that TLS adds.
+    partial_frame: Vec<u8>,
+    /// Bytes sent since the count was last reset, without those that TLS adds.
     pub bytes_sent: u64,
     pub bytes_received: u64,
 }
@@ -61,16 +61,24 @@ impl Transport {
         encryption: Option<Encryption>,
         timeout: Duration,
     ) -> Result<Transport, TransportError> {
-        let failed = |reason: String| TransportError::Connect { address: address.clone(), reason };
-        let socket = connect(address, timeout).await;
-        let socket = socket.map_err(|error| failed(plain_reason(error)))?;
+        let connect_error =
+            |reason: String| TransportError::Connect { address: address.clone(), reason };
+        let socket = connect_socket(address, timeout).await;
+        let socket = socket.map_err(|error| connect_error(connect_error_text(error)))?;
         let stream = match encryption {
             None => MaybeTlsStream::Plain(socket),
-            Some(encryption) => {
-                encryption.connect(socket).await.map_err(|error| failed(explained(&error)))?
-            }
+            Some(encryption) => encryption
+                .connect(socket)
+                .await
+                .map_err(|error| connect_error(text_with_tls_advice(&error)))?,
         };
-        Ok(Transport { stream, sent: 0, partial: Vec::new(), bytes_sent: 0, bytes_received: 0 })
+        Ok(Transport {
+            stream,
+            output_offset: 0,
+            partial_frame: Vec::new(),
+            bytes_sent: 0,
+            bytes_received: 0,
+        })
     }
 
     /// Sends the output of `connection`. Ready once all is sent.
@@ -80,14 +88,15 @@ impl Transport {
         connection: &mut Connection<T>,
     ) -> Poll<Result<(), TransportError>> {
         let output = connection.output();
-        while self.sent < output.len() {
-            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &output[self.sent..]));
+        while self.output_offset < output.len() {
+            let written =
+                ready!(Pin::new(&mut self.stream).poll_write(cx, &output[self.output_offset..]));
             let written = written.map_err(TransportError::Io)?;
-            self.sent += written;
+            self.output_offset += written;
             self.bytes_sent += written as u64;
         }
         output.clear();
-        self.sent = 0;
+        self.output_offset = 0;
         if let MaybeTlsStream::Tls(_) = &self.stream {
             // Flush the TLS records that the socket has not taken yet.
             ready!(Pin::new(&mut self.stream).poll_flush(cx)).map_err(TransportError::Io)?;
@@ -95,26 +104,28 @@ impl Transport {
         Poll::Ready(Ok(()))
     }
 
-    /// Receives once and passes the bytes to `connection`.
+    /// Reads from the socket once, into the buffer that this thread's connections share, and passes the bytes to `connection`.
+    /// Keeps the bytes of an incomplete frame for the next read.
     pub fn poll_receive<T>(
         &mut self,
         cx: &mut Context<'_>,
         connection: &mut Connection<T>,
     ) -> Poll<Result<(), TransportError>> {
-        RECEIVE.with_borrow_mut(|buffer| {
-            let begin = self.partial.len();
-            let received = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer[begin..]));
-            let received = received.map_err(TransportError::Io)?;
-            if received == 0 {
+        RECEIVE_BUFFER.with_borrow_mut(|buffer| {
+            let partial_bytes = self.partial_frame.len();
+            let received_bytes =
+                ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer[partial_bytes..]));
+            let received_bytes = received_bytes.map_err(TransportError::Io)?;
+            if received_bytes == 0 {
                 return Poll::Ready(Err(TransportError::Closed));
             }
-            self.bytes_received += received as u64;
-            // Put the previous read's incomplete frame in front of the new bytes, which were read to the offset `begin`.
-            buffer[..begin].copy_from_slice(&self.partial);
-            self.partial.clear();
-            let filled = begin + received;
-            let parsed = connection.receive(&buffer[..filled])?;
-            self.partial.extend_from_slice(&buffer[parsed..filled]);
+            self.bytes_received += received_bytes as u64;
+            // Put the previous read's incomplete frame into the space that was left in front of the new bytes.
+            buffer[..partial_bytes].copy_from_slice(&self.partial_frame);
+            self.partial_frame.clear();
+            let filled_bytes = partial_bytes + received_bytes;
+            let parsed_bytes = connection.receive(&buffer[..filled_bytes])?;
+            self.partial_frame.extend_from_slice(&buffer[parsed_bytes..filled_bytes]);
             Poll::Ready(Ok(()))
         })
     }
@@ -135,7 +146,8 @@ impl Transport {
     }
 }
 
-async fn connect(address: &ResolvedAddress, timeout: Duration) -> io::Result<TcpStream> {
+/// Opens a TCP connection without Nagle's delay, or a connection to a unix socket. `timeout` applies only to TCP.
+async fn connect_socket(address: &ResolvedAddress, timeout: Duration) -> io::Result<TcpStream> {
     match address {
         ResolvedAddress::Unix(path) => TcpStream::connect_unix(path),
         ResolvedAddress::Tcp(address) => {
@@ -147,11 +159,12 @@ async fn connect(address: &ResolvedAddress, timeout: Duration) -> io::Result<Tcp
 }
 
 /// The text of an error, with advice on how to fix it if it is a TLS error.
-fn explained(error: &io::Error) -> String {
+fn text_with_tls_advice(error: &io::Error) -> String {
     tls::explain(error).unwrap_or_else(|| error.to_string())
 }
 
-fn plain_reason(error: io::Error) -> String {
+/// The text of a failed connect. A timeout that does not come from the kernel is just "timed out".
+fn connect_error_text(error: io::Error) -> String {
     match (error.raw_os_error(), error.kind()) {
         (None, io::ErrorKind::TimedOut) => "timed out".into(),
         _ => error.to_string(),

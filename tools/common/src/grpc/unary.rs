@@ -21,7 +21,7 @@ use crate::login::{ClientCredentials, Secret};
 /// Timeout of a login. It is long because the server hashes a password, and many clients may log in at the same time.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a task checks whether another task's login has ended.
-const LOGIN_PAUSE: Duration = Duration::from_millis(2);
+const LOGIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Why a call has no response.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,8 @@ pub enum UnaryError {
     TimedOut(String, Duration),
 }
 
-/// Calls `path` (`/package.Service/Method`) of the server at `endpoint`.
+/// Calls `path` (`/package.Service/Method`) of the server at `endpoint`. Uses a new connection. If the server refuses the auth
+/// token, logs in again and repeats the call once.
 pub async fn call<Q: Message, R: Message + Default>(
     endpoint: &Endpoint,
     path: &'static str,
@@ -46,35 +47,37 @@ pub async fn call<Q: Message, R: Message + Default>(
     timeout: Duration,
 ) -> Result<R, UnaryError> {
     let dial = endpoint.dial(&[path], timeout)?;
-    let answer = call_at(&dial, request, timeout).await;
+    let answer = call_with_timeout(&dial, request, timeout).await;
     match (&answer, &dial.login) {
         (Err(UnaryError::Call(error)), Some(login)) if error.needs_login() => {
-            login.renew(&dial, login.token().number).await?;
-            call_at(&dial, request, timeout).await
+            login.renew(&dial, login.token().sequence_number).await?;
+            call_with_timeout(&dial, request, timeout).await
         }
         _ => answer,
     }
 }
 
 /// Makes one unary call on a new connection. `dial` gives the server, and the gRPC method as the first in its list.
-async fn call_at<Q: Message, R: Message + Default>(
+async fn call_with_timeout<Q: Message, R: Message + Default>(
     dial: &Dial,
     request: &Q,
     timeout: Duration,
 ) -> Result<R, UnaryError> {
-    let answered = converse(dial, request);
-    let expired = async {
+    let answered = connect_and_call(dial, request);
+    let timed_out = async {
         Timer::new(timeout).await;
         Err(UnaryError::TimedOut(dial.address.to_string(), timeout))
     };
-    answered.or(expired).await
+    answered.or(timed_out).await
 }
 
-async fn converse<Q: Message, R: Message + Default>(
+/// Connects, sends `request` to the first gRPC method of `dial`, and waits for the response without a timeout.
+async fn connect_and_call<Q: Message, R: Message + Default>(
     dial: &Dial,
     request: &Q,
 ) -> Result<R, UnaryError> {
     let Connected { mut transport, mut connection } = dial.connect().await?;
+    // The server's settings allow no stream, or it has already sent GOAWAY.
     if connection.capacity() == 0 {
         return Err(CallError::Unprocessed.into());
     }
@@ -100,6 +103,7 @@ async fn converse<Q: Message, R: Message + Default>(
 pub fn framed(message: &impl Message) -> Vec<u8> {
     let length = message.encoded_len();
     let mut frame = Vec::with_capacity(MESSAGE_HEAD_BYTES + length);
+    // The first byte of the prefix is the compressed flag.
     frame.push(0);
     frame.extend_from_slice(&(length as u32).to_be_bytes());
     message.encode(&mut frame).expect("invariant: a vector grows as needed");
@@ -107,59 +111,66 @@ pub fn framed(message: &impl Message) -> Vec<u8> {
 }
 
 impl SharedLogin {
-    /// Logs in at `dial`'s server.
+    /// Gets the first auth token: logs in at `dial`'s server with a password, or takes the token in `credentials`. A password
+    /// file is not read, and gives no token.
     pub async fn new(
         dial: &Dial,
         credentials: ClientCredentials,
     ) -> Result<SharedLogin, UnaryError> {
-        let text = match &credentials {
+        let token_text = match &credentials {
             ClientCredentials::None | ClientCredentials::PasswordFile { .. } => None,
             ClientCredentials::Token(token) => Some(Arc::new(token.clone())),
             ClientCredentials::Password { user, password } => {
                 authenticate(dial, user, password).await?
             }
         };
-        let state = TokenState { token: Token { text, number: 0 }, renewing: false };
+        let state = TokenState {
+            token: Token { text: token_text, sequence_number: 0 },
+            is_renewing: false,
+        };
         Ok(SharedLogin { credentials, state: Mutex::new(state) })
     }
 
-    /// Replaces the auth token with sequence number `old` by logging in again, unless another task has already done so. Without a
-    /// password, returns the same token.
-    pub async fn renew(&self, dial: &Dial, old: u64) -> Result<Token, UnaryError> {
+    /// Replaces the auth token with sequence number `old_number` by logging in again, unless another task has already done so.
+    /// Without a password, returns the same token.
+    pub async fn renew(&self, dial: &Dial, old_number: u64) -> Result<Token, UnaryError> {
         let ClientCredentials::Password { user, password } = &self.credentials else {
             return Ok(self.token());
         };
+        // Only one task logs in at a time. The others wait here until its token has arrived, or its login has failed.
         loop {
             {
                 let mut state = self.state();
-                if state.token.number > old {
+                if state.token.sequence_number > old_number {
                     return Ok(state.token.clone());
                 }
-                if !state.renewing {
-                    state.renewing = true;
+                if !state.is_renewing {
+                    state.is_renewing = true;
                     break;
                 }
             }
-            Timer::new(LOGIN_PAUSE).await;
+            Timer::new(LOGIN_POLL_INTERVAL).await;
         }
-        let renewing = Renewing(self);
+        // The guard clears `is_renewing`, also if the login fails or is cancelled.
+        let guard = RenewalGuard(self);
         let text = authenticate(dial, user, password).await?;
-        let token = Token { text, number: old + 1 };
+        let token = Token { text, sequence_number: old_number + 1 };
         self.state().token = token.clone();
-        drop(renewing);
+        drop(guard);
         Ok(token)
     }
 }
 
 /// A guard that lets other tasks log in once the current login ends or is cancelled.
-struct Renewing<'a>(&'a SharedLogin);
+struct RenewalGuard<'a>(&'a SharedLogin);
 
-impl Drop for Renewing<'_> {
+impl Drop for RenewalGuard<'_> {
     fn drop(&mut self) {
-        self.0.state().renewing = false;
+        self.0.state().is_renewing = false;
     }
 }
 
+/// Logs in at `dial`'s server on a new connection, and returns the auth token. `None` if authentication is not enabled.
 async fn authenticate(
     dial: &Dial,
     user: &str,
@@ -168,9 +179,9 @@ async fn authenticate(
     let name = user.to_owned();
     let password = password.reveal().to_owned();
     let request = AuthenticateRequest { name, password };
-    let head = dial.head.for_path(AUTHENTICATE);
-    let dial = Dial { login: None, head, ..dial.clone() };
-    match call_at::<_, AuthenticateResponse>(&dial, &request, LOGIN_TIMEOUT).await {
+    let request_head = dial.request_head.for_path(AUTHENTICATE);
+    let dial = Dial { login: None, request_head, ..dial.clone() };
+    match call_with_timeout::<_, AuthenticateResponse>(&dial, &request, LOGIN_TIMEOUT).await {
         Ok(response) => Ok(Some(Arc::new(response.token.into()))),
         Err(UnaryError::Call(CallError::Status { message, .. }))
             if message.contains(AUTH_NOT_ENABLED) =>

@@ -10,83 +10,93 @@ use std::time::Instant;
 
 use urd_proto::http2::frame::{WINDOW_DEFAULT, WINDOW_MAX, kind, setting};
 
-use super::frames::{put_frame, put_settings, put_update};
+use super::frames::{put_frame, put_settings, put_window_update};
 
 /// The largest size to which the client's HTTP/2 receive windows grow, in bytes.
-const WINDOW_GROWN_MAX: u32 = 16 << 20;
+const GROWN_WINDOW_BYTES_MAX: u32 = 16 << 20;
 /// The receive window grows only if the bytes received between a PING and its acknowledgement fill this fraction of the window.
-const FULL: f64 = 0.66;
+const FULL_WINDOW_FRACTION: f64 = 0.66;
 /// The round-trip time is estimated as a plain mean while there are fewer samples than this, and then as a moving average.
-const AVERAGED: u64 = 10;
+const PLAIN_MEAN_SAMPLES: u64 = 10;
 /// Weight of the newest sample in the moving average of the round-trip time.
-const NEWER: f64 = 0.9;
+const NEWEST_SAMPLE_WEIGHT: f64 = 0.9;
 /// Bandwidth is estimated as the bytes received between a PING and its acknowledgement, divided by this many round-trip times.
-const SAMPLED_TRIPS: f64 = 1.5;
+const ROUND_TRIPS_PER_SAMPLE: f64 = 1.5;
 /// Payload of the PING frames that measure the round-trip time. It identifies their acknowledgements.
-const PING: [u8; 8] = *b"urd bdp?";
+const PING_PAYLOAD: [u8; 8] = *b"urd bdp?";
 
 /// A connection's HTTP/2 receive window, and the bandwidth-delay estimate that sizes it and the windows of its streams.
 #[derive(Default)]
-pub(super) struct Windows {
+pub(super) struct ReceiveWindows {
     /// Size in bytes of the HTTP/2 receive window of the connection, and also of each of its streams.
-    size: u32,
+    size_bytes: u32,
     /// Bytes received since the last WINDOW_UPDATE.
-    used: u32,
+    used_bytes: u32,
     /// When the unanswered ping that measures the round-trip time was sent. `None` if no ping is in flight.
-    pinged: Option<Instant>,
+    ping_sent_at: Option<Instant>,
     /// Bytes received since the client sent its last PING: a sample of the link's bandwidth-delay product.
-    sample: u32,
-    samples: u64,
+    sample_bytes: u32,
+    sample_count: u64,
     /// Average round-trip time, in seconds.
-    round_trip: f64,
+    round_trip_seconds: f64,
     /// Highest bandwidth measured so far, in bytes per second.
     bandwidth_max: f64,
 }
 
-impl Windows {
+impl ReceiveWindows {
     pub(super) fn new() -> Self {
-        Self { size: WINDOW_DEFAULT as u32, ..Self::default() }
+        Self { size_bytes: WINDOW_DEFAULT as u32, ..Self::default() }
     }
 
-    /// Charges a received DATA frame to the connection's window, and appends a WINDOW_UPDATE or a PING to `output` if due.
+    /// Charges a received DATA frame to the connection's window, and appends a WINDOW_UPDATE or a PING to `output` if due. The
+    /// bytes that arrive until the PING is acknowledged are a sample of the link's bandwidth-delay product.
     pub(super) fn on_data(&mut self, bytes: u32, output: &mut Vec<u8>) {
-        self.used += bytes;
-        let pings = self.pinged.is_none() && self.size < WINDOW_GROWN_MAX;
-        if self.used > 0 && (pings || self.used >= self.size / 4) {
-            put_update(output, 0, std::mem::take(&mut self.used));
+        self.used_bytes += bytes;
+        let starts_sample = self.ping_sent_at.is_none() && self.size_bytes < GROWN_WINDOW_BYTES_MAX;
+        // Refill the connection's window (stream 0) when a sample starts, and whenever a quarter of it is used.
+        if self.used_bytes > 0 && (starts_sample || self.used_bytes >= self.size_bytes / 4) {
+            put_window_update(output, 0, std::mem::take(&mut self.used_bytes));
         }
-        if pings {
-            self.pinged = Some(Instant::now());
-            self.sample = 0;
-            self.samples += 1;
-            put_frame(output, kind::PING, 0, 0, &PING);
+        if starts_sample {
+            self.ping_sent_at = Some(Instant::now());
+            self.sample_bytes = 0;
+            self.sample_count += 1;
+            put_frame(output, kind::PING, 0, 0, &PING_PAYLOAD);
         }
         // Saturate: only a new PING resets this byte count, and none is sent once the receive windows have their largest size.
-        self.sample = self.sample.saturating_add(bytes);
+        self.sample_bytes = self.sample_bytes.saturating_add(bytes);
     }
 
     /// Updates the bandwidth estimate when a ping is acknowledged, and grows the receive windows if they limit the throughput.
-    pub(super) fn on_pong(&mut self, payload: &[u8], output: &mut Vec<u8>) {
-        if payload != PING {
+    pub(super) fn on_ping_ack(&mut self, payload: &[u8], output: &mut Vec<u8>) {
+        if payload != PING_PAYLOAD {
             return;
         }
-        let Some(pinged) = self.pinged.take() else { return };
-        let taken = pinged.elapsed().as_secs_f64();
-        let weight = if self.samples < AVERAGED { 1.0 / self.samples as f64 } else { NEWER };
-        self.round_trip += (taken - self.round_trip) * weight;
-        let bandwidth = f64::from(self.sample) / (self.round_trip * SAMPLED_TRIPS);
+        let Some(ping_sent_at) = self.ping_sent_at.take() else { return };
+        let elapsed_seconds = ping_sent_at.elapsed().as_secs_f64();
+        // Average the round-trip time: a plain mean of the first samples, and then a moving average.
+        let weight = if self.sample_count < PLAIN_MEAN_SAMPLES {
+            1.0 / self.sample_count as f64
+        } else {
+            NEWEST_SAMPLE_WEIGHT
+        };
+        self.round_trip_seconds += (elapsed_seconds - self.round_trip_seconds) * weight;
+        let bandwidth =
+            f64::from(self.sample_bytes) / (self.round_trip_seconds * ROUND_TRIPS_PER_SAMPLE);
+        // The windows grow only if the bandwidth is the highest so far, and the sample has filled most of a window.
         if bandwidth < self.bandwidth_max {
             return;
         }
         self.bandwidth_max = bandwidth;
-        if f64::from(self.sample) < FULL * f64::from(self.size) {
+        if f64::from(self.sample_bytes) < FULL_WINDOW_FRACTION * f64::from(self.size_bytes) {
             return;
         }
-        let size = self.sample.saturating_mul(2).min(WINDOW_GROWN_MAX);
-        if size > self.size {
-            put_update(output, 0, size - self.size);
-            self.size = size;
-            put_settings(output, &[(setting::INITIAL_WINDOW_SIZE, size)]);
+        let new_size = self.sample_bytes.saturating_mul(2).min(GROWN_WINDOW_BYTES_MAX);
+        if new_size > self.size_bytes {
+            // WINDOW_UPDATE grows the connection's window (stream 0), and SETTINGS the windows of all streams.
+            put_window_update(output, 0, new_size - self.size_bytes);
+            self.size_bytes = new_size;
+            put_settings(output, &[(setting::INITIAL_WINDOW_SIZE, new_size)]);
         }
     }
 }
@@ -95,31 +105,40 @@ impl Windows {
 #[derive(Default)]
 pub(super) struct StreamWindow {
     /// Bytes received since the last WINDOW_UPDATE.
-    used: u32,
+    used_bytes: u32,
     /// Additional flow-control credit that the stream was granted for the rest of a large message, in bytes.
-    extra: u32,
+    extra_credit_bytes: u32,
 }
 
 impl StreamWindow {
-    /// Charges a received DATA frame to the stream's window. `missing` bytes of the frame's gRPC message are still to come.
+    /// Charges a received DATA frame to the stream's window. `missing_bytes` of the frame's gRPC message are still to come.
     /// Returns the increment of the WINDOW_UPDATE to send, or 0 for none.
-    pub(super) fn on_data(&mut self, bytes: u32, missing: u64, windows: &Windows) -> u32 {
-        let extra = bytes.min(self.extra);
-        self.extra -= extra;
-        self.used += bytes - extra;
-        let mut update = 0;
-        if self.used >= windows.size / 4 {
-            update = std::mem::take(&mut self.used);
+    pub(super) fn on_data(
+        &mut self,
+        bytes: u32,
+        missing_bytes: u64,
+        windows: &ReceiveWindows,
+    ) -> u32 {
+        // Use up the extra credit that was granted for a large message first. That credit is not refilled.
+        let bytes_from_extra = bytes.min(self.extra_credit_bytes);
+        self.extra_credit_bytes -= bytes_from_extra;
+        self.used_bytes += bytes - bytes_from_extra;
+        let mut increment = 0;
+        if self.used_bytes >= windows.size_bytes / 4 {
+            increment = std::mem::take(&mut self.used_bytes);
         }
-        let space = windows.size.saturating_sub(self.used) + self.extra;
-        if missing > space.into() {
+        let free_bytes =
+            windows.size_bytes.saturating_sub(self.used_bytes) + self.extra_credit_bytes;
+        if missing_bytes > free_bytes.into() {
             // The rest of the gRPC message does not fit the stream's window. Like grpc-go, grant credit for all of that rest.
-            let space_max = (WINDOW_MAX as u32).saturating_sub(windows.size + self.extra);
-            let more = u32::try_from(missing).unwrap_or(u32::MAX).min(space_max);
-            self.extra += more;
-            update += more;
+            let grant_bytes_max =
+                (WINDOW_MAX as u32).saturating_sub(windows.size_bytes + self.extra_credit_bytes);
+            let granted_bytes =
+                u32::try_from(missing_bytes).unwrap_or(u32::MAX).min(grant_bytes_max);
+            self.extra_credit_bytes += granted_bytes;
+            increment += granted_bytes;
         }
-        update
+        increment
     }
 }
 
@@ -129,11 +148,12 @@ mod tests {
 
     #[test]
     fn data_is_counted_beyond_4_gib() {
-        let mut windows = Windows { size: WINDOW_GROWN_MAX, ..Windows::new() };
+        let mut windows =
+            ReceiveWindows { size_bytes: GROWN_WINDOW_BYTES_MAX, ..ReceiveWindows::new() };
         let mut output = Vec::new();
         for _ in 0..3 {
             windows.on_data(WINDOW_MAX as u32, &mut output);
         }
-        assert_eq!(windows.sample, u32::MAX);
+        assert_eq!(windows.sample_bytes, u32::MAX);
     }
 }

@@ -16,7 +16,7 @@ use super::run;
 /// The file that fills the disk.
 const BALLAST: &str = "ballast";
 const UNMOUNT_ATTEMPTS: usize = 50;
-const UNMOUNT_RETRY: Duration = Duration::from_millis(100);
+const UNMOUNT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A file system, unmounted when dropped. Its image stays in the directory.
 #[derive(Debug)]
@@ -33,6 +33,7 @@ impl LoopDisk {
         std::fs::create_dir(&mount).map_err(|error| error.to_string())?;
         let file = File::create(&image).map_err(|error| error.to_string())?;
         file.set_len(bytes).map_err(|error| error.to_string())?;
+        // `-F` allows a regular file as the device, and `-m 0` reserves no blocks for root.
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image))?;
         run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&mount))?;
         Ok(LoopDisk { mount })
@@ -45,13 +46,15 @@ impl LoopDisk {
 }
 
 impl Drop for LoopDisk {
+    /// Unmounts the file system. If it stays busy, detaches it lazily.
     fn drop(&mut self) {
-        // The kernel closes the files of io_uring's rings some time after their process has ended.
+        // Retry while the file system is busy: the kernel closes the files of io_uring's rings some time after their process has
+        // ended.
         for _ in 0..UNMOUNT_ATTEMPTS {
             if run(Command::new("umount").arg(&self.mount)).is_ok() {
                 return;
             }
-            thread::sleep(UNMOUNT_RETRY);
+            thread::sleep(UNMOUNT_PAUSE);
         }
         if let Err(error) = run(Command::new("umount").arg("--lazy").arg(&self.mount)) {
             eprintln!("{error}");
@@ -63,19 +66,22 @@ impl Drop for LoopDisk {
 #[derive(Debug)]
 pub struct Frozen {
     /// A shell that thaws the file system at the end of its standard input.
-    guard: Child,
+    thawing_shell: Child,
 }
 
 impl Frozen {
-    /// Stalls all writes to the file system at `mount`.
+    /// Stalls all writes to the file system at `mount`, until the result is dropped or this process ends.
     pub fn new(mount: &Path) -> Result<Frozen, String> {
+        // The shell freezes the file system, prints a line to report that, and thaws it once its standard input closes. So it
+        // thaws even if this process is killed. It ignores SIGPIPE, in case that happens before it prints.
         let script = r#"fsfreeze --freeze "$0" || exit; trap '' PIPE; echo; read -r _; fsfreeze --unfreeze "$0""#;
         let mut shell = Command::new("sh");
         shell.args(["-c", script]).arg(mount).stdin(Stdio::piped()).stdout(Stdio::piped());
         // In its own process group, the shell does not get the terminal's Ctrl-C.
-        let guard = shell.process_group(0).spawn().map_err(|error| format!("sh: {error}"))?;
-        let mut frozen = Frozen { guard };
-        let output = frozen.guard.stdout.as_mut().expect("invariant: it is a pipe");
+        let thawing_shell =
+            shell.process_group(0).spawn().map_err(|error| format!("sh: {error}"))?;
+        let mut frozen = Frozen { thawing_shell };
+        let output = frozen.thawing_shell.stdout.as_mut().expect("invariant: it is a pipe");
         output.read_exact(&mut [0]).map_err(|_| format!("cannot freeze {}", mount.display()))?;
         Ok(frozen)
     }
@@ -84,26 +90,26 @@ impl Frozen {
 impl Drop for Frozen {
     fn drop(&mut self) {
         // Waiting closes the standard input first. The shell prints its own errors.
-        self.guard.wait().ok();
+        self.thawing_shell.wait().ok();
     }
 }
 
-/// Fills the file system at `mount` except for `bytes_left`.
+/// Fills the file system at `mount` with one large file, until only `bytes_left` are free.
 pub fn fill(mount: &Path, bytes_left: u64) -> Result<(), String> {
     let ballast = mount.join(BALLAST);
     let file = File::create(&ballast).map_err(|error| format!("{}: {error}", ballast.display()))?;
-    let failed = |errno: Errno| format!("{}: {errno}", ballast.display());
-    // Repeated, as other processes write at the same time.
+    let error_text = |errno: Errno| format!("{}: {errno}", ballast.display());
+    // Measure again after ENOSPC: other processes write at the same time.
     loop {
-        let statistics = statvfs(mount).map_err(failed)?;
-        let free = statistics.f_bavail * statistics.f_frsize;
-        if free <= bytes_left {
+        let statistics = statvfs(mount).map_err(error_text)?;
+        let free_bytes = statistics.f_bavail * statistics.f_frsize;
+        if free_bytes <= bytes_left {
             return Ok(());
         }
-        match fallocate(&file, FallocateFlags::empty(), 0, free - bytes_left) {
+        match fallocate(&file, FallocateFlags::empty(), 0, free_bytes - bytes_left) {
             Ok(()) => return Ok(()),
             Err(Errno::NOSPC) => {}
-            Err(errno) => return Err(failed(errno)),
+            Err(errno) => return Err(error_text(errno)),
         }
     }
 }

@@ -41,7 +41,7 @@ impl Network {
         &self.prefix
     }
 
-    /// Puts member `nth`, which does not run yet, into its namespace.
+    /// Configures member `nth`, which does not run yet, to start in its network namespace and to listen at its address there.
     pub fn place(&self, nth: usize, member: &mut MemberProcess) {
         let address = Self::address(nth);
         member.client = format!("{address}:{CLIENT_PORT}");
@@ -53,11 +53,13 @@ impl Network {
         format!("{}-{nth}", self.prefix)
     }
 
+    /// The name of the hub: the network namespace with the bridge between the members, in which clients run.
     pub fn hub(&self) -> String {
         format!("{}-hub", self.prefix)
     }
 
-    /// Moves the calling thread into the hub, and with it the threads and processes that it starts later.
+    /// Moves the calling thread into the hub, the network namespace with the bridge between the members. The threads and
+    /// processes that it starts later are there, too.
     pub fn enter_hub(&self) -> Result<(), String> {
         let path = Path::new("/run/netns").join(self.hub());
         let hub = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -105,6 +107,7 @@ impl Network {
         (0..self.members).try_for_each(|nth| self.nft(nth, &flush))
     }
 
+    /// Runs `nft` with `arguments` in the network namespace of member `nth`.
     fn nft(&self, nth: usize, arguments: &[&str]) -> Result<(), String> {
         let namespace = self.namespace(nth);
         run(Command::new("ip").args(["netns", "exec", &namespace, "nft"]).args(arguments))?;
@@ -119,13 +122,13 @@ pub struct Namespaces {
 }
 
 impl Namespaces {
-    /// Creates the namespaces, named by `kind` and this process. First removes those of killed processes of the same
-    /// kind.
+    /// Creates a network namespace for each member, and one with a bridge between them, the hub. Their names have `kind` and this
+    /// process's id. First removes the namespaces of this `kind` that killed processes have left.
     pub fn create(kind: &str, members: usize) -> Result<Namespaces, String> {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
+        static NETWORKS_CREATED: AtomicU32 = AtomicU32::new(0);
         remove_leftovers(kind);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let prefix = format!("{kind}{}-{count}", std::process::id());
+        let network_number = NETWORKS_CREATED.fetch_add(1, Ordering::Relaxed);
+        let prefix = format!("{kind}{}-{network_number}", std::process::id());
         // Created first, so that a failure removes the namespaces made so far.
         let namespaces = Namespaces { network: Network::new(&prefix, members) };
         let network = &namespaces.network;
@@ -136,19 +139,21 @@ impl Namespaces {
         ip(&["-n", &hub, "address", "add", "10.99.0.1/24", "dev", "bridge"])?;
         ip(&["-n", &hub, "link", "set", "bridge", "up"])?;
         for nth in 0..members {
-            let member = network.namespace(nth);
-            let port = format!("member{nth}");
-            ip(&["netns", "add", &member])?;
-            ip(&["-n", &member, "link", "set", "lo", "up"])?;
-            let pair = ["link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns"];
-            ip(&[&["-n", &hub], &pair[..], &[&member]].concat())?;
-            ip(&["-n", &hub, "link", "set", &port, "master", "bridge", "up"])?;
+            let namespace = network.namespace(nth);
+            let bridge_port = format!("member{nth}");
+            ip(&["netns", "add", &namespace])?;
+            ip(&["-n", &namespace, "link", "set", "lo", "up"])?;
+            let add_veth_pair =
+                ["link", "add", &bridge_port, "type", "veth", "peer", "name", "eth0", "netns"];
+            ip(&[&["-n", &hub], &add_veth_pair[..], &[&namespace]].concat())?;
+            ip(&["-n", &hub, "link", "set", &bridge_port, "master", "bridge", "up"])?;
             let address = format!("{}/24", Network::address(nth));
-            ip(&["-n", &member, "address", "add", &address, "dev", "eth0"])?;
-            ip(&["-n", &member, "link", "set", "eth0", "up"])?;
+            ip(&["-n", &namespace, "address", "add", &address, "dev", "eth0"])?;
+            ip(&["-n", &namespace, "link", "set", "eth0", "up"])?;
+            // An empty nftables chain, to which rules are added later to cut links.
             network.nft(nth, &["add", "table", "inet", "urd"])?;
-            let chain = "{ type filter hook input priority 0 ; }";
-            network.nft(nth, &["add", "chain", "inet", "urd", "input", chain])?;
+            let input_hook = "{ type filter hook input priority 0 ; }";
+            network.nft(nth, &["add", "chain", "inet", "urd", "input", input_hook])?;
         }
         Ok(namespaces)
     }
@@ -159,16 +164,17 @@ impl Namespaces {
 }
 
 impl Drop for Namespaces {
+    /// Deletes the network namespaces of all members, and the one with the bridge between them.
     fn drop(&mut self) {
         let members = (0..self.network.members).map(|nth| self.network.namespace(nth));
         for namespace in members.chain([self.network.hub()]) {
-            // Fails if the namespace does not exist.
+            // Ignore a failure: the namespace does not exist if `create` has failed before it.
             Command::new("ip").args(["netns", "delete", &namespace]).output().ok();
         }
     }
 }
 
-/// Removes the namespaces of killed processes. Their names have the process id.
+/// Removes the network namespaces of processes that no longer exist. Their names begin with `kind`, the process id and a dash.
 fn remove_leftovers(kind: &str) {
     let Ok(entries) = std::fs::read_dir("/run/netns") else { return };
     for entry in entries.flatten() {
@@ -180,6 +186,7 @@ fn remove_leftovers(kind: &str) {
     }
 }
 
+/// Runs `ip` with `arguments`. An error names the packages that the network faults need.
 fn ip(arguments: &[&str]) -> Result<(), String> {
     let hint = "apt-get install -y iproute2 nftables";
     run(Command::new("ip").args(arguments)).map_err(|error| format!("{error} ({hint})"))?;

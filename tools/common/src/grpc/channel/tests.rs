@@ -155,8 +155,8 @@ fn name_is_looked_up_again_if_its_address_fails() {
     run(async {
         let there = server(1, usize::MAX);
         let port = there.address.to_string().rsplit(':').next().unwrap().to_owned();
-        let name = Some(format!("localhost:{port}"));
-        let moved = Dial { address: nobodys_address(), name, ..there };
+        let host_and_port = Some(format!("localhost:{port}"));
+        let moved = Dial { address: nobodys_address(), host_and_port, ..there };
         let channel = Channel::connect(moved).await.unwrap();
         assert!(channel.call(CALL, message(b""), Keep::Nothing).await.outcome.is_ok());
     });
@@ -227,6 +227,6 @@ fn expired_tokens_are_renewed() {
             let answer = channel.call(CALL, message(b""), Keep::Message).await.outcome;
             assert_eq!(answer.unwrap().message, b"fine", "call {nth}");
         }
-        assert_eq!(login.token().number, 3, "logins after the first");
+        assert_eq!(login.token().sequence_number, 3, "logins after the first");
     });
 }

@@ -153,7 +153,7 @@ fn request_headers_enter_the_peers_table_once() {
 
     // A peer with a smaller table gets literals.
     receive(&mut connection, &settings(&[(setting::HEADER_TABLE_SIZE, 100)]));
-    encoder.table_size(100);
+    encoder.set_table_size_limit(100);
     connection.start(&message(b""), Keep::Nothing, 4);
     connection.start(&message(b""), Keep::Nothing, 5);
     let expected = [0, 0].map(|path| encoder.block(path).to_vec());
@@ -368,7 +368,7 @@ fn connection_drains_after_goaway() {
 #[test]
 fn connection_drains_without_free_stream_ids() {
     let mut connection = open(&[]);
-    connection.stream_next = STREAM_ID_MAX;
+    connection.next_stream_id = STREAM_ID_MAX;
     connection.start(&message(b""), Keep::Message, 1);
     assert!(connection.draining());
     receive(&mut connection, &response(STREAM_ID_MAX, b"last"));
@@ -383,7 +383,7 @@ fn unread_ping_responses_are_limited() {
     let frames = sent(&mut connection);
     assert_eq!((frames[0].0.kind, frames[0].0.flags), (kind::PING, flag::ACK));
     assert_eq!(frames[0].1, b"12345678");
-    let flood = ping.repeat(ANSWERS_BYTES_MAX / ping.len() + 2);
+    let flood = ping.repeat(UNSENT_BYTES_MAX / ping.len() + 2);
     assert!(connection.receive(&flood).unwrap_err().to_string().contains("without reading"));
 }
 

@@ -48,7 +48,7 @@ fn stream_messages_may_arrive_in_parts() {
     let whole = [message(b"a message"), message(b""), message(b"another")].concat();
     for cut in 0..=whole.len() {
         let mut connection = open(&[]);
-        let stream = connection.start_at(1, &message(b""), Keep::Each, 1);
+        let stream = connection.start_at(1, &message(b""), Keep::EachMessage, 1);
         receive(&mut connection, &frame(kind::HEADERS, flag::END_HEADERS, stream, &headers_ok()));
         receive(&mut connection, &frame(kind::DATA, 0, stream, &whole[..cut]));
         receive(&mut connection, &frame(kind::DATA, 0, stream, &whole[cut..]));
