@@ -132,7 +132,7 @@ impl WatchedIdentity {
                 self.handled_stamps = current_stamps;
             }
             // Retry once before logging a failed reload: certificate and key are often written one after the other.
-            Err(_) if failed_stamps.as_ref() != Some(&current_stamps) => {
+            Err(_) if !is_retry_due && failed_stamps.as_ref() != Some(&current_stamps) => {
                 self.failed_stamps = Some(current_stamps)
             }
             Err(error) => {
