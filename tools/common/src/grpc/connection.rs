@@ -453,7 +453,9 @@ impl<T> Connection<T> {
         let ends_response = frame_header.has(flag::END_STREAM);
         let cached_block =
             if ends_response { &mut self.last_ok_trailers } else { &mut self.last_ok_headers };
-        let equals_cached = (!ends_response || incoming.has_headers) && cached_block == block;
+        // An empty cache has no block yet.
+        let equals_cached =
+            (!ends_response || incoming.has_headers) && !block.is_empty() && cached_block == block;
         let checked = if equals_cached {
             Ok(())
         } else {
