@@ -127,7 +127,7 @@ impl Check<'_> {
     /// Checks that the view's decoded members equal the stored records, and are consistent.
     fn check_members(&mut self) -> Checked<()> {
         match none_if_invalid(Members::read(self.view.snapshot()))? {
-            Some(members) if members == *self.view.members() => {
+            Some(members) if members == **self.view.members() => {
                 for fault in members.inconsistencies() {
                     self.add_fault(fault);
                 }

@@ -260,7 +260,7 @@ fn invalid_requests_change_nothing() {
         (publish(5, "e", "http://c:1"), Rejected::MemberNotFound),
     ] {
         assert_eq!(feed.apply(&command), Err(rejected), "{command:?}");
-        assert_eq!(feed.store.members(), before.members(), "{command:?}");
+        assert_eq!(feed.store.members(), &**before.members(), "{command:?}");
     }
     assert!(!feed.view().is_removed(MemberId(5)));
     feed.finish();

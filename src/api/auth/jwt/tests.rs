@@ -45,7 +45,7 @@ fn pair(algorithm: Algorithm) -> [String; 2] {
     use aws_lc_rs::encoding::{AsDer, Pkcs8V1Der, PublicKeyX509Der};
     use aws_lc_rs::rsa::KeySize;
     use aws_lc_rs::signature::KeyPair;
-    let (private, public) = match scheme(algorithm).0 {
+    let (private, public) = match asymmetric_scheme(algorithm).0 {
         Scheme::Rsa(_) => {
             let key = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
             let private: Pkcs8V1Der<'_> = key.as_der().unwrap();

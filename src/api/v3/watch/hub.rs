@@ -433,9 +433,11 @@ impl WatchHub {
         let stream = &mut self.streams[watcher_id.stream];
         let Some(watcher) = stream.watchers.get(&watcher_id.id) else { return };
         match watcher.state {
-            WatcherState::Behind => drop(stream.lagging_ids.remove(&watcher_id.id)),
+            WatcherState::Behind => {
+                stream.lagging_ids.remove(&watcher_id.id);
+            }
             WatcherState::Waiting => {
-                drop(self.waiting_watchers.remove(&(watcher.next_revision, watcher_id)))
+                self.waiting_watchers.remove(&(watcher.next_revision, watcher_id));
             }
             WatcherState::Synced => {
                 let group = self.groups.get_mut(watcher.group);

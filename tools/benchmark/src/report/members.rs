@@ -104,7 +104,7 @@ impl UsageSampler {
 /// (`host:port`). Unix sockets stay as given.
 fn metrics_url(endpoint_flag: &str, authority: &str) -> String {
     match endpoint_flag.split_once("://") {
-        _ if endpoint_flag.starts_with("unix") && urd_base::url::has_scheme(endpoint_flag) => {
+        _ if endpoint_flag.starts_with("unix:") || endpoint_flag.starts_with("unixs:") => {
             endpoint_flag.to_owned()
         }
         Some((scheme, _)) => format!("{scheme}://{authority}"),

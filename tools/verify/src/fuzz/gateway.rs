@@ -93,7 +93,7 @@ fn serve(member: &Rc<RaftlessMember>, path: &[u8], body: &[u8], outcome: &mut Fu
     let Ok(mut request) = Request::post(path).body(Body::Whole(Bytes::new())) else {
         return outcome.add_word("no path");
     };
-    if !gateway::is_ours(request.method(), request.uri().path()) {
+    if !gateway::is_gateway_request(request.method(), request.uri().path()) {
         return outcome.add_word("not the gateway's");
     }
     let body = Bytes::copy_from_slice(body);
