@@ -9,7 +9,7 @@ pub use super::file_name::{
     ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId, Standing, UNNAMED,
 };
 pub use super::link::EntryLink;
-use super::series::order;
+use super::series::sort_key;
 pub use super::series::{NotArchived, RestorableSpan, RestoreTarget, Series};
 
 /// The complete files of an archive.
@@ -29,7 +29,7 @@ impl Catalogue {
     /// Adds a file, unless the catalogue has it.
     pub fn add(&mut self, file: ArchiveFile) {
         let series = self.0.entry(file.series).or_insert(Series { files: Vec::new() });
-        if let Err(position) = series.files.binary_search_by_key(&order(&file), order) {
+        if let Err(position) = series.files.binary_search_by_key(&sort_key(&file), order) {
             series.files.insert(position, file);
         }
     }
@@ -68,7 +68,7 @@ impl FromIterator<ArchiveFile> for Catalogue {
     fn from_iter<T: IntoIterator<Item = ArchiveFile>>(files: T) -> Self {
         let mut files = Vec::from_iter(files);
         // Sorted files are appended to their series, so `add` moves no other files.
-        files.sort_unstable_by_key(order);
+        files.sort_unstable_by_key(sort_key);
         let mut catalogue = Self::default();
         for file in files {
             catalogue.add(file);

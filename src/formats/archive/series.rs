@@ -129,7 +129,7 @@ pub(super) type FileOrder =
     (u64, Index, ArchiveFileKind, UtcTime, EntryLink, Index, EntryLink, u32, Standing);
 
 /// The key by which the files of a series are sorted: mainly by the last entry. It also identifies a file within its series.
-pub(super) fn order(file: &ArchiveFile) -> FileOrder {
+pub(super) fn sort_key(file: &ArchiveFile) -> FileOrder {
     let ArchiveFile { number, kind, first_index, end, link, previous_link, keys, standing, .. } =
         *file;
     (number, end.index, kind, end.time, link, first_index, previous_link, keys, standing)
@@ -194,7 +194,7 @@ impl Series {
         }
         let RestorableSpan { bases, logs } = restorable.span_to(last_entry);
         let mut files = [bases, logs].concat();
-        files.sort_unstable_by_key(order);
+        files.sort_unstable_by_key(sort_key);
         Some(Self { files })
     }
 
@@ -261,7 +261,7 @@ impl Series {
             .into_iter()
             .chain(newest_at_shutdown)
             .filter(is_after_restorable)
-            .max_by_key(order);
+            .max_by_key(sort_key);
         let completeness = match file_after_gap {
             Some(newest) => {
                 Err(NotArchived::Incomplete { reached: restorable_end, newest: Box::new(newest) })

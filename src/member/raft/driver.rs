@@ -289,7 +289,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output.messages
     }
 
-    /// Handles one `Ready` of raft-rs and applies committed entries. Returns false if there was nothing to do.
+    /// Handles one `Ready` of raft-rs and applies committed entries. Stops raft if this member was removed from the cluster, once
+    /// enough voters know that. Returns false if there was nothing to do.
     ///
     /// Adds the effects to `output`. Before the next call, the caller must take out its messages, snapshots and write.
     pub fn advance(&mut self, output: &mut DriverOutput<P, R>) -> Result<bool, Fatal> {
@@ -304,6 +305,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         self.apply(output)?;
         if self.removal.may_leave(&self.node) {
+            // A leader sends a last message, which makes a successor campaign. All outgoing messages take this route.
             self.retention.route_messages(self.node.leave(), &self.state, output);
         }
         let former_leader =
@@ -316,7 +318,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.retention.clear();
         }
         self.reads.release(self.state.store().applied(), &mut output.released_reads);
-        self.retention.shrink_window(&mut self.node, &self.state);
+        self.retention.drop_old_entries(&mut self.node, &self.state);
         assert!(
             self.applied() <= self.node.committed(),
             "invariant: only committed entries are applied"

@@ -113,7 +113,7 @@ impl CallObserver for AuditedCall {
     }
 
     /// Queues the audit record of a finished call. A small request is copied, and decoded later by the writer thread. A large one
-    /// is decoded here, and gets no record if it has only read.
+    /// is decoded here. Whichever decodes a request drops it if the call has changed nothing: reads are not audited.
     fn ended(self, end: CallEnding<'_>) {
         let Self { log, actor, method, message } = self;
         let outcome = match end {
@@ -124,6 +124,7 @@ impl CallObserver for AuditedCall {
         let request = if message.len() <= COPIED_BYTES_MAX {
             AuditedRequest::Call(method, Bytes::copy_from_slice(&message))
         } else {
+            // The response's first bytes have what the call has produced, such as the revision.
             match changes::describe(method, &message, outcome.response_prefix()) {
                 Some(fields) => AuditedRequest::Described(method, fields),
                 None => return,

@@ -234,8 +234,9 @@ impl Probe {
         self.session.begin_stream(slot);
     }
 
-    /// Responds to each request of the stream with `response_bytes` bytes. Ends the stream and returns true if the client has
-    /// ended it, or after an invalid request.
+    /// Plays the service of a streaming call, for the fuzzer. Takes each request that has arrived, and responds with
+    /// `response_bytes` bytes unless the send queue is full. Ends the stream and returns true if the client has ended it, or after
+    /// an invalid request.
     pub fn continue_stream(&mut self, slot: usize, response_bytes: usize) -> bool {
         let context = Context::from_waker(Waker::noop());
         loop {

@@ -40,7 +40,7 @@ pub fn with_discovered_cluster(
             ..config.clone()
         }),
         Some(Discovery::Registry(registry)) => Ok(Config {
-            initial_cluster: token::members(config, registry, stop)?,
+            initial_cluster: token::register_and_await_members(config, registry, stop)?,
             initial_cluster_token: registry.token.clone(),
             ..config.clone()
         }),

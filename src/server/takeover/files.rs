@@ -140,17 +140,24 @@ impl TakeOverPaths {
         self.kept_etcd_log_dirs().chain(directories).try_for_each(|path| remove(&path))
     }
 
-    /// Moves etcd's files aside, and the data that were converted from them to the state directory, with the log inside it.
+    /// Puts the converted data in the place of etcd's files. The renames, all inside the directory `member`:
+    ///
+    /// 1. Urd's new log moves into Urd's new state directory, so that one rename moves both.
+    /// 2. That state directory moves from `.takeover`, where it was built, to `urd.new`.
+    /// 3. etcd's `snap` moves to `etcd/snap`.
+    /// 4. `finish_takeover` moves etcd's log aside too, and `urd.new` to the place of the state directory.
     pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
         // First remove the leftovers of an earlier take-over. If this one is interrupted, the next start would mistake an old
         // `member/etcd/snap` for proof that etcd's current files were moved there.
         self.remove_earlier_data()?;
+        // Urd's files from before an earlier return to etcd are outdated.
         remove(&self.reverted_urd_dir())?;
         create_private_dir(&self.kept_etcd_dir())?;
         sync(&self.member_dir)?;
-        let built_state_dir = state_dir(&self.build_dir());
-        rename(&log_dir(&self.build_dir(), None), &log_move::inner_log_dir(&built_state_dir))?;
-        rename(&built_state_dir, &self.member_dir.join(BUILT_STATE_DIR))?;
+        let state_in_build = state_dir(&self.build_dir());
+        // The build has its log in the default place (`None`), whatever `--wal-dir` says.
+        rename(&log_dir(&self.build_dir(), None), &log_move::inner_log_dir(&state_in_build))?;
+        rename(&state_in_build, &self.member_dir.join(BUILT_STATE_DIR))?;
         // This rename decides the take-over: after a kill, the next start completes it.
         rename(&self.snap_dir(), &self.kept_etcd_dir().join("snap"))?;
         self.finish_takeover()

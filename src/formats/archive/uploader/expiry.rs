@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ownership::LogEvidence;
 use crate::archive::file_name::{ArchiveFile, ArchiveFileKind};
 use crate::archive::link::EntryLink;
-use crate::archive::series::{FileOrder, Series, order};
+use crate::archive::series::{FileOrder, Series, sort_key};
 use crate::archive::time::UtcTime;
 
 /// Most removals that may fail after one check of the archive.
@@ -29,7 +29,7 @@ pub(super) struct Removals {
 impl Removals {
     /// The files of `series` that no restore to a moment after `retention_start` needs. None expire unless `newest`, the member's
     /// own file at the end of the series, can be restored. A file is the member's own if the member has applied its entries;
-    /// others stay. A span is a gapless range of bases (snapshots) and logs. `order` is a file's sort key, and identifies it.
+    /// others stay. A span is a gapless range of bases (snapshots) and logs.
     pub(super) fn expired(
         &self,
         series: &Series,
@@ -51,11 +51,11 @@ impl Removals {
                 // Another copy of the cluster wrote the end of this range. Keep the files that restore it.
                 _ if !own_links.contains(&last_file.link) => {
                     let (base, logs) = span.files_from(|_| true);
-                    needed_by_other_copy.extend([&base].into_iter().chain(&logs).map(order));
+                    needed_by_other_copy.extend([&base].into_iter().chain(&logs).map(sort_key));
                 }
                 // A log of the current range has the last entry of this one again, so its last file is a repeated upload.
                 Some(rival) if current_span.logs.contains(rival) => {
-                    repeated_uploads.insert(order(&last_file));
+                    repeated_uploads.insert(sort_key(&last_file));
                 }
                 Some(_) => {}
                 None => usable_bases.extend(&span.bases),
@@ -63,17 +63,17 @@ impl Removals {
         }
         // The newest base from before the retention restores its first moment, so only the files before that base expire.
         let old_bases = usable_bases.iter().filter(|base| base.end.time <= retention_start);
-        let oldest_needed_base = old_bases.max_by_key(|base| order(base));
+        let oldest_needed_base = old_bases.max_by_key(|base| sort_key(base));
         let precedes_needed_base = |file: &ArchiveFile| {
             oldest_needed_base.is_some_and(|base| match file.kind {
                 ArchiveFileKind::Log => file.end.index <= base.end.index,
-                ArchiveFileKind::Base => order(file) < order(base),
+                ArchiveFileKind::Base => sort_key(file) < sort_key(base),
             })
         };
         let is_expired = |file: &&ArchiveFile| {
             let may_remove =
-                own_links.contains(&file.link) && !needed_by_other_copy.contains(&order(file));
-            may_remove && (precedes_needed_base(file) || repeated_uploads.contains(&order(file)))
+                own_links.contains(&file.link) && !needed_by_other_copy.contains(&sort_key(file));
+            may_remove && (precedes_needed_base(file) || repeated_uploads.contains(&sort_key(file)))
         };
         series.files().iter().filter(is_expired).copied().collect()
     }
@@ -94,9 +94,9 @@ impl Removals {
     /// Sets the expired files that wait for their removal. Those whose removal has failed before come last, so that they do not
     /// hold up the others.
     pub(super) fn set_waiting(&mut self, mut files: Vec<ArchiveFile>) {
-        let sort_keys: BTreeSet<FileOrder> = files.iter().map(order).collect();
+        let sort_keys: BTreeSet<FileOrder> = files.iter().map(sort_key).collect();
         self.failed_files.retain(|sort_key, _| sort_keys.contains(sort_key));
-        files.sort_by_cached_key(|file| self.failed_files.get(&order(file)).copied());
+        files.sort_by_cached_key(|file| self.failed_files.get(&sort_key(file)).copied());
         // Files are taken from the end.
         files.reverse();
         // Remember that these files are the member's own, because the files that prove it may be removed first.
@@ -104,7 +104,7 @@ impl Removals {
         self.waiting = files;
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(super) fn drop_waiting(&mut self) {
         self.waiting.clear();
     }
 
@@ -116,10 +116,11 @@ impl Removals {
     pub(super) fn record_failure(&mut self, file: &ArchiveFile) -> bool {
         let is_first_failure = self.failed_files.is_empty();
         self.failure_count += 1;
-        self.failed_files.insert(order(file), self.failure_count);
+        // The count orders the retries: the file whose failure is longest ago comes first.
+        self.failed_files.insert(sort_key(file), self.failure_count);
         // After a few failures, remove nothing until the next check of the archive.
         if self.failure_count.is_multiple_of(FAILURES_MAX) {
-            self.clear();
+            self.drop_waiting();
         }
         is_first_failure
     }

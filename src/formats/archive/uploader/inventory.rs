@@ -6,7 +6,7 @@ use super::storage::{ArchiveStorage, ListingScope};
 use crate::archive::catalogue::Catalogue;
 use crate::archive::file::Error;
 use crate::archive::file_name::{ArchiveFile, SeriesId};
-use crate::archive::series::{FileOrder, order};
+use crate::archive::series::{FileOrder, sort_key};
 
 #[derive(Default)]
 pub(super) struct Inventory {
@@ -29,7 +29,7 @@ impl Inventory {
             }
         }
         // Sorted files are appended to their series, so `add` moves no other files.
-        listed.sort_unstable_by_key(|(file, _)| order(file));
+        listed.sort_unstable_by_key(|(file, _)| sort_key(file));
         for (file, bytes) in listed {
             self.add(file, bytes);
         }
@@ -38,7 +38,7 @@ impl Inventory {
 
     pub(super) fn add(&mut self, file: ArchiveFile, bytes: u64) {
         self.catalogue.add(file);
-        self.file_bytes.insert((file.series, order(&file)), bytes);
+        self.file_bytes.insert((file.series, sort_key(&file)), bytes);
     }
 
     /// Forgets the files of `series` for which `is_gone` is true, and their sizes. The storage is not changed.
@@ -46,14 +46,14 @@ impl Inventory {
         self.catalogue.retain(series, |file| {
             let is_gone = is_gone(file);
             if is_gone {
-                self.file_bytes.remove(&(series, order(file)));
+                self.file_bytes.remove(&(series, sort_key(file)));
             }
             !is_gone
         });
     }
 
     pub(super) fn bytes_of(&self, file: &ArchiveFile) -> u64 {
-        self.file_bytes.get(&(file.series, order(file))).copied().unwrap_or(0)
+        self.file_bytes.get(&(file.series, sort_key(file))).copied().unwrap_or(0)
     }
 
     /// The newest base (a snapshot) and the logs after it that restore `file`, which ends its series. `None` if one is missing.

@@ -177,7 +177,7 @@ impl Uploader {
         }
         if former_role.is_some_and(|it| self.is_uploader(it) != self.is_uploader(input.role)) {
             self.base_upload = None;
-            self.removals.clear();
+            self.removals.drop_waiting();
             // A new leader lists all files (a survey), unless it stops and has no time for that.
             if input.role == UploaderRole::Leader && !input.is_ending {
                 self.schedule.survey_now();
@@ -253,7 +253,7 @@ impl Uploader {
     fn synchronize(&mut self, input: &UploaderInput, work: DueWork) -> Result<(), Error> {
         self.schedule.record_start(work, &self.settings, input.now);
         let resume_point =
-            self.list_and_locate(input, work).inspect_err(|_| self.removals.clear())?;
+            self.list_and_locate(input, work).inspect_err(|_| self.removals.drop_waiting())?;
         let uploaded = self.upload(input, resume_point, work);
         self.update_metrics(input);
         // Files expire even if the upload has failed: the disk may be full.
@@ -453,7 +453,7 @@ impl Uploader {
 
     /// Chooses the expired files, which later steps remove. Lists their whole series again before it trusts that choice.
     fn plan_removals(&mut self, input: &UploaderInput) -> Result<(), Error> {
-        self.removals.clear();
+        self.removals.drop_waiting();
         let Some(mut expired) = self.expired(input) else { return Ok(()) };
         if let Some(first_expired) = expired.first() {
             // Another copy of the cluster may have added a file that ends before those that the other listings cover.

@@ -80,7 +80,7 @@ impl Retention {
     }
 
     /// Drops old applied entries from memory, except for those that followers need to catch up after a snapshot.
-    pub(super) fn shrink_window(&mut self, node: &mut RaftNode, state: &AppliedState) {
+    pub(super) fn drop_old_entries(&mut self, node: &mut RaftNode, state: &AppliedState) {
         // An entry may go once the store has applied it and readers see it (it is published).
         let applied = state.published().applied().min(state.store().applied());
         // Entries that were applied ahead of the disk stay: raft-rs reads them until they are durable.

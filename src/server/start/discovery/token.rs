@@ -37,7 +37,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Registers this member at the discovery cluster, and waits until all initial members have registered.
-pub fn members(
+pub fn register_and_await_members(
     config: &Config,
     registry: &Registry,
     stop: &Stop,
@@ -53,15 +53,17 @@ pub fn members(
         client: Client::start_timed(&cluster, timing).map_err(TokenError::from)?,
         request_timeout,
         own_key: format!("{prefix}/members/{id:x}"),
+        // With discovery, `--initial-cluster` has only this member: its name and peer URLs.
         own_record: config.initial_cluster.to_string(),
         token,
         prefix,
     };
     // The other members may start much later.
-    let found = stop.run_until_stopped(NO_TIMEOUT, move || block_on(registration.run()))?;
-    let found = found.unwrap_or_else(|| Err(TokenError::Refused("no answer".to_owned())))?;
-    tracing::info!(members = %found, "discovery joined cluster successfully");
-    Ok(found)
+    let outcome = stop.run_until_stopped(NO_TIMEOUT, move || block_on(registration.run()))?;
+    // Without a timeout, there is no outcome only if the registration's thread has died.
+    let members = outcome.ok_or(RunError::Stopped)??;
+    tracing::info!(%members, "discovery joined cluster successfully");
+    Ok(members)
 }
 
 struct Registration {
