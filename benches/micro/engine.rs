@@ -82,7 +82,8 @@ impl Data {
                 if engine.statistics().unwritten_bytes >= CHECKPOINT_BYTES {
                     let compacted =
                         Some((self.revision / (KEYS / 2)).saturating_sub(1) * (KEYS / 2));
-                    let wanted = AllowedJobs { checkpoint: true, compacted, merges: true };
+                    let wanted =
+                        AllowedJobs { checkpoint: true, compact_until: compacted, merges: true };
                     block_on(engine.run_all_jobs(&self.disk, wanted)).expect("a disk with space");
                 }
             }

@@ -42,7 +42,7 @@ async fn append(directory: &Path, operations: u64, in_flight: usize) -> u64 {
         if !log.has_space(ENTRY_BYTES * 2)
             && let Some(prepare) = preparing.take()
         {
-            log.prepared(prepare.await).expect("a segment is made");
+            log.finish_preparation(prepare.await).expect("a segment is made");
         }
         let entry = NewEntry { index, payload: [&payload, &[]] };
         let write = log.append(None, &[entry]).expect("the log has space");
@@ -51,14 +51,14 @@ async fn append(directory: &Path, operations: u64, in_flight: usize) -> u64 {
         if writes.len() == in_flight
             && let Some(write) = writes.pop_front()
         {
-            log.completed(write.await.expect("a write succeeds"));
+            log.finish_write(write.await.expect("a write succeeds"));
         }
     }
     for write in writes {
-        log.completed(write.await.expect("a write succeeds"));
+        log.finish_write(write.await.expect("a write succeeds"));
     }
     if let Some(prepare) = preparing {
-        log.prepared(prepare.await).expect("a segment is made");
+        log.finish_preparation(prepare.await).expect("a segment is made");
     }
     let mut hash = Hash::default();
     hash.add_number(log.last_index());

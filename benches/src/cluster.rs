@@ -55,8 +55,8 @@ impl Program {
         self.command.as_ref().is_some_and(|it| it.contains("$PORT") || it.contains("${PORT}"))
     }
 
-    /// See [`MemberProcess::through`].
-    fn through(&self, member: &MemberProcess) -> Vec<String> {
+    /// See [`MemberProcess::wrapper_command`].
+    fn wrapper_command(&self, member: &MemberProcess) -> Vec<String> {
         let Some(command) = &self.command else { return Vec::new() };
         let port = member.client.rsplit(':').next().unwrap_or_default();
         let data = member.data.display();
@@ -114,8 +114,8 @@ impl Cluster {
             (0..count).map(|nth| MemberProcess::new(directory.path(), nth)).collect();
         for (nth, member) in members.iter_mut().enumerate() {
             place(nth, member);
-            let command = program.through(member);
-            member.through.extend(command);
+            let command = program.wrapper_command(member);
+            member.wrapper_command.extend(command);
         }
         let certificates = match security {
             Security::Plain => None,
@@ -360,7 +360,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let member = MemberProcess::new(root.path(), 0);
         let output = |peer: &str| {
-            let through = Program::peer(peer).unwrap().through(&member);
+            let through = Program::peer(peer).unwrap().wrapper_command(&member);
             let mut command = urd_tools::server::command(Path::new("peer"), &through);
             String::from_utf8(command.arg("--name=a").output().unwrap().stdout).unwrap()
         };

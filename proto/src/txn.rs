@@ -15,7 +15,7 @@ use crate::etcdserverpb::{RequestOp, ResponseOp, TxnRequest, TxnResponse};
 /// The most levels of transactions inside a transaction. Code for decoded transactions is recursive, so this bounds its stack.
 pub const DEPTH_MAX: usize = 512;
 /// The nesting depth at which a transaction exceeds prost's recursion limit, so that only [`decode`] accepts it.
-pub const DEEP: usize = 50;
+pub const PROST_REJECTED_DEPTH: usize = 50;
 
 /// Field number of `RequestOp.request_txn` and `ResponseOp.response_txn`.
 const NESTED_TXN_FIELD: u32 = 4;
@@ -159,9 +159,11 @@ impl Census {
 pub fn decode<M: Nesting>(message: &Bytes) -> Result<M, DecodeError> {
     M::decode(message.clone()).or_else(|error| {
         let mut txn = M::default();
-        // prost's recursion limit rejects `DEEP` or more levels. Only such a message is decoded again, without that limit.
+        // prost's recursion limit rejects `PROST_REJECTED_DEPTH` or more levels. Only such a message is decoded again, without
+        // that limit.
         let census = Census::of::<M>(message, 0);
-        let is_deep = census.is_some_and(|census| (DEEP..=DEPTH_MAX).contains(&census.depth));
+        let is_deep =
+            census.is_some_and(|census| (PROST_REJECTED_DEPTH..=DEPTH_MAX).contains(&census.depth));
         let is_decoded = is_deep && merge_txn(&mut txn, message.clone()).is_some();
         if is_decoded { Ok(txn) } else { Err(error) }
     })

@@ -266,7 +266,7 @@ pub fn fail_if_damaged_or_rejected<N: StateAccess, T>(
 /// its whole response holds memory while it waits. `share` names the user and the connection that are charged.
 pub async fn wait_for_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavailable> {
     let state = node.state();
-    let turn_granted = after(state.turns.next(share), Ok(()));
+    let turn_granted = after(state.turns.wait_for_turn(share), Ok(()));
     with_timeout(node, state.limits.request_timeout(), turn_granted, || {
         Err(Unavailable::TooManyRequests)
     })

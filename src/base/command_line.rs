@@ -9,7 +9,7 @@ use super::values;
 
 /// Whether this program was started under `name`, for example through a link.
 #[must_use]
-pub fn is_called(name: &str) -> bool {
+pub fn is_invoked_as(name: &str) -> bool {
     let program = std::env::args_os().next().unwrap_or_default();
     Path::new(&program).file_name().is_some_and(|called| called == name)
 }

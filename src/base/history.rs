@@ -140,19 +140,18 @@ impl ClusterHistory {
     /// bytes are untrusted: `None` if they are not exactly one history.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = ByteReader(bytes);
+        let mut reader = ByteReader { unread: bytes };
         let origin = Origin::unless_zero(reader.u64()?)?;
         // The timeline may be 0: restored data have none until their members have formed a cluster.
         let timeline = Timeline(reader.u64()?);
         let mut branches = Vec::new();
-        // `reader.0` has the unread bytes.
-        while !reader.0.is_empty() && branches.len() < BRANCHES_MAX {
+        while !reader.unread.is_empty() && branches.len() < BRANCHES_MAX {
             let parent = Timeline(reader.u64()?);
             let index = Index(reader.u64()?);
             let revision = Revision(reader.u64()?.cast_signed());
             branches.push(Branch { parent, index, revision });
         }
-        if !reader.0.is_empty() {
+        if !reader.unread.is_empty() {
             return None;
         }
         Some(Self { origin, timeline, branches })
@@ -195,11 +194,11 @@ impl LogId {
     /// Decodes the id of a raft log from untrusted bytes. `None` if they are not exactly one id.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = ByteReader(bytes);
+        let mut reader = ByteReader { unread: bytes };
         let origin = Origin::unless_zero(reader.u64()?)?;
         let timeline = Timeline::unless_zero(reader.u64()?)?;
         // Exactly one unread byte must be left: whether the log is older than its id, as after an upgrade.
-        let is_late = match reader.0 {
+        let is_late = match reader.unread {
             [0] => false,
             [1] => true,
             _ => return None,

@@ -12,7 +12,7 @@ use clap::{Command, FromArgMatches, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use crate::command_line::is_called;
+use crate::command_line::is_invoked_as;
 use crate::output;
 
 /// The commands for manual pages and completion scripts.
@@ -59,7 +59,7 @@ impl ManualCommand {
                 let mut script = Vec::new();
                 // Under etcd's name, as through a link `etcdctl`, the script must complete that name.
                 let etcd_name = own_name.replace("urd", "etcd");
-                let name = if is_called(&etcd_name) { etcd_name } else { own_name.to_owned() };
+                let name = if is_invoked_as(&etcd_name) { etcd_name } else { own_name.to_owned() };
                 clap_complete::generate(*shell, &mut program, name, &mut script);
                 output::print(script)
             }

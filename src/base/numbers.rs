@@ -14,7 +14,9 @@ pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Decodes numbers from the front of a byte slice. Its methods return `None` if the slice is too short, or a number too large.
-pub struct ByteReader<'a>(pub &'a [u8]);
+pub struct ByteReader<'a> {
+    pub unread: &'a [u8],
+}
 
 impl<'a> ByteReader<'a> {
     /// Reads a varint of protobuf from the front of the unread bytes. `None` if they end within it, or it has more than ten
@@ -24,7 +26,7 @@ impl<'a> ByteReader<'a> {
         let mut number = 0;
         let mut shift = 0;
         loop {
-            let byte = *self.0.split_off_first()?;
+            let byte = *self.unread.split_off_first()?;
             number |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
                 return Some(number);
@@ -38,14 +40,14 @@ impl<'a> ByteReader<'a> {
 
     #[inline(always)]
     pub fn bytes(&mut self, length: u64) -> Option<&'a [u8]> {
-        self.0.split_off(..usize::try_from(length).ok()?)
+        self.unread.split_off(..usize::try_from(length).ok()?)
     }
 
     /// Reads the next `N` bytes. `None` if fewer are left.
     #[inline(always)]
     pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (array, unread) = self.0.split_first_chunk()?;
-        self.0 = unread;
+        let (array, unread) = self.unread.split_first_chunk()?;
+        self.unread = unread;
         Some(*array)
     }
 
@@ -80,11 +82,11 @@ pub fn put_numbers(out: &mut Vec<u8>, numbers: &[u64]) {
 /// The little-endian number at offset `at`. Panics unless the caller has checked that `bytes` are long enough.
 #[inline]
 pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    ByteReader(&bytes[at..]).u32().expect("invariant: a field lies within its record")
+    ByteReader { unread: &bytes[at..] }.u32().expect("invariant: a field lies within its record")
 }
 
 /// The little-endian number at offset `at`. Panics unless the caller has checked that `bytes` are long enough.
 #[inline]
 pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    ByteReader(&bytes[at..]).u64().expect("invariant: a field lies within its record")
+    ByteReader { unread: &bytes[at..] }.u64().expect("invariant: a field lies within its record")
 }

@@ -25,7 +25,7 @@ struct State<T> {
     items: Vec<T>,
     /// Size of the items that were pushed and not released yet.
     size: usize,
-    /// Total size of the queued items at which a push wakes the writer thread from `WriterQueue::pause`.
+    /// Total size of the queued items at which a push wakes the writer thread from `WriterQueue::pause_until_size`.
     size_that_ends_pause: Option<usize>,
     /// Pushes that found the queue full since the last [`WriterQueue::take`].
     dropped_pushes: u64,
@@ -79,7 +79,7 @@ impl<T: Send + 'static> WriterQueue<T> {
         fits
     }
 
-    /// Waits until the writer has written all items and calls [`WriterQueue::wait`]. Returns false after `timeout`.
+    /// Waits until the writer has written all items and calls [`WriterQueue::wait_for_items`]. Returns false after `timeout`.
     pub fn flush(&self, timeout: Duration) -> bool {
         let wait = self
             .state_changed
@@ -88,8 +88,8 @@ impl<T: Send + 'static> WriterQueue<T> {
         !result.timed_out()
     }
 
-    /// Notifies the writer thread that the process ends: its current and all later calls of [`WriterQueue::pause`] return at
-    /// once.
+    /// Notifies the writer thread that the process ends: its current and all later calls of [`WriterQueue::pause_until_size`]
+    /// return at once.
     pub fn end(&self) {
         self.state.lock().is_ending = true;
         self.state_changed.notify_all();
@@ -102,7 +102,7 @@ impl<T: Send + 'static> WriterQueue<T> {
 
     /// Blocks the writer thread until there are items to take, or dropped pushes to report. Returns whether it had to wait. Call
     /// it only after writing all items from `take`.
-    pub fn wait(&self) -> bool {
+    pub fn wait_for_items(&self) -> bool {
         let mut state = self.state.lock();
         let is_idle = state.items.is_empty() && state.dropped_pushes == 0;
         if is_idle {
@@ -115,7 +115,7 @@ impl<T: Send + 'static> WriterQueue<T> {
     }
 
     /// Blocks the writer thread for `time`, or until the queued items have reached `size` or the process is ending.
-    pub fn pause(&self, time: Duration, size: usize) {
+    pub fn pause_until_size(&self, time: Duration, size: usize) {
         let mut state = self.state.lock();
         // The push that reaches this size wakes this thread.
         state.size_that_ends_pause = Some(size);
@@ -133,7 +133,7 @@ impl<T: Send + 'static> WriterQueue<T> {
     }
 
     /// Frees `size` of the queue's capacity. Items keep using capacity after `take` has removed them, until this call.
-    pub fn release(&self, size: usize) {
+    pub fn release_capacity(&self, size: usize) {
         self.state.lock().size -= size;
     }
 
@@ -159,7 +159,7 @@ mod tests {
         let mut batch = Vec::new();
         assert_eq!((queue.take(&mut batch), batch), (1, vec![2, 1]));
         assert!(!push(1));
-        queue.release(2);
+        queue.release_capacity(2);
         assert!(push(2));
     }
 
@@ -167,11 +167,11 @@ mod tests {
     fn a_pause_lasts_until_its_size_is_reached_or_the_process_ends() {
         let (sender, batches) = mpsc::channel();
         let write = move |queue: Arc<WriterQueue<u8>>| loop {
-            queue.wait();
-            queue.pause(10 * PATIENCE, 2);
+            queue.wait_for_items();
+            queue.pause_until_size(10 * PATIENCE, 2);
             let mut batch = Vec::new();
             queue.take(&mut batch);
-            queue.release(batch.len());
+            queue.release_capacity(batch.len());
             sender.send(batch).unwrap();
         };
         let queue = WriterQueue::start("test", 10, write).unwrap();

@@ -32,7 +32,7 @@
 //! the meaning of a request, a new table of the store, or a new file format.
 //!
 //! 1. Add it to [`Feature`] with the version that it needs. The first feature after a release gets a new version: increment
-//!    [`UNDERSTOOD`]`.highest`, and add a line to the table above.
+//!    [`SUPPORTED_VERSIONS`]`.highest`, and add a line to the table above.
 //! 2. Read it in every cluster version: decoding, applying and opening must not depend on the cluster version.
 //! 3. Before *proposing or writing* it, check `members.version().has(Feature::X)` with the members of the published view or
 //!    the store. Until that is true, work without the feature, or reject the client's request with an error that names the
@@ -67,7 +67,7 @@ pub const FIRST: Version = Version(2);
 pub const PREVIOUS_RELEASE: Version = Version(11);
 
 /// The versions of the protocol between members that this release understands.
-pub const UNDERSTOOD: VersionRange = VersionRange { lowest: FIRST, highest: Version(12) };
+pub const SUPPORTED_VERSIONS: VersionRange = VersionRange { lowest: FIRST, highest: Version(12) };
 
 /// A feature that needs a minimum protocol version; see "How to add a feature" in the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,8 @@ pub enum Feature {
     /// Three additions to a migration from etcd: a copied change may span several log entries, a flag records that etcd's users
     /// were copied, and a copied lease expires only after it has expired at etcd (`urd_store::mirror::Hold`).
     MigrationHold,
-    /// Support for log entries whose transactions nest so deeply (`urd_proto::txn::DEEP`) that prost alone does not decode them.
+    /// Support for log entries whose transactions nest so deeply (`urd_proto::txn::PROST_REJECTED_DEPTH`) that prost alone does
+    /// not decode them.
     DeepTransactions,
     /// A flag on v2 writes without credentials, so that the store rejects them once v3's authentication is enabled.
     GuestsOfV2,
@@ -196,16 +197,16 @@ mod tests {
 
     #[test]
     fn this_binary_understands_the_first_release_and_all_features() {
-        assert_eq!(UNDERSTOOD.lowest, FIRST);
-        assert!(UNDERSTOOD.highest.has(Feature::ClusterVersion));
-        assert!(UNDERSTOOD.highest.has(Feature::Authentication));
-        assert!(UNDERSTOOD.highest.has(Feature::Migration));
-        assert!(UNDERSTOOD.highest.has(Feature::Downgrade));
-        assert!(UNDERSTOOD.highest.has(Feature::BoundProposals));
-        assert!(UNDERSTOOD.highest.has(Feature::AutoPromotion));
-        assert!(UNDERSTOOD.highest.has(Feature::CompressedValues));
-        assert!(UNDERSTOOD.highest.has(Feature::FileSnapshots));
+        assert_eq!(SUPPORTED_VERSIONS.lowest, FIRST);
+        assert!(SUPPORTED_VERSIONS.highest.has(Feature::ClusterVersion));
+        assert!(SUPPORTED_VERSIONS.highest.has(Feature::Authentication));
+        assert!(SUPPORTED_VERSIONS.highest.has(Feature::Migration));
+        assert!(SUPPORTED_VERSIONS.highest.has(Feature::Downgrade));
+        assert!(SUPPORTED_VERSIONS.highest.has(Feature::BoundProposals));
+        assert!(SUPPORTED_VERSIONS.highest.has(Feature::AutoPromotion));
+        assert!(SUPPORTED_VERSIONS.highest.has(Feature::CompressedValues));
+        assert!(SUPPORTED_VERSIONS.highest.has(Feature::FileSnapshots));
         assert!(!FIRST.has(Feature::ClusterVersion));
-        assert_eq!(UNDERSTOOD.to_string(), "versions 2 to 12");
+        assert_eq!(SUPPORTED_VERSIONS.to_string(), "versions 2 to 12");
     }
 }

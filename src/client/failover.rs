@@ -199,7 +199,7 @@ impl<P: Policy> Failover<P> {
         let mut login_count = 0;
         let mut broken_connections = 0;
         loop {
-            let link = self.link(timeout).await.map_err(CallFailure::Ended)?;
+            let link = self.connection(timeout).await.map_err(CallFailure::Ended)?;
             let outcome =
                 timeout.limit(link.unary_raw(path, &link.metadata, request.clone())).await;
             let status = match outcome {
@@ -239,7 +239,10 @@ impl<P: Policy> Failover<P> {
 
     /// The current connection, or a new one to the first endpoint that works. Fails with each endpoint's error if none works in
     /// time.
-    pub async fn link(&self, timeout: Timeout) -> Result<EndpointConnection<P::Target>, P::Error> {
+    pub async fn connection(
+        &self,
+        timeout: Timeout,
+    ) -> Result<EndpointConnection<P::Target>, P::Error> {
         if let Some(link) = &*self.current.borrow() {
             return Ok(link.clone());
         }
@@ -254,16 +257,16 @@ impl<P: Policy> Failover<P> {
 
     /// The current connection or a new one. Renews an old auth token first: etcd would open a stream with an expired token, and
     /// then reject the requests on it.
-    pub async fn link_for_stream(
+    pub async fn connection_for_stream(
         &self,
         timeout: Timeout,
     ) -> Result<EndpointConnection<P::Target>, P::Error> {
-        let link = self.link(timeout).await?;
+        let link = self.connection(timeout).await?;
         if link.metadata.token.is_none() || link.token_set_at.elapsed() <= TOKEN_AGE_MAX {
             return Ok(link);
         }
         self.renew_token(&link).await?;
-        self.link(timeout).await
+        self.connection(timeout).await
     }
 
     /// Tries the endpoints in turn until one connects. `None` if all have failed and `timeout` has passed.

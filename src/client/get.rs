@@ -40,7 +40,7 @@ impl Endpoints {
     /// Fetches the HTTP page at `path` from the current endpoint, on a separate HTTP/1.1 connection.
     async fn get(&self, path: &str) -> Result<Bytes, Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
-        let link = self.link(Timeout::Deadline(deadline)).await?;
+        let link = self.connection(Timeout::Deadline(deadline)).await?;
         let connector = link.target.http1_connector();
         let fetched = run_until(deadline, fetch(connector, path)).await;
         let fetched = fetched.unwrap_or_else(|| Err("no response in time".into()));

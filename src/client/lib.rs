@@ -189,8 +189,10 @@ impl Client {
     /// etcd refuses the login, or `Unavailable` with the reason of each endpoint.
     pub async fn reach(&self, timeout: Duration) -> Result<(), Status> {
         let deadline = Timeout::Deadline(Instant::now() + timeout);
-        self.run_on_thread(move |endpoints| async move { endpoints.link(deadline).await.map(drop) })
-            .await
+        self.run_on_thread(move |endpoints| async move {
+            endpoints.connection(deadline).await.map(drop)
+        })
+        .await
     }
 
     /// Whether authentication is enabled, as of a linearizable read. Tries a login without a name, which works with any etcd.

@@ -327,10 +327,10 @@ impl Endpoints {
         // A stream gets its own connection, so that a slow reader cannot fill the window of all calls. `LeaseKeepAlive` has only
         // short messages, and uses the shared one.
         let (shared_link, stream_link) = if path == KEEP_ALIVE {
-            let shared_link = self.link_for_stream(Deadline(deadline)).await?;
+            let shared_link = self.connection_for_stream(Deadline(deadline)).await?;
             (shared_link.clone(), shared_link)
         } else {
-            let shared_link = self.link(Deadline(deadline)).await?;
+            let shared_link = self.connection(Deadline(deadline)).await?;
             match run_until_or_unusable(deadline, self.policy.open_usable(&shared_link.target))
                 .await
             {

@@ -80,7 +80,7 @@ impl Endpoints {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let mut last_refusal = None;
         loop {
-            let link = match self.link(Timeout::Deadline(deadline)).await {
+            let link = match self.connection(Timeout::Deadline(deadline)).await {
                 Ok(link) => link,
                 // A member's earlier refusal says more than "cannot be reached".
                 Err(status) => return Err(last_refusal.unwrap_or(status)),
@@ -121,7 +121,7 @@ impl Endpoints {
         requests: impl Stream<Item = Raw> + Send + 'static,
     ) -> Result<(Streaming<Raw>, TargetLink), Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
-        let link = self.link(Timeout::Deadline(deadline)).await?;
+        let link = self.connection(Timeout::Deadline(deadline)).await?;
         match link.streaming(path, metadata, requests).await {
             Ok(responses) => Ok((responses, link)),
             Err(status) if is_broken(&status) => {

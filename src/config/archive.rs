@@ -18,7 +18,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Archive {
-    pub place: Destination,
+    pub destination: Destination,
     /// `--archive-interval`: how often log entries are written to the archive.
     pub interval: Duration,
     /// `--archive-retention`: how far back the archive can restore; zero means no limit.
@@ -47,7 +47,7 @@ impl fmt::Display for Destination {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
     /// The directory or the URL of an archive, or the file of a snapshot.
-    pub place: String,
+    pub location: String,
     pub identity: Option<PathBuf>,
     /// `--restore-timeline`: the name of the timeline to restore. `None` for the archive's default.
     pub timeline: Option<String>,
@@ -80,7 +80,7 @@ pub(super) fn read_restore(
         .read_optional("restore-to", parse_restore_target)?
         .unwrap_or(RestoreTarget::Newest);
     let identity = settings.path("restore-identity");
-    Ok(backup_location.map(|place| Restore { place, identity, timeline, target }))
+    Ok(backup_location.map(|location| Restore { location, identity, timeline, target }))
 }
 
 /// Parses `--restore-to`: a positive revision, or else a time.
@@ -134,5 +134,5 @@ pub(super) fn build(
             return Ok(None);
         }
     };
-    Ok(Some(Archive { place: destination, interval, retention }))
+    Ok(Some(Archive { destination, interval, retention }))
 }

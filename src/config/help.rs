@@ -1,6 +1,6 @@
 //! The texts of `--help` and `--version`.
 
-use urd_base::version::{ETCD_VERSION, UNDERSTOOD};
+use urd_base::version::{ETCD_VERSION, SUPPORTED_VERSIONS};
 
 use super::flag::{Flag, FlagKind, HelpSection, Support};
 use super::table::FLAGS;
@@ -27,7 +27,7 @@ Variables set flags too: ETCD_DATA_DIR sets --data-dir. The command line takes p
 /// last line has the range of cluster versions that this release understands.
 pub(super) fn version() -> String {
     format!(
-        "etcd Version: {ETCD_VERSION}\nurd Version: {}\nCluster: {UNDERSTOOD}\n",
+        "etcd Version: {ETCD_VERSION}\nurd Version: {}\nCluster: {SUPPORTED_VERSIONS}\n",
         env!("CARGO_PKG_VERSION")
     )
 }

@@ -178,7 +178,7 @@ impl Config {
             ));
         }
         let archive_in_data_dir = super::archive::Destination::Directory(self.data_dir.clone());
-        if self.archive.as_ref().is_some_and(|archive| archive.place == archive_in_data_dir) {
+        if self.archive.as_ref().is_some_and(|archive| archive.destination == archive_in_data_dir) {
             return invalid(
                 "--archive-dir must not be --data-dir: use a directory on another disk",
             );

@@ -200,7 +200,7 @@ impl Blob {
     pub(crate) fn footer(&self, bytes: usize) -> Checked<ByteReader<'_>> {
         let begin = self.len().checked_sub(bytes);
         let begin = begin.ok_or_else(|| self.damage(0, "the file is too short"))?;
-        self.read(begin..self.len()).map(ByteReader)
+        self.read(begin..self.len()).map(|unread| ByteReader { unread })
     }
 
     /// Compares the page with the number `page` with its checksum, which is stored after the blob's data.
@@ -272,11 +272,11 @@ fn page_numbers(range: &Range<usize>) -> Range<usize> {
 
 /// Parses the trailer at the end of a file: the data's length and the checksum of the page checksums. `None` if invalid.
 pub(crate) fn parse_trailer(file_end: &[u8]) -> Option<(usize, u32)> {
-    let mut input = ByteReader(file_end.last_chunk::<TRAILER_BYTES>()?);
+    let mut input = ByteReader { unread: file_end.last_chunk::<TRAILER_BYTES>()? };
     let body_bytes = usize::try_from(input.u64()?).ok()?;
     let fingerprint = input.u32()?;
     // The unread rest of the trailer must be the magic bytes.
-    if input.0 != MAGIC {
+    if input.unread != MAGIC {
         return None;
     }
     Some((body_bytes, fingerprint))

@@ -155,7 +155,7 @@ fn check_segment(
         // Do not compare a deletion at the compacted revision with the index: only the history is certain to keep it.
         if is_live || id.revision + 1 != compacted_before {
             // Build the change's index entry. The hash ignores `was_live`, and the previous version of a compacted change.
-            let entry = IndexEntry { key, id, is_live, was_live: false, payload: change.head };
+            let entry = IndexEntry { key, id, is_live, was_live: false, payload: change.metadata };
             let previous = if id.revision >= compacted_before { change.previous } else { None };
             *hash_sum = hash_sum.wrapping_sub(hash_change(&entry, previous));
         }

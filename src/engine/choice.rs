@@ -17,7 +17,7 @@ pub struct AllowedJobs {
     /// A checkpoint is due.
     pub checkpoint: bool,
     /// The revision up to which a compaction job may remove superseded changes. `None` allows no compaction.
-    pub compacted: Option<u64>,
+    pub compact_until: Option<u64>,
     /// Whether merges of runs and rewrites of history segments may begin. Both need free disk space.
     pub merges: bool,
 }
@@ -49,7 +49,8 @@ pub(crate) enum NextJob {
 /// The job to begin now. Checkpoints and compactions go before merges, and merges before rewrites.
 pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) -> NextJob {
     // Ignore a compaction up to a revision that is compacted already.
-    let compact_until = allowed.compacted.filter(|until| *until >= data.history.compacted_before);
+    let compact_until =
+        allowed.compact_until.filter(|until| *until >= data.history.compacted_before);
     if let Some(next) = checkpoint_or_compaction(plan, allowed.checkpoint, compact_until) {
         return next;
     }

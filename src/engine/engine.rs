@@ -108,18 +108,21 @@ impl Engine {
     }
 
     /// Adds a version of `key`. `point` comes from [`Engine::look_up_for_write`]. `id` must be after all existing changes and the
-    /// compacted revision. `head` is the version's metadata, which should be short because it is also copied into the index.
+    /// compacted revision. The version's `metadata` should be short because it is also copied into the index.
     #[inline]
     pub fn put(
         &mut self,
         point: InsertionPoint,
         id: ChangeId,
         key: &[u8],
-        head: &[u8],
+        metadata: &[u8],
         value: &[u8],
     ) {
         let previous = point.previous;
-        self.append_change(point, &HistoryChange { id, key, is_live: true, previous, head, value });
+        self.append_change(
+            point,
+            &HistoryChange { id, key, is_live: true, previous, metadata, value },
+        );
     }
 
     /// Adds a deletion of `key`, which need not exist. `point` comes from [`Engine::look_up_for_write`].
@@ -127,12 +130,12 @@ impl Engine {
         let previous = point.previous;
         self.append_change(
             point,
-            &HistoryChange { id, key, is_live: false, previous, head: &[], value: &[] },
+            &HistoryChange { id, key, is_live: false, previous, metadata: &[], value: &[] },
         );
     }
 
     /// Adds a put or a deletion to the history, and its entry to the key index at `point`. A full write buffer of the index
-    /// becomes a sorted run. `change.head`, the version's metadata, is stored in both.
+    /// becomes a sorted run. `change.metadata` is stored in both.
     #[inline]
     fn append_change(&mut self, point: InsertionPoint, change: &HistoryChange<'_>) {
         let EngineReader { keys, history, sizes, .. } = &mut self.data;
@@ -141,11 +144,12 @@ impl Engine {
             history.last_change_id(),
             "invariant: an insertion point is used before the next change"
         );
-        let HistoryChange { id, key, is_live, previous, head, .. } = *change;
+        let HistoryChange { id, key, is_live, previous, metadata, .. } = *change;
         let record_bytes = history.push(change, sizes);
         self.plan.unwritten_bytes +=
-            record_bytes + (key.len() + head.len() + INDEX_ENTRY_OVERHEAD_BYTES) as u64;
-        let entry = IndexEntry { key, id, is_live, was_live: previous.is_some(), payload: head };
+            record_bytes + (key.len() + metadata.len() + INDEX_ENTRY_OVERHEAD_BYTES) as u64;
+        let entry =
+            IndexEntry { key, id, is_live, was_live: previous.is_some(), payload: metadata };
         keys.insert(point.buffer_position, &entry);
         if keys.is_buffer_full(sizes) {
             keys.seal_buffer(&mut self.key_merges, history.compacted_before, sizes);

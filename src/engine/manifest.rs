@@ -37,7 +37,7 @@ pub(crate) struct Manifest {
 
 /// The format version in the first bytes of a checkpoint file. `None` without the magic bytes.
 pub(crate) fn format(beginning: &[u8]) -> Option<u32> {
-    ByteReader(beginning.strip_prefix(&MAGIC)?).u32()
+    ByteReader { unread: beginning.strip_prefix(&MAGIC)? }.u32()
 }
 
 impl Manifest {
@@ -107,7 +107,7 @@ impl Manifest {
     /// Parses the fields of a manifest that follow its magic bytes and format. `None` if `body` is cut short, a counter is out of
     /// range, or the files are not in the order of their roles.
     fn decode_body(body: &[u8]) -> Option<Self> {
-        let mut input = ByteReader(body.get(MAGIC.len() + size_of_val(&FORMAT)..)?);
+        let mut input = ByteReader { unread: body.get(MAGIC.len() + size_of_val(&FORMAT)..)? };
         let [checkpoint_number, compacted_before, kept_bytes, table_bytes, file_count] =
             input.numbers()?;
         let files = (0..file_count).map(|_| decode_file(&mut input)).collect::<Option<Vec<_>>>()?;

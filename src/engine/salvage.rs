@@ -133,7 +133,7 @@ impl StoreSalvage {
         engine
             .run_all_jobs(
                 disk,
-                AllowedJobs { compacted: self.data.compacted(), ..AllowedJobs::default() },
+                AllowedJobs { compact_until: self.data.compacted(), ..AllowedJobs::default() },
             )
             .await?;
         Ok(engine)
@@ -158,13 +158,13 @@ fn replay_segment(
                     .and_then(|it| HistoryChange::decode(records.id(index).ok()?, it))
                     .ok_or(damage)
             })?;
-        let HistoryChange { id, key, is_live, head, value, .. } = change;
+        let HistoryChange { id, key, is_live, metadata, value, .. } = change;
         if engine.history.last_change_id() >= Some(id) {
             return Err(part.segment.blob.damage(0, "a record is out of order"));
         }
         let (point, _) = engine.look_up_for_write(key)?;
         if is_live {
-            engine.put(point, id, key, head, value)
+            engine.put(point, id, key, metadata, value)
         } else {
             engine.delete(point, id, key)
         }
@@ -196,7 +196,7 @@ fn is_copy_of_record(part: &HistoryPart, index: usize, replacement: &[u8]) -> bo
 fn copy_tables(data: &EngineReader, key: &[u8], engine: &mut Engine) -> Checked<Option<Vec<u8>>> {
     let mut records = data.cursor_at(key)?;
     while let Some((key, value)) = records.try_next()? {
-        if engine.is_full() {
+        if engine.is_write_buffer_full() {
             return Ok(Some(key.to_vec()));
         }
         engine.insert(key, value)?;

@@ -321,17 +321,17 @@ impl Engine {
     }
 
     /// Whether so many changes are in memory that a bulk load should write a checkpoint with [`Engine::checkpoint_if_full`].
-    pub fn is_full(&self) -> bool {
+    pub fn is_write_buffer_full(&self) -> bool {
         self.plan.unwritten_bytes >= self.data.sizes.load_bytes
     }
 
     /// Writes a checkpoint if many changes are in memory. For bulk loads into a directory that is not used before it is complete.
     /// After a checkpoint, also runs the merges and rewrites that are due.
     pub async fn checkpoint_if_full<D: Disk>(&mut self, disk: &D) -> Result<(), EngineError> {
-        let is_memory_full = self.is_full();
+        let is_memory_full = self.is_write_buffer_full();
         self.run_all_jobs(
             disk,
-            AllowedJobs { checkpoint: is_memory_full, compacted: None, merges: is_memory_full },
+            AllowedJobs { checkpoint: is_memory_full, compact_until: None, merges: is_memory_full },
         )
         .await
     }

@@ -193,7 +193,7 @@ impl<D: Disk> EngineImport<D> {
     /// the manifest, which comes last, are collected in memory.
     async fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
         let refused = |text: &str| EngineError::Refused(text.to_owned());
-        let mut input = ByteReader(chunk.strip_prefix(&MAGIC).unwrap_or_default());
+        let mut input = ByteReader { unread: chunk.strip_prefix(&MAGIC).unwrap_or_default() };
         let header = (|| Some((input.u32()?, input.u32()?, input.numbers()?)))();
         let (format, role, [file_number, offset]) =
             header.ok_or_else(|| refused("a chunk has no head"))?;
@@ -208,7 +208,7 @@ impl<D: Disk> EngineImport<D> {
             last => offset == 0 && file_number == last.map_or(0, |(_, number, _)| number + 1),
         };
         // The unread rest of the chunk is its data.
-        let data = input.0;
+        let data = input.unread;
         let has_whole_pages = !data.is_empty() && data.len().is_multiple_of(PAGE_BYTES);
         if format != FORMAT || role > MANIFEST_ROLE || !follows_last_chunk || !has_whole_pages {
             return Err(refused("a chunk does not follow the one before"));

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! 0       1      2
-//! | flags | disk | reach u32 |      flags: 1 stopping, 2 lacks space, 4 serves, 8 lacks its reserve
-//!                                   disk: 0 fast, 1 slow, 2 stuck
+//! | flags | disk | reached_voters u32 |   flags: 1 stopping, 2 lacks space, 4 serving, 8 lacks its reserve
+//!                                         disk: 0 fast, 1 slow, 2 stuck
 //! ```
 //!
-//! `reach` is little-endian. Further flags and bytes are ignored, so that a later release can add some. A condition only
-//! guides transfers, campaigns and clients. No vote and no commit depends on it.
+//! `reached_voters` is little-endian. Further flags and bytes are ignored, so that a later release can add some. A condition
+//! only guides transfers, campaigns and clients. No vote and no commit depends on it.
 
 use bytes::{Buf, BufMut};
 
@@ -28,12 +28,12 @@ pub struct Condition {
     /// The log cannot grow, or the changes in memory have reached their limit.
     pub lacks_space: bool,
     /// The member has a leader, and nothing delays its clients.
-    pub serves: bool,
+    pub is_serving: bool,
     /// The member's disk has no space for its [reserve](crate::reserve).
     pub lacks_reserve: bool,
     pub disk: DiskState,
     /// The number of voters that the member exchanges pings with, itself included.
-    pub reach: u32,
+    pub reached_voters: u32,
 }
 
 impl Condition {
@@ -42,11 +42,11 @@ impl Condition {
     pub fn encode(self, out: &mut Vec<u8>) {
         let flags = u8::from(self.is_stopping)
             | u8::from(self.lacks_space) << 1
-            | u8::from(self.serves) << 2
+            | u8::from(self.is_serving) << 2
             | u8::from(self.lacks_reserve) << 3;
         out.put_u8(flags);
         out.put_u8(self.disk as u8);
-        out.put_u32_le(self.reach);
+        out.put_u32_le(self.reached_voters);
     }
 
     /// Decodes a peer's report of its disk, its space and the number of voters that it reaches. `None` if the untrusted bytes are
@@ -62,10 +62,10 @@ impl Condition {
         Some(Self {
             is_stopping: flags & 1 != 0,
             lacks_space: flags & 2 != 0,
-            serves: flags & 4 != 0,
+            is_serving: flags & 4 != 0,
             lacks_reserve: flags & 8 != 0,
             disk,
-            reach: bytes.try_get_u32_le().ok()?,
+            reached_voters: bytes.try_get_u32_le().ok()?,
         })
     }
 }
@@ -89,7 +89,7 @@ impl Rank {
             has_working_disk: condition.disk != DiskState::Stuck,
             // The reserve is the disk space that a member holds for its next checkpoint.
             has_space: !condition.lacks_space && !condition.lacks_reserve,
-            reached_voters: condition.reach,
+            reached_voters: condition.reached_voters,
             has_fast_disk: condition.disk == DiskState::Fast,
             priority,
         }
@@ -107,10 +107,10 @@ mod tests {
                 let condition = Condition {
                     is_stopping: flags & 1 != 0,
                     lacks_space: flags & 2 != 0,
-                    serves: flags & 4 != 0,
+                    is_serving: flags & 4 != 0,
                     lacks_reserve: flags & 8 != 0,
                     disk,
-                    reach: 5,
+                    reached_voters: 5,
                 };
                 let mut bytes = Vec::new();
                 condition.encode(&mut bytes);

@@ -46,7 +46,7 @@ impl DiskSpace {
     }
 
     /// Whether preparing the next log segment has failed, or log writes wait for free disk space.
-    pub(super) fn has_segment_or_write_failed(&self) -> bool {
+    pub(super) fn is_log_io_failing(&self) -> bool {
         self.retry_segment_at.is_some() || self.log_write_waits_for_space
     }
 
@@ -124,7 +124,7 @@ impl DiskSpace {
     ) {
         assert!(self.is_preparing_segment, "invariant: one segment is prepared at a time");
         self.is_preparing_segment = false;
-        let Err(error) = log.prepared(prepared) else {
+        let Err(error) = log.finish_preparation(prepared) else {
             self.set_full_flag(None, |it| &mut it.lacks_segment_space);
             return;
         };

@@ -66,7 +66,7 @@ impl Health {
             if let Some(peer) = responsive_connection(world, settings, id) {
                 lacks_reserve = peer.condition.is_some_and(|it| it.lacks_reserve);
                 survey.reached.insert(id, (peer.priority, peer.condition));
-                self.has_serving_peer |= peer.condition.is_some_and(|it| it.serves);
+                self.has_serving_peer |= peer.condition.is_some_and(|it| it.is_serving);
             } else if id != settings.member {
                 survey.unreached.push(id);
                 continue;
@@ -90,10 +90,10 @@ impl Health {
         self.condition = Condition {
             is_stopping,
             lacks_space,
-            serves: takes_clients && driver.node().can_read() && !delays_clients,
+            is_serving: takes_clients && driver.node().can_read() && !delays_clients,
             lacks_reserve: upkeep.space.lacks_reserve(),
             disk: driver.disks().state(),
-            reach: reached_voters,
+            reached_voters,
         };
         world.report_condition(self.condition);
         driver.set_peer_survey(PeerSurvey { own_condition: self.condition, ..survey });

@@ -155,7 +155,7 @@ impl LeaseService {
                 let term = driver.node().term();
                 let view = driver.published();
                 // Do not start the lessor while this cluster mirrors an etcd cluster: etcd decides when the leases expire.
-                let expires_leases_itself = view.mirror().is_none();
+                let expires_leases_itself = view.migration_record().is_none();
                 if expires_leases_itself && lessor.promote(now, term, view)? {
                     self.lessor_term = term;
                 }

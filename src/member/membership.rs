@@ -300,7 +300,7 @@ fn propose_change(
     let Err(unavailable) = driver.propose_change(context.clone()) else { return None };
     driver.unregister_change(&context);
     // A log without space usually gets its next segment soon. Fail the change only if that cannot be expected.
-    if unavailable == Unavailable::DiskFull && space.has_segment_or_write_failed() {
+    if unavailable == Unavailable::DiskFull && space.is_log_io_failing() {
         respond_with_failure(world, &change, unavailable);
         return None;
     }

@@ -50,9 +50,9 @@ impl PeerEvents {
         self.appended_entries > 0 && !self.events.is_empty()
     }
 
-    /// The next peer event that the current pass may handle. The caller handles each before the next call, until `None`. Messages
-    /// with entries wait in order for a later pass if this one is full, or while log space or memory is short or applying lags.
-    /// Beyond `deferred_bytes_max`, appends are dropped, and the leader sends them again.
+    /// The next peer event that the current pass (one run of the member's loop) may handle. The caller handles each before the
+    /// next call, until `None`. Messages with entries wait in order for a later pass if this one is full, or while log space or
+    /// memory is short or applying lags. Beyond `deferred_bytes_max`, appends are dropped, and the leader sends them again.
     pub(super) fn next_to_handle(
         &mut self,
         driver: &MemberDriver<impl Disk>,
@@ -75,8 +75,9 @@ impl PeerEvents {
                 let pass_entries = self.appended_entries + message.entries.len();
                 let has_space = driver.writer().has_space(pass_entries, pass_bytes);
                 let is_first_in_pass = self.appended_entries == 0;
-                if !has_space && is_first_in_pass && upkeep.space.has_segment_or_write_failed() {
-                    // Drop the message: on a full disk no new log segment will come. The leader sends its entries again.
+                if !has_space && is_first_in_pass && upkeep.space.is_log_io_failing() {
+                    // Drop the message: on a full disk no new log segment will come. The leader sends a `MsgAppend` again.
+                    // A `MsgPropose` that a follower has forwarded is lost, which raft allows for any proposal.
                     continue;
                 }
                 let is_pass_full = !is_first_in_pass && pass_bytes > STEP_BYTES_PER_PASS;

@@ -63,7 +63,7 @@ impl Stopping {
         if !leases.lessor.leads() {
             // A new leader can save lease TTLs only after it has applied its predecessors' entries, so the shutdown waits. A
             // cluster that is copying another cluster has no TTLs to save, and need not wait.
-            return driver.published().mirror().is_some();
+            return driver.published().migration_record().is_some();
         }
         if !std::mem::replace(&mut self.has_begun_saving_leases, true) {
             leases.lessor.checkpoint_all();

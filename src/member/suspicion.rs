@@ -73,7 +73,7 @@ impl LeaderSearch {
         // Ignore how many voters each member reaches: they notice the loss of the leader at different times, and so would compute
         // different orders.
         let order_key = |condition, priority, id| {
-            (Rank::new(Condition { reach: 0, ..condition }, priority), id)
+            (Rank::new(Condition { reached_voters: 0, ..condition }, priority), id)
         };
         let own_key = order_key(own_condition, settings.failover.priority, settings.member);
         let mut earlier_voters = Vec::new();

@@ -149,7 +149,7 @@ impl Control {
             self.blocked_since.get().is_some_and(|since| has_passed(since, options.send_timeout));
         // Unread responses hold memory, so under memory pressure a client that reads none of them is disconnected.
         timed_out |= self.unread_since.get().is_some_and(|since| has_passed(since, UNREAD_TIMEOUT))
-            && options.memory.level() > MemoryPressure::Plenty;
+            && options.memory.pressure() > MemoryPressure::Low;
         if !timed_out || self.must_close.get() {
             return false;
         }

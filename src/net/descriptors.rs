@@ -18,7 +18,7 @@ pub(super) fn has_spare_descriptors(scope: Scope) -> bool {
     let reserved = RESERVED_DESCRIPTORS.min(limit / 4);
     // Listeners for metrics and peers leave fewer descriptors free, so they still accept when clients are refused.
     let reserved = match scope {
-        Scope::Clients | Scope::Grpc | Scope::Http | Scope::Apart => reserved,
+        Scope::Clients | Scope::Grpc | Scope::Http | Scope::NotReady => reserved,
         Scope::Metrics => reserved * 5 / 6,
         Scope::Peers => reserved / 2,
     };

@@ -115,15 +115,15 @@ impl Allowance {
             }
         }
         match level {
-            MemoryPressure::Plenty => Self {
+            MemoryPressure::Low => Self {
                 queued_bytes_max: QUEUED_BYTES_MAX,
                 in_service_bytes_max: IN_SERVICE_BYTES_MAX,
                 bodies_bytes_max: BODIES_BYTES_MAX,
                 send_buffer_bytes: SEND_BUFFER_BYTES,
                 is_reduced: false,
             },
-            MemoryPressure::Short => reduced(limits::MIB),
-            MemoryPressure::Scarce => reduced(64 * 1024),
+            MemoryPressure::High => reduced(limits::MIB),
+            MemoryPressure::Severe => reduced(64 * 1024),
         }
     }
 

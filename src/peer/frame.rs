@@ -298,7 +298,7 @@ impl Deframer {
 
 #[cfg(test)]
 mod tests {
-    use urd_base::version::UNDERSTOOD;
+    use urd_base::version::SUPPORTED_VERSIONS;
 
     use super::*;
 
@@ -348,7 +348,7 @@ mod tests {
     #[test]
     fn the_first_release_understands_the_handshake() {
         let hello = Hello {
-            supported_versions: UNDERSTOOD,
+            supported_versions: SUPPORTED_VERSIONS,
             cluster: ClusterId(7),
             from: MemberId(1),
             to: MemberId(2),
@@ -370,10 +370,10 @@ mod tests {
         assert!(Hello::decode([highest ^ 64, inverted], &body).is_err());
         assert_eq!(decode_welcome(b""), Ok(first));
         let mut body = Vec::new();
-        put_welcome(&mut body, UNDERSTOOD);
-        assert_eq!(decode_welcome(&body), Ok(UNDERSTOOD));
+        put_welcome(&mut body, SUPPORTED_VERSIONS);
+        assert_eq!(decode_welcome(&body), Ok(SUPPORTED_VERSIONS));
         body.extend(b"of a later version");
-        assert_eq!(decode_welcome(&body), Ok(UNDERSTOOD));
+        assert_eq!(decode_welcome(&body), Ok(SUPPORTED_VERSIONS));
         assert!(decode_welcome(&[3]).is_err() && decode_welcome(&[3, 2]).is_err());
     }
 
@@ -425,7 +425,7 @@ mod tests {
     #[test]
     fn bodies_are_decoded_as_they_were_encoded() {
         let hello = Hello {
-            supported_versions: UNDERSTOOD,
+            supported_versions: SUPPORTED_VERSIONS,
             cluster: ClusterId(7),
             from: MemberId(0),
             to: MemberId(u64::MAX),
@@ -434,7 +434,7 @@ mod tests {
         let mut body = Vec::new();
         hello.encode(&mut body);
         assert_eq!(body.len(), HELLO_BYTES);
-        let highest = [UNDERSTOOD.highest.0, !UNDERSTOOD.highest.0];
+        let highest = [SUPPORTED_VERSIONS.highest.0, !SUPPORTED_VERSIONS.highest.0];
         assert_eq!(Hello::decode(highest, &body), Ok(hello));
         assert!((0..HELLO_BYTES).all(|cut| Hello::decode(highest, &body[..cut]).is_err()));
         for reason in (0..=255).filter_map(|number| RefusalReason::try_from(number).ok()) {

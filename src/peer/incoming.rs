@@ -95,7 +95,7 @@ impl TransportState {
         );
         let welcome = |out: &mut Vec<u8>| {
             frame::put_welcome(out, self.options.supported_versions);
-            out.extend_from_slice(&self.options.priority.to_le_bytes());
+            out.extend_from_slice(&self.options.leader_priority.to_le_bytes());
         };
         writer.write_frame(PeerFrameKind::Welcome, limits::PEER_HANDSHAKE_TIMEOUT, welcome).await?;
         let peer = peers.get(hello.from);
@@ -111,9 +111,9 @@ impl TransportState {
         match (hello.purpose, peer) {
             (ConnectionPurpose::Control | ConnectionPurpose::Bulk, Some(peer)) => {
                 let receiving = receive_messages(self, &peer, hello.purpose, &mut reader, &writer);
-                let serving = or(receiving, peer.wait_until_removed_or_invalid(self));
+                let serving = or(receiving, peer.wait_for_removal_or_invalid_handshake(self));
                 if hello.purpose == ConnectionPurpose::Control {
-                    peer.liveness.record_incoming(serving).await
+                    peer.liveness.mark_connected_during(serving).await
                 } else {
                     serving.await
                 }

@@ -39,7 +39,7 @@ impl Liveness {
     }
 
     /// Runs `connection`, which serves a control connection from the peer, and records the peer as connected meanwhile.
-    pub(super) async fn record_incoming<T>(&self, connection: impl Future<Output = T>) -> T {
+    pub(super) async fn mark_connected_during<T>(&self, connection: impl Future<Output = T>) -> T {
         let since = Instant::now();
         self.incoming_since.set(Some(since));
         self.is_gone.set(false);

@@ -115,10 +115,9 @@ impl RemotePeer {
         let purposes =
             [ConnectionPurpose::Control, ConnectionPurpose::Bulk, ConnectionPurpose::Request]
                 .into_iter();
-        // `is_absent` is set while this member repairs its data, and takes no part in raft.
-        for purpose in
-            purposes.filter(|it| *it == ConnectionPurpose::Request || !shared.options.is_absent)
-        {
+        for purpose in purposes.filter(|it| {
+            *it == ConnectionPurpose::Request || !shared.options.skips_raft_connections
+        }) {
             let peer = Rc::clone(self);
             let shared = Rc::clone(shared);
             runtime::spawn_local(async move { peer.stay_connected(&shared, purpose).await })

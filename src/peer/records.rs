@@ -14,7 +14,7 @@ pub trait DiskRecords {
     fn card(&self) -> Card;
 
     /// Records the disk of `peer`, whose card agrees with this member's. The next [`DiskRecords::card`] has it.
-    fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded;
+    fn record_peer_disk(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded;
 
     /// A handshake has shown that this member and `peer` must not exchange messages.
     fn conflict(&self, peer: MemberId, explanation: &str);
@@ -28,7 +28,7 @@ impl DiskRecords for Anonymous {
         Card::default()
     }
 
-    fn meet(self: Rc<Self>, _: MemberId, _: &Card) -> DiskRecorded {
+    fn record_peer_disk(self: Rc<Self>, _: MemberId, _: &Card) -> DiskRecorded {
         Box::pin(async { Ok(()) })
     }
 

@@ -130,7 +130,7 @@ impl RemotePeer {
     }
 
     /// Waits until the peer is removed (`Ok`), or its handshake no longer holds (`Err`).
-    pub(super) async fn wait_until_removed_or_invalid(
+    pub(super) async fn wait_for_removal_or_invalid_handshake(
         &self,
         shared: &TransportState,
     ) -> Result<(), BrokenConnection> {
@@ -149,7 +149,7 @@ impl RemotePeer {
         card: &Card,
     ) -> Result<(), String> {
         self.cards.is_mismatched.set(false);
-        let stored = Rc::clone(&shared.records).meet(self.id, card).await;
+        let stored = Rc::clone(&shared.records).record_peer_disk(self.id, card).await;
         stored.map_err(|error| format!("cannot record the disk of member {}: {error}", self.id))
     }
 

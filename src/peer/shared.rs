@@ -15,7 +15,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
-use urd_base::version::{self, UNDERSTOOD, Version, VersionRange};
+use urd_base::version::{self, SUPPORTED_VERSIONS, Version, VersionRange};
 use urd_client::tls::TlsIdentity;
 use urd_member::admission::{Card, Mismatch};
 use urd_member::condition::Condition;
@@ -36,12 +36,12 @@ pub struct TransportOptions {
     pub cluster: ClusterId,
     /// 0 in a process that is not a member yet. It refuses members, and serves requests of others like itself.
     pub member: MemberId,
-    /// The cluster versions that this release understands: [`UNDERSTOOD`], except in tests.
+    /// The cluster versions that this release understands: [`SUPPORTED_VERSIONS`], except in tests.
     pub supported_versions: VersionRange,
     /// This member's `--leader-priority`, which it sends to each peer that connects.
-    pub priority: u32,
+    pub leader_priority: u32,
     /// This member takes no part in raft. It makes no connections for messages, so its peers count it as not connected.
-    pub is_absent: bool,
+    pub skips_raft_connections: bool,
     /// Seed for the jitter of the pauses between attempts to connect to a peer.
     pub seed: u64,
     /// Time between two pings on a connection.
@@ -69,9 +69,9 @@ impl TransportOptions {
         Self {
             cluster,
             member,
-            supported_versions: UNDERSTOOD,
-            priority: PRIORITY_DEFAULT,
-            is_absent: false,
+            supported_versions: SUPPORTED_VERSIONS,
+            leader_priority: PRIORITY_DEFAULT,
+            skips_raft_connections: false,
             seed,
             ping_interval: election_timeout / 4,
             silence_max: election_timeout * 2,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use urd_base::ids::{ClusterId, MemberId};
-use urd_base::version::{FIRST, UNDERSTOOD, Version, VersionRange};
+use urd_base::version::{FIRST, SUPPORTED_VERSIONS, Version, VersionRange};
 use urd_runtime::{self as runtime, Executor, Task, TcpListener};
 
 use super::connection::{
@@ -308,7 +308,7 @@ fn a_refused_member_gets_the_reason() {
         let (one, two) = pair();
         one.recorder.removed.borrow_mut().push(MemberId(5));
         let good = Hello {
-            supported_versions: UNDERSTOOD,
+            supported_versions: SUPPORTED_VERSIONS,
             cluster: ClusterId(9),
             from: MemberId(2),
             to: MemberId(1),
@@ -363,7 +363,7 @@ fn a_refused_member_gets_the_reason() {
 #[test]
 fn an_older_member_is_refused_once_the_cluster_needs_a_higher_version() {
     run(async {
-        let newest = Version(UNDERSTOOD.highest.0 + 1);
+        let newest = Version(SUPPORTED_VERSIONS.highest.0 + 1);
         let newer = VersionRange { lowest: FIRST, highest: newest };
         let one = Member::new(TransportOptions { supported_versions: newer, ..options(9, 1) });
         let two = Member::new(TransportOptions { supported_versions: only(2), ..options(9, 2) });
@@ -374,7 +374,7 @@ fn an_older_member_is_refused_once_the_cluster_needs_a_higher_version() {
         until("all are connected", || {
             version(&one, 2) == Some(Version(2))
                 && version(&two, 1) == Some(newest)
-                && version(&one, 3) == Some(UNDERSTOOD.highest)
+                && version(&one, 3) == Some(SUPPORTED_VERSIONS.highest)
                 && version(&three, 1) == Some(newest)
         })
         .await;
@@ -403,7 +403,7 @@ fn a_message_with_another_sender_or_receiver_ends_the_connection() {
         let (one, _two) = pair();
         for foreign in [heartbeat(3, 1, 0), heartbeat(2, 3, 0)] {
             let hello = Hello {
-                supported_versions: UNDERSTOOD,
+                supported_versions: SUPPORTED_VERSIONS,
                 cluster: ClusterId(9),
                 from: MemberId(2),
                 to: MemberId(1),
@@ -556,7 +556,7 @@ fn a_client_that_does_not_read_responses_is_not_read_from() {
     run(async {
         let (one, _two) = pair();
         let hello = Hello {
-            supported_versions: UNDERSTOOD,
+            supported_versions: SUPPORTED_VERSIONS,
             cluster: ClusterId(9),
             from: MemberId(0),
             to: MemberId(1),
@@ -607,7 +607,7 @@ fn damaged_frames_end_the_connection() {
         let mut random = urd_base::random::SplitMix64::new(3);
         for _ in 0..50 {
             let hello = Hello {
-                supported_versions: UNDERSTOOD,
+                supported_versions: SUPPORTED_VERSIONS,
                 cluster: ClusterId(9),
                 from: MemberId(2),
                 to: MemberId(1),

@@ -10,7 +10,7 @@ use raft::eraftpb::Message;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
-use urd_base::version::{UNDERSTOOD, Version};
+use urd_base::version::{SUPPORTED_VERSIONS, Version};
 use urd_client::tls::TlsIdentity;
 use urd_member::PeerConnection;
 use urd_member::condition::Condition;
@@ -259,7 +259,7 @@ pub async fn request_once(
     timeout: Duration,
 ) -> Result<Bytes, RequestError> {
     let hello = Hello {
-        supported_versions: UNDERSTOOD,
+        supported_versions: SUPPORTED_VERSIONS,
         cluster: ClusterId(0),
         from: MemberId(0),
         to: MemberId(0),

@@ -45,7 +45,7 @@ pub trait Pieces {
 
 /// Fails if a JSON text has more than [`limits::TEXT_REQUEST_ITEMS_MAX`] values. This bounds the parser's memory: a value of two
 /// bytes takes tens of bytes once parsed.
-pub fn check_json_values(json: &[u8]) -> Result<(), String> {
+pub fn check_json_value_count(json: &[u8]) -> Result<(), String> {
     let mut values = 0;
     let mut is_in_string = false;
     let mut is_escaped = false;

@@ -92,9 +92,9 @@ pub struct MethodCounters {
     /// Calls that have ended, by status code.
     pub handled: [Count; CODES],
     /// Handling times of one gRPC method's calls, successful or not.
-    pub took: Histogram<{ BOUNDS.len() }>,
+    pub durations: Histogram<{ BOUNDS.len() }>,
     /// Handling times of failed calls (index 0) and of successful ones (index 1).
-    pub requests: [Histogram<{ REQUEST_BOUNDS.len() }>; 2],
+    pub durations_by_success: [Histogram<{ REQUEST_BOUNDS.len() }>; 2],
 }
 
 /// The counters of all gRPC calls of one shard.
@@ -114,9 +114,8 @@ impl Default for CallCounters {
                 received: Count::default(),
                 sent: Count::default(),
                 handled: Default::default(),
-                // `took` has the durations of all calls. `requests` has those of failed calls, then those of successful ones.
-                took: Histogram::new(&BOUNDS),
-                requests: [const { Histogram::new(&REQUEST_BOUNDS) }; 2],
+                durations: Histogram::new(&BOUNDS),
+                durations_by_success: [const { Histogram::new(&REQUEST_BOUNDS) }; 2],
             }),
             clients: Default::default(),
             other_clients: ClientVersionCounts::default(),
@@ -162,8 +161,8 @@ impl CallCounters {
         }
         let took = start.elapsed();
         // Two histograms get the duration: `took` has all calls, and `requests` has one for failures and one for successes.
-        counters.took.observe_as_only_writer(took);
-        counters.requests[usize::from(code == Code::Ok)].observe_as_only_writer(took);
+        counters.durations.observe_as_only_writer(took);
+        counters.durations_by_success[usize::from(code == Code::Ok)].observe_as_only_writer(took);
         took
     }
 

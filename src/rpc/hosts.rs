@@ -18,7 +18,7 @@ pub fn refusal_of_host(
 ) -> Option<Response<Bytes>> {
     let host = host(uri, headers);
     // The list applies only to addresses that serve the clients' HTTP API. An empty list allows all hosts.
-    let is_guarded = matches!(scope, Scope::Clients | Scope::Http | Scope::Apart);
+    let is_guarded = matches!(scope, Scope::Clients | Scope::Http | Scope::NotReady);
     if !is_guarded || allowed.is_empty() || allowed.iter().any(|name| name == host) {
         return None;
     }
@@ -52,7 +52,7 @@ mod tests {
                 refusal_of_host(&allowed, scope, &uri.parse().unwrap(), &HeaderMap::new());
             refusal.map(|response| response.status().as_u16())
         };
-        for scope in [Scope::Clients, Scope::Http, Scope::Apart] {
+        for scope in [Scope::Clients, Scope::Http, Scope::NotReady] {
             assert_eq!(status(scope, "http://other/console"), Some(421), "{scope:?}");
             assert_eq!(status(scope, "http://etcd.example/console"), None, "{scope:?}");
         }

@@ -44,7 +44,7 @@ pub use call::{Call, ClientInfo, Credentials};
 pub use encoded::{Encoded, Frames};
 pub use method::Method;
 pub use reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
-pub use scope::{APART, Scope};
+pub use scope::{NOT_READY_TEXT, Scope};
 pub use service::Service;
 pub use status::{Code, Status};
 

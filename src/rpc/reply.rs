@@ -67,7 +67,7 @@ pub trait Reply: Respond {
     /// The id of the client's connection among the connections of this shard.
     fn connection(&self) -> u64;
     /// The user and the connection to which a large response is accounted.
-    fn share(&self) -> Share {
+    fn scheduler_share(&self) -> Share {
         let user = self.caller().map(|caller| Arc::clone(&caller.user));
         Share { user, connection: self.connection() }
     }
@@ -81,7 +81,7 @@ pub trait Reply: Respond {
     fn congested(&self) -> bool;
     /// The user for a read's permission check. Its auth revision is the one that its credentials name (`is_at_revision`), or else
     /// `current_revision`. `None` without authentication.
-    fn reader(&self, current_revision: u64) -> Option<Caller> {
+    fn caller_for_read(&self, current_revision: u64) -> Option<Caller> {
         let Proven { caller, is_at_revision } = self.proven()?;
         let revision = if *is_at_revision { caller.revision } else { current_revision };
         Some(Caller { revision, ..caller.clone() })

@@ -1,8 +1,9 @@
 //! The services at a listening address. A member can have separate addresses, so that a firewall can restrict some of
 //! them.
 
-/// The error text for a client at an address of [`Scope::Apart`].
-pub const APART: &str = "this member is not ready: it reaches no majority, or other members have different data; see its log";
+/// The error text for a client at an address of [`Scope::NotReady`].
+pub const NOT_READY_TEXT: &str = "this member is not ready: it reaches no majority, or other members have different data; \
+    see its log";
 
 /// Which services a listening address offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +19,7 @@ pub enum Scope {
     /// `--listen-peer-urls`: a few HTTP pages for scripts, beside the protocol between members.
     Peers,
     /// An address for clients, while the member is not ready and may never be: the console, metrics and health checks.
-    Apart,
+    NotReady,
 }
 
 impl Scope {
@@ -34,7 +35,7 @@ impl Scope {
     /// The command-line flag that sets the listening addresses of this scope.
     pub fn flag(self) -> &'static str {
         match self {
-            Self::Clients | Self::Grpc | Self::Apart => "--listen-client-urls",
+            Self::Clients | Self::Grpc | Self::NotReady => "--listen-client-urls",
             Self::Http => "--listen-client-http-urls",
             Self::Metrics => "--listen-metrics-urls",
             Self::Peers => "--listen-peer-urls",

@@ -19,18 +19,18 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sharing {
     /// `SO_REUSEPORT`: other sockets may listen on the same address, and each gets some of the connections.
-    pub address: bool,
+    pub reuses_port: bool,
     /// Whether the port's other IP family is left to another listener, so that `0.0.0.0` means only IPv4 and `[::]` only IPv6.
-    pub other_family: bool,
+    pub is_single_family: bool,
 }
 
 /// Listens on `address`. As in Go, `0.0.0.0` and `[::]` both mean all addresses of IPv4 and, unless it is off, of IPv6. With
-/// `sharing.other_family`, they mean only their own family. Accepted connections inherit TCP keepalive.
+/// `sharing.is_single_family`, they mean only their own family. Accepted connections inherit TCP keepalive.
 ///
 /// # Errors
 /// The address is in use, is not of this machine, or is forbidden.
 pub fn listen(address: SocketAddr, sharing: Sharing) -> io::Result<TcpListener> {
-    if !address.ip().is_unspecified() || sharing.other_family {
+    if !address.ip().is_unspecified() || sharing.is_single_family {
         return Ok(listen_on(address, sharing)?);
     }
     match listen_on((Ipv6Addr::UNSPECIFIED, address.port()).into(), sharing) {
@@ -47,12 +47,12 @@ pub fn listen(address: SocketAddr, sharing: Sharing) -> io::Result<TcpListener> 
 fn listen_on(address: SocketAddr, sharing: Sharing) -> Result<TcpListener, Errno> {
     let socket = socket(address)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;
-    if sharing.address {
+    if sharing.reuses_port {
         sockopt::set_socket_reuseport(&socket, true)?;
     }
     if address.is_ipv6() && address.ip().is_unspecified() {
         // Set `IPV6_V6ONLY` explicitly, since its default depends on the sysctl net.ipv6.bindv6only.
-        sockopt::set_ipv6_v6only(&socket, sharing.other_family)?;
+        sockopt::set_ipv6_v6only(&socket, sharing.is_single_family)?;
     }
     // Errors are ignored: a sandbox may lack the keepalive options, and connections work without them.
     sockopt::set_socket_keepalive(&socket, true).ok();

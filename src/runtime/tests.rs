@@ -266,7 +266,7 @@ fn short_and_long_writes_reach_the_log() {
             writes.push(spawn_local(write.done));
         }
         for write in writes {
-            log.completed(write.await.unwrap());
+            log.finish_write(write.await.unwrap());
         }
         log.close().await.unwrap();
         let (log, _) = Log::open(disk, options).await.unwrap();

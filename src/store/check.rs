@@ -163,8 +163,11 @@ impl Check<'_> {
     /// Checks that the view's decoded migration state equals the stored record.
     fn check_migration(&mut self) -> Checked<()> {
         let stored = mirror::read(self.view.snapshot())?;
-        if stored.as_ref().map(Option::as_ref) != Ok(self.view.mirror()) {
-            self.add_fault(format!("the view has {:?}, its tables {stored:?}", self.view.mirror()));
+        if stored.as_ref().map(Option::as_ref) != Ok(self.view.migration_record()) {
+            self.add_fault(format!(
+                "the view has {:?}, its tables {stored:?}",
+                self.view.migration_record()
+            ));
         }
         Ok(())
     }

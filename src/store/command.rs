@@ -36,7 +36,7 @@ use std::borrow::Cow;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use thiserror::Error;
-use urd_base::version::{NEWER, UNDERSTOOD, Version};
+use urd_base::version::{NEWER, SUPPORTED_VERSIONS, Version};
 use urd_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, DeleteRangeRequest, LeaseCheckpoint, LeaseGrantRequest,
     LeaseRevokeRequest, Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
@@ -461,8 +461,8 @@ impl BatchBuilder {
     }
 
     /// Marks the entry as one from etcd's log.
-    pub fn append_origin(&mut self, origin: FromEtcd) {
-        self.append_record(FROM_ETCD_KIND, &origin);
+    pub fn append_etcd_marker(&mut self, marker: FromEtcd) {
+        self.append_record(FROM_ETCD_KIND, &marker);
     }
 
     pub fn append_v2(&mut self, request: &V2Request) {
@@ -532,7 +532,7 @@ pub struct Batch {
     commands: Vec<Command>,
     /// The users who sent the entry's requests, each with the index of its command, in order.
     callers: Vec<(usize, Caller)>,
-    from_etcd: Option<FromEtcd>,
+    etcd_marker: Option<FromEtcd>,
 }
 
 enum Record {
@@ -552,7 +552,7 @@ pub enum DecodeError {
         "request at byte {at} of the entry is of kind {found}, which this binary does not know: {NEWER}"
     )]
     Kind { at: usize, found: u8 },
-    #[error("the entry raises the cluster version to {found}, this binary understands {}: {NEWER}", UNDERSTOOD.highest)]
+    #[error("the entry raises the cluster version to {found}, this binary understands {}: {NEWER}", SUPPORTED_VERSIONS.highest)]
     ClusterVersion { found: Version },
     #[error("request at byte {at} of the entry is not a valid message: {source}")]
     Message { at: usize, source: prost::DecodeError },
@@ -591,7 +591,8 @@ impl Batch {
     /// Decodes the requests of a raft entry. Their keys and values point into `entry`, without a copy.
     pub fn decode(entry: Bytes) -> Result<Self, DecodeError> {
         let mut batch = Self::default();
-        batch.from_etcd = Self::for_each_request(entry, |command, caller| {
+        // `for_each_request` returns the entry's marker, if the entry was translated from etcd's log.
+        batch.etcd_marker = Self::for_each_request(entry, |command, caller| {
             // Remember each caller with the index of its command.
             batch.callers.extend(caller.map(|caller| (batch.commands.len(), caller)));
             batch.commands.push(command);
@@ -631,18 +632,18 @@ impl Batch {
         }
         // The user who sent the entry's next request, and the offset of the record that names the user, for error messages.
         let mut caller: Option<(usize, Caller)> = None;
-        let mut from_etcd = None;
+        let mut etcd_marker = None;
         while entry.has_remaining() {
             let offset = entry_bytes - entry.remaining();
             match (Self::decode_record(offset, &mut entry)?, caller.take()) {
                 (Record::Command(command), caller) => visit(command, caller.map(|(_, it)| it)),
                 (Record::Caller(next_caller), None) => caller = Some((offset, next_caller)),
-                (Record::FromEtcd(marker), None) => from_etcd = Some(marker),
+                (Record::FromEtcd(marker), None) => etcd_marker = Some(marker),
                 // A record that names a user must be directly followed by a request.
                 (_, Some((offset, _))) => return Err(DecodeError::Caller { at: offset }),
             }
         }
-        caller.map_or(Ok(from_etcd), |(offset, _)| Err(DecodeError::Caller { at: offset }))
+        caller.map_or(Ok(etcd_marker), |(offset, _)| Err(DecodeError::Caller { at: offset }))
     }
 
     /// Takes the next record from `entry`: a request, the user who sent the next request, or the marker of an entry from etcd's
@@ -685,7 +686,7 @@ impl Batch {
             Command::V2(V2Request { action: found, .. }) if !V2Action::is_valid(found) => {
                 Err(DecodeError::V2Action { at: offset, found })
             }
-            Command::ClusterVersion(request) if request.version() > UNDERSTOOD.highest => {
+            Command::ClusterVersion(request) if request.version() > SUPPORTED_VERSIONS.highest => {
                 Err(DecodeError::ClusterVersion { found: request.version() })
             }
             // This checks only the structure of compressed values, and does not decompress them.
@@ -695,8 +696,8 @@ impl Batch {
     }
 
     /// The marker of an entry that was translated from etcd's log. `None` for all other entries.
-    pub fn origin(&self) -> Option<FromEtcd> {
-        self.from_etcd
+    pub fn etcd_marker(&self) -> Option<FromEtcd> {
+        self.etcd_marker
     }
 
     pub fn commands(&self) -> &[Command] {

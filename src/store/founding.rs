@@ -3,7 +3,7 @@
 use urd_base::history::{ClusterHistory, LogId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::random::SplitMix64;
-use urd_base::version::{Feature, UNDERSTOOD};
+use urd_base::version::{Feature, SUPPORTED_VERSIONS};
 use urd_engine::Checked;
 
 use super::keys;
@@ -31,7 +31,7 @@ impl Store {
     /// [branch off](Store::branch_off) from the log of the cluster that they came from.
     pub fn begin_cluster(&mut self, members: &[Member]) -> Checked<()> {
         self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END)?;
-        self.engine.insert(keys::VERSION_KEY, &[UNDERSTOOD.highest.0])?;
+        self.engine.insert(keys::VERSION_KEY, &[SUPPORTED_VERSIONS.highest.0])?;
         self.engine.remove(keys::DOWNGRADE_KEY)?;
         // Data without v2 changes get the v2 index of a new etcd cluster with these members.
         if self.state.v2 == Numbers::default() {
@@ -85,7 +85,11 @@ impl Store {
         // The origin names the data from their beginning, so it is new only if they have none yet.
         let new_origin = Origin::from_random(random.draw());
         let origin = self.members().history().map_or(new_origin, |history| history.origin);
-        self.found(LogId { origin, timeline: Timeline::from_random(random.draw()), is_late: false })
+        self.record_founding(LogId {
+            origin,
+            timeline: Timeline::from_random(random.draw()),
+            is_late: false,
+        })
     }
 
     /// Gives data from a backup the history that the backup names.
@@ -95,8 +99,8 @@ impl Store {
     }
 
     /// Records that restored data leave their timeline, the line of entries that they came from, after their last entry. Forgets
-    /// the id of that log and its members' disks. The next timeline is [pending](Timeline::PENDING) until [`Store::found`]. Later
-    /// calls leave the branch where it is.
+    /// the id of that log and its members' disks. The next timeline is [pending](Timeline::PENDING) until
+    /// [`Store::record_founding`]. Later calls leave the branch where it is.
     pub fn branch_off(&mut self) -> Checked<()> {
         if let Some(history) = self.members().history()
             && history.timeline != Timeline::PENDING
@@ -112,7 +116,7 @@ impl Store {
     /// Founds a cluster: records the id of its new raft log, on which its initial members have agreed, and the data's origin and
     /// timeline from that id. Earlier branches of the history stay. No raft entry records this change: each of these members
     /// makes it. Raises the cluster version to `Feature::Histories`.
-    pub fn found(&mut self, log: LogId) -> Checked<()> {
+    pub fn record_founding(&mut self, log: LogId) -> Checked<()> {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
         let history = ClusterHistory { origin: log.origin, timeline: log.timeline, branches };

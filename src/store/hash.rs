@@ -263,7 +263,7 @@ impl StoreHash {
             if !add_to_hash(&[
                 &change.id.revision.to_be_bytes(),
                 change.key,
-                change.head,
+                change.metadata,
                 change.value,
             ]) {
                 *next_change = change.id;

@@ -2,7 +2,7 @@
 //!
 //! | the cluster | gets them |
 //! |---|---|
-//! | is new, or restored | from its founders, before its first entry ([`found`](crate::Store::found)) |
+//! | is new, or restored | from its founders, before its first entry ([`record_founding`](crate::Store::record_founding)) |
 //! | is forced from one member | at that start ([`force_new_cluster`](crate::Store::force_new_cluster)) |
 //! | was formed by an earlier release, or by etcd | by an entry ([`Identify`]), once its version has `Feature::Histories` |
 //!

@@ -179,7 +179,7 @@ impl View {
 
     /// Whether a lease came from etcd in a migration, and may not expire yet.
     pub fn is_held(&self, id: LeaseId) -> Checked<bool> {
-        let Some(hold) = self.hold() else { return Ok(false) };
+        let Some(hold) = self.lease_hold() else { return Ok(false) };
         Ok(self.lease(id)?.is_some_and(|lease| hold.covers(lease.granted)))
     }
 
@@ -187,7 +187,7 @@ impl View {
     pub fn held_leases(&self) -> Checked<Vec<LeaseId>> {
         let mut held_ids = Vec::new();
         // After a migration, the hold keeps the leases that were granted up to its end from expiring.
-        if let Some(hold) = self.hold() {
+        if let Some(hold) = self.lease_hold() {
             self.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
                 if hold.covers(lease.granted) {
                     held_ids.push(id);

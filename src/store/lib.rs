@@ -42,12 +42,12 @@
 
 pub mod auth;
 pub mod command;
+pub mod fingerprint;
 pub mod history;
 pub mod lease;
 pub mod load;
 pub mod members;
 pub mod mirror;
-pub mod seed;
 pub mod storage;
 pub mod v2;
 pub mod validate;

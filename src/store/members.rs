@@ -19,7 +19,7 @@ pub use urd_proto::etcdserverpb::Member;
 
 use urd_base::history::{ClusterHistory, LogId};
 use urd_base::ids::{Index, MemberId, Term};
-use urd_base::version::{self, ETCD_CLUSTER_VERSION, UNDERSTOOD, Version};
+use urd_base::version::{self, ETCD_CLUSTER_VERSION, SUPPORTED_VERSIONS, Version};
 use urd_engine::{Checked, Engine, EngineReader};
 
 use super::fault::StoreFault;
@@ -205,7 +205,7 @@ pub(super) fn remove_member(engine: &mut Engine, id: MemberId) -> Checked<()> {
 pub(super) fn open(reader: &EngineReader) -> Result<Members, StoreFault> {
     let members = Members::read(reader)?;
     let version = members.version;
-    let highest = UNDERSTOOD.highest;
+    let highest = SUPPORTED_VERSIONS.highest;
     if version > highest {
         let text = format!("the cluster has version {version}, this binary understands {highest}");
         return Err(StoreFault::newer(&text));

@@ -32,7 +32,7 @@ const BATCH_WORK: usize = 1024 * work::DELETED_KEY_COST;
 #[derive(Debug, Default)]
 pub(super) struct Scratch {
     key: Vec<u8>,
-    head: Vec<u8>,
+    metadata: Vec<u8>,
 }
 
 /// Applies one write request.
@@ -165,7 +165,7 @@ impl<'a> KeyWriter<'a> {
         key: &[u8],
         record: Option<&KeyRecord<'_>>,
     ) {
-        append(self.engine, insertion_point, change_id, key, record, &mut self.scratch.head);
+        append(self.engine, insertion_point, change_id, key, record, &mut self.scratch.metadata);
         let lease = record.map_or(Lease::NONE, |record| record.lease);
         if lease != lease_before {
             self.set_attached(lease_before, key, false);
@@ -248,8 +248,8 @@ impl<'a> KeyWriter<'a> {
     }
 }
 
-/// Appends a key's version or deletion to the engine, without attaching the key to a lease or detaching it. `head` is scratch
-/// space for encoding the version's metadata.
+/// Appends a key's version or deletion to the engine, without attaching the key to a lease or detaching it. `metadata` is a
+/// scratch buffer.
 #[inline]
 pub(super) fn append(
     engine: &mut Engine,
@@ -257,11 +257,11 @@ pub(super) fn append(
     change_id: ChangeId,
     key: &[u8],
     record: Option<&KeyRecord<'_>>,
-    head: &mut Vec<u8>,
+    metadata: &mut Vec<u8>,
 ) {
     let Some(record) = record else { return engine.delete(insertion_point, change_id.into(), key) };
-    record.encode_metadata_and_length(change_id, head);
-    engine.put(insertion_point, change_id.into(), key, head, record.value.stored_bytes());
+    record.encode_metadata_and_length(change_id, metadata);
+    engine.put(insertion_point, change_id.into(), key, metadata, record.value.stored_bytes());
 }
 
 /// Checks that a put's lease exists, and that its key exists if the put has `ignore_value` or `ignore_lease`.

@@ -1,4 +1,4 @@
-//! One version of one user key. Its value is in the engine's history. Its numbers are the *head*, which the index has too:
+//! One version of one user key. Its value is in the engine's history. Its numbers are the *metadata*, which the index has too:
 //!
 //! ```text
 //! flags      1        bit 1: a lease follows; from bit 2 on: how the value is stored (`value::ValueForm`)
@@ -87,7 +87,7 @@ impl<'a> LoadedKeyValue<'a> {
         }
         let id = ChangeId::from(change.id);
         let make_value = |form, _| StoredValue::stored(form, change.value);
-        let record = KeyRecord::read(id, change.head, make_value).expect(CHECKED_WHEN_STORED);
+        let record = KeyRecord::read(id, change.metadata, make_value).expect(CHECKED_WHEN_STORED);
         Some(Self { key: change.key, id, record })
     }
 
@@ -107,7 +107,7 @@ impl<V> LiveKeyValue<'_, V> {
 /// Checks a stored change for damage: a put's metadata must decode, and its value must decompress to the recorded length.
 pub(super) fn is_valid_change(change: &HistoryChange<'_>) -> bool {
     let mut recorded_length = None;
-    let record = KeyRecord::read(change.id.into(), change.head, |form, mut rest| {
+    let record = KeyRecord::read(change.id.into(), change.metadata, |form, mut rest| {
         recorded_length = decode_varint(&mut rest).ok();
         StoredValue::stored(form, change.value)
     });

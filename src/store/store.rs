@@ -211,10 +211,10 @@ impl Store {
         );
         self.lease_changes.clear();
         self.auth_changes.clear();
-        // `from_etcd` marks an entry from etcd's log. etcd keeps its members and its version in its v2 store, where such an entry
-        // makes up to two changes. Add as many events that clients cannot see, to keep the v2 index equal to etcd's.
-        if let Some(from_etcd) = batch.origin() {
-            for _ in 0..from_etcd.v2_changes.min(2) {
+        // etcd keeps its members and its version in its v2 store, where an entry from its log makes up to two changes.
+        // Add as many events that clients cannot see, to keep the v2 index equal to etcd's.
+        if let Some(etcd_marker) = batch.etcd_marker() {
+            for _ in 0..etcd_marker.v2_changes.min(2) {
                 self.v2_importer().add_event(None, false)?;
             }
         }
@@ -232,7 +232,7 @@ impl Store {
             lease_changes: &mut self.lease_changes,
             auth_changes: &mut self.auth_changes,
             index,
-            is_from_etcd: batch.origin().is_some(),
+            is_from_etcd: batch.etcd_marker().is_some(),
         }
     }
 
@@ -274,8 +274,8 @@ impl Store {
     /// still copying changes up to that revision.
     pub fn pending_compaction(&self) -> Option<Revision> {
         let Meta { compacted, finished_compaction, .. } = self.state.meta;
-        let has_all_changes =
-            !self.state.is_copying() && self.mirror().is_none_or(|it| it.revision >= compacted.0);
+        let has_all_changes = !self.state.is_copying()
+            && self.migration_record().is_none_or(|it| it.revision >= compacted.0);
         if finished_compaction == compacted || !has_all_changes {
             return None;
         }
@@ -288,7 +288,7 @@ impl Store {
         self.assert_published();
         debug_assert!(
             allowed
-                .compacted
+                .compact_until
                 .is_none_or(|target| target.cast_signed() <= self.state.meta.compacted.0),
             "invariant: only compacted changes are removed"
         );
@@ -318,8 +318,9 @@ impl Store {
 
     /// Does a part of a compaction on this thread, for a store that is only in memory. True when the compaction is complete.
     pub fn run_compaction(&mut self) -> bool {
-        let compacted = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
-        if let Some(job) = self.engine.next_job(AllowedJobs { compacted, ..AllowedJobs::default() })
+        let compact_until = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
+        if let Some(job) =
+            self.engine.next_job(AllowedJobs { compact_until, ..AllowedJobs::default() })
         {
             self.finish_job(job.compact()).expect("invariant: the data were checked");
         }
@@ -331,10 +332,11 @@ impl Store {
         let mut needs_checkpoint = true;
         loop {
             self.publish_engine();
-            let compacted = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
+            let compact_until =
+                self.pending_compaction().map(|revision| revision.0.cast_unsigned());
             let Some(job) = self.next_job(AllowedJobs {
                 checkpoint: needs_checkpoint,
-                compacted,
+                compact_until,
                 merges: true,
             }) else {
                 return Ok(());
@@ -429,12 +431,12 @@ impl Store {
     }
 
     /// Progress of the migration, as of the last applied entry. `None`: this cluster follows no other one.
-    pub fn mirror(&self) -> Option<&Mirror> {
+    pub fn migration_record(&self) -> Option<&Mirror> {
         self.state.mirror.as_deref()
     }
 
     /// The record that keeps etcd's leases from expiring after a migration, as of the last applied entry. `None`: all may expire.
-    pub fn hold(&self) -> Option<Hold> {
+    pub fn lease_hold(&self) -> Option<Hold> {
         self.state.hold
     }
 

@@ -24,7 +24,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures_lite::future::block_on;
 use urd_base::ids::{Index, Term};
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_engine::{HistoryChange, HistoryCursor, TableCursor};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -60,7 +60,7 @@ impl Feed {
 
     /// Raises the cluster version without an entry, so that indexes stay those of the model.
     fn upgrade(&mut self) {
-        let raise = Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest));
+        let raise = Command::ClusterVersion(ClusterVersion::new(SUPPORTED_VERSIONS.highest));
         membership::apply(&mut self.store.engine, &mut self.store.state, &raise).unwrap();
     }
 

@@ -62,12 +62,12 @@ impl View {
     }
 
     /// Progress of a migration. `None`: this cluster follows no other one.
-    pub fn mirror(&self) -> Option<&Mirror> {
+    pub fn migration_record(&self) -> Option<&Mirror> {
         self.0.state.mirror.as_deref()
     }
 
     /// Set after a migration while the leases copied from etcd must not expire here, because etcd may still renew them.
-    pub fn hold(&self) -> Option<Hold> {
+    pub fn lease_hold(&self) -> Option<Hold> {
         self.0.state.hold
     }
 

@@ -175,7 +175,7 @@ impl Prefetcher {
     }
 
     /// Whether there is memory pressure.
-    pub fn is_on(&self) -> bool {
+    pub fn is_under_pressure(&self) -> bool {
         self.pressure.get().is_on()
     }
 
@@ -185,7 +185,7 @@ impl Prefetcher {
     }
 
     /// Samples page faults and disk reads, if due. `revision` is the store's. Returns whether memory pressure began or ended.
-    pub fn look(&self, now: Instant, revision: Revision) -> bool {
+    pub fn sample_pressure(&self, now: Instant, revision: Revision) -> bool {
         let mut pressure = self.pressure.get();
         if !pressure.is_due(now) {
             return false;

@@ -30,7 +30,7 @@ const FORCED_EXIT_DELAY: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default)]
 pub struct Stop {
     /// Whether the member must stop, for any reason.
-    is_set: Arc<AtomicBool>,
+    must_stop: Arc<AtomicBool>,
     /// Whether SIGTERM or SIGINT has arrived.
     is_signalled: Arc<AtomicBool>,
     /// Whether the member must end its clients' requests, and go on as a voter until it is stopped.
@@ -48,7 +48,7 @@ impl Stop {
             flag::register_conditional_shutdown(signal, 1, Arc::clone(&next_signal_exits))?;
             // Record both that a signal has arrived and that the process must stop, which it can also request itself.
             flag::register(signal, Arc::clone(&stop.is_signalled))?;
-            flag::register(signal, Arc::clone(&stop.is_set))?;
+            flag::register(signal, Arc::clone(&stop.must_stop))?;
         }
         // After the first signal and a pause, let any further signal end the process.
         let enable_forced_exit = move || {
@@ -61,10 +61,12 @@ impl Stop {
         Ok(stop)
     }
 
-    pub fn is_set(&self) -> bool {
-        self.is_set.load(Ordering::Relaxed)
+    /// Whether the member must stop: after SIGTERM or SIGINT, or after [`Stop::request`].
+    pub fn must_stop(&self) -> bool {
+        self.must_stop.load(Ordering::Relaxed)
     }
 
+    /// Whether SIGTERM or SIGINT has arrived. [`Stop::request`] does not count.
     pub fn is_signalled(&self) -> bool {
         self.is_signalled.load(Ordering::Relaxed)
     }
@@ -80,12 +82,12 @@ impl Stop {
 
     /// Stops the member as a signal would.
     pub fn request(&self) {
-        self.is_set.store(true, Ordering::Relaxed);
+        self.must_stop.store(true, Ordering::Relaxed);
     }
 
     /// Fails with [`SystemError::Stopped`] after a signal, or after the member has requested its own stop.
     pub fn check(&self) -> Result<(), SystemError> {
-        if self.is_set() { Err(SystemError::Stopped) } else { Ok(()) }
+        if self.must_stop() { Err(SystemError::Stopped) } else { Ok(()) }
     }
 
     /// Repeats `attempt` while it fails with an error that `is_temporary`, for `timeout` at most. Returns its last result.
@@ -158,7 +160,7 @@ mod tests {
 
     fn stopped() -> Stop {
         let stop = Stop::default();
-        stop.is_set.store(true, Ordering::Relaxed);
+        stop.must_stop.store(true, Ordering::Relaxed);
         stop
     }
 

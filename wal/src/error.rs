@@ -63,7 +63,7 @@ pub enum AppendError {
     #[error("the log has no space: the disk is full")]
     Full,
     /// The next segment is still being prepared: try again after
-    /// [`Log::prepared`](crate::Log::prepared).
+    /// [`Log::finish_preparation`](crate::Log::finish_preparation).
     #[error("the log has no space until the next segment is prepared")]
     NotReady,
     /// The write would not fit any segment.

@@ -11,7 +11,7 @@
 //!   filled with zeros beforehand, so a write through `O_DIRECT | O_DSYNC` changes no metadata and
 //!   needs no flush after it.
 //! - **Writes overlap, acknowledgements do not.** Several writes are in flight and complete in any
-//!   order. [`Log::completed`] moves the durable boundary up to the first write that is not done.
+//!   order. [`Log::finish_write`] moves the durable boundary up to the first write that is not done.
 //! - **Each write's head is a sync marker:** it names the position up to which the log was durable
 //!   when the write was encoded. With it, recovery tells a tail that a power cut tore, which is cut,
 //!   from damage, which is reported with file and offset.

@@ -6,7 +6,7 @@
 //! let write = log.append(hard_state, &entries)?;   // encoded, numbered; nothing has been written
 //! spawn(write.done);                               // writes; completes in any order with others
 //! ...
-//! let durable = log.completed(result?);            // up to this number all may be acknowledged
+//! let durable = log.finish_write(result?);         // up to this number all may be acknowledged
 //! ```
 
 pub(crate) mod check;
@@ -384,7 +384,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Records that a write is durable. Returns the number up to which all writes are durable, and so may be acknowledged.
-    pub fn completed(&mut self, completed: CompletedWrite) -> WriteNumber {
+    pub fn finish_write(&mut self, completed: CompletedWrite) -> WriteNumber {
         let durable = self.writes.complete(completed.number);
         let durable_id = self.writes.durable_end().segment;
         // Queue the files of older segments for closing once all their writes are durable. Go from newest to oldest, and stop at
@@ -434,7 +434,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// A background job that recycles trimmed segments and creates the next one; `None` if one runs already or none is needed.
-    /// Run it, and pass its result to [`prepared`](Log::prepared). Cheap: call this after every append, trim and `prepared`.
+    /// Run it, and pass its result to [`Log::finish_preparation`]. Cheap: call this after every append, trim and finished job.
     pub fn prepare(&mut self) -> Option<PrepareSegment<D>> {
         let fill_target = self.fill_target();
         let next_needs_work = match &self.files.filling {
@@ -480,7 +480,7 @@ impl<D: Disk> Log<D> {
 
     /// Takes the result of a [`PrepareSegment`], the job that creates and recycles segments. After an error, appends continue
     /// while the current segment has space. Retry with [`prepare`](Log::prepare) after a pause, or after entries were trimmed.
-    pub fn prepared(&mut self, prepared: PreparedSegment<D>) -> Result<(), FileError> {
+    pub fn finish_preparation(&mut self, prepared: PreparedSegment<D>) -> Result<(), FileError> {
         let PreparedSegment { next, spares, to_recycle, error } = prepared;
         debug_assert!(self.files.is_preparing, "invariant: this log has begun the work");
         self.files.is_preparing = false;
@@ -537,7 +537,7 @@ impl<D: Disk> Log<D> {
         if hard_state.is_some()
             && let Ok(write) = self.append(hard_state, &[])
         {
-            self.completed(write.done.await?);
+            self.finish_write(write.done.await?);
         }
         let marker = WriteBatch { restart: self.pending_restart(), ..WriteBatch::default() };
         if self.pick_segment(marker.bytes(), Reserve::MayUse) == Ok(Target::Tail) {

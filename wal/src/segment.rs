@@ -317,7 +317,8 @@ pub struct PrepareSegment<D: Disk> {
     pub(crate) segment_bytes: u32,
 }
 
-/// The result of the job that recycles trimmed segments and creates the next one, for [`Log::prepared`](crate::Log::prepared).
+/// The result of the job that recycles trimmed segments and creates the next one, for
+/// [`Log::finish_preparation`](crate::Log::finish_preparation).
 #[must_use = "the log waits for it"]
 pub struct PreparedSegment<D: Disk> {
     pub(crate) next: Option<NextSegment<D::File>>,

@@ -115,7 +115,7 @@ impl WriteBatch<'_> {
 }
 
 /// A durable write. Comes from the write's future; pass it to
-/// [`Log::completed`](crate::Log::completed).
+/// [`Log::finish_write`](crate::Log::finish_write).
 #[derive(Debug)]
 #[must_use = "the log must be notified that the write is durable"]
 pub struct CompletedWrite {

@@ -56,7 +56,7 @@ fn payload(index: u64, bytes: usize) -> Vec<u8> {
 
 async fn prepare(log: &mut RealLog) {
     while let Some(work) = log.prepare() {
-        log.prepared(work.run().await).expect("prepares");
+        log.finish_preparation(work.run().await).expect("prepares");
     }
 }
 
@@ -73,12 +73,12 @@ async fn append(log: &mut RealLog, indexes: std::ops::Range<u64>, bytes: usize) 
         tasks.push(write.done);
         if tasks.len() == 8 {
             for task in tasks.drain(..) {
-                let _durable = log.completed(task.await.expect("writes"));
+                let _durable = log.finish_write(task.await.expect("writes"));
             }
         }
     }
     for task in tasks {
-        let _durable = log.completed(task.await.expect("writes"));
+        let _durable = log.finish_write(task.await.expect("writes"));
     }
     assert_eq!(log.in_flight(), 0);
 }
@@ -265,14 +265,14 @@ fn a_disk_becomes_full() {
         let mut index = 0;
         let refused = loop {
             if let Some(work) = log.prepare()
-                && let Err(error) = log.prepared(work.run().await)
+                && let Err(error) = log.finish_preparation(work.run().await)
             {
                 assert!(error.is_full(), "{error}");
             }
             assert!(index < 10_000, "the disk never runs full");
             match log.append(None, &[NewEntry { index: index + 1, payload: [&payload, &[]] }]) {
                 Ok(write) => {
-                    let _durable = log.completed(write.done.await.expect("writes"));
+                    let _durable = log.finish_write(write.done.await.expect("writes"));
                     index += 1;
                 }
                 Err(error) => break error,
@@ -282,7 +282,7 @@ fn a_disk_becomes_full() {
         assert!(!log.has_space(payload.len()));
         for vote in 0..4u8 {
             let write = log.append(Some(&[vote]), &[]).expect("space for a hard state");
-            let _durable = log.completed(write.done.await.expect("writes"));
+            let _durable = log.finish_write(write.done.await.expect("writes"));
         }
         log.check().await.expect("sound");
         // A member that is killed now can start again with all entries.

@@ -60,7 +60,7 @@ async fn is_root<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> Result
 
 /// The field `level` of a JSON body, translated to Urd's names of log levels. `None` if the body has no such string.
 fn requested_level(body: &[u8]) -> Option<String> {
-    urd_rpc::body::check_json_values(body).ok()?;
+    urd_rpc::body::check_json_value_count(body).ok()?;
     let body: Value = serde_json::from_slice(body).ok()?;
     let mut fields = body.as_object()?.iter();
     let (_, level) = fields.find(|(name, _)| name.eq_ignore_ascii_case("level"))?;

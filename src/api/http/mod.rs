@@ -20,7 +20,7 @@ use urd_base::error::Unavailable;
 use urd_rpc::body::Body;
 use urd_rpc::call::ClientInfo;
 use urd_rpc::responses::{self, not_found, text};
-use urd_rpc::scope::{APART, Scope};
+use urd_rpc::scope::{NOT_READY_TEXT, Scope};
 use urd_rpc::status::{Code, Status};
 
 use super::node::ApiNode;
@@ -40,7 +40,7 @@ pub async fn serve<N: ApiNode>(
         }
         Scope::Metrics => not_found().map(Body::Whole),
         Scope::Peers => peers::serve(node, &request).await.map(Body::Whole),
-        Scope::Apart => serve_while_not_ready(node, &request).await.map(Body::Whole),
+        Scope::NotReady => serve_while_not_ready(node, &request).await.map(Body::Whole),
         Scope::Grpc => {
             let body =
                 "only gRPC is served at this address; for HTTP see --listen-client-http-urls\n";
@@ -61,7 +61,7 @@ async fn serve_while_not_ready<N: ApiNode>(
     } else if pages::is_monitoring(&paths::normalize(path)) {
         pages::serve(node, request).await
     } else {
-        text(StatusCode::SERVICE_UNAVAILABLE, format!("{APART}\n"))
+        text(StatusCode::SERVICE_UNAVAILABLE, format!("{NOT_READY_TEXT}\n"))
     };
     // Close the connection, since the next one may find the member ready.
     if request.version() < Version::HTTP_2 {

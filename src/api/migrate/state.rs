@@ -151,26 +151,27 @@ impl Migration {
     pub fn update_progress(&self, view: &View) {
         // With `--migrate-from`, an empty store counts as copying even before the first entry, so that no client writes to it.
         let is_about_to_begin = self.client.is_some() && is_empty(view);
-        let source_cluster_id = view.mirror().map(|mirror| mirror.cluster_id);
+        let source_cluster_id = view.migration_record().map(|mirror| mirror.cluster_id);
         // After the migration, the hold on etcd's leases still names that cluster, which is asked when they expire.
-        let cluster_id = source_cluster_id.or(view.hold().map(|hold| hold.cluster_id));
+        let cluster_id = source_cluster_id.or(view.lease_hold().map(|hold| hold.cluster_id));
         if let (Some(cluster_id), Some(client)) = (cluster_id, &self.client)
             && self.source_cluster_id.swap(cluster_id, Relaxed) != cluster_id
         {
             // Accept only the etcd cluster with which the migration began: `--migrate-from` may name another one by now.
             client.stay_with(cluster_id);
         }
-        let phase = match view.mirror() {
+        let phase = match view.migration_record() {
             Some(mirror) => Some(mirror.phase()),
             None if is_about_to_begin => Some(Phase::Copying),
             None => None,
         };
-        let is_settled = view.mirror().is_some_and(|mirror| mirror.is_settled);
+        let is_settled = view.migration_record().is_some_and(|mirror| mirror.is_settled);
         let new_progress = MigrationProgress { phase, revision: view.revision(), is_settled };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
             self.has_copied_data.store(true, Relaxed);
         }
-        if self.has_copied_data() || view.mirror().is_some_and(|mirror| mirror.has_users) {
+        if self.has_copied_data() || view.migration_record().is_some_and(|mirror| mirror.has_users)
+        {
             self.has_users.store(true, Release);
         }
         if phase == Some(Phase::Aborted) {

@@ -102,7 +102,7 @@ async fn read<N: LogAccess>(
         return Err(denial_error(Denied::NotRoot));
     }
     // The listing counts against the memory budget until this function returns.
-    let mut held_memory = HeldMemory::until_the_end(Arc::clone(node.state().turns.memory()));
+    let mut held_memory = HeldMemory::until_call_end(Arc::clone(node.state().turns.memory()));
     let read = list(node, &published, path, recursive, share, &mut held_memory).await;
     let tally = &node.state().v2_tally;
     let counter = if read.is_ok() { &tally.gets } else { &tally.gets_failed };

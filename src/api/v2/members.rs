@@ -180,7 +180,7 @@ fn peer_urls(request: &Request<Bytes>) -> Result<Vec<String>, V2Refusal> {
 /// The field `peerURLs` of a body. As in Go, the case of its name does not matter.
 fn parse_peer_urls_field(body: &[u8]) -> Result<Vec<String>, String> {
     use serde_json::Value;
-    urd_rpc::body::check_json_values(body)?;
+    urd_rpc::body::check_json_value_count(body)?;
     let body: Value = serde_json::from_slice(body).map_err(|error| match error.is_eof() {
         true => "unexpected end of JSON input".to_owned(),
         false => format!("the body is not valid JSON: {error}"),
@@ -190,6 +190,7 @@ fn parse_peer_urls_field(body: &[u8]) -> Result<Vec<String>, String> {
         Value::Null => return Ok(Vec::new()),
         _ => return Err("the body is not a JSON object".to_owned()),
     };
+    // The body may have several spellings of the name. `fields` is sorted by name, and the last match in that order is used.
     let field = fields.into_iter().rfind(|(name, _)| name.eq_ignore_ascii_case("peerURLs"));
     match field {
         Some((_, Value::Null)) | None => Ok(Vec::new()),

@@ -111,13 +111,14 @@ pub fn decode_proxied_txn(message: &Bytes) -> Result<TxnRequest, Status> {
     decode_txn(message)
 }
 
-/// Whether a valid transaction with writes nests more deeply than members at the current cluster version can decode. `txn::DEEP`
-/// is the least depth that needs `Feature::DeepTransactions`.
+/// Whether a valid transaction with writes nests more deeply than members at the current cluster version can decode.
+/// `txn::PROST_REJECTED_DEPTH` is the least depth that needs `Feature::DeepTransactions`.
 pub(super) fn is_too_deep_for_cluster<N: StateAccess>(node: &N, message: &Bytes) -> bool {
     // A short message cannot be nested too deeply: each level of transactions takes four bytes or more.
-    message.len() >= 4 * txn::DEEP
+    message.len() >= 4 * txn::PROST_REJECTED_DEPTH
         && !node.published().view.members().version().has(Feature::DeepTransactions)
-        && Census::of_request(message).is_some_and(|census| census.depth >= txn::DEEP)
+        && Census::of_request(message)
+            .is_some_and(|census| census.depth >= txn::PROST_REJECTED_DEPTH)
         && decode_txn(message).is_ok_and(|request| {
             store::validate::txn(&request, node.state().limits.txn_ops).is_ok()
                 && store::has_writes(&request)
@@ -175,10 +176,16 @@ mod tests {
 
     #[test]
     fn only_deep_transactions_need_more_than_prost() {
-        for depth in [0, txn::DEEP - 1, txn::DEEP, 127, txn::DEPTH_MAX] {
+        for depth in
+            [0, txn::PROST_REJECTED_DEPTH - 1, txn::PROST_REJECTED_DEPTH, 127, txn::DEPTH_MAX]
+        {
             let message = Bytes::from(nested(depth).encode_to_vec());
             assert!(decode_txn(&message).unwrap() == nested(depth), "{depth}");
-            assert_eq!(TxnRequest::decode(message).is_ok(), depth < txn::DEEP, "{depth}");
+            assert_eq!(
+                TxnRequest::decode(message).is_ok(),
+                depth < txn::PROST_REJECTED_DEPTH,
+                "{depth}"
+            );
         }
         let message = Bytes::from(nested(txn::DEPTH_MAX + 1).encode_to_vec());
         assert!(decode_txn(&message).is_err() && is_heavy(Method::Txn, &message));

@@ -76,7 +76,7 @@ fn check_range_permission(
     if !auth.is_enabled() {
         return Ok(());
     }
-    let reader = reply.reader(auth.revision());
+    let reader = reply.caller_for_read(auth.revision());
     auth.check_range(reader.as_ref(), &request.key, &request.range_end)
 }
 
@@ -288,20 +288,20 @@ fn continue_range_in_turn<N: Tasks>(
     encoded: Encoded,
     reply: Box<dyn Reply>,
 ) {
-    let share = reply.share();
-    if node.state().turns.refuses(&share) {
+    let share = reply.scheduler_share();
+    if node.state().turns.refuse_if_queue_full(&share) {
         return reply.fail(Unavailable::TooManyRequests.into());
     }
     let memory = node.state().turns.memory();
     // Under memory pressure, drop the key-values that are encoded so far, rather than hold them during the wait.
-    if memory.level() != MemoryPressure::Plenty {
+    if memory.pressure() != MemoryPressure::Low {
         return read_in_parts(node, &published, request, None, reply);
     }
     // The encoded key-values count against the memory budget while the read waits for its turn.
-    let mut held_memory = HeldMemory::until_the_end(Arc::clone(memory));
+    let mut held_memory = HeldMemory::until_call_end(Arc::clone(memory));
     held_memory.set(encoded.payload_len() + scan.held_bytes());
     node.spawn_with(|node| async move {
-        node.state().turns.next(&share).await;
+        node.state().turns.wait_for_turn(&share).await;
         drop(held_memory);
         let scan_slice = with_owned_state((scan, encoded), |(scan, encoded)| {
             scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer())
@@ -311,7 +311,7 @@ fn continue_range_in_turn<N: Tasks>(
         if let RangeStep::Done(tail) = &step {
             return finish_range(&*node, &published, &request, tail, encoded, reply);
         }
-        let has_memory = node.state().turns.memory().level() == MemoryPressure::Plenty;
+        let has_memory = node.state().turns.memory().pressure() == MemoryPressure::Low;
         let partial_scan = if has_memory { Some((scan, encoded)) } else { None };
         read_in_parts(&node, &published, request, partial_scan, reply);
     });
@@ -349,8 +349,8 @@ pub fn answer_range_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply
         return reply.fail(rejected.into());
     }
     // Refuse the call if its user or its connection has too many large reads already.
-    let share = reply.share();
-    if node.state().turns.refuses(&share) {
+    let share = reply.scheduler_share();
+    if node.state().turns.refuse_if_queue_full(&share) {
         return reply.fail(Unavailable::TooManyRequests.into());
     }
     let view = published.view.clone();

@@ -82,10 +82,10 @@ pub(super) fn answer<N: Tasks>(
     reply: Box<dyn Reply>,
     details: impl Fn() -> SlowCallDetails + 'static,
 ) {
-    let share = reply.share();
+    let share = reply.scheduler_share();
     let started_at = Instant::now();
     let revision = Revision(header.revision);
-    let mut held_memory = HeldMemory::until_the_end(Arc::clone(node.state().turns.memory()));
+    let mut held_memory = HeldMemory::until_call_end(Arc::clone(node.state().turns.memory()));
     if !held_memory.try_set(read.held_bytes()) {
         return reply.fail(Unsent::NoMemory.status(origin, revision));
     }
@@ -134,7 +134,7 @@ async fn measure<N: Tasks>(
     share: &Share,
 ) -> (LargeRead, Result<(), Unsent>) {
     loop {
-        node.state().turns.next(share).await;
+        node.state().turns.wait_for_turn(share).await;
         let is_measured;
         (read, is_measured) =
             node.run_store_read(with_owned_state(read, |read| read.measure(MEASURE_BYTES))).await;

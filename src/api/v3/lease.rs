@@ -129,7 +129,7 @@ async fn time_to_live_response<N: LeaderAccess>(
     if ttl_and_lease.is_none() || !request.keys {
         return Ok(encoded);
     }
-    let caller = reply.reader(published.view.auth().revision());
+    let caller = reply.caller_for_read(published.view.auth().revision());
     let view = published.view.clone();
     fail_if_damaged_or_rejected(
         &**node,
@@ -176,7 +176,7 @@ pub(super) async fn check_list_permission<N: Tasks>(
     reply: &dyn Reply,
 ) -> Result<(), Status> {
     let auth = view.auth();
-    let caller = reply.reader(auth.revision());
+    let caller = reply.caller_for_read(auth.revision());
     match auth.check_root(caller.as_ref()) {
         Ok(()) => return Ok(()),
         Err(Rejected::UserNameEmpty) => return Err(Rejected::UserNameEmpty.into()),
@@ -199,7 +199,7 @@ pub(super) async fn check_list_permission<N: Tasks>(
         };
         next_id = fail_if_damaged_or_rejected(node, node.run_store_read(check_slice).await)?;
         // Let other work run. A timeout of this wait is ignored, and the permission check goes on.
-        wait_for_turn(node, &reply.share()).await.ok();
+        wait_for_turn(node, &reply.scheduler_share()).await.ok();
     }
     Ok(())
 }
@@ -231,7 +231,7 @@ async fn build_in_slices<N: Tasks, P: Send + 'static>(
         node.sleep(LISTING_RETRY_INTERVAL).await;
     }
     listings_in_progress.set(listings_in_progress.get() + 1);
-    let share = reply.share();
+    let share = reply.scheduler_share();
     let remaining_slices = async {
         loop {
             wait_for_turn(node, &share).await?;

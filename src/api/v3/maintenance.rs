@@ -193,7 +193,7 @@ async fn hash<N: Upkeep>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result
         let start = Instant::now();
         let mut scan = StoreHash::new(published.view.clone());
         let step = move || scan.step(limits::HASH_SLICE_BYTES);
-        let hash = run_in_turns(node, &reply.share(), step).await?;
+        let hash = run_in_turns(node, &reply.scheduler_share(), step).await?;
         node.upkeep().measure(MeasuredRead::Hash, start.elapsed());
         Ok(Encoded::new(&HashResponse { header: Some(node.header(&published)), hash }))
     };
@@ -208,7 +208,8 @@ async fn hash_kv<N: Upkeep>(
 ) -> Result<Encoded, Status> {
     let HashKvRequest { revision } = decode(message)?;
     let revision = Revision(revision);
-    let hash = unless_cancelled(reply, hash_history(node, &reply.share(), revision)).await?;
+    let hash =
+        unless_cancelled(reply, hash_history(node, &reply.scheduler_share(), revision)).await?;
     Ok(Encoded::new(&hash))
 }
 
@@ -250,7 +251,7 @@ async fn run_in_turns<N: Tasks, T: Send + 'static>(
         if let Some(result) = result {
             return Ok(result);
         }
-        node.state().turns.next(share).await;
+        node.state().turns.wait_for_turn(share).await;
     }
 }
 

@@ -41,7 +41,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
     }
     let view = node.published().view.clone();
     // Refuse a snapshot while a migration copies etcd's data. The copy may have restarted since this call was admitted.
-    if view.mirror().is_some_and(|mirror| mirror.phase() == Phase::Copying) {
+    if view.migration_record().is_some_and(|mirror| mirror.phase() == Phase::Copying) {
         let text = "etcdserver: not everything is copied yet from the cluster that is followed";
         return reply.fail(Status::new(Code::Unavailable, text));
     }
@@ -55,7 +55,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
             Ok(export) => export,
             Err(status) => return reply.fail(status),
         };
-        let share = reply.share();
+        let share = reply.scheduler_share();
         let mut stream = reply.stream();
         match send(node, export, &mut *stream, &share).await {
             Ok(()) => stream.finish(Status::OK),
@@ -116,7 +116,7 @@ async fn send<N: Tasks>(
         // Another thread encodes the next message while this one waits for the client, and for its turn among the large reads.
         next_encoding = Box::pin(encode_next(export));
         wait_for_capacity(node, stream).await?;
-        node.state().turns.next(share).await;
+        node.state().turns.wait_for_turn(share).await;
         stream.send(message);
     }
 }

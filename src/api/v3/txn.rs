@@ -56,7 +56,7 @@ pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn 
     }
     let view = node.published().view.clone();
     if view.auth().is_enabled() {
-        let reader = reply.reader(view.auth().revision());
+        let reader = reply.caller_for_read(view.auth().revision());
         if let Err(status) =
             fail_if_damaged_or_rejected(&**node, view.permit_txn(reader.as_ref(), &request))
         {
@@ -91,13 +91,13 @@ async fn draft_in_turns<N: Tasks>(
     reply: &dyn Reply,
 ) -> Result<(TxnRead, Result<ResponseDraft, Rejected>), Status> {
     let turns = &node.state().turns;
-    let share = reply.share();
-    let mut held_memory = HeldMemory::until_the_end(Arc::clone(turns.memory()));
-    if turns.refuses(&share) || !held_memory.try_set(read.held_bytes()) {
+    let share = reply.scheduler_share();
+    let mut held_memory = HeldMemory::until_call_end(Arc::clone(turns.memory()));
+    if turns.refuse_if_queue_full(&share) || !held_memory.try_set(read.held_bytes()) {
         return Err(Unavailable::TooManyRequests.into());
     }
     while !reply.cancelled() {
-        turns.next(&share).await;
+        turns.wait_for_turn(&share).await;
         let draft;
         (read, draft) = run_read_step(node, read, |read| read.step(RANGE_SLICE_BYTES)).await?;
         if let Poll::Ready(draft) = draft {
@@ -157,7 +157,8 @@ fn answer_draft<N: Tasks>(
             // The key-values are too many to be read at once, so the response becomes a large read. Only a read may be refused
             // for overload: a write is applied already.
             Err(_)
-                if origin == ResponseOrigin::Read && node.state().turns.refuses(&reply.share()) =>
+                if origin == ResponseOrigin::Read
+                    && node.state().turns.refuse_if_queue_full(&reply.scheduler_share()) =>
             {
                 reply.fail(Unavailable::TooManyRequests.into());
             }

@@ -26,17 +26,17 @@ const HAS_PREVIOUS: u64 = 2;
 pub struct HistoryChange<'a> {
     pub id: ChangeId,
     pub key: &'a [u8],
-    /// False for a deletion, whose `head` and `value` are empty.
+    /// False for a deletion, whose `metadata` and `value` are empty.
     pub is_live: bool,
     /// The version that this change replaces or deletes. A compaction may have removed that version.
     pub previous: Option<ChangeId>,
     /// The short metadata of this version of the key. Unlike the value, it is stored in the index as well as in the history.
-    pub head: &'a [u8],
+    pub metadata: &'a [u8],
     pub value: &'a [u8],
 }
 
 impl<'a> HistoryChange<'a> {
-    /// Appends the change's record to `out`: a checksum, the length of `head` (the version's metadata) above two bits of flags,
+    /// Appends the change's record to `out`: a checksum, the length of `metadata` above two bits of flags,
     /// the key's length, the previous version's id, and then the data. The change's own id is not in the record, but in the
     /// segment's table of records.
     fn encode(&self, out: &mut Vec<u8>) {
@@ -44,45 +44,44 @@ impl<'a> HistoryChange<'a> {
         // A placeholder for the checksum, which is filled in below.
         out.extend_from_slice(&[0; 4]);
         let flags = u64::from(self.is_live) + u64::from(self.previous.is_some()) * HAS_PREVIOUS;
-        put_varint(out, (self.head.len() as u64) << 2 | flags);
+        put_varint(out, (self.metadata.len() as u64) << 2 | flags);
         put_varint(out, self.key.len() as u64);
         if let Some(previous) = self.previous {
             put_varint(out, self.id.revision - previous.revision);
             put_varint(out, previous.sub.into());
         }
         out.extend_from_slice(self.key);
-        out.extend_from_slice(self.head);
+        out.extend_from_slice(self.metadata);
         out.extend_from_slice(self.value);
         let (checksum, rest) = out[begin..].split_at_mut(4);
         checksum.copy_from_slice(&record_checksum(self.id, rest).to_le_bytes());
     }
 
-    /// Parses the record of the change `id`. `None` if its checksum is wrong or it is malformed. `head` is the version's
-    /// metadata. `input.0` is the unread rest of the record: the checksum covers all that follows it, and the value is all that
-    /// follows `head`.
+    /// Parses the record of the change `id`. `None` if its checksum is wrong or it is malformed. The checksum covers the rest of
+    /// the record.
     #[inline]
     pub(crate) fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
-        let mut input = ByteReader(record);
-        if input.u32()? != record_checksum(id, input.0) {
+        let mut input = ByteReader { unread: record };
+        if input.u32()? != record_checksum(id, input.unread) {
             return None;
         }
-        let head_bytes_and_flags = input.varint()?;
+        let metadata_bytes_and_flags = input.varint()?;
         let key_bytes = input.varint()?;
         let mut previous = None;
-        if head_bytes_and_flags & HAS_PREVIOUS != 0 {
+        if metadata_bytes_and_flags & HAS_PREVIOUS != 0 {
             // The previous version's revision is stored as its distance from this one.
             let revision = id.revision.checked_sub(input.varint()?)?;
             previous = Some(ChangeId { revision, sub: input.varint()?.try_into().ok()? });
         }
         let key = input.bytes(key_bytes)?;
-        let head = input.bytes(head_bytes_and_flags >> 2)?;
+        let metadata = input.bytes(metadata_bytes_and_flags >> 2)?;
         Some(Self {
             id,
             key,
-            is_live: head_bytes_and_flags & IS_LIVE != 0,
+            is_live: metadata_bytes_and_flags & IS_LIVE != 0,
             previous,
-            head,
-            value: input.0,
+            metadata,
+            value: input.unread,
         })
     }
 }

@@ -157,8 +157,9 @@ impl RunBuilder {
             // A top branch with a single child is not written: that child is the root.
             if level > 0 && level + 1 == self.levels.len() && node.len() == 1 {
                 // A branch entry's payload begins with the offset of its child.
-                self.footer.root_offset =
-                    ByteReader(node.entry(0).payload).u64().expect("it was encoded here");
+                self.footer.root_offset = ByteReader { unread: node.entry(0).payload }
+                    .u64()
+                    .expect("it was encoded here");
                 self.footer.height = level as u64 - 1;
                 RarePath::TallRun.mark_if(self.footer.height >= 3);
                 break;

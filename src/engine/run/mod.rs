@@ -120,7 +120,7 @@ impl ChildPointer {
     /// sum is the creations minus the deletions of keys in this child and in its earlier siblings.
     #[inline]
     fn decode(branch: &RunNode<'_>, index: usize) -> Checked<Self> {
-        let numbers = ByteReader(branch.entry(index)?.payload).numbers();
+        let numbers = ByteReader { unread: branch.entry(index)?.payload }.numbers();
         let [offset, prefix_sum, oldest_revision, newest_revision] =
             numbers.ok_or_else(|| branch.damage())?;
         Ok(Self { offset, prefix_sum: prefix_sum.cast_signed(), oldest_revision, newest_revision })

@@ -95,7 +95,7 @@ impl<'a> RunNode<'a> {
     /// The length of the node that begins with `header`.
     #[inline]
     pub(super) fn length(header: &[u8]) -> usize {
-        ByteReader(header).u32().unwrap_or(0) as usize
+        ByteReader { unread: header }.u32().unwrap_or(0) as usize
     }
 
     /// Parses a B-tree node. Its header has its length (4 bytes), the number of entries (2), flags, and the length of the keys'
@@ -138,10 +138,10 @@ impl<'a> RunNode<'a> {
     #[inline(always)]
     pub(super) fn cell(&self, index: usize) -> Checked<(IndexEntry<'a>, &'a [u8])> {
         let bytes = self.cells.get(self.offset(index)..).unwrap_or_default();
-        let mut input = ByteReader(bytes);
+        let mut input = ByteReader { unread: bytes };
         match IndexEntry::decode(&mut input) {
-            // `input.0` is the unread rest, so the bytes before it are the entry.
-            Some(entry) => Ok((entry, &bytes[..bytes.len() - input.0.len()])),
+            // The bytes that were read are the entry.
+            Some(entry) => Ok((entry, &bytes[..bytes.len() - input.unread.len()])),
             None => Err(self.damage()),
         }
     }
@@ -300,14 +300,16 @@ impl NodeBuilder {
     }
 
     pub(super) fn entry(&self, index: usize) -> IndexEntry<'_> {
-        let cell = IndexEntry::decode(&mut ByteReader(&self.cells[self.offsets[index] as usize..]));
+        let cell = IndexEntry::decode(&mut ByteReader {
+            unread: &self.cells[self.offsets[index] as usize..],
+        });
         cell.expect("invariant: the cell was encoded here")
     }
 
     /// The key of the encoded entry that begins at `offset` in `cells`.
     #[inline]
     fn key(&self, offset: u32) -> &[u8] {
-        let mut input = ByteReader(&self.cells[offset as usize..]);
+        let mut input = ByteReader { unread: &self.cells[offset as usize..] };
         // Skip the first varint, which has the payload's length and the flags. The second is the key's length.
         let key = input.varint().and(input.varint()).and_then(|bytes| input.bytes(bytes));
         key.expect("invariant: the cell was encoded here")

@@ -53,7 +53,7 @@ fn check(data: &EngineReader, table: &[(&[Given], NextJob)]) {
         for fact in *facts {
             match *fact {
                 CheckpointDue => allowed.checkpoint = true,
-                CompactUntil(revision) => allowed.compacted = Some(revision),
+                CompactUntil(revision) => allowed.compact_until = Some(revision),
                 MergesAllowed => allowed.merges = true,
                 CompactionIsNext => plan.is_compaction_next = true,
                 FoundIdle => plan.found_no_merge_or_rewrite = true,
@@ -89,8 +89,13 @@ fn engine_with(files: &[&str], compacted: Option<u64>) -> Engine {
         )
         .unwrap();
     }
-    block_on(engine.run_all_jobs(&disk, AllowedJobs { compacted, ..AllowedJobs::default() }))
-        .unwrap();
+    block_on(
+        engine.run_all_jobs(
+            &disk,
+            AllowedJobs { compact_until: compacted, ..AllowedJobs::default() },
+        ),
+    )
+    .unwrap();
     engine
 }
 

@@ -31,7 +31,8 @@ fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<JobKind>) {
         if round % 3 == 2 {
             model.compacted = Some(model.revision - 5);
         }
-        let mut wanted = AllowedJobs { checkpoint: true, compacted: model.compacted, merges: true };
+        let mut wanted =
+            AllowedJobs { checkpoint: true, compact_until: model.compacted, merges: true };
         while let Some(job) = engine.next_job(wanted) {
             let kind = job.kind();
             let Some(done) = block_on(poll_once(job.run(disk))) else {
@@ -129,7 +130,7 @@ fn a_full_disk_loses_nothing() {
         model.compacted = Some(model.revision);
         let used: usize = disk.names().iter().map(|name| disk.bytes(name).len()).sum();
         disk.set_capacity(if round == 59 { u64::MAX } else { used as u64 + random.u64(..60_000) });
-        let wanted = AllowedJobs { checkpoint: true, compacted: model.compacted, merges: true };
+        let wanted = AllowedJobs { checkpoint: true, compact_until: model.compacted, merges: true };
         match block_on(engine.run_all_jobs(&disk, wanted)) {
             Err(EngineError::Full { .. }) => refused += 1,
             settled => settled.unwrap(),
@@ -182,7 +183,8 @@ fn a_flipped_bit_is_found_and_never_copied() {
         let mut export = EngineExport::new(&engine.snapshot());
         assert!(std::iter::from_fn(|| export.next_chunk().transpose()).any(|chunk| chunk.is_err()));
         engine.set_defragmenting(true);
-        let wanted = AllowedJobs { checkpoint: false, compacted: model.compacted, merges: true };
+        let wanted =
+            AllowedJobs { checkpoint: false, compact_until: model.compacted, merges: true };
         // The jobs fail, or skip the damaged bytes, or leave them where they are.
         if block_on(engine.run_all_jobs(&damaged, wanted)).is_ok()
             && engine.publish().check().is_ok()
@@ -273,8 +275,11 @@ fn data_that_pass_the_check_can_be_read_and_merged() {
         let Ok(mut engine) = open_small(&forged) else { continue };
         if engine.check().is_ok() {
             engine.set_defragmenting(true);
-            let wanted =
-                AllowedJobs { checkpoint: false, compacted: Some(model.revision), merges: true };
+            let wanted = AllowedJobs {
+                checkpoint: false,
+                compact_until: Some(model.revision),
+                merges: true,
+            };
             block_on(engine.run_all_jobs(&forged, wanted)).unwrap();
             transfer(&engine.publish(), &MemoryDisk::new(512));
         }

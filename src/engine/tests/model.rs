@@ -33,7 +33,7 @@ fn key(random: &mut Rng, keys: usize) -> Vec<u8> {
     }
 }
 
-fn head(value: &[u8]) -> &[u8] {
+fn metadata(value: &[u8]) -> &[u8] {
     &value[..value.len().min(3)]
 }
 
@@ -73,7 +73,7 @@ impl Model {
             }
             let value = if random.u8(..3) > 0 { Some(value(random)) } else { None };
             match &value {
-                Some(value) => engine.put(point, id, &key, head(value), value),
+                Some(value) => engine.put(point, id, &key, metadata(value), value),
                 None => engine.delete(point, id, &key),
             }
             versions.push((id, value));
@@ -146,7 +146,7 @@ impl Model {
         let live = self.live(until);
         for (key, id, value) in &live {
             let entry = reader.find(key, until).unwrap().unwrap();
-            assert_eq!((entry.id, entry.is_live, entry.payload), (*id, true, head(value)));
+            assert_eq!((entry.id, entry.is_live, entry.payload), (*id, true, metadata(value)));
             assert_eq!(
                 reader.change(*id).unwrap().map(|it| (it.key, it.value)),
                 Some((*key, *value))
@@ -215,7 +215,11 @@ fn run(seed: u64, sizes: &[EngineSizes]) {
             40..80 => {
                 let checkpoint = random.u8(..4) == 0;
                 let compacted = model.compacted;
-                jobs.extend(engine.next_job(AllowedJobs { checkpoint, compacted, merges: true }));
+                jobs.extend(engine.next_job(AllowedJobs {
+                    checkpoint,
+                    compact_until: compacted,
+                    merges: true,
+                }));
             }
             80..120 if !jobs.is_empty() => {
                 finish(&mut engine, jobs.swap_remove(random.usize(..jobs.len())), &disk)
@@ -265,7 +269,7 @@ fn run(seed: u64, sizes: &[EngineSizes]) {
 /// Defragments `engine`, and checks that no garbage is left on the disk.
 fn check_defragmentation(engine: &mut Engine, model: &Model, disk: &MemoryDisk) {
     engine.set_defragmenting(true);
-    let wanted = AllowedJobs { checkpoint: false, compacted: model.compacted, merges: true };
+    let wanted = AllowedJobs { checkpoint: false, compact_until: model.compacted, merges: true };
     block_on(engine.run_all_jobs(disk, wanted)).unwrap();
     let statistics = engine.statistics();
     assert!(!engine.is_defragmenting() && engine.compacted() == model.compacted);

@@ -170,7 +170,7 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
             engine.cache_look_ups(found.take().unwrap());
         }
         engine.set_defragmenting(true);
-        let wanted = AllowedJobs { checkpoint: false, compacted: Some(revision), merges: true };
+        let wanted = AllowedJobs { checkpoint: false, compact_until: Some(revision), merges: true };
         block_on(engine.run_all_jobs(&MemoryDisk::new(512), wanted)).unwrap();
         if let Some(found) = found {
             engine.cache_look_ups(found);
@@ -189,8 +189,11 @@ fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
         engine.publish();
     }
     for (checkpoint, compacted) in [(false, Some(revision + 1)), (true, None)] {
-        block_on(engine.run_all_jobs(&disk, AllowedJobs { checkpoint, compacted, merges: false }))
-            .unwrap();
+        block_on(engine.run_all_jobs(
+            &disk,
+            AllowedJobs { checkpoint, compact_until: compacted, merges: false },
+        ))
+        .unwrap();
     }
     let has_keys = || disk.names().iter().any(|name| name.contains(".keys"));
     assert!(has_keys(), "the run without entries is written");

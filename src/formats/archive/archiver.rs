@@ -82,7 +82,7 @@ impl Archiver {
             retention: options.retention,
             cluster: options.owner.cluster,
             // A leader without a quorum steps down within two election timeouts.
-            patience: 2 * options.election_timeout + Duration::from_secs(1),
+            stale_leadership_max: 2 * options.election_timeout + Duration::from_secs(1),
             progress: ArchiveFile::parse(progress_name.trim_end()),
             seed: random::unpredictable()?,
             sizes: UploaderSizes::default(),

@@ -29,7 +29,7 @@ impl Catalogue {
     /// Adds a file, unless the catalogue has it.
     pub fn add(&mut self, file: ArchiveFile) {
         let series = self.0.entry(file.series).or_insert(Series { files: Vec::new() });
-        if let Err(position) = series.files.binary_search_by_key(&sort_key(&file), order) {
+        if let Err(position) = series.files.binary_search_by_key(&sort_key(&file), sort_key) {
             series.files.insert(position, file);
         }
     }

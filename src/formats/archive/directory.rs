@@ -125,7 +125,7 @@ impl ArchiveStorage for ArchiveDirectory {
     }
 
     /// The checksum of the public keys that new files are encrypted for. A directory has none: only buckets are encrypted.
-    fn keys(&self) -> u32 {
+    fn public_keys_checksum(&self) -> u32 {
         NOT_ENCRYPTED
     }
 

@@ -184,7 +184,7 @@ fn encode_moment(moment: Moment, term: Term) -> [[u8; 8]; 4] {
 
 /// Decodes the index, term, revision and time at `offset`. `None` if a number is out of range.
 fn read_moment(bytes: &[u8], offset: usize) -> Option<(Moment, Term)> {
-    let [index, term, revision, time] = ByteReader(&bytes[offset..]).numbers()?;
+    let [index, term, revision, time] = ByteReader { unread: &bytes[offset..] }.numbers()?;
     if index.max(term).max(revision) > NUMBER_MAX {
         return None;
     }

@@ -32,7 +32,7 @@ const LOG: &str = "log";
 /// The timeline of data that have no history, because an earlier release or etcd has formed their cluster.
 pub const UNNAMED: Timeline = Timeline(1);
 
-/// The value of [`ArchiveFile::keys`] for a file that is not encrypted.
+/// The value of [`ArchiveFile::public_keys_checksum`] for a file that is not encrypted.
 pub(super) const NOT_ENCRYPTED: u32 = 0;
 
 /// The kind of an archive file: a log of entries, or a base (a snapshot).
@@ -168,7 +168,7 @@ pub struct ArchiveFile {
     /// The link of the file that this one continues. A base has one only after a gap; otherwise it is 0.
     pub previous_link: EntryLink,
     /// A checksum of the public keys for which the file is encrypted, or 0 if it is not encrypted.
-    pub keys: u32,
+    pub public_keys_checksum: u32,
     pub standing: Standing,
     /// Only a base has one.
     pub descent: Descent,
@@ -183,7 +183,16 @@ impl ArchiveFile {
     /// The file's name, which has all its fields, so that a listing alone describes an archive. A link is a hash that identifies
     /// an entry. A numbered file has the shorter form of releases up to 0.2.0.
     pub fn name(&self) -> String {
-        let Self { series, number, first_index, term, link, previous_link, keys, .. } = self;
+        let Self {
+            series,
+            number,
+            first_index,
+            term,
+            link,
+            previous_link,
+            public_keys_checksum,
+            ..
+        } = self;
         let index = self.end.index;
         let revision = self.end.revision.0;
         let time = self.end.time.compact();
@@ -197,7 +206,7 @@ impl ArchiveFile {
         let standing = self.standing.letter();
         let series_and_index = series.name_bound(index);
         let common = format!(
-            "{series_and_index}-{revision}-{time}-{term}-{link}-{first_index}-{keys:x}-{standing}"
+            "{series_and_index}-{revision}-{time}-{term}-{link}-{first_index}-{public_keys_checksum:x}-{standing}"
         );
         match self.kind {
             ArchiveFileKind::Log => format!("{common}-{previous_link}.{LOG}"),
@@ -280,7 +289,7 @@ impl NameFields<'_> {
         file.term = Term(self.next_decimal()?);
         file.link = EntryLink(self.next_hexadecimal()?);
         file.first_index = Index(self.next_decimal()?);
-        file.keys = self.next_hexadecimal_u32()?;
+        file.public_keys_checksum = self.next_hexadecimal_u32()?;
         let letter = self.0.next()?;
         file.standing = Standing::ALL.into_iter().find(|it| it.letter() == letter)?;
         file.previous_link = EntryLink(self.next_hexadecimal()?);

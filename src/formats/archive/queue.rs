@@ -55,13 +55,14 @@ impl ArchiveQueue {
     pub(super) fn take(&self) -> Vec<AppliedRecord> {
         let mut records = Vec::new();
         self.records.take(&mut records);
-        self.records
-            .release(records.iter().map(|it| it.record.batch.len() + ENTRY_OVERHEAD_BYTES).sum());
+        self.records.release_capacity(
+            records.iter().map(|it| it.record.batch.len() + ENTRY_OVERHEAD_BYTES).sum(),
+        );
         records
     }
 
     /// Blocks the archiver for `time`, or until many entries wait or the member stops.
     pub(super) fn pause(&self, time: Duration) {
-        self.records.pause(time, ARCHIVE_QUEUE_WAKE_BYTES);
+        self.records.pause_until_size(time, ARCHIVE_QUEUE_WAKE_BYTES);
     }
 }

@@ -188,7 +188,7 @@ impl<D: Disk> Restored<D> {
                     return Ok(());
                 }
                 // Write a checkpoint once many changes are in memory.
-                if self.store.engine().is_full() {
+                if self.store.engine().is_write_buffer_full() {
                     self.store.settle(&self.disk).await?;
                 }
             }
@@ -250,7 +250,7 @@ impl<D: Disk> Restored<D> {
     /// Fails if the first copy of etcd's data was incomplete.
     fn end_migration(&mut self) -> Result<(), RestoreError> {
         // A mirror is the state of a running migration. Its remaining steps are applied below as one more entry.
-        let steps = match (self.store.mirror(), self.store.hold()) {
+        let steps = match (self.store.migration_record(), self.store.lease_hold()) {
             (Some(&Mirror { revision, .. }), _) => vec![
                 Step::SetPhase(SetPhase { phase: Phase::Switching.into() }),
                 Step::Settled(Settled {}),
@@ -266,7 +266,7 @@ impl<D: Disk> Restored<D> {
         }
         let batch = Batch::decode(builder.finish()).expect("invariant: it was built here");
         self.store.apply(self.store.applied().next(), self.store.term(), &batch)?;
-        if self.store.mirror().is_some() {
+        if self.store.migration_record().is_some() {
             return Err(RestoreError::Migrating(self.moment.time));
         }
         Ok(())

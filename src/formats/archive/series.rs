@@ -130,9 +130,28 @@ pub(super) type FileOrder =
 
 /// The key by which the files of a series are sorted: mainly by the last entry. It also identifies a file within its series.
 pub(super) fn sort_key(file: &ArchiveFile) -> FileOrder {
-    let ArchiveFile { number, kind, first_index, end, link, previous_link, keys, standing, .. } =
-        *file;
-    (number, end.index, kind, end.time, link, first_index, previous_link, keys, standing)
+    let ArchiveFile {
+        number,
+        kind,
+        first_index,
+        end,
+        link,
+        previous_link,
+        public_keys_checksum,
+        standing,
+        ..
+    } = *file;
+    (
+        number,
+        end.index,
+        kind,
+        end.time,
+        link,
+        first_index,
+        previous_link,
+        public_keys_checksum,
+        standing,
+    )
 }
 
 /// The complete files of a series, ordered by their last entries. There is at least one.

@@ -52,7 +52,7 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Checke
     });
     let writes: Vec<Cow<'_, Command>> = writes.chain(expiries).collect();
     // An entry that came from etcd's log and changes the members or the cluster version (`v2_changes`) is not translated.
-    if batch.origin().is_some_and(|origin| origin.v2_changes > 0) {
+    if batch.etcd_marker().is_some_and(|marker| marker.v2_changes > 0) {
         return Ok(None);
     }
     // With authentication, the translated entry runs as `root` in etcd: Urd's store has already checked the real caller.

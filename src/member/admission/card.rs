@@ -107,7 +107,7 @@ impl Card {
     /// knows, and the marks (random numbers) of its newest terms. `None` if the untrusted bytes are malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = ByteReader(bytes);
+        let mut reader = ByteReader { unread: bytes };
         let [log_id_len] = reader.array::<1>()?;
         let log = match reader.bytes(log_id_len.into())? {
             [] => None,

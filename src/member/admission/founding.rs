@@ -14,14 +14,14 @@ use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::MemberId;
-use urd_store::seed::Seed;
+use urd_store::fingerprint::DataFingerprint;
 
 /// The beginning of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founding {
     pub log: LogId,
     /// The restored data with which the log begins. `None` if it begins without data.
-    pub seed: Option<Seed>,
+    pub seed: Option<DataFingerprint>,
     /// The disks of the founders that took part.
     pub disks: BTreeMap<MemberId, DiskId>,
 }

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
+use urd_store::fingerprint::DataFingerprint;
 use urd_store::members::Member;
-use urd_store::seed::Seed;
 
 use super::card::Card;
 use super::founding::{Ballot, Founding, Vote};
@@ -46,7 +46,7 @@ pub enum AdmissionResponse {
 pub struct Founder {
     pub disk: DiskId,
     /// The founder's restored data. `None` if it is empty.
-    pub seed: Option<Seed>,
+    pub seed: Option<DataFingerprint>,
     pub vote: Vote,
 }
 

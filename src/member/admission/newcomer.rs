@@ -73,9 +73,9 @@ pub enum NewcomerStep {
     /// A joiner has reached no running member.
     NothingToJoin,
     /// The cluster knows this member with another disk, and it must not replace itself.
-    Known(MemberId),
+    KnownWithOtherDisk(MemberId),
     /// The cluster runs, and has no member with this one's id or peer URLs.
-    Unknown(Box<RunningMember>),
+    NotInCluster(Box<RunningMember>),
 }
 
 /// A newcomer that may take part in a log.
@@ -354,17 +354,17 @@ impl Newcomer {
     /// Draws the id of a new log, and lists the disks of its founders. The log begins with restored data (a `seed`) if any
     /// founder has some, and then keeps their origin. `None` if two founders have different restored data.
     fn draw_founding(&mut self, founders: &[Founder]) -> Option<Founding> {
-        let mut seeds = founders.iter().filter_map(|founder| founder.seed);
-        let seed = seeds.next();
-        if seeds.any(|other| Some(other) != seed) {
+        let mut fingerprints = founders.iter().filter_map(|founder| founder.seed);
+        let fingerprint = fingerprints.next();
+        if fingerprints.any(|other| Some(other) != fingerprint) {
             return None;
         }
         let random_origin = Origin::from_random(self.random.draw());
-        let origin = seed.and_then(|seed| seed.origin).unwrap_or(random_origin);
+        let origin = fingerprint.and_then(|it| it.origin).unwrap_or(random_origin);
         let timeline = Timeline::from_random(self.random.draw());
         let disks = founders.iter().map(|founder| (founder.vote.identity.member, founder.disk));
         let log = LogId { origin, timeline, is_late: false };
-        Some(Founding { log, seed, disks: disks.collect() })
+        Some(Founding { log, seed: fingerprint, disks: disks.collect() })
     }
 
     /// Ends Paxos: admits this founder to the new log if a majority has accepted `founding`, and if this directory has the data

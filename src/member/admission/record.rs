@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
 use urd_base::ids::MemberId;
+use urd_store::fingerprint::DataFingerprint;
 use urd_store::history::Recorded;
-use urd_store::seed::Seed;
 use urd_store::{Checked, Store};
 
 use super::card::Card;
@@ -22,7 +22,7 @@ pub struct DiskRecord {
     /// The disks of the members that this one has met, or that its store records. Removed members stay.
     pub disks: BTreeMap<MemberId, DiskId>,
     /// Describes the restored data in this directory, until its member is admitted.
-    pub seed: Option<Seed>,
+    pub seed: Option<DataFingerprint>,
     /// How `log` began, if founders have agreed on it.
     pub founding: Option<Founding>,
     /// This founder's part in that agreement, until its member first runs.
@@ -38,7 +38,7 @@ impl DiskRecord {
 
     /// The record of a directory whose store was restored from a backup. Reads the whole store.
     pub fn of_restored(disk: DiskId, store: &Store) -> Checked<Self> {
-        Ok(Self { seed: Some(store.view().seed()?), ..Self::new(disk) })
+        Ok(Self { seed: Some(store.view().fingerprint()?), ..Self::new(disk) })
     }
 
     /// The record for a directory that has no member yet. It keeps `stored` only after an interrupted start without restored data
@@ -61,7 +61,7 @@ impl DiskRecord {
         let disk = recorded.disks.get(&own_id).copied().unwrap_or(DiskId(own_id.0));
         let mut record = stored.unwrap_or_else(|| Self::new(disk));
         record.vote = None;
-        record.learn(recorded);
+        record.update_from_store(recorded);
         record
     }
 
@@ -90,14 +90,14 @@ impl DiskRecord {
 
     /// Records the id of the disk (data directory) that `peer` has shown in its handshake, unless one is known. The caller must
     /// have checked that `card` agrees with this member's.
-    pub fn meet(&mut self, peer: MemberId, card: &Card) {
+    pub fn record_peer_disk(&mut self, peer: MemberId, card: &Card) {
         if let Some(disk) = card.disks.get(&peer) {
             self.disks.entry(peer).or_insert(*disk);
         }
     }
 
     /// Copies the id of the log and the members' disks from the store. The store wins, since a majority has its entries.
-    pub fn learn(&mut self, recorded: &Recorded) {
+    pub fn update_from_store(&mut self, recorded: &Recorded) {
         let Some(log) = recorded.log else { return };
         let store_has_other_log =
             self.log.is_some_and(|own_log| own_log != log) || self.seed.is_some();
@@ -111,12 +111,12 @@ impl DiskRecord {
 
     /// Writes the log's id, on which the founders have agreed, into the initial store of a new cluster. A store that has an id,
     /// or has no members because it waits for a snapshot, stays as it is.
-    pub fn found(&self, store: &mut Store) -> Checked<()> {
+    pub fn write_founding_to(&self, store: &mut Store) -> Checked<()> {
         let is_initial_store = !store.members().is_empty() && store.members().log().is_none();
         if let Some(founding) = &self.founding
             && is_initial_store
         {
-            store.found(founding.log)?;
+            store.record_founding(founding.log)?;
         }
         Ok(())
     }

@@ -74,7 +74,7 @@ fn store(learner: Option<u64>) -> Store {
     };
     let mut store = Store::new();
     store.bootstrap(&[1, 2, 3].map(member)).unwrap();
-    store.found(LOG).unwrap();
+    store.record_founding(LOG).unwrap();
     store
 }
 
@@ -204,7 +204,7 @@ fn a_disk_that_is_exchanged_between_two_requests_does_not_count() {
 #[test]
 fn an_empty_disk_takes_no_id_that_is_known_with_another_one() {
     let replies = || [running(2, &[]), running(3, &[(1, 7)])];
-    assert_eq!(after(false, replies()), NewcomerStep::Known(MemberId(1)));
+    assert_eq!(after(false, replies()), NewcomerStep::KnownWithOtherDisk(MemberId(1)));
     let NewcomerStep::Rejoin { request, .. } = after(true, replies()) else { panic!("no rejoin") };
     assert_eq!((request.member, request.disk, request.is_first_disk), (1, 10, false));
     assert!(matches!(

@@ -156,7 +156,7 @@ impl<A> Lessor<A> {
                 if lease.remaining == 0 { StoredTtl::Full } else { StoredTtl::Partial };
             let ttl = seconds(lease.ttl);
             // A lease that was migrated from etcd is held, and does not expire, while etcd may still renew it.
-            let is_held_for_etcd = view.hold().is_some_and(|hold| hold.covers(lease.granted));
+            let is_held_for_etcd = view.lease_hold().is_some_and(|hold| hold.covers(lease.granted));
             self.leases.insert(
                 id,
                 TimedLease {

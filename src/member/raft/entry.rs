@@ -163,12 +163,12 @@ pub async fn write_log<D: Disk>(
             // The log needs its next segment first. Prepare it, and try the same records again.
             Err(AppendError::NotReady) => {
                 let preparation = log.prepare().ok_or_else(|| to_text(&AppendError::NotReady))?;
-                log.prepared(preparation.run().await).map_err(|error| to_text(&error))?;
+                log.finish_preparation(preparation.run().await).map_err(|error| to_text(&error))?;
                 continue;
             }
             write => {
                 let written = write.map_err(|error| to_text(&error))?.done.await;
-                log.completed(written.map_err(|error| to_text(&error))?);
+                log.finish_write(written.map_err(|error| to_text(&error))?);
             }
         }
         unwritten = later_records;

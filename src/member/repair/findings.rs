@@ -243,7 +243,7 @@ mod tests {
         let head = entry::encode_head(&Entry { index, term: 2, ..Entry::default() });
         let write =
             log.append(Some(&hard_state), &[NewEntry { index, payload: [&head, &[]] }]).unwrap();
-        log.completed(write.done.await.unwrap());
+        log.finish_write(write.done.await.unwrap());
         log.close().await.unwrap();
         examine(&files).await.unwrap().0
     }

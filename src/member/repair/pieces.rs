@@ -41,7 +41,7 @@ impl WantedPiece {
     /// Decodes the request of a member under repair, and returns it with that member's id. `None` if it is malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<(MemberId, Self)> {
         let (&kind, rest) = bytes.split_first()?;
-        let [from, first_argument, second_argument] = ByteReader(rest).numbers()?;
+        let [from, first_argument, second_argument] = ByteReader { unread: rest }.numbers()?;
         let wanted = match kind {
             0 => Self::Change(ChangeId {
                 revision: first_argument,
@@ -69,7 +69,7 @@ impl Offer {
     }
 
     pub fn decode(bytes: Bytes) -> Option<Self> {
-        let [index, term] = ByteReader(&bytes[..]).numbers()?;
+        let [index, term] = ByteReader { unread: &bytes[..] }.numbers()?;
         Some(Self { index: Index(index), term: Term(term) })
     }
 }

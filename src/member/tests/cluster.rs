@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_lite::future::block_on;
 use urd_base::ids::MemberId;
 use urd_base::limits;
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_proto::etcdserverpb;
 use urd_store::Store;
 use urd_store::command::{BatchBuilder, Command};
@@ -28,7 +28,7 @@ fn settings(member: MemberId) -> MemberSettings {
     MemberSettings {
         member,
         shards: 1,
-        understands: UNDERSTOOD.highest,
+        understands: SUPPORTED_VERSIONS.highest,
         request_timeout: 5 * ELECTION_TIMEOUT,
         election_timeout: ELECTION_TIMEOUT,
         strict_reconfig_check: true,

@@ -145,7 +145,7 @@ impl World for TestWorld {
             priority: 1,
             silence: Duration::ZERO,
             round_trip: Duration::ZERO,
-            condition: Some(Condition { serves: true, ..Condition::default() }),
+            condition: Some(Condition { is_serving: true, ..Condition::default() }),
         })
     }
 

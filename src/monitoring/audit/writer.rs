@@ -59,10 +59,10 @@ impl AuditWriter {
         loop {
             let mut records = Vec::new();
             let mut unreleased_bytes = 0;
-            // `wait` returns true if the queue was empty.
-            if queue.wait() {
+            // `wait_for_items` returns true if the queue was empty.
+            if queue.wait_for_items() {
                 // Let records accumulate, so that a busy shard seldom has to wake the writer thread.
-                queue.pause(GATHER_TIME, usize::MAX);
+                queue.pause_until_size(GATHER_TIME, usize::MAX);
             }
             let lost = queue.take(&mut records);
             for record in records {
@@ -70,7 +70,7 @@ impl AuditWriter {
                 line::append(&mut self.unwritten_lines, &record);
                 if self.unwritten_lines.len() >= WRITE_THRESHOLD_BYTES {
                     self.write_lines();
-                    queue.release(mem::take(&mut unreleased_bytes));
+                    queue.release_capacity(mem::take(&mut unreleased_bytes));
                 }
             }
             if lost > 0 {
@@ -78,7 +78,7 @@ impl AuditWriter {
                 self.record_lost(lost, "it is written too slowly");
             }
             self.write_lines();
-            queue.release(unreleased_bytes);
+            queue.release_capacity(unreleased_bytes);
         }
     }
 

@@ -49,7 +49,7 @@ pub(super) fn render<'a>(
     page.begin_metric("grpc_server_handling_seconds", "Durations of gRPC calls.", "histogram");
     for method in Method::ALL.iter() {
         let durations = Histogram::new(&BOUNDS);
-        counters_of_shards(*method).for_each(|it| durations.add(&it.took));
+        counters_of_shards(*method).for_each(|it| durations.add(&it.durations));
         with_labels(*method, |labels| page.histogram_series(&durations, labels));
     }
     render_client_versions(page, shards);
@@ -69,7 +69,7 @@ pub(super) fn render_requests<'a>(
         for is_success in [false, true] {
             let durations = Histogram::new(&REQUEST_BOUNDS);
             for calls in shards.clone() {
-                durations.add(&calls.method(method).requests[usize::from(is_success)]);
+                durations.add(&calls.method(method).durations_by_success[usize::from(is_success)]);
             }
             if durations.count() > 0 {
                 page.histogram_series(&durations, &[("success", &is_success), ("type", &kind)]);

@@ -32,7 +32,7 @@ impl Metrics {
     ///
     /// # Panics
     /// If the shard does not exist.
-    pub fn serve(&self, shard: usize, calls: &Arc<CallCounters>) {
+    pub fn register_call_counters(&self, shard: usize, calls: &Arc<CallCounters>) {
         let registered = self.clients.calls.get(shard).expect("invariant: the shard exists");
         registered.get_or_init(|| Arc::clone(calls));
     }
@@ -44,7 +44,7 @@ impl Metrics {
     }
 
     /// Adds the difference between two readings of a shard's network counters to the member's totals.
-    pub fn network(&self, before: ConnectionCounts, now: ConnectionCounts) {
+    pub fn add_network_counts(&self, before: ConnectionCounts, now: ConnectionCounts) {
         let clients = &self.clients;
         // The number of connections can fall. Adding the wrapped difference then subtracts.
         clients.connections.fetch_add(now.connections.wrapping_sub(before.connections), Relaxed);

@@ -18,17 +18,17 @@ pub struct MigrationMetrics {
 }
 
 impl MigrationMetrics {
-    /// Renders the metrics of a migration from etcd, if there is one. The `mirror` is the progress of copying etcd's data. The
-    /// `hold` follows the switch to this cluster: copied leases do not expire while etcd may still renew them.
+    /// Renders the metrics of a migration from etcd, if there is one. The lease hold follows the switch to this cluster:
+    /// copied leases do not expire while etcd may still renew them.
     pub(super) fn render(&self, page: &mut MetricsPage, published: &Published) {
-        if published.view.hold().is_some() {
+        if published.view.lease_hold().is_some() {
             let help =
                 "Leases that do not expire because etcd may still renew them. 0 on followers.";
             page.gauge("urd_migration_held_leases", help, self.held_leases.load(Relaxed));
             let help = "Watchers that are left at etcd after the switch. 0 on followers.";
             page.gauge("urd_migration_source_watchers", help, self.watchers.load(Relaxed));
         }
-        if let Some(mirror) = published.view.mirror() {
+        if let Some(mirror) = published.view.migration_record() {
             let help = "Phase of the migration: 0 copying, 1 following, 2 switching, 3 aborted.";
             page.gauge("urd_migration_phase", help, mirror.phase);
             let help = "Newest revision that was copied from etcd.";
@@ -39,7 +39,7 @@ impl MigrationMetrics {
                 "Unix time up to which all changes of etcd are copied. Only the leader updates it.";
             page.gauge("urd_migration_caught_up_time_seconds", help, self.caught_up.load(Relaxed));
         }
-        if published.view.hold().is_some() || published.view.mirror().is_some() {
+        if published.view.lease_hold().is_some() || published.view.migration_record().is_some() {
             let help = "Errors that interrupted the copying from etcd.";
             page.counter("urd_migration_failures_total", help, self.failures.load(Relaxed));
         }

@@ -52,12 +52,12 @@ pub(super) struct StoreCounters {
 
 impl Metrics {
     /// Adds served `Range` requests to `etcd_mvcc_range_total`.
-    pub fn ranges(&self, ranges: u64) {
+    pub fn count_ranges(&self, ranges: u64) {
         self.store.counts.ranges.fetch_add(ranges, Relaxed);
     }
 
     /// Replaces the counts of watch streams, watchers and events that `shard` has reported before.
-    pub fn watched(&self, shard: usize, counts: WatchCounts) {
+    pub fn set_watch_counts(&self, shard: usize, counts: WatchCounts) {
         if let Some(stored) = self.store.watch_counts_by_shard.get(shard) {
             stored.store(Arc::new(counts));
         }

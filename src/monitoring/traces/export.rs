@@ -128,8 +128,8 @@ impl Collector {
             let shared = Arc::clone(&queue);
             // Wait for spans on a blocking thread, so that the runtime can answer the collector's pings meanwhile.
             let gathering = spawn_blocking(move || {
-                shared.wait();
-                shared.pause(GATHER_TIME, GATHERED_CALLS_MAX);
+                shared.wait_for_items();
+                shared.pause_until_size(GATHER_TIME, GATHERED_CALLS_MAX);
             });
             gathering.await.ok();
             let mut calls = Vec::new();
@@ -144,7 +144,7 @@ impl Collector {
                     spans.extend(call);
                 }
                 // Return the capacity of this batch's calls to the queue.
-                queue.release(calls_before - calls.len());
+                queue.release_capacity(calls_before - calls.len());
                 // A failed export is not retried while the process exits.
                 self.send(connection, spans, !queue.is_ending()).await;
             }

@@ -26,7 +26,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use urd_rpc::fair::{HeldMemory, MemoryBudget, counted};
+use urd_rpc::fair::{HeldMemory, MemoryBudget, charge_until_dropped};
 use urd_rpc::gateway::{Backlog, OneAtATime, body_bytes_max, streams_requests};
 use urd_rpc::responses::plain;
 use urd_rpc::{Body, Pieces, Service};
@@ -98,10 +98,10 @@ impl<S: Service> Handler<'_, S> {
         let memory = &connections.options().memory;
         response.map(|body| match body {
             // A complete response body lets the idle timeout start at once. Only a streamed one keeps the connection marked busy.
-            Body::Whole(bytes) => {
-                // `counted` charges a large body to the memory budget until `hyper` drops its bytes.
-                ResponseBody { body: Body::Whole(counted(memory, bytes)), _busy_guard: None }
-            }
+            Body::Whole(bytes) => ResponseBody {
+                body: Body::Whole(charge_until_dropped(memory, bytes)),
+                _busy_guard: None,
+            },
             Body::Pieces(_) => ResponseBody { body, _busy_guard: Some(busy_guard) },
         })
     }
@@ -175,7 +175,7 @@ async fn read_whole_body(
         if body_bytes > bytes_max {
             return Err(plain(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n"));
         }
-        if Allowance::at_pressure(memory.level()).refuses_body(body_bytes) {
+        if Allowance::at_pressure(memory.pressure()).refuses_body(body_bytes) {
             kept_body = None;
         }
         if let Some(kept_body) = &mut kept_body {
@@ -187,8 +187,7 @@ async fn read_whole_body(
         memory.count_refused();
         return Err(gateway::too_many_requests());
     };
-    // `counted` charges a large body to the memory budget until its bytes are dropped.
-    Ok(Request::from_parts(parts, counted(memory, body.freeze())))
+    Ok(Request::from_parts(parts, charge_until_dropped(memory, body.freeze())))
 }
 
 /// Marks the connection as busy with a request until this value is dropped.

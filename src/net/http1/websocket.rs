@@ -261,7 +261,8 @@ impl Socket<'_> {
                 Err(_) => self.partial_message_bytes + received_bytes,
             };
             self.memory_charge.set(self.partial_message_bytes);
-            if Allowance::at_pressure(self.memory.level()).refuses_body(self.partial_message_bytes)
+            if Allowance::at_pressure(self.memory.pressure())
+                .refuses_body(self.partial_message_bytes)
             {
                 self.memory.count_refused();
                 return Err(ConnectionEnded);

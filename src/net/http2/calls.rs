@@ -65,7 +65,7 @@ impl Calls {
         let memory = &connections.options().memory;
         Rc::new(Self {
             buffers_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
-            in_service_charge: RefCell::new(HeldMemory::until_the_end(Arc::clone(memory))),
+            in_service_charge: RefCell::new(HeldMemory::until_call_end(Arc::clone(memory))),
             connections,
             control,
             client,
@@ -297,7 +297,8 @@ impl Backlog for Calls {
         let queued_bytes = self.session.borrow().queued_bytes;
         queued_bytes > 0
             && queued_bytes
-                > Allowance::at_pressure(self.connections.options().memory.level()).queued_bytes_max
+                > Allowance::at_pressure(self.connections.options().memory.pressure())
+                    .queued_bytes_max
     }
 }
 

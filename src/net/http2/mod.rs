@@ -39,7 +39,7 @@ use urd_base::error::Unavailable;
 use urd_base::race::after;
 use urd_proto::http2::frame::PREFACE;
 use urd_rpc::responses::plain;
-use urd_rpc::{APART, Body, Code, Method, Pieces, Scope, Service, Status};
+use urd_rpc::{Body, Code, Method, NOT_READY_TEXT, Pieces, Scope, Service, Status};
 use urd_runtime as runtime;
 
 use self::calls::Calls;
@@ -212,7 +212,7 @@ impl<S: Service> Connection<'_, S> {
             self.control.must_drain.get() || sheds && self.greeting == Greeting::Normal;
         let must_ping = self.control.must_ping.take();
         let mut session = self.calls.session();
-        let allowance = Allowance::at_pressure(self.connections.options().memory.level());
+        let allowance = Allowance::at_pressure(self.connections.options().memory.pressure());
         session.bounds.allowance = allowance;
         session.sender.bytes_max = allowance.send_buffer_bytes;
         session.guard.set_second(self.connections.current_second());
@@ -288,10 +288,10 @@ impl<S: Service> Connection<'_, S> {
 
     /// Refuses a call at an address without gRPC.
     fn refuse_grpc(&mut self, slot: usize) {
-        let status = if self.served.scope == Scope::Apart {
-            // `Apart`: the member is not ready. Close the connection gracefully: the client's next one may find it ready.
+        let status = if self.served.scope == Scope::NotReady {
+            // Close the connection gracefully: the client's next one may find it ready.
             self.control.must_drain.set(true);
-            Status::new(Code::Unavailable, APART)
+            Status::new(Code::Unavailable, NOT_READY_TEXT)
         } else {
             let flag = self.served.scope.flag();
             let text = format!("no gRPC at an address of {flag}; use one of --listen-client-urls");

@@ -31,7 +31,7 @@ pub fn unframe<'a>(
     assembler.finish()
 }
 
-/// The messages of a request stream that has arrived in `pieces`, and the error that ended it, if any.
+/// For the fuzzer: the gRPC messages of a request stream that has arrived in `pieces`, and the error that ended it, if any.
 pub fn unframe_stream<'a>(
     pieces: impl Iterator<Item = &'a [u8]>,
     bytes_max: usize,
@@ -235,8 +235,8 @@ impl Probe {
     }
 
     /// Plays the service of a streaming call, for the fuzzer. Takes each request that has arrived, and responds with
-    /// `response_bytes` bytes unless the send queue is full. Ends the stream and returns true if the client has ended it, or after
-    /// an invalid request.
+    /// `response_bytes` bytes unless the send queue is full. Ends the stream and returns true if the client has ended it, or
+    /// after an invalid request.
     pub fn continue_stream(&mut self, slot: usize, response_bytes: usize) -> bool {
         let context = Context::from_waker(Waker::noop());
         loop {

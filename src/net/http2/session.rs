@@ -121,7 +121,7 @@ impl Session {
             bounds: SessionBounds {
                 streams_max: usize::try_from(streams_max).unwrap_or(usize::MAX),
                 message_bytes_max,
-                allowance: Allowance::at_pressure(MemoryPressure::Plenty),
+                allowance: Allowance::at_pressure(MemoryPressure::Low),
             },
             incoming: Incoming::new(),
             last_stream_id: 0,

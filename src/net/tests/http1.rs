@@ -145,7 +145,7 @@ fn a_second_server_gets_an_error_that_the_address_is_in_use() {
     let shared = |address| {
         Bound::bind_shared(
             address,
-            urd_runtime::tcp::Sharing { address: true, other_family: false },
+            urd_runtime::tcp::Sharing { reuses_port: true, is_single_family: false },
         )
     };
     assert!(shared(address).unwrap_err().is_in_use(), "the first one does not share");

@@ -141,7 +141,7 @@ fn members_talk_over_unix_sockets() {
 /// Why a process with the certificate `from` cannot connect to `to`.
 async fn reason(from: Option<&Arc<TlsIdentity>>, to: &PeerAddress) -> String {
     let hello = Hello {
-        supported_versions: UNDERSTOOD,
+        supported_versions: SUPPORTED_VERSIONS,
         cluster: ClusterId(9),
         from: MemberId(0),
         to: MemberId(0),
@@ -216,7 +216,7 @@ fn new_connections_use_a_renewed_certificate() {
         // The earlier connection still works.
         let (mut reader, writer) = split_stream(stream, 1 << 16);
         let hello = Hello {
-            supported_versions: UNDERSTOOD,
+            supported_versions: SUPPORTED_VERSIONS,
             cluster: ClusterId(9),
             from: MemberId(0),
             to: MemberId(1),

@@ -43,7 +43,7 @@ pub fn serve(
             runtime::spawn_local(stay_registered(Rc::clone(&proxy), resolver)).detach();
         }
         let accepting = net::accept_all(listeners, &proxy, &connections);
-        while !stop_in_thread.is_set() {
+        while !stop_in_thread.must_stop() {
             runtime::sleep(POLL_INTERVAL).await;
         }
         tracing::info!("stopping: no new connections, answering calls in flight");
@@ -55,7 +55,7 @@ pub fn serve(
         runtime::within(limits::SHUTDOWN_TIMEOUT, connections.drained()).await;
     })?;
     service_manager.ready("serving clients");
-    while !stop.is_set() {
+    while !stop.must_stop() {
         std::thread::sleep(POLL_INTERVAL);
     }
     service_manager.stopping("answering calls in flight");

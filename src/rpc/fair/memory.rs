@@ -29,11 +29,11 @@ pub struct MemoryBudget {
 /// Memory pressure: how much of the memory budget for requests and responses is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemoryPressure {
-    Plenty,
+    Low,
     /// At least half of the memory budget for requests and responses is used.
-    Short,
+    High,
     /// Three quarters of the memory budget are used. The last quarter is kept for large reads of clients that keep reading.
-    Scarce,
+    Severe,
 }
 
 impl Default for MemoryBudget {
@@ -75,14 +75,14 @@ impl MemoryBudget {
         self.used_bytes.load(Relaxed)
     }
 
-    /// The memory pressure: `Short` from half of the budget on, `Scarce` from three quarters on. Connections then lower their
+    /// The memory pressure: `High` from half of the budget on, `Severe` from three quarters on. Connections then lower their
     /// limits.
-    pub fn level(&self) -> MemoryPressure {
+    pub fn pressure(&self) -> MemoryPressure {
         let budget = self.budget();
         match self.used() {
-            used if used >= budget / 4 * 3 => MemoryPressure::Scarce,
-            used if used >= budget / 2 => MemoryPressure::Short,
-            _ => MemoryPressure::Plenty,
+            used if used >= budget / 4 * 3 => MemoryPressure::Severe,
+            used if used >= budget / 2 => MemoryPressure::High,
+            _ => MemoryPressure::Low,
         }
     }
 
@@ -143,7 +143,7 @@ impl HeldMemory {
     }
 
     /// Tracks memory that a call frees only when it ends, such as the keys of a sorted range. Sending responses frees none of it.
-    pub fn until_the_end(memory: Arc<MemoryBudget>) -> Self {
+    pub fn until_call_end(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, charged_bytes: 0, lasts_until_call_end: true }
     }
 
@@ -172,7 +172,7 @@ impl HeldMemory {
         let charged_before = self.charged_bytes;
         self.set(bytes);
         let is_refused =
-            self.charged_bytes > charged_before && self.memory.level() == MemoryPressure::Scarce;
+            self.charged_bytes > charged_before && self.memory.pressure() == MemoryPressure::Severe;
         if is_refused {
             self.memory.count_refused();
         }
@@ -219,12 +219,12 @@ impl Drop for Decoded {
     }
 }
 
-/// Smallest response that `counted` charges to the memory budget.
-const COUNTED_BYTES_MIN: usize = 64 * 1024;
+/// Smallest response that `charge_until_dropped` charges to the memory budget.
+const CHARGED_BYTES_MIN: usize = 64 * 1024;
 
 /// Charges the bytes of a large response to the memory budget, until the returned `Bytes` and its clones are dropped.
-pub fn counted(memory: &Arc<MemoryBudget>, bytes: Bytes) -> Bytes {
-    if bytes.len() < COUNTED_BYTES_MIN {
+pub fn charge_until_dropped(memory: &Arc<MemoryBudget>, bytes: Bytes) -> Bytes {
+    if bytes.len() < CHARGED_BYTES_MIN {
         return bytes;
     }
     let mut memory_charge = HeldMemory::new(Arc::clone(memory));
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn calls_that_wait_for_turns_cannot_stop_them() {
         let memory = Arc::new(MemoryBudget::new(16 * MIB as u64));
-        let mut call = HeldMemory::until_the_end(Arc::clone(&memory));
+        let mut call = HeldMemory::until_call_end(Arc::clone(&memory));
         assert!(call.try_set(2 * MIB) && !call.try_set(5 * MIB));
         assert!(!memory.is_exhausted());
         let mut responses = HeldMemory::new(Arc::clone(&memory));
@@ -267,32 +267,32 @@ mod tests {
     #[test]
     fn levels_follow_what_connections_hold() {
         let memory = Arc::new(MemoryBudget::new(4 * 10 * MIB as u64));
-        assert_eq!((memory.budget(), memory.level()), (10 * MIB, MemoryPressure::Plenty));
+        assert_eq!((memory.budget(), memory.pressure()), (10 * MIB, MemoryPressure::Low));
         let mut one = HeldMemory::new(Arc::clone(&memory));
         let mut other = HeldMemory::new(Arc::clone(&memory));
         one.set(5 * MIB);
-        assert_eq!(memory.level(), MemoryPressure::Short);
+        assert_eq!(memory.pressure(), MemoryPressure::High);
         other.set(3 * MIB);
-        assert_eq!((memory.level(), memory.is_exhausted()), (MemoryPressure::Scarce, false));
+        assert_eq!((memory.pressure(), memory.is_exhausted()), (MemoryPressure::Severe, false));
         other.set(5 * MIB);
         assert!(memory.is_exhausted());
         one.set(0);
-        assert_eq!(memory.level(), MemoryPressure::Short);
+        assert_eq!(memory.pressure(), MemoryPressure::High);
         drop(other);
-        assert_eq!((memory.used(), memory.level()), (0, MemoryPressure::Plenty));
-        assert_eq!(MemoryBudget::default().level(), MemoryPressure::Plenty);
+        assert_eq!((memory.used(), memory.pressure()), (0, MemoryPressure::Low));
+        assert_eq!(MemoryBudget::default().pressure(), MemoryPressure::Low);
     }
 
     #[test]
     fn a_response_counts_until_its_last_part_is_dropped() {
         let memory = Arc::new(MemoryBudget::new(1 << 40));
-        let mut response = counted(&memory, vec![7; MIB].into());
+        let mut response = charge_until_dropped(&memory, vec![7; MIB].into());
         let part = response.split_to(100);
         drop(response);
         assert_eq!((memory.used(), &part[..]), (MIB, &[7; 100][..]));
         drop(part);
         assert_eq!(memory.used(), 0);
-        let small = counted(&memory, Bytes::from_static(b"small"));
+        let small = charge_until_dropped(&memory, Bytes::from_static(b"small"));
         assert_eq!((memory.used(), &small[..]), (0, &b"small"[..]));
     }
 

@@ -12,6 +12,6 @@ mod memory;
 mod rounds;
 mod turns;
 
-pub use self::memory::{Decoded, HeldMemory, MemoryBudget, MemoryPressure, counted};
+pub use self::memory::{Decoded, HeldMemory, MemoryBudget, MemoryPressure, charge_until_dropped};
 pub use self::rounds::{QueuedCounts, Rounds, Share};
 pub use self::turns::{Credit, Turns};

@@ -64,7 +64,7 @@ impl Turns {
     }
 
     /// Whether the connection or the user has so many large reads that another one must be refused. Counts the refusal.
-    pub fn refuses(&self, share: &Share) -> bool {
+    pub fn refuse_if_queue_full(&self, share: &Share) -> bool {
         let queued_reads = self.waiting_reads.borrow().count_queued(share);
         let refuses = queued_reads.user >= WAITING_PER_USER_MAX
             || queued_reads.connection >= WAITING_PER_CONNECTION_MAX;
@@ -75,7 +75,7 @@ impl Turns {
     }
 
     /// Waits until the scheduler lets this task do the next step of its large read.
-    pub async fn next(&self, share: &Share) {
+    pub async fn wait_for_turn(&self, share: &Share) {
         let (grant, granted) = oneshot::channel();
         // Count the read as waiting, until its `WaitingRead` is dropped.
         self.memory.add_waiting();
@@ -93,7 +93,7 @@ impl Turns {
     pub async fn next_part(&self, share: &Share, credit: &mut Credit, bytes: usize) -> usize {
         let is_contended = || !self.waiting_reads.borrow().is_empty() || self.memory.is_exhausted();
         if credit.bytes_left < bytes || is_contended() {
-            self.next(share).await;
+            self.wait_for_turn(share).await;
             credit.bytes_left = TURN_BYTES;
         }
         if is_contended() {
@@ -146,13 +146,13 @@ mod tests {
         assert!(!turns.grant());
         let mut wanted = pin!(turns.wanted());
         assert!(wanted.as_mut().poll(context).is_pending());
-        let mut waits = pin!(turns.next(&first));
+        let mut waits = pin!(turns.wait_for_turn(&first));
         {
-            let mut ends = pin!(turns.next(&first));
+            let mut ends = pin!(turns.wait_for_turn(&first));
             assert!(ends.as_mut().poll(context).is_pending());
             assert!(waits.as_mut().poll(context).is_pending());
         }
-        let mut other = pin!(turns.next(&second));
+        let mut other = pin!(turns.wait_for_turn(&second));
         assert!(other.as_mut().poll(context).is_pending());
         assert!(wanted.as_mut().poll(context).is_ready());
         assert_eq!(turns.memory.waiting(), 3);
@@ -182,7 +182,7 @@ mod tests {
             true
         };
         assert_eq!([part(TURN_BYTES / 2), part(TURN_BYTES / 2), part(1)], [true, false, true]);
-        let mut waits = Box::pin(turns.next(&other));
+        let mut waits = Box::pin(turns.wait_for_turn(&other));
         assert!(waits.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         assert!(turns.waiting_reads.borrow().len() == 1);
         // The other task has its turn first.
@@ -191,7 +191,7 @@ mod tests {
         assert!(waits_too.as_mut().poll(context).is_pending());
         assert!(turns.grant() && waits.as_mut().poll(context).is_ready());
         assert!(waits_too.as_mut().poll(context).is_pending());
-        let mut waits = Box::pin(turns.next(&other));
+        let mut waits = Box::pin(turns.wait_for_turn(&other));
         assert!(waits.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         assert!(
             turns.grant() && waits_too.as_mut().poll(context) == Poll::Ready(CONTENDED_TURN_BYTES)
@@ -206,7 +206,7 @@ mod tests {
         let mut held = HeldMemory::new(Arc::clone(&memory));
         held.set(1 << 20);
         let share = share(1);
-        let mut waits = pin!(turns.next(&share));
+        let mut waits = pin!(turns.wait_for_turn(&share));
         assert!(waits.as_mut().poll(context).is_pending());
         assert!(!turns.grant());
         held.set(0);
@@ -220,12 +220,12 @@ mod tests {
         let greedy = share(1);
         let mut waits = Vec::new();
         for _ in 0..WAITING_PER_CONNECTION_MAX {
-            assert!(!turns.refuses(&greedy));
-            waits.push(Box::pin(turns.next(&greedy)));
+            assert!(!turns.refuse_if_queue_full(&greedy));
+            waits.push(Box::pin(turns.wait_for_turn(&greedy)));
             assert!(waits.last_mut().unwrap().as_mut().poll(context).is_pending());
         }
-        assert!(turns.refuses(&greedy) && !turns.refuses(&share(2)));
+        assert!(turns.refuse_if_queue_full(&greedy) && !turns.refuse_if_queue_full(&share(2)));
         assert_eq!(turns.memory.refused(), 1);
-        assert!(turns.grant() && !turns.refuses(&greedy));
+        assert!(turns.grant() && !turns.refuse_if_queue_full(&greedy));
     }
 }

@@ -25,7 +25,7 @@ use super::requests::JsonRequests;
 use super::routes::Route;
 use crate::body::{Body, Pieces};
 use crate::encoded::Encoded;
-use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure, counted};
+use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure, charge_until_dropped};
 use crate::method::Streaming;
 use crate::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
 use crate::responses::{JSON, with_type};
@@ -97,7 +97,7 @@ impl Exchange {
         let bytes_max = if self.is_stream() { WHOLE_LINE_BYTES_MAX } else { WHOLE_BYTES_MAX };
         let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_BUDGET_DIVISOR);
         bytes <= QUEUED_BYTES_MAX
-            || (bytes <= bytes_max && self.memory.level() == MemoryPressure::Plenty)
+            || (bytes <= bytes_max && self.memory.pressure() == MemoryPressure::Low)
     }
 
     /// The JSON text before and after each message: a stream wraps its messages in `{"result":...}` lines.
@@ -117,7 +117,7 @@ impl Exchange {
             self.new_json_writer(message.len()).write(&message, &mut json)?;
         }
         json.extend_from_slice(json_suffix);
-        Ok(counted(&self.memory, json.into()))
+        Ok(charge_until_dropped(&self.memory, json.into()))
     }
 
     fn new_json_writer(&self, message_bytes: usize) -> JsonWriter {
@@ -139,7 +139,7 @@ impl Exchange {
             json.extend_from_slice(json_suffix);
             state.large_message_writer = None;
         }
-        Ok(counted(&self.memory, json.into()))
+        Ok(charge_until_dropped(&self.memory, json.into()))
     }
 
     fn is_stream(&self) -> bool {
@@ -171,8 +171,7 @@ impl GatewayReply {
             return self.send_as_json(message);
         }
         self.queue(QueuedItem::BeginLargeMessage(message.len()));
-        // `counted` charges the message to the memory budget until its bytes are dropped.
-        self.queue(QueuedItem::Part(counted(&self.exchange.memory, message)));
+        self.queue(QueuedItem::Part(charge_until_dropped(&self.exchange.memory, message)));
     }
 
     /// Converts a whole response message to JSON, and queues it for the HTTP client. A failed conversion ends the call.
@@ -299,7 +298,7 @@ impl ReplyStream for GatewayReply {
             return self.queue(QueuedItem::BeginLargeMessage(message_bytes));
         }
         // Collect the parts of a small message, to convert it to JSON at once. A large one is converted part by part.
-        let mut memory_charge = HeldMemory::until_the_end(Arc::clone(&self.exchange.memory));
+        let mut memory_charge = HeldMemory::until_call_end(Arc::clone(&self.exchange.memory));
         memory_charge.set(message_bytes);
         self.small_message = Some(SmallMessage {
             bytes: BytesMut::with_capacity(message_bytes),

@@ -15,7 +15,7 @@ use urd_proto::etcdserverpb::StatusResponse;
 
 use super::messages::{method_descriptor, read_leniently, read_strictly};
 use crate::Method;
-use crate::body::check_json_values;
+use crate::body::check_json_value_count;
 use crate::status::{Code, Status, too_large};
 
 /// Converts one type of message from JSON to protobuf.
@@ -52,7 +52,8 @@ impl Codec {
         }
         // Bound the parser's memory for requests with lists. Transactions need no bound: they are parsed an operation at a time.
         if matches!(method, Method::Watch | Method::MemberAdd | Method::MemberUpdate) {
-            check_json_values(json).map_err(|text| Status::new(Code::InvalidArgument, text))?;
+            check_json_value_count(json)
+                .map_err(|text| Status::new(Code::InvalidArgument, text))?;
         }
         let message = match method {
             Method::Txn => super::txn::read(json),

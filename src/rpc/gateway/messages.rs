@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{duplicates, lenient};
 use crate::Method;
-use crate::body::check_json_values;
+use crate::body::check_json_value_count;
 
 /// The protobuf descriptors of all messages and methods.
 pub(super) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -48,7 +48,7 @@ pub(super) fn read_leniently(
     // If `prost-reflect` fails too, rewrite the remaining forms that etcd accepts, unless the JSON has too many values.
     let parsed = parse(json).or_else(|error| {
         let mut parser = serde_json::Deserializer::from_slice(json);
-        let value = check_json_values(json).ok().map(|()| Value::deserialize(&mut parser));
+        let value = check_json_value_count(json).ok().map(|()| Value::deserialize(&mut parser));
         let Some(Ok(mut value)) = value else { return Err(error) };
         lenient::normalize(&message, &mut value);
         // If the normalized JSON is rejected too, report the error for the client's own text, which has a line and a column.

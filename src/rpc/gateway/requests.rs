@@ -14,7 +14,7 @@ use crate::body::{Body, Pieces};
 use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure};
 use crate::status::{Status, too_large};
 
-/// Most bytes of an incomplete JSON request that a stream may buffer under severe memory pressure (`MemoryPressure::Scarce`).
+/// Most bytes of an incomplete JSON request that a stream may buffer under severe memory pressure (`MemoryPressure::Severe`).
 const UNREAD_BYTES_MAX_UNDER_PRESSURE: usize = 256 * 1024;
 
 /// Splits an HTTP body into the JSON objects of a request stream.
@@ -75,7 +75,7 @@ impl JsonRequests {
             }
             self.memory_charge.set(self.unread.len());
             if self.unread.len() > UNREAD_BYTES_MAX_UNDER_PRESSURE
-                && self.memory.level() == MemoryPressure::Scarce
+                && self.memory.pressure() == MemoryPressure::Severe
             {
                 self.memory.count_refused();
                 return Poll::Ready(Some(Err(Unavailable::TooManyRequests.into())));

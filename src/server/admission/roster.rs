@@ -70,7 +70,7 @@ impl Roster {
     /// Adopts the ids of the log and of the disks that the store has `recorded`, and writes them to the file `disk` in the
     /// background. Nothing waits for that write: the log has them, too.
     pub fn adopt_ids(self: &Rc<Self>, recorded: &Recorded) {
-        self.record.borrow_mut().learn(recorded);
+        self.record.borrow_mut().update_from_store(recorded);
         let roster = Rc::clone(self);
         runtime::spawn_local(async move {
             if let Err(error) = roster.persist_record().await {
@@ -104,11 +104,11 @@ impl DiskRecords for Roster {
 
     /// Records the disk that `peer` has shown in its handshake (`card`), and ends any conflict with it. The future completes once
     /// that record is durable, which must come before the peer's first message.
-    fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded {
+    fn record_peer_disk(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded {
         if let Some(member) = &self.open_member {
             member.metrics.conflicts.end(peer);
         }
-        self.record.borrow_mut().meet(peer, card);
+        self.record.borrow_mut().record_peer_disk(peer, card);
         let is_durable =
             self.durable_record.borrow().disks.get(&peer).copied() == self.disk_of(peer);
         Box::pin(async move { if is_durable { Ok(()) } else { self.persist_record().await } })

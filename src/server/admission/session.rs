@@ -236,9 +236,11 @@ impl Session {
                     ));
                 }
                 // The cluster knows this member with another disk.
-                NewcomerStep::Known(member) => return Err(RunError::AlreadyBootstrapped(member)),
+                NewcomerStep::KnownWithOtherDisk(member) => {
+                    return Err(RunError::AlreadyBootstrapped(member));
+                }
                 // The cluster runs, and has no member with this one's id or peer URLs.
-                NewcomerStep::Unknown(running) => {
+                NewcomerStep::NotInCluster(running) => {
                     let cluster = member_list_of(&running).to_string();
                     return Err(flags_error.unwrap_or(RunError::NotAMember { cluster }));
                 }

@@ -85,7 +85,7 @@ pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> TakeoverChec
 pub(super) fn data_for_etcd(view: &View, version: &str) -> TakeoverCheck {
     let has_v2_keys = if version.starts_with("3.6.") { view.v2_has_nodes() } else { Ok(false) };
     // A mirror is the store's record of a migration in progress.
-    let outcome = if view.mirror().is_some() {
+    let outcome = if view.migration_record().is_some() {
         Err("the cluster follows another one: finish that migration".to_owned())
     } else if let Err(damage) = &has_v2_keys {
         Err(format!("{damage}: run `urdctl scrub`"))

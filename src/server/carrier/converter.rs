@@ -128,7 +128,10 @@ impl<'a> Converter<'a> {
         let facts = LiveConversion::read_live_database(self.config, |database| {
             Ok(EtcdFacts {
                 owner,
-                members: restore::members(database)?.iter().map(import::record).collect(),
+                members: restore::members(database)?
+                    .iter()
+                    .map(import::to_member_message)
+                    .collect(),
                 database_bytes: database.database_bytes(),
                 read_at: Instant::now(),
             })

@@ -44,7 +44,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
     let etcd_version = setup.etcd.version().unwrap_or_default();
     let log_check =
         takeover::check_log_replay(config, stop).map(|()| "Urd can replay it".to_owned());
-    if stop.is_set() {
+    if stop.must_stop() {
         return Ok(EtcdEnd::Ended(ExitCode::SUCCESS));
     }
     tracing::info!(path = ?setup.etcd.path, version = etcd_version, "running the carried etcd until `urdctl takeover`");
@@ -74,7 +74,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
         }
         let advice = shared.lock().advice;
         if matches!(advice, Advice::Switch(_))
-            && !stop.is_set()
+            && !stop.must_stop()
             && let Some(converted_data) = converter.take_if_caught_up()
         {
             tracing::info!("killing etcd to switch to Urd");

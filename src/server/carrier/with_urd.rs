@@ -54,7 +54,7 @@ impl RevertWatch {
         let etcd_version = self.setup.etcd.version();
         let mut agent = Agent::new(config);
         let mut advice = Advice::Stay;
-        while !self.stop.is_set() {
+        while !self.stop.must_stop() {
             let local =
                 self.local_report(identity, publication, &etcd_version, advice == Advice::Prepare);
             // The store is not open yet, or still waits for its first snapshot.

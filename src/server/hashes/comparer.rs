@@ -52,7 +52,7 @@ impl Comparer {
 
     /// Requests a peer's hash of the revision that this member has hashed. `None` if the peer does not respond, lacks the
     /// revision, or has another compacted revision.
-    pub async fn peer_hash(&self, member: MemberId, own_hash: OwnHash) -> Option<u32> {
+    pub async fn request_peer_hash(&self, member: MemberId, own_hash: OwnHash) -> Option<u32> {
         // The peer needs about as long to hash as this member did.
         let timeout = self.request_timeout + 2 * own_hash.took;
         let own = own_hash.history;
@@ -81,7 +81,7 @@ impl Comparer {
     /// Collects the members' hashes of `revision`. `None` if this member cannot hash it, and during a migration from etcd, in
     /// which data change without a new revision.
     pub async fn poll(&self, view: &View, revision: Revision) -> Option<HashPoll> {
-        if view.mirror().is_some() {
+        if view.migration_record().is_some() {
             return None;
         }
         let own_hash = self.own_hash(view, revision).await?;
@@ -90,7 +90,7 @@ impl Comparer {
         let mut hashes = vec![(self.own_id, own_hash.history.hash)];
         let members = view.members().iter().map(|member| MemberId(member.id));
         for member in members.filter(|member| *member != self.own_id) {
-            if let Some(hash) = self.peer_hash(member, own_hash).await {
+            if let Some(hash) = self.request_peer_hash(member, own_hash).await {
                 hashes.push((member, hash));
             }
         }

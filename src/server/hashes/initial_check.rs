@@ -22,7 +22,7 @@ use crate::error::RunError;
 use crate::repair::divergence;
 use crate::shard::Shard;
 use crate::tasks::member_reports;
-use crate::tasks::publish::is_published;
+use crate::tasks::publish::lists_name_and_client_urls;
 
 /// Most attempts at startup to compare data hashes with a majority. Peers that lag or are still starting may need a retry.
 const ATTEMPTS_MAX: u32 = 3;
@@ -89,7 +89,7 @@ pub async fn run(
         };
         let member_count = view.members().len();
         // Skip the check without peers, and during a migration from etcd, in which data change without a new revision.
-        if member_count == 1 || view.mirror().is_some() {
+        if member_count == 1 || view.migration_record().is_some() {
             return Ok(());
         }
         let tally = compare_with_peers(comparer, &view).await;
@@ -159,7 +159,7 @@ async fn await_caught_up_view(shard: &Rc<Shard>) -> View {
         let has_joined = {
             let published = shard.published();
             published.leader.is_some()
-                && is_published(&published, &shard.host().shared.startup.advertised)
+                && lists_name_and_client_urls(&published, &shard.host().shared.startup.advertised)
         };
         if has_joined && linearizable(shard).await.is_ok() {
             return shard.published().view.clone();
@@ -198,8 +198,9 @@ async fn compare_with_peers(comparer: &Comparer, view: &View) -> Tally {
     for (member, peer_revision) in lagging {
         let Some(own_earlier_hash) = comparer.own_hash(view, peer_revision).await else { continue };
         // The peer gets as much time as for the first request.
-        let hash =
-            comparer.peer_hash(member, OwnHash { took: own_hash.took, ..own_earlier_hash }).await;
+        let hash = comparer
+            .request_peer_hash(member, OwnHash { took: own_hash.took, ..own_earlier_hash })
+            .await;
         if hash.is_some_and(|hash| hash != own_earlier_hash.history.hash) {
             tally.differing_members.push(member);
         }
@@ -218,13 +219,15 @@ async fn compare_with_peer(
     let report = member_reports::request(&comparer.transport, member).await.unwrap_or_default();
     let peer_position =
         StorePosition { applied: Index(report.applied), revision: Revision(report.revision) };
+    // The data differ if one store has a higher revision without a higher applied index.
     if own_position.contradicts(peer_position) {
         return PeerData::Different;
     }
     // An empty store, at revision 1, has nothing to compare.
     let is_lagging =
         peer_position.revision > Revision(1) && peer_position.revision < own_position.revision;
-    match comparer.peer_hash(member, own_hash).await {
+    // The peer hashes the revision of `own_hash`. `None`: it does not respond, lacks that revision, or has another compacted one.
+    match comparer.request_peer_hash(member, own_hash).await {
         Some(hash) if hash == own_hash.history.hash => PeerData::Same,
         Some(_) => PeerData::Different,
         None if is_lagging => PeerData::Lagging(peer_position.revision),

@@ -33,7 +33,11 @@ impl Frontend {
         start_shard(&shard);
         let connections = net::Connections::new(options);
         // Register this shard's counters of calls with the member's metrics.
-        shard.host().shared.metrics.serve(shard.host().id, &connections.statistics().methods);
+        shard
+            .host()
+            .shared
+            .metrics
+            .register_call_counters(shard.host().id, &connections.statistics().methods);
         connections.set_slow_calls(Rc::clone(&shard.state().slow_calls));
         let frontend = Rc::new(Self {
             service: Rc::new(ShardService(Rc::clone(&shard))),
@@ -138,7 +142,7 @@ impl Frontend {
                 bytes_sent: statistics.message_sent_bytes.get(),
             };
             // This adds the difference to the totals of all shards.
-            self.shard.host().shared.metrics.network(previous_counts, current_counts);
+            self.shard.host().shared.metrics.add_network_counts(previous_counts, current_counts);
             previous_counts = current_counts;
         }
     }

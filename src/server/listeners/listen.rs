@@ -54,7 +54,7 @@ pub fn open(
     stop: &Stop,
 ) -> Result<Vec<Listening>, RunError> {
     let urls = match scope {
-        Scope::Clients | Scope::Grpc | Scope::Apart => &config.listen_client_urls,
+        Scope::Clients | Scope::Grpc | Scope::NotReady => &config.listen_client_urls,
         Scope::Http => &config.listen_client_http_urls,
         Scope::Metrics => &config.listen_metrics_urls,
         Scope::Peers => &config.listen_peer_urls,
@@ -103,5 +103,5 @@ fn port_sharing(address: SocketAddr, config: &Config) -> Sharing {
         matches!(url.address(), ListenAddress::Tcp(other)
             if other.port() == address.port() && other.is_ipv4() != address.is_ipv4())
     });
-    Sharing { address: config.network.reuses_ports, other_family: has_url_of_other_family }
+    Sharing { reuses_port: config.network.reuses_ports, is_single_family: has_url_of_other_family }
 }

@@ -91,7 +91,10 @@ fn spawn_console_task(
     shared: &Arc<MemberShared>,
 ) -> Task<()> {
     let duplicate_for_console = |(bound, options): &Listening| {
-        Some((bound.try_clone().ok()?, ListenerOptions { scope: Scope::Apart, ..options.clone() }))
+        Some((
+            bound.try_clone().ok()?,
+            ListenerOptions { scope: Scope::NotReady, ..options.clone() },
+        ))
     };
     let listeners = listeners.iter().filter_map(duplicate_for_console).collect();
     let ports = Rc::clone(ports);

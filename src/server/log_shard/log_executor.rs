@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_lite::future::{or, pending};
 use urd_api::quota;
 use urd_base::ids::Index;
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_base::{limits, url};
 use urd_client::tls::TlsIdentity;
 use urd_config::Config;
@@ -330,7 +330,7 @@ impl LogExecutor {
         MemberSettings {
             member: self.shared.identity.member,
             shards: self.shared.shards.cpus.len(),
-            understands: UNDERSTOOD.highest,
+            understands: SUPPORTED_VERSIONS.highest,
             request_timeout: self.shared.limits.request_timeout(),
             election_timeout: config.election_timeout,
             strict_reconfig_check: config.strict_reconfig_check,

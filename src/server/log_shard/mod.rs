@@ -28,7 +28,7 @@ use self::world::ServerWorld;
 use super::mesh::ToShard;
 use super::mesh::port::post_to_all;
 use super::start::supervisor::LogShardReport;
-use super::tasks::publish::is_published;
+use super::tasks::publish::lists_name_and_client_urls;
 use super::tasks::root_password;
 
 /// How the member treats its clients. A member that stops before it is ready skips `Served`.
@@ -159,7 +159,7 @@ pub async fn run(
             accepting.admit_clients();
             report(LogShardReport::Ready);
         }
-        let is_stop_requested = stop.is_set();
+        let is_stop_requested = stop.must_stop();
         let is_ending = is_stop_requested || member.is_removed();
         if clients != Clients::Draining && (is_ending || stop.is_draining()) {
             clients = Clients::Draining;
@@ -188,6 +188,6 @@ pub async fn run(
 fn is_ready(member: &Member<ServerWorld>) -> bool {
     let shared = &member.world().shared;
     member.can_serve()
-        && is_published(&shared.publication.load(), &shared.startup.advertised)
+        && lists_name_and_client_urls(&shared.publication.load(), &shared.startup.advertised)
         && !root_password::must_enable_auth(shared)
 }

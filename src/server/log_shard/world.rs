@@ -134,8 +134,8 @@ impl World for ServerWorld {
     fn is_under_memory_pressure(&self, view: &View) -> bool {
         let prefetcher = &self.inbox.prefetcher;
         // This samples page faults and disk reads, and is true when memory pressure begins or ends.
-        if prefetcher.look(Instant::now(), view.revision()) {
-            let is_on = prefetcher.is_on();
+        if prefetcher.sample_pressure(Instant::now(), view.revision()) {
+            let is_on = prefetcher.is_under_pressure();
             tracing::debug!(is_on, "prefetching has changed");
             view.expect_scattered_reads(is_on);
         }
@@ -206,8 +206,8 @@ impl World for ServerWorld {
                 &shared.restarter,
             );
         }
-        let is_migrating = view.mirror().is_some() || shared.migration.is_on();
-        shared.publication.store(published, self.inbox.prefetcher.is_on());
+        let is_migrating = view.migration_record().is_some() || shared.migration.is_on();
+        shared.publication.store(published, self.inbox.prefetcher.is_under_pressure());
         if is_migrating {
             shared.migration.update_progress(&shared.publication.load().view);
         }

@@ -11,7 +11,7 @@ use urd_base::identity::InitialMember;
 use urd_proto::etcdserverpb::Member;
 
 use crate::data_dir::{self, DataDirError, IDENTITY, MEMBERS, StoredIdentity};
-use crate::start::bootstrap::record;
+use crate::start::bootstrap::to_member_message;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownMembers {
@@ -53,7 +53,7 @@ impl KnownMembers {
     }
 
     pub fn members(&self) -> Vec<Member> {
-        self.members.iter().map(record).collect()
+        self.members.iter().map(to_member_message).collect()
     }
 
     /// Restores `identity.json` from its copy in the file `members`, if it is missing, damaged or differs from that copy.

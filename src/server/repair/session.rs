@@ -35,13 +35,13 @@ use crate::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
 use crate::error::RunError;
 use crate::listeners::listen::{self, Listening};
 use crate::listeners::peer_port;
-use crate::start::bootstrap::record;
+use crate::start::bootstrap::to_member_message;
 use crate::start::context::StartContext;
 use crate::start::member_list::{self, MemberList};
 use crate::start::{discovery, options};
 
 /// The member's status text during a repair, for responses to health probes and for systemd.
-pub const STATUS: &str = urd_api::http::starting::REPAIRING;
+pub const REPAIR_STATUS: &str = urd_api::http::starting::REPAIRING;
 /// A file that describes the last repaired damage. Its modification time is that of the repair.
 pub(super) const REPAIRED_FILE: &str = "repaired";
 /// The subdirectory that keeps a member's old files for inspection, after its data differed from the majority's.
@@ -64,7 +64,7 @@ pub fn is_repair_due(config: &Config) -> bool {
 
 /// The cluster's members without opening the store: from the file `members`, or else the initial ones.
 fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
-    let first = || identity.initial_members.iter().map(record).collect();
+    let first = || identity.initial_members.iter().map(to_member_message).collect();
     KnownMembers::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }
 
@@ -106,7 +106,7 @@ pub fn run(
     let session = Session {
         config: config.clone(),
         // This member takes no part in raft meanwhile, so its peers count it as not connected.
-        options: peer::TransportOptions { is_absent: true, ..options },
+        options: peer::TransportOptions { skips_raft_connections: true, ..options },
         // The store of an initial member begins at index 1, and that of a member which has joined at 0.
         initial_index: if identity.initial_members.is_empty() { Index(0) } else { Index(1) },
         cpus: cpus.to_vec(),
@@ -114,7 +114,7 @@ pub fn run(
     };
     let listeners = listen::open(Scope::Peers, config, certificates, stop)?;
     let report_to_service_manager = || {
-        manager.starting(STATUS);
+        manager.starting(REPAIR_STATUS);
         manager.ping_watchdog();
     };
     start.run_on_executor("urd-repair", move || session.run(listeners), report_to_service_manager)
@@ -273,7 +273,8 @@ impl Session {
         let (Setback::Lacks(_), Some(damage)) = (&setback, damage) else {
             return RunError::Repair(setback.to_string());
         };
-        let archive_place = self.config.archive.as_ref().map(|archive| archive.place.to_string());
+        let archive_place =
+            self.config.archive.as_ref().map(|archive| archive.destination.to_string());
         let newest_span_in =
             |place| archive::ArchiveSource::open(Path::new(place), None).ok()?.newest_span();
         let restore_advice = match archive_place
@@ -319,7 +320,7 @@ impl Handler for RepairService {
             (Some(_), Some(PeerRequest::Repair(_, wanted))) => {
                 Ok(self.pieces.get(wanted).unwrap_or_default())
             }
-            _ => Err(STATUS.to_owned()),
+            _ => Err(REPAIR_STATUS.to_owned()),
         };
         Box::pin(async { response })
     }

@@ -66,8 +66,8 @@ impl ServerHost {
 
     /// Updates the metrics with the `Range` requests that this shard has served, and with its current watchers.
     pub fn update_metrics(&self, state: &ShardState) {
-        self.shared.metrics.ranges(self.uncounted_ranges.take());
-        self.shared.metrics.watched(self.id, state.watchers.borrow().watched());
+        self.shared.metrics.count_ranges(self.uncounted_ranges.take());
+        self.shared.metrics.set_watch_counts(self.id, state.watchers.borrow().watched());
     }
 
     /// A task that measures the last stage of writes.
@@ -197,7 +197,7 @@ impl HostUpkeep for ServerHost {
     }
 
     fn measure(&self, read: MeasuredRead, took: Duration) {
-        self.shared.metrics.read(self.id, read, took);
+        self.shared.metrics.record_read_duration(self.id, read, took);
     }
 
     fn snapshot_begun(&self) -> u64 {

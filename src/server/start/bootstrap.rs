@@ -22,12 +22,13 @@ use crate::error::RunError;
 
 /// Adds the initial members to a store that has none: a new cluster's, or one written by a release that did not store members.
 /// `entries`, the log that will be applied to the store, distinguishes the two cases.
-pub fn begin<D: ReadDisk>(
+pub fn add_initial_members<D: ReadDisk>(
     store: &mut Store,
     identity: &StoredIdentity,
     entries: &LogEntries<'_, D>,
 ) -> Checked<()> {
-    let initial_members: Vec<Member> = identity.initial_members.iter().map(record).collect();
+    let initial_members: Vec<Member> =
+        identity.initial_members.iter().map(to_member_message).collect();
     if initial_members.is_empty() || !store.members().is_empty() {
         return Ok(());
     }
@@ -42,7 +43,7 @@ pub fn begin<D: ReadDisk>(
 }
 
 /// Converts an initial member from `identity.json` to etcd's `Member` message.
-pub fn record(initial_member: &InitialMember) -> Member {
+pub fn to_member_message(initial_member: &InitialMember) -> Member {
     Member {
         id: initial_member.id,
         name: initial_member.name.clone(),

@@ -43,7 +43,7 @@ pub fn with_data_dir(config: &Config) -> Config {
             let ignored = etcd_default_dir.display();
             tracing::warn!("using {used}, and ignoring {ignored}: choose one with --data-dir");
         }
-    } else if etcd_default_dir.is_dir() || command_line::is_called("etcd") {
+    } else if etcd_default_dir.is_dir() || command_line::is_invoked_as("etcd") {
         config.data_dir = etcd_default_dir;
     }
     config

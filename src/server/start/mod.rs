@@ -285,12 +285,16 @@ pub(super) fn answer_probes(config: &Config, reason: &'static str) -> Option<Ear
 }
 
 /// The text that failed probes show during this start.
-fn startup_status(takes_over: bool, repairs: bool, restores: bool) -> &'static str {
-    if takes_over {
+fn startup_status(
+    takes_over_etcd_data: bool,
+    repairs_files: bool,
+    restores_backup: bool,
+) -> &'static str {
+    if takes_over_etcd_data {
         takeover::STATUS
-    } else if repairs {
-        session::STATUS
-    } else if restores {
+    } else if repairs_files {
+        session::REPAIR_STATUS
+    } else if restores_backup {
         restoring::STATUS
     } else {
         STARTING

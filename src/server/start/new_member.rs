@@ -124,7 +124,7 @@ impl NewMember {
     ) -> Result<Store, E> {
         let disk = self.disk()?;
         build(&mut |engine| {
-            if !engine.is_full() {
+            if !engine.is_write_buffer_full() {
                 return Ok(());
             }
             block_on(engine.checkpoint_if_full(&disk)).map_err(|failure| match failure {
@@ -148,7 +148,8 @@ impl NewMember {
     /// For example, the disk is full.
     pub fn finish(self, mut store: Store) -> Result<(), Error> {
         let members = &self.target.identity.initial_members;
-        store.begin_cluster(&members.iter().map(bootstrap::record).collect::<Vec<_>>())?;
+        store
+            .begin_cluster(&members.iter().map(bootstrap::to_member_message).collect::<Vec<_>>())?;
         // This marks the data as restored, so that the members agree on their new cluster at their first start.
         disk_file::write_restored::<Error>(&self.locked_build_dir.state_dir(), &store)?;
         let hard_state =
@@ -310,7 +311,7 @@ mod tests {
     fn store() -> Store {
         let mut store = Store::new();
         let old = InitialMember { id: 9, name: "old".to_owned(), peer_urls: Vec::new() };
-        store.bootstrap(&[bootstrap::record(&old)]).unwrap();
+        store.bootstrap(&[bootstrap::to_member_message(&old)]).unwrap();
         store
     }
 

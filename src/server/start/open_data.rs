@@ -71,10 +71,10 @@ impl OpenedData {
             "opened checkpoint and log"
         );
         // A store without members gets the initial ones.
-        bootstrap::begin(&mut store, &claim.identity, &log.entries())?;
+        bootstrap::add_initial_members(&mut store, &claim.identity, &log.entries())?;
         // The first state of a new cluster gets the id of the log on which its initial members have agreed.
         if let Some(record) = &claim.disk_record {
-            record.found(&mut store)?;
+            record.write_founding_to(&mut store)?;
         }
         let observer = archive.map(|queue| Box::new(ArchiveFeed(queue)) as Box<dyn ApplyObserver>);
         let replay_log = || Driver::open_with_observer(options, log, &recovered, store, observer);

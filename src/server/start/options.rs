@@ -126,7 +126,7 @@ pub fn transport_options(
     let at_least_two_pings = |timeout: Duration| timeout.max(2 * defaults.ping_interval);
     peer::TransportOptions {
         identity: Some(Arc::clone(certificate)),
-        priority: config.leader_priority,
+        leader_priority: config.leader_priority,
         silence_max: read.map_or(defaults.silence_max, at_least_two_pings),
         stall_max: write.map_or(defaults.stall_max, at_least_two_pings),
         ..defaults

@@ -122,7 +122,7 @@ impl Resolver {
     /// Sleeps before a failed DNS lookup is retried. Fails with `reason` after the resolver's deadline, or after a signal.
     fn pause_before_retry(&self, reason: &str) -> Result<(), String> {
         let time_left = self.deadline.saturating_duration_since(Instant::now());
-        if time_left.is_zero() || self.stop.is_set() {
+        if time_left.is_zero() || self.stop.must_stop() {
             return Err(reason.to_owned());
         }
         tracing::warn!(reason, "a peer URL does not resolve yet, trying again");

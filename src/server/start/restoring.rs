@@ -60,7 +60,7 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
         let member = NewMember::begin(target)?;
         let store = match backup {
             Backup::Archive(source) => from_archive(&member, &source, &restore)?,
-            Backup::Snapshot(database) => from_snapshot(&member, &database, &restore.place)?,
+            Backup::Snapshot(database) => from_snapshot(&member, &database, &restore.location)?,
         };
         let revision = store.view().revision();
         member.finish(store)?;
@@ -78,14 +78,14 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
     if !config.unattended.requires_empty_archive || start.restarter.had_opened_data() {
         return Ok(());
     }
-    if matches!(&archive.place, Destination::Directory(path) if !path.exists()) {
+    if matches!(&archive.destination, Destination::Directory(path) if !path.exists()) {
         return Ok(());
     }
-    let place = archive.place.to_string();
-    let find_refusal = move || match ArchiveSource::open(Path::new(&place), None) {
+    let location = archive.destination.to_string();
+    let find_refusal = move || match ArchiveSource::open(Path::new(&location), None) {
         Ok(source) if source.catalogue().series().is_empty() => None,
         Ok(_) => Some(format!(
-            "{place} has a backup, and no member has data. Restore it with --restore-from (the chart's value `restore`), or \
+            "{location} has a backup, and no member has data. Restore it with --restore-from (the chart's value `restore`), or \
              begin an empty cluster with another prefix or directory"
         )),
         Err(error) => Some(format!("cannot tell whether there is a backup: {error}")),
@@ -118,9 +118,9 @@ impl From<new_member::Error> for RunError {
 
 /// Opens the backup of `--restore-from`: a file is a snapshot, and any other place an archive.
 fn open_backup(restore: &Restore) -> Result<Backup, RunError> {
-    let Restore { place, identity: decryption_identity, timeline, target } = restore;
-    if !Path::new(place).is_file() {
-        let source = ArchiveSource::open(Path::new(place), decryption_identity.as_deref())
+    let Restore { location, identity: decryption_identity, timeline, target } = restore;
+    if !Path::new(location).is_file() {
+        let source = ArchiveSource::open(Path::new(location), decryption_identity.as_deref())
             .map_err(restore_error)?;
         return Ok(Backup::Archive(Box::new(source.with_timeline(timeline.clone()))));
     }
@@ -129,11 +129,11 @@ fn open_backup(restore: &Restore) -> Result<Backup, RunError> {
         || *target != catalogue::RestoreTarget::Newest
     {
         return Err(RunError::Restore(format!(
-            "{place} is a snapshot: --restore-identity, --restore-timeline and --restore-to need an archive"
+            "{location} is a snapshot: --restore-identity, --restore-timeline and --restore-to need an archive"
         )));
     }
-    let database = Database::open(Path::new(place));
-    let database = database.map_err(|error| RunError::Restore(format!("{place}: {error}")))?;
+    let database = Database::open(Path::new(location));
+    let database = database.map_err(|error| RunError::Restore(format!("{location}: {error}")))?;
     Ok(Backup::Snapshot(Box::new(database)))
 }
 
@@ -143,7 +143,7 @@ fn from_archive(
     source: &ArchiveSource,
     wanted: &Restore,
 ) -> Result<Store, RunError> {
-    let place = &wanted.place;
+    let location = &wanted.location;
     if let catalogue::RestoreTarget::Time(time) = wanted.target
         && time > UtcTime::now()
     {
@@ -164,13 +164,17 @@ fn from_archive(
     let restored = restored.map_err(|error| match error {
         restore::RestoreError::NotArchived(error @ NotArchived::Incomplete { .. }) => {
             RunError::Restore(format!(
-                "{place}: {error}, a flag of `urdutl restore`. Here it is --restore-to"
+                "{location}: {error}, a flag of `urdutl restore`. Here it is --restore-to"
             ))
         }
-        restore::RestoreError::NotArchived(error @ NotArchived::Nothing) => RunError::Restore(
-            format!("{place}: {error}. A cluster that begins empty must start without this flag"),
-        ),
-        restore::RestoreError::NotArchived(error) => RunError::Restore(format!("{place}: {error}")),
+        restore::RestoreError::NotArchived(error @ NotArchived::Nothing) => {
+            RunError::Restore(format!(
+                "{location}: {error}. A cluster that begins empty must start without this flag"
+            ))
+        }
+        restore::RestoreError::NotArchived(error) => {
+            RunError::Restore(format!("{location}: {error}"))
+        }
         error => restore_error(error),
     })?;
     tracing::info!(time = %restored.moment.time, "read the archive");

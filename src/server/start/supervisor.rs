@@ -64,9 +64,9 @@ pub fn run(
             }
             // A stop without a signal is a restart in this process, which the service manager must not see as a stop.
             Ok(LogShardReport::Stopping)
-                if (stop.is_set() || stop.is_draining()) && !stop.is_signalled() => {}
+                if (stop.must_stop() || stop.is_draining()) && !stop.is_signalled() => {}
             Ok(LogShardReport::Stopping) => {
-                if !stop.is_set() {
+                if !stop.must_stop() {
                     // A removed member exits successfully. Report it ready first, or systemd may count a failed start.
                     manager.ready("removed from the cluster");
                 }

@@ -65,7 +65,7 @@ pub(super) fn watch(
         let mut named_checks = 0;
         // A start that forces a new cluster may take long to open its data.
         let mut is_forcing = config.force_new_cluster;
-        while !stop.is_set() {
+        while !stop.must_stop() {
             thread::sleep(CHECK_INTERVAL);
             if file_names_this_member(&config) == Some(false) {
                 // The name is gone from `--survivor-file`, so it may count again later. Usually there is no marker to remove.

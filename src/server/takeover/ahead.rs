@@ -159,7 +159,7 @@ impl LiveConversion {
         let is_checkpoint_due = engine.statistics().unwritten_bytes >= unwritten_bytes_max;
         let Some(job) = engine.next_job(AllowedJobs {
             checkpoint: is_checkpoint_due,
-            compacted: compactable_revision,
+            compact_until: compactable_revision,
             merges: may_merge,
         }) else {
             return Ok(ConversionProgress::Idle);

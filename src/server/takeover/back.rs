@@ -105,10 +105,10 @@ impl RevertedMember {
         let log = log.map_err(|it| unreadable(&it))?;
         let entries = log.entries();
         // A store without members gets the initial ones.
-        bootstrap::begin(&mut store, &identity, &entries)?;
+        bootstrap::add_initial_members(&mut store, &identity, &entries)?;
         // This sets the cluster version, on which the outcomes of the entries depend.
         if let Some(record) = disk_file::read(&config.state_dir())? {
-            record.found(&mut store)?;
+            record.write_founding_to(&mut store)?;
         }
         let commit = replay::hard_state(&entries, log.hard_state(), &store)?.commit;
         replay::replay_all(&entries, Index(commit), MemberId(identity.member_id), &mut store)?;
@@ -152,7 +152,7 @@ impl Revert {
     ///
     /// # Errors
     /// A file cannot be moved.
-    pub fn is_done(&self) -> Result<bool, Error> {
+    pub fn recover_and_check_reverted(&self) -> Result<bool, Error> {
         self.paths.finish_interrupted()?;
         let has_member = has_member(&urd_config::state_dir(&self.paths.data_dir));
         Ok(!has_member && etcd_paths::find_data(&self.paths.data_dir).is_some())
@@ -202,7 +202,7 @@ impl Revert {
         let RevertedMember { identity, hard_state, mut store, tail } = member;
         // Take the view first: translating the uncommitted entries applies them to the store.
         let view = store.view();
-        if view.members().is_empty() || view.mirror().is_some() {
+        if view.members().is_empty() || view.migration_record().is_some() {
             return Err(Error::NoData);
         }
         let HardState { term, vote, .. } = hard_state;

@@ -239,7 +239,7 @@ impl<'a> TakeOver<'a> {
                 if engine.statistics().bytes > usable_bytes {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
-                if stop.is_set() {
+                if stop.must_stop() {
                     Err(io::ErrorKind::Interrupted.into())
                 } else {
                     checkpoint_if_full(engine)
@@ -268,7 +268,7 @@ impl<'a> TakeOver<'a> {
         };
         if let Some(log_id) = record.log {
             // This records the id of the raft log in the store.
-            store.found(log_id)?;
+            store.record_founding(log_id)?;
         }
         Ok(disk_file::write(&member.state_dir(), &record)?)
     }

@@ -35,8 +35,8 @@ pub fn start(
     stop: &Stop,
 ) -> Result<Option<(Archiver, ArchiveQueue)>, RunError> {
     let Some(archive) = config.archive.clone() else { return Ok(None) };
-    let Archive { place, interval, retention } = archive;
-    tracing::info!(%place, "archiving for point-in-time restores");
+    let Archive { destination, interval, retention } = archive;
+    tracing::info!(place = %destination, "archiving for point-in-time restores");
     let cpus = shared.shards.cpus.clone();
     let lower_thread_priority = move || {
         if let Err(error) = runtime::make_background(&cpus) {
@@ -47,7 +47,7 @@ pub fn start(
     let status = Arc::clone(&shared.metrics.archive);
     status.is_on.store(true, Relaxed);
     let owner = ArchiveOwner { cluster, member };
-    let destination = match place {
+    let destination = match destination {
         Destination::Directory(path) => {
             let opened = open(&path, owner, stop)?;
             archive::ArchiveDestination::Directory(path, opened)

@@ -38,7 +38,7 @@ pub async fn run(shard: Rc<Shard>, mode: AutoCompaction) {
             && revision > published.view.compacted()
             && leads
             // Not during a migration from etcd.
-            && published.view.mirror().is_none()
+            && published.view.migration_record().is_none()
         {
             tracing::info!(revision = revision.0, "automatic compaction");
             let request = CompactionRequest { revision: revision.0, physical: false };

@@ -48,7 +48,7 @@ pub fn begin(shard: &Rc<Shard>, view: &View, state_dir: &Path) -> Result<(), Run
     check_and_mark(migration, view, state_dir)?;
     // The hold on etcd's leases outlasts the migration: the copied leases must not expire here while etcd may still renew them.
     if let Some(client) = migration.client()
-        && (migration.is_on() || view.hold().is_some())
+        && (migration.is_on() || view.lease_hold().is_some())
     {
         let following = follower::run(Rc::clone(shard), client.clone(), state_dir.to_owned());
         runtime::spawn_local(following).detach();
@@ -64,9 +64,9 @@ fn check_and_mark(migration: &Migration, view: &View, state_dir: &Path) -> Resul
     migration.update_progress(view);
     let marker_file = state_dir.join(MIGRATED);
     // The mirror is the store's record of a migration in progress.
-    let Some(mirror) = view.mirror() else {
+    let Some(mirror) = view.migration_record() else {
         // A finished migration may still keep etcd's leases from expiring.
-        if view.hold().is_some() {
+        if view.lease_hold().is_some() {
             warn_of_held_leases(migration, view)?;
             return Ok(());
         }

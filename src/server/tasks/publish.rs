@@ -20,7 +20,7 @@ use crate::shard::Shard;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Whether the list of members has the name and the client URLs of `own_member`.
-pub fn is_published(published: &Published, own_member: &Member) -> bool {
+pub fn lists_name_and_client_urls(published: &Published, own_member: &Member) -> bool {
     published.view.members().get(MemberId(own_member.id)).is_some_and(|member| {
         member.name == own_member.name && member.client_ur_ls == own_member.client_ur_ls
     })
@@ -33,7 +33,10 @@ pub async fn run(shard: Rc<Shard>, own_member: Member) {
         let published = shard.published();
         // A joining member must wait until it is in its own list of members before it publishes its name and URLs.
         let is_member = published.view.members().get(MemberId(own_member.id)).is_some();
-        if is_member && published.leader.is_some() && !is_published(&published, &own_member) {
+        if is_member
+            && published.leader.is_some()
+            && !lists_name_and_client_urls(&published, &own_member)
+        {
             let message = own_member.encode_to_vec().into();
             match response_to(|reply| shard.propose(CommandKind::MemberPublish, &message, reply))
                 .await

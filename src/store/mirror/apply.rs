@@ -80,7 +80,7 @@ impl Migrator<'_> {
         let mut mirror = if let Step::Begin(request) = step {
             self.begin_or_resume(*request)?
         } else {
-            let mirror = self.mirror().filter(|mirror| mirror.phase() != Phase::Aborted);
+            let mirror = self.migration_record().filter(|mirror| mirror.phase() != Phase::Aborted);
             *mirror.ok_or(Rejected::NotMigrating)?
         };
         match step {
@@ -113,7 +113,7 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    fn mirror(&self) -> Option<&Mirror> {
+    fn migration_record(&self) -> Option<&Mirror> {
         self.state.mirror.as_deref()
     }
 
@@ -222,7 +222,7 @@ impl Migrator<'_> {
 
     /// Stores the migration's progress record, if it has changed.
     fn store_progress(&mut self, mirror: Mirror) -> Checked<()> {
-        if self.mirror() != Some(&mirror) {
+        if self.migration_record() != Some(&mirror) {
             self.engine.insert(MIRROR_KEY, &mirror.encode_to_vec())?;
             self.state.mirror = Some(Arc::new(mirror));
         }
@@ -232,7 +232,7 @@ impl Migrator<'_> {
     /// Returns the progress record of a new migration, or that of the running one if it copies the same cluster. A new one needs
     /// a store without keys, leases and users.
     fn begin_or_resume(&mut self, request: Begin) -> Result<Mirror, RequestFailure> {
-        if let Some(mirror) = self.mirror() {
+        if let Some(mirror) = self.migration_record() {
             let is_same_migration =
                 mirror.cluster_id == request.cluster_id && mirror.phase() != Phase::Aborted;
             return if is_same_migration { Ok(*mirror) } else { Err(Rejected::NotEmpty.into()) };

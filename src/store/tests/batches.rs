@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use urd_base::ids::{Index, Term};
-use urd_base::version::{UNDERSTOOD, Version};
+use urd_base::version::{SUPPORTED_VERSIONS, Version};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
     LeaseCheckpoint, LeaseGrantRequest, LeaseRevokeRequest, Member, MemberPromoteRequest,
@@ -59,7 +59,7 @@ fn commands() -> Vec<Command> {
             is_guest: true,
         }),
         Command::V2Expiry(v2::Expiry { cutoff: -1, nodes_max: u64::MAX, history: 1 }),
-        Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest)),
+        Command::ClusterVersion(ClusterVersion::new(SUPPORTED_VERSIONS.highest)),
         Command::Downgrade(Downgrade { target: "3.6.0".to_owned(), version: "3.7".to_owned() }),
         Command::Auth(auth::AuthRequest::Authenticate(auth::Authenticate {
             user: "ann".to_owned(),
@@ -154,7 +154,7 @@ fn invalid_entries_are_refused_with_a_reason() {
 
 #[test]
 fn entries_of_newer_versions_are_recognized() {
-    let later = UNDERSTOOD.highest.0 + 1;
+    let later = SUPPORTED_VERSIONS.highest.0 + 1;
     let entries = [
         vec![FORMAT_VERSION + 1],
         vec![FORMAT_VERSION, 20, 0, 0, 0, 0],

@@ -140,13 +140,15 @@ fn wrong_numbers_are_found() {
 #[test]
 fn unreadable_records_are_found() {
     // No numbers, an endless one, a creation before the first revision, no lease, and another length than the value's.
-    for head in [&b""[..], b"\x00\xff", b"\x00\x09\x01\x00", b"\x02\x00\x01", b"\x00\x01\x02\x07"] {
+    for metadata in
+        [&b""[..], b"\x00\xff", b"\x00\x09\x01\x00", b"\x02\x00\x01", b"\x00\x01\x02\x07"]
+    {
         let put = |bench: &mut Bench| {
             bench.engine.put(
                 bench.engine.look_up_for_write(b"a").unwrap().0,
                 at(6).into(),
                 b"a",
-                head,
+                metadata,
                 b"",
             );
         };

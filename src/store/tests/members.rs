@@ -3,7 +3,7 @@
 use urd_base::error::Rejected;
 use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
-use urd_base::version::{ETCD_CLUSTER_VERSION, FIRST, UNDERSTOOD, Version};
+use urd_base::version::{ETCD_CLUSTER_VERSION, FIRST, SUPPORTED_VERSIONS, Version};
 use urd_proto::etcdserverpb::{
     DowngradeResponse, Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     ResponseHeader,
@@ -106,24 +106,24 @@ fn all_first_members_begin_with_the_same_bytes() {
 }
 
 #[test]
-fn founders_with_other_members_have_another_seed() {
-    let seed = |store: &Store| store.view().seed().unwrap();
+fn founders_with_other_members_have_another_fingerprint() {
+    let fingerprint = |store: &Store| store.view().fingerprint().unwrap();
     let mut elsewhere = Store::new();
     elsewhere.bootstrap(&[first(1, "a"), first(2, "b"), first(4, "c")]).unwrap();
-    assert_eq!(seed(&three()), seed(&three()));
-    assert_ne!(seed(&three()), seed(&elsewhere));
+    assert_eq!(fingerprint(&three()), fingerprint(&three()));
+    assert_ne!(fingerprint(&three()), fingerprint(&elsewhere));
 }
 
 #[test]
-fn the_removal_of_compacted_changes_keeps_the_seed() {
+fn the_removal_of_compacted_changes_keeps_the_fingerprint() {
     let mut feed = feed();
     for value in ["1", "2", "3"] {
         ok(feed.apply(&Command::Put(put("a", value))));
     }
     ok(feed.apply(&compact(4)));
-    let before = feed.view().seed().unwrap();
+    let before = feed.view().fingerprint().unwrap();
     while !feed.store.run_compaction() {}
-    assert_eq!(feed.view().seed().unwrap(), before);
+    assert_eq!(feed.view().fingerprint().unwrap(), before);
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn a_downgrade_lasts_until_it_is_canceled() {
 #[test]
 fn a_store_of_a_newer_cluster_version_is_refused() {
     let mut store = three();
-    store.engine.insert(VERSION_KEY, &[UNDERSTOOD.highest.0 + 1]).unwrap();
+    store.engine.insert(VERSION_KEY, &[SUPPORTED_VERSIONS.highest.0 + 1]).unwrap();
     store.publish();
     let fault = Store::open(std::mem::take(&mut store.engine)).unwrap_err();
     assert!(fault.is_newer(), "{fault}");

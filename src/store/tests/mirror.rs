@@ -67,7 +67,7 @@ fn ttls(view: &View) -> BTreeMap<i64, i64> {
 fn records(view: &View) -> Vec<String> {
     let changes = crate::tests::history(view.snapshot().changes(Default::default()));
     let mut records: Vec<_> =
-        changes.map(|it| format!("{:?}", (it.id, it.key, it.head, it.value))).collect();
+        changes.map(|it| format!("{:?}", (it.id, it.key, it.metadata, it.value))).collect();
     let attached = crate::tests::records(view.snapshot().cursor_in(&[0x01], vec![0x02]));
     records.extend(attached.map(|(key, _)| key.escape_ascii().to_string()));
     records
@@ -90,7 +90,7 @@ fn assert_equal(source: &mut Feed, copy: &mut Feed, at: &str) {
 
 /// The requests that a follower proposes to copy what has changed in the source.
 fn copy_changes(source: &View, copy: &mut Feed) {
-    let after = copy.store.mirror().expect("it follows").revision;
+    let after = copy.store.migration_record().expect("it follows").revision;
     let changes = changes_after(source, after);
     let source_revision = source.revision().0;
     let changes = Changes { after, changes, source_revision, ..Changes::default() };
@@ -110,7 +110,7 @@ fn follower() -> Feed {
     ok(copy.apply(&begin()));
     ok(copy.apply(&step(Step::Snapshot(Snapshot { revision: 1, compacted: -1 }))));
     ok(copy.apply(&step(Step::Copied(Copied {}))));
-    assert_eq!(copy.store.mirror().map(|mirror| mirror.phase()), Some(Phase::Following));
+    assert_eq!(copy.store.migration_record().map(|mirror| mirror.phase()), Some(Phase::Following));
     copy
 }
 
@@ -151,7 +151,7 @@ fn a_followed_history_gives_the_data_that_requests_give() {
 
 /// Copies `source` from the position of the copy up to revision `until`, with a few revisions in each entry.
 fn copy_until(source: &View, copy: &mut Feed, until: i64, rng: &mut fastrand::Rng) {
-    let mut after = copy.store.mirror().expect("it copies").revision;
+    let mut after = copy.store.migration_record().expect("it copies").revision;
     let mut changes = changes_after(source, after);
     changes.retain(|change| change.revision <= until);
     while let Some(first) = changes.first() {
@@ -191,7 +191,7 @@ fn a_copied_snapshot_gives_the_data_that_requests_give() {
             let revision = view.revision().0;
             let compacted = view.compacted().0;
             let snapshot = Snapshot { revision, compacted };
-            if !copy.store.mirror().expect("it copies").can_continue_from(snapshot) {
+            if !copy.store.migration_record().expect("it copies").can_continue_from(snapshot) {
                 let refused = copy.apply(&step(Step::Snapshot(snapshot)));
                 assert_eq!(refused, Err(Rejected::MirrorMismatch));
                 for (up_to, is_last) in [(revision / 2, false), (0, true)] {
@@ -235,7 +235,7 @@ fn deleted_keys_stay_deleted_if_they_are_copied_after_a_compaction() {
         let snapshot = Snapshot { revision: 100, compacted: 100 };
         ok(copy.apply(&step(Step::Snapshot(snapshot))));
         let mut apply = |change: Change, may_compact: bool| {
-            let after = copy.store.mirror().expect("it copies").revision;
+            let after = copy.store.migration_record().expect("it copies").revision;
             ok(copy.apply(&step(Step::Changes(changes(after, vec![change])))));
             if may_compact {
                 copy.store.run_compaction();
@@ -378,11 +378,11 @@ fn clients_write_only_before_and_after_a_migration() {
     assert_eq!(copy.apply(&finish(2)), Err(Rejected::MirrorMismatch), "etcd takes writes");
     ok(copy.apply(&set_phase(Phase::Switching)));
     assert_eq!(copy.apply(&finish(2)), Err(Rejected::MirrorMismatch), "leases may be missing");
-    assert_eq!(copy.store.mirror().map(|mirror| mirror.switches), Some(1));
+    assert_eq!(copy.store.migration_record().map(|mirror| mirror.switches), Some(1));
     ok(copy.apply(&step(Step::Settled(Settled {}))));
     assert_eq!(copy.apply(&finish(3)), Err(Rejected::MirrorMismatch), "a change is missing");
     ok(copy.apply(&finish(2)));
-    assert_eq!(copy.view().mirror(), None);
+    assert_eq!(copy.view().migration_record(), None);
     assert_eq!(copy.apply(&finish(2)), Err(Rejected::NotMigrating));
     ok(copy.apply(&writes[0]));
     assert_eq!(copy.view().revision(), Revision(3));
@@ -399,12 +399,12 @@ fn copied_leases_are_held_until_they_are_released() {
     ok(copy.apply(&step(Step::Settled(Settled {}))));
     ok(copy.apply(&step(Step::Finish(Finish { revision: 1, holds_leases: true }))));
     ok(copy.apply(&Command::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 60 })));
-    assert_eq!(copy.view().hold().map(|hold| hold.cluster_id), Some(CLUSTER));
+    assert_eq!(copy.view().lease_hold().map(|hold| hold.cluster_id), Some(CLUSTER));
     assert_eq!(copy.view().held_leases().unwrap(), [LeaseId(7), LeaseId(8)]);
     ok(copy.apply(&step(Step::Release(Release { leases: vec![7], ends_hold: false }))));
     assert_eq!(copy.view().held_leases().unwrap(), [LeaseId(8)]);
     ok(copy.apply(&step(Step::Release(Release { leases: Vec::new(), ends_hold: true }))));
-    assert_eq!(copy.view().hold(), None);
+    assert_eq!(copy.view().lease_hold(), None);
     copy.finish();
 }
 

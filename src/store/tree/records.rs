@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | `rev` | `02`, main (8), sub (4) | `p` for a put or `t` for a deletion, user key |
 //! | `rev` | `02`, main (8), sub (4) | `v` for a compressed put, length of the value (varint), user key |
-//! | `kv` | `F0`, user key, `00 00`, !main (8), !sub (4) | `01` for a deletion. Otherwise a [head](crate::record) up to the lease, and the value |
+//! | `kv` | `F0`, user key, `00 00`, !main (8), !sub (4) | `01` for a deletion. Otherwise the [metadata](crate::record) up to the lease, and the value |
 //!
 //! In `kv`, each `00` of a user key is `00 FF`, and the newest version of each live key is *counted*. During a compaction, a
 //! superseded change may be in `kv` only.

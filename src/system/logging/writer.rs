@@ -28,10 +28,10 @@ impl LogQueue {
         let mut outputs: Vec<_> = outputs.into_iter().map(Sink::new).collect();
         let mut batch = Vec::new();
         let write = move |queue: Arc<WriterQueue<u8>>| loop {
-            queue.wait();
+            queue.wait_for_items();
             let dropped_lines = queue.take(&mut batch);
             // Return the batch's bytes to the queue's capacity, so that new lines fit while it is written.
-            queue.release(batch.len());
+            queue.release_capacity(batch.len());
             if dropped_lines > 0 {
                 batch.extend_from_slice(format_notice(dropped_lines, None).as_bytes());
             }

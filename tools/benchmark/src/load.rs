@@ -228,9 +228,10 @@ impl ConnectionTask {
         let exchange = &self.connection().exchange;
         let mut dial = self.connection().plan.dial.clone();
         loop {
-            // `converse` sends the queued requests and passes their outcomes to `Caller::finish`, until the socket is closed.
+            // `run_connection` sends the queued requests and passes their outcomes to `Caller::finish`, until the socket is
+            // closed.
             let disconnection =
-                exchange.converse(&self, &dial, socket).or(self.leave_if_silent()).await;
+                exchange.run_connection(&self, &dial, socket).or(self.leave_if_silent()).await;
             match disconnection.cause {
                 // `Drained`: all open calls have finished, and no further one could start on this socket.
                 DisconnectionCause::Drained if self.has_nothing_to_send() => return,
@@ -254,9 +255,9 @@ impl ConnectionTask {
             // `AfterOpenCalls` means that this task has left the server because a call or a login failed there.
             let was_refused = exchange.take_departure() == Some(Departure::AfterOpenCalls);
             // If the server has not served this socket, reconnecting begins with a pause, to avoid a busy loop.
-            let has_served = disconnection.used && !was_refused;
+            let has_served = disconnection.had_response && !was_refused;
             let reconnected = match &self.load.failover {
-                None => dial.again(has_served).await.map_err(|error| error.to_string()),
+                None => dial.reconnect(has_served).await.map_err(|error| error.to_string()),
                 Some(failover) => {
                     match self.reconnect_elsewhere(failover, &mut dial, has_served).await {
                         None => return,
@@ -272,7 +273,7 @@ impl ConnectionTask {
     }
 
     /// With `--survive-failover`, drops the socket once it has had open calls and received nothing for `SILENCE_MAX`. Never
-    /// returns: the caller races it against `Exchange::converse`, which returns the disconnection.
+    /// returns: the caller races it against `Exchange::run_connection`, which returns the disconnection.
     async fn leave_if_silent(&self) -> Disconnection<ScheduledRequest> {
         if self.load.failover.is_none() {
             return pending().await;

@@ -31,7 +31,7 @@ pub struct MemberProcess {
     /// The peer URL to advertise. `None`: the one at which the member listens.
     pub advertised_peer_url: Option<String>,
     /// A command through which the server is started, such as `ip netns exec NAME`. May be empty. See [`server::command`].
-    pub through: Vec<String>,
+    pub wrapper_command: Vec<String>,
     /// The value of `--initial-cluster`.
     pub initial_cluster: String,
     /// The value of `--initial-cluster-state`: `new` or `existing`.
@@ -83,7 +83,7 @@ impl MemberProcess {
             peer: format!("127.0.0.1:{peer_port}"),
             advertised_peer_url: None,
             // No wrapper command, such as `ip netns exec NAME`.
-            through: Vec::new(),
+            wrapper_command: Vec::new(),
             initial_cluster: String::new(),
             initial_state: "new",
             data: directory.join(name),
@@ -144,9 +144,9 @@ impl MemberProcess {
     }
 
     /// The command that runs `program` in the log's directory, with the member's flags and then `arguments`. The words of
-    /// `through`, such as `ip netns exec NAME`, come before `program`.
+    /// `wrapper_command`, such as `ip netns exec NAME`, come before `program`.
     pub fn command(&self, program: &Path, arguments: &[String]) -> Command {
-        let mut command = server::command(program, &self.through);
+        let mut command = server::command(program, &self.wrapper_command);
         command.args(self.flags()).arg(format!("--initial-cluster-state={}", self.initial_state));
         if let Some(certificates) = &self.certificates {
             command.args(certificates.member_flags(&self.name));

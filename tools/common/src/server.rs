@@ -37,10 +37,10 @@ pub fn find(program: &Path) -> Option<PathBuf> {
     env::split_paths(&path).map(|directory| directory.join(program)).find(|file| file.is_file())
 }
 
-/// The command that starts `program`, through another command if `through` is not empty, such as `ip netns exec NAME`. The server
+/// The command that starts `program`, through `wrapper_command` (such as `ip netns exec NAME`) unless that is empty. The server
 /// does not inherit the `ETCD_*` variables of this process.
-pub fn command(program: &Path, through: &[String]) -> Command {
-    let mut words = through.iter().map(OsStr::new).chain([program.as_os_str()]);
+pub fn command(program: &Path, wrapper_command: &[String]) -> Command {
+    let mut words = wrapper_command.iter().map(OsStr::new).chain([program.as_os_str()]);
     let mut command = Command::new(words.next().unwrap_or_default());
     command.args(words).stdin(Stdio::null());
     for (name, _) in env::vars_os() {

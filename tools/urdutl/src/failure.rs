@@ -4,7 +4,7 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use urd_base::command_line::is_called;
+use urd_base::command_line::is_invoked_as;
 use urd_base::error::Rejected;
 use urd_member::raft::Fatal;
 use urd_server::data_dir::DataDirError;
@@ -145,7 +145,7 @@ impl From<Rejected> for Failure {
 
 /// Whether this binary was started under the name `etcdutl`, for example through a link.
 pub(crate) fn is_etcdutl() -> bool {
-    is_called("etcdutl")
+    is_invoked_as("etcdutl")
 }
 
 /// Prints an error or a warning to standard error. Under the name `etcdutl`, errors begin with "Error".

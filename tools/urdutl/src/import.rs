@@ -63,7 +63,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now_unix_ns = i64::try_from(since_epoch.as_nanos()).unwrap_or(i64::MAX);
     // Apply etcd's `.snap` file and its log on top of the database.
-    let report = source.complete(&mut store, now_unix_ns)?;
+    let report = source.replay_log_into(&mut store, now_unix_ns)?;
     // If the database records a timeline of Urd, the new member's timeline branches from it.
     history::restore(&source.database, &mut store)
         .map_err(|error| Error::database(&source.path, error))?;

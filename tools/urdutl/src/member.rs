@@ -160,10 +160,10 @@ impl OfflineMember {
         store: &mut Store,
     ) -> Result<(), Failure> {
         if let Some(identity) = self.identity()? {
-            bootstrap::begin(store, &identity, &log.entries())?;
+            bootstrap::add_initial_members(store, &identity, &log.entries())?;
         }
         if let Some(disk_record) = disk_file::read(&self.state_dir)? {
-            disk_record.found(store)?;
+            disk_record.write_founding_to(store)?;
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     }
     let revert = Revert::new(path, wal_dir);
     // This also completes a conversion that was interrupted.
-    if revert.is_done()? {
+    if revert.recover_and_check_reverted()? {
         if args.without_v2 {
             complain(&format!("warning: --without-v2 changes nothing now. {REMOVING_V2}"));
         }

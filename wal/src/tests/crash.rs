@@ -153,12 +153,12 @@ impl Run {
         match poll_once(self.tasks[nth].as_mut()) {
             Poll::Pending => return,
             Poll::Ready(Done::Written(completed)) => {
-                let durable = self.log.completed(completed);
+                let durable = self.log.finish_write(completed);
                 self.model.acknowledged = durable.0 as usize;
                 self.model.known_end = self.log.durable_end();
             }
             Poll::Ready(Done::Prepared(prepared)) => {
-                self.log.prepared(prepared).expect("prepares");
+                self.log.finish_preparation(prepared).expect("prepares");
             }
         }
         drop(self.tasks.swap_remove(nth));

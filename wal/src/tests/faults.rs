@@ -16,7 +16,7 @@ fn append_until_refused(log: &mut Log<MemoryDisk>) -> AppendError {
     let payload = [7; 700];
     for _ in 0..1000 {
         if let Some(work) = log.prepare()
-            && let Err(error) = log.prepared(block_on(work.run()))
+            && let Err(error) = log.finish_preparation(block_on(work.run()))
         {
             assert!(error.is_full(), "{error}");
         }
@@ -74,7 +74,7 @@ fn a_write_that_waits_for_space_is_durable_only_after_it_was_repeated() {
     assert_eq!((log.in_flight(), open(&disk.copy()).1.last), (2, 0));
 
     log.repeat_writes();
-    log.completed(block_on(first).unwrap());
+    log.finish_write(block_on(first).unwrap());
     assert!(log.waits_for_space().is_none() && log.has_space(1));
     assert_eq!((log.in_flight(), open(&disk.copy()).1.last), (0, 2));
     check(&log);
@@ -169,7 +169,7 @@ fn appends_are_refused_until_the_next_segment_is_ready() {
     assert_eq!(log.last_index(), index - 1, "a refused append changes nothing");
     let work = log.prepare().expect("work");
     assert!(log.prepare().is_none(), "one at a time");
-    log.prepared(block_on(work.run())).expect("prepares");
+    log.finish_preparation(block_on(work.run())).expect("prepares");
     let write = log.append(None, &entry(index, &payload)).expect("appends");
     finish(&mut log, write);
     check(&log);
@@ -262,13 +262,13 @@ fn writes_complete_in_any_order_and_are_acknowledged_in_order() {
     let error = log.read(1, 2, 100).expect_err("not known to be durable");
     assert_eq!(error.to_string(), "entry 1 is not durable yet");
     let [first, second, third, fourth] = done.try_into().expect("four");
-    assert_eq!(log.completed(third).0, 0);
-    assert_eq!(log.completed(second).0, 0);
+    assert_eq!(log.finish_write(third).0, 0);
+    assert_eq!(log.finish_write(second).0, 0);
     assert!(matches!(block_on(log.check()), Ok(checked) if checked.last == 4));
-    assert_eq!(log.completed(first).0, 3);
+    assert_eq!(log.finish_write(first).0, 3);
     assert_eq!(log.read(1, 9, 100).expect("reads").len(), 3);
     assert_eq!(log.in_flight(), 1);
-    assert_eq!(log.completed(fourth).0, 4);
+    assert_eq!(log.finish_write(fourth).0, 4);
     check(&log);
 }
 
@@ -290,7 +290,7 @@ fn a_failed_preparation_is_reported_and_repeated() {
         let names = disk.names();
         disk.fail_at(disk.operations() + step, InjectedFault::Fail);
         let work = log.prepare().expect("work");
-        let error = log.prepared(block_on(work.run())).expect_err("fails");
+        let error = log.finish_preparation(block_on(work.run())).expect_err("fails");
         assert!(!error.is_full(), "{error}");
         assert_eq!(disk.names(), names, "no file is left, step {step}");
         prepare(&mut log);
@@ -317,7 +317,7 @@ fn a_failed_recycling_is_reported_and_repeated() {
         log.trim_prefix(50);
         disk.fail_at(disk.operations() + step, InjectedFault::Fail);
         let work = log.prepare().expect("work");
-        log.prepared(block_on(work.run())).expect_err("fails");
+        log.finish_preparation(block_on(work.run())).expect_err("fails");
         prepare(&mut log);
         for index in 60..90 {
             append(&mut log, index, index + 1, 0, 700);

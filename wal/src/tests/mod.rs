@@ -42,7 +42,7 @@ where
     F: Future<Output = Result<CompletedWrite, WriteError>>,
 {
     let completed = block_on(write.done).expect("writes");
-    log.completed(completed);
+    log.finish_write(completed);
 }
 
 /// Appends entries `from..to` in one write and waits for it, preparing segments as needed.
@@ -63,7 +63,7 @@ pub(crate) fn append(log: &mut Log<MemoryDisk>, from: u64, to: u64, version: u64
 pub(crate) fn prepare(log: &mut Log<MemoryDisk>) {
     while let Some(work) = log.prepare() {
         let done = block_on(work.run());
-        log.prepared(done).expect("prepares");
+        log.finish_preparation(done).expect("prepares");
     }
 }
 

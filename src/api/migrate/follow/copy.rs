@@ -92,10 +92,10 @@ impl<M: MigratingMember> Follower<M> {
         // Copy the users before the data, which their permissions protect.
         self.copy_users(database).await?;
         // Start over if etcd has compacted changes that an earlier attempt has not copied yet.
-        if !self.mirror()?.can_continue_from(snapshot) {
+        if !self.migration_record()?.can_continue_from(snapshot) {
             self.clear_copied_data().await?;
         }
-        let copied_revision = self.mirror()?.revision;
+        let copied_revision = self.migration_record()?.revision;
         let mut proposals = Proposals::new(&self.member);
         // `Snapshot` and `Copied` mark the beginning and the end of the copy. Changes up to `copied_revision` are here already.
         proposals.add(Step::Snapshot(snapshot)).await?;
@@ -138,8 +138,8 @@ impl<M: MigratingMember> Follower<M> {
     }
 
     /// The replicated progress of the migration. Fails if there is no migration.
-    fn mirror(&self) -> Result<Mirror, Interruption> {
-        self.member.view().mirror().copied().ok_or(Interruption::Phase)
+    fn migration_record(&self) -> Result<Mirror, Interruption> {
+        self.member.view().migration_record().copied().ok_or(Interruption::Phase)
     }
 
     /// Removes the data that this cluster has copied from etcd. The work is spread over several raft entries.

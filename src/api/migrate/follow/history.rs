@@ -28,7 +28,8 @@ impl<M: MigratingMember> Follower<M> {
             return Ok(());
         };
         let view = self.member.view();
-        let copied_revision = Revision(view.mirror().ok_or(Interruption::Phase)?.revision);
+        let copied_revision =
+            Revision(view.migration_record().ok_or(Interruption::Phase)?.revision);
         let source_record =
             self.fail_if_damaged(Source::read(view.snapshot()))?.unwrap_or_default();
         drop(view);

@@ -32,7 +32,7 @@ impl<M: MigratingMember> Follower<M> {
     /// Lets each lease that was copied from etcd expire in this cluster once it has expired at etcd. Only the leader acts.
     /// Returns when the lease expiry of this cluster no longer depends on etcd, or when the member stops.
     pub(super) async fn release_leases(&self) {
-        let is_holding = || self.member.view().hold().is_some() && !self.member.is_stopping();
+        let is_holding = || self.member.view().lease_hold().is_some() && !self.member.is_stopping();
         while is_holding() {
             if self.member.leads() {
                 let hold_or_leadership_ended = async {

@@ -176,7 +176,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
 
 /// Whether the migration has succeeded: this cluster has etcd's data, and accepts writes.
 fn is_finished(view: &View) -> bool {
-    view.mirror().is_none() && !is_empty(view)
+    view.migration_record().is_none() && !is_empty(view)
 }
 
 struct Follower<M> {
@@ -215,7 +215,7 @@ impl<M: MigratingMember> Follower<M> {
     /// `Interruption::Phase` is no failure: it makes the caller call again for the next phase.
     async fn run_phase(&self) -> UntilInterrupted {
         let view = self.member.view();
-        let Some(mirror) = view.mirror() else {
+        let Some(mirror) = view.migration_record() else {
             if !is_finished(&view) {
                 self.begin_migration(&view).await?;
             }

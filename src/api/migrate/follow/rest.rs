@@ -95,7 +95,7 @@ impl<M: MigratingMember> Follower<M> {
     /// Sequence number of the latest attempt to switch from etcd to this cluster. `None` once the copy is confirmed complete.
     fn unsettled_switch(&self) -> Option<u32> {
         let view = self.member.view();
-        view.mirror().filter(|mirror| !mirror.is_settled).map(|mirror| mirror.switches)
+        view.migration_record().filter(|mirror| !mirror.is_settled).map(|mirror| mirror.switches)
     }
 
     /// Compacts this cluster at etcd's compacted revision, unless that is after `copied_revision`. etcd does not

@@ -104,7 +104,7 @@ impl<M: MigratingMember> Follower<M> {
             return Err(Interruption::NotLeading);
         }
         let view = self.member.view();
-        let mirror = view.mirror().ok_or(Interruption::Phase)?;
+        let mirror = view.migration_record().ok_or(Interruption::Phase)?;
         match mirror.phase() {
             phase @ (Phase::Following | Phase::Switching) => Ok((phase, Revision(mirror.revision))),
             Phase::Copying | Phase::Aborted => Err(Interruption::Phase),

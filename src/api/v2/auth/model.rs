@@ -218,7 +218,7 @@ fn names_json(names: &Names) -> String {
 
 /// Parses the first JSON value of a body and ignores the rest, as Go's decoder does.
 fn first_value(body: &[u8]) -> Result<Value, MalformedAuthJson> {
-    urd_rpc::body::check_json_values(body).map_err(|_| MalformedAuthJson)?;
+    urd_rpc::body::check_json_value_count(body).map_err(|_| MalformedAuthJson)?;
     let mut values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
     values.next().and_then(Result::ok).ok_or(MalformedAuthJson)
 }

@@ -25,7 +25,7 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
         node.sleep(ALARM_CHECK_INTERVAL).await;
         let phase = node.state().migration.progress().phase;
         // `phase` is `None` once the migration has ended. The hold keeps etcd's leases from expiring until they are released.
-        if phase.is_none() && node.published().view.hold().is_none() {
+        if phase.is_none() && node.published().view.lease_hold().is_none() {
             return;
         }
         if node.published().leader != Some(node.state().identity.member) {

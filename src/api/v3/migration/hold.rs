@@ -114,7 +114,7 @@ pub(super) async fn compare_leases<N: LeaderAccess>(
 /// Ends the hold that keeps leases from etcd from expiring in this cluster, and returns their number. Fails if etcd still
 /// responds and could renew them.
 pub(super) async fn release<N: LogAccess>(node: &Rc<N>) -> Result<i64, Status> {
-    if node.published().view.hold().is_none() {
+    if node.published().view.lease_hold().is_none() {
         return Err(precondition_error(match node.state().migration.is_on() {
             true => "the migration is not finished: see `urdctl migrate status`",
             false => "no migration is under way, and no leases of etcd are held",
@@ -129,6 +129,7 @@ pub(super) async fn release<N: LogAccess>(node: &Rc<N>) -> Result<i64, Status> {
             "etcd still responds, and can renew {held_count} of its leases: stop all its members first"
         )));
     }
+    // `ends_hold` releases all held leases, so none needs to be listed.
     propose_step(node, Step::Release(Release { leases: Vec::new(), ends_hold: true })).await?;
     tracing::info!(leases = held_count, "the hold on etcd's leases has ended");
     Ok(held_count)

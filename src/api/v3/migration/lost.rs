@@ -76,7 +76,7 @@ async fn copied_revision<N: LogAccess>(node: &Rc<N>) -> Result<Revision, Status>
     let view = &node.published().view;
     let no_migration =
         || precondition_error("no migration is under way: this cluster takes writes");
-    let revision = Revision(view.mirror().ok_or_else(no_migration)?.revision);
+    let revision = Revision(view.migration_record().ok_or_else(no_migration)?.revision);
     if !view.members().version().has(Feature::Failover) {
         let version = Feature::Failover.needs();
         return Err(precondition_error(&format!(

@@ -129,7 +129,7 @@ async fn release<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Encoded,
 async fn abort<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let urdpb::AbortRequest {} = decode(message)?;
     // Propose no abort without a migration: the cluster may have members that are too old to apply its entry.
-    if node.published().view.mirror().is_none() {
+    if node.published().view.migration_record().is_none() {
         return Err(Rejected::NotMigrating.into());
     }
     switch::set_phase(node, Phase::Aborted).await?;

@@ -101,7 +101,7 @@ fn check_key_permissions<N: StateAccess>(node: &N, view: &View, call: &Call) -> 
     if !auth.is_enabled() {
         return Ok(());
     }
-    let caller = call.reply.reader(auth.revision());
+    let caller = call.reply.caller_for_read(auth.revision());
     let caller = caller.as_ref();
     let command = match call.method {
         Method::Put => Command::Put(decode(message)?),

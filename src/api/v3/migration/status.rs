@@ -19,7 +19,7 @@ use crate::node::{LeaderAccess, StateAccess};
 /// expiring here), it reports the clients that remain at etcd. An unreachable etcd is reported in `problem`.
 pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, Status> {
     let migration = &node.state().migration;
-    let holds_leases = node.published().view.hold().is_some();
+    let holds_leases = node.published().view.lease_hold().is_some();
     if !holds_leases && matches!(migration.progress().phase, None | Some(Phase::Aborted)) {
         return Ok(local_status(node, String::new()));
     }
@@ -55,7 +55,7 @@ pub(super) fn local_status<N: StateAccess>(node: &N, problem: String) -> StatusR
         Some(Phase::Aborted) => urdpb::Phase::Aborted,
     };
     let view = &node.published().view;
-    let revision = view.mirror().map_or(view.revision().0, |mirror| mirror.revision);
+    let revision = view.migration_record().map_or(view.revision().0, |mirror| mirror.revision);
     let header = Some(node.header(&node.published()));
     let phase = phase.into();
     StatusResponse { header, phase, revision, problem, ..StatusResponse::default() }

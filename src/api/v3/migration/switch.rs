@@ -220,7 +220,7 @@ pub(super) async fn undo_switch<N: LogAccess>(
     alarm_member_ids: &BTreeSet<u64>,
 ) -> Result<bool, Status> {
     while let Err(status) = set_phase(node, Phase::Following).await {
-        match node.published().view.mirror().map(|mirror| mirror.phase()) {
+        match node.published().view.migration_record().map(|mirror| mirror.phase()) {
             None => return Ok(true),
             Some(Phase::Aborted) => break,
             Some(_) => tracing::warn!(reason = %status.message, "cannot end the switch yet"),

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::{MemoryBudget, counted};
+use urd_rpc::fair::{MemoryBudget, charge_until_dropped};
 use urd_store::watch::{EventField, WatchedChange};
 use urd_store::{Checked, View};
 
@@ -58,7 +58,10 @@ impl Events {
     pub(super) fn freeze(self, memory: &Arc<MemoryBudget>) -> EncodedEvents {
         let end = self.end_offsets.last().copied().unwrap_or(0);
         assert_eq!(end, self.bytes.len(), "invariant: the bytes end with the last event");
-        EncodedEvents { bytes: counted(memory, self.bytes.freeze()), ends: self.end_offsets }
+        EncodedEvents {
+            bytes: charge_until_dropped(memory, self.bytes.freeze()),
+            ends: self.end_offsets,
+        }
     }
 }
 

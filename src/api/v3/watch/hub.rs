@@ -120,7 +120,7 @@ impl WatchHub {
 
     /// The limits for encoding and queuing events, which are lower under memory pressure.
     pub(super) fn sizes(&self) -> WatchSizes {
-        if self.memory.level() == MemoryPressure::Plenty {
+        if self.memory.pressure() == MemoryPressure::Low {
             WatchSizes::PLENTY
         } else {
             WatchSizes::SHORT

@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
-use urd_rpc::fair::{MemoryBudget, MemoryPressure, counted};
+use urd_rpc::fair::{MemoryBudget, MemoryPressure, charge_until_dropped};
 use urd_store::watch::{CHANGE_COST_BYTES, EventField, WatchPosition, WatchedChange, walk_changes};
 use urd_store::{Checked, View};
 
@@ -172,19 +172,19 @@ impl LargeRevision {
                 if skipped_bytes + taken_bytes == encoded_event.len() {
                     return ControlFlow::Continue(());
                 }
-                if memory.level() > MemoryPressure::Plenty {
+                if memory.pressure() > MemoryPressure::Low {
                     bytes_to_skip = skipped_bytes + taken_bytes;
                     return ControlFlow::Break(());
                 }
                 // The kept event counts against the memory budget until its last part is dropped.
-                self.event_rest = counted(memory, encoded_event.freeze());
+                self.event_rest = charge_until_dropped(memory, encoded_event.freeze());
                 self.event_rest.advance(skipped_bytes + taken_bytes);
                 ControlFlow::Continue(())
             })
         })?;
         self.next_change_and_offset =
             (stopped_at.unwrap_or(WatchPosition::first_of(self.revision.next())), bytes_to_skip);
-        Ok(counted(memory, part.freeze()))
+        Ok(charge_until_dropped(memory, part.freeze()))
     }
 }
 

@@ -64,7 +64,7 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
     let mut task = StreamTask {
         node: Rc::clone(node),
         stream_id,
-        share: reply.share(),
+        share: reply.scheduler_share(),
         stream: reply.stream(),
         credentials,
         is_input_closed: false,
@@ -205,7 +205,8 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
     fn request_turn(&mut self, context: &mut Context<'_>) {
         let node = Rc::clone(&self.node);
         let share = self.share.clone();
-        self.pending_turn = Some(Box::pin(async move { node.state().turns.next(&share).await }));
+        self.pending_turn =
+            Some(Box::pin(async move { node.state().turns.wait_for_turn(&share).await }));
         if poll_done(&mut self.pending_turn, context) {
             context.waker().wake_by_ref();
         }

@@ -49,7 +49,7 @@ impl ArchiveStorage for Bucket {
     }
 
     /// The checksum of the public keys of `--archive-recipient`.
-    fn keys(&self) -> u32 {
+    fn public_keys_checksum(&self) -> u32 {
         self.recipients.checksum()
     }
 
@@ -99,7 +99,8 @@ impl ArchiveStorage for Bucket {
 
     /// Deletes the object of `file`, whose name has a suffix if it is encrypted. An object that is gone already is no error.
     fn remove(&mut self, file: &ArchiveFile) -> Result<(), Error> {
-        let name = file.name() + if file.keys == NOT_ENCRYPTED { "" } else { ENCRYPTED };
+        let name =
+            file.name() + if file.public_keys_checksum == NOT_ENCRYPTED { "" } else { ENCRYPTED };
         match self.client()?.delete(&name) {
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,

@@ -56,7 +56,7 @@ fn settings(seed: u64) -> UploaderSettings {
         interval: Duration::ZERO,
         retention: Duration::ZERO,
         cluster: OWNER.cluster,
-        patience: Duration::ZERO,
+        stale_leadership_max: Duration::ZERO,
         progress: None,
         seed,
         sizes: UploaderSizes::default(),

@@ -20,7 +20,7 @@ pub struct UploaderSettings {
     pub retention: Duration,
     pub cluster: ClusterId,
     /// The longest time for which a member that has lost its leadership may still believe that it leads.
-    pub patience: Duration,
+    pub stale_leadership_max: Duration,
     /// The newest file that this member knew to be its own when it last ran ([`Uploader::progress`](super::Uploader::progress)).
     /// A numbered one shows that the numbered files are this cluster's.
     pub progress: Option<ArchiveFile>,

@@ -133,7 +133,10 @@ impl LogEvidence<'_> {
     /// to a base (a snapshot) are encrypted for the same keys.
     pub(super) fn newest_restorable(&self, series: &Series) -> Option<ArchiveFile> {
         let newest_own_from = |span: &RestorableSpan, base: &ArchiveFile| {
-            let logs = span.logs_after(base).iter().take_while(|log| log.keys == base.keys);
+            let logs = span
+                .logs_after(base)
+                .iter()
+                .take_while(|log| log.public_keys_checksum == base.public_keys_checksum);
             [base].into_iter().chain(logs).filter(|file| self.is_own(file)).last().copied()
         };
         let newest_in_span = |span: &RestorableSpan| {

@@ -356,8 +356,8 @@ impl Uploader {
     }
 
     /// Uploads what `resume_point` allows: continues a series after the member's own file, or begins a new series if it can
-    /// continue none. A leader that finds the archive ahead of its log waits for `patience` first, unless it is the only member:
-    /// it may have lost its leadership without knowing.
+    /// continue none. A leader that finds the archive ahead of its log waits for `stale_leadership_max` first, unless it is the
+    /// only member: it may have lost its leadership without knowing.
     fn upload(
         &mut self,
         input: &UploaderInput,
@@ -382,7 +382,7 @@ impl Uploader {
                 // copy.
                 let waiting_since = archive_ahead_since.unwrap_or(input.now);
                 if input.view.members().len() == 1
-                    || input.now >= waiting_since + self.settings.patience
+                    || input.now >= waiting_since + self.settings.stale_leadership_max
                 {
                     // A new series needs all files, to record where it comes from.
                     self.inventory.refresh(&mut *self.storage, ListingScope::All)?;

@@ -27,8 +27,8 @@ pub trait ArchiveStorage {
     /// Whether all members of the cluster use this storage. Then only the leader uploads.
     fn is_shared(&self) -> bool;
 
-    /// The [checksum of the public keys](ArchiveFile::keys) for which new files are encrypted.
-    fn keys(&self) -> u32;
+    /// The [checksum of the public keys](ArchiveFile::public_keys_checksum) for which new files are encrypted.
+    fn public_keys_checksum(&self) -> u32;
 
     /// Lists complete files with their sizes in bytes.
     fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error>;

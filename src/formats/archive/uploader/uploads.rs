@@ -77,10 +77,11 @@ impl Uploader {
     /// Whether the archive has a base (a snapshot) and logs that restore `newest`, all encrypted for this member's current public
     /// keys.
     fn is_restorable_with_current_keys(&self, newest: &ArchiveFile) -> bool {
-        let keys_checksum = self.storage.keys();
+        let keys_checksum = self.storage.public_keys_checksum();
         let files = self.inventory.files_to_restore(newest);
         files.is_some_and(|(base, logs)| {
-            base.keys == keys_checksum && logs.iter().all(|it| it.keys == keys_checksum)
+            base.public_keys_checksum == keys_checksum
+                && logs.iter().all(|it| it.public_keys_checksum == keys_checksum)
         })
     }
 
@@ -160,7 +161,7 @@ impl Uploader {
             end: Moment { index, revision: input.view.revision(), time: input.time },
             term: input.view.term(),
             link: self.backlog.link(index).expect("invariant: it has just got one"),
-            keys: self.storage.keys(),
+            public_keys_checksum: self.storage.public_keys_checksum(),
             ..ArchiveFile::default()
         }
     }
@@ -224,7 +225,7 @@ impl Uploader {
             term: last_record.term,
             link,
             previous_link: previous.link,
-            keys: self.storage.keys(),
+            public_keys_checksum: self.storage.public_keys_checksum(),
             standing: standing::of_log(previous, &records, &input.view)?,
             ..ArchiveFile::default()
         };

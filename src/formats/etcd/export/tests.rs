@@ -317,7 +317,7 @@ fn a_conversion_beside_writes_and_compactions_has_the_keys_of_the_last_database(
                     restarts +=
                         u32::from(!convert_changes(&mut conversion, &view, random.usize(..300)));
                     let wanted = AllowedJobs {
-                        compacted: conversion.compactable(),
+                        compact_until: conversion.compactable(),
                         ..AllowedJobs::default()
                     };
                     if let Some(job) = conversion.engine().next_job(wanted) {

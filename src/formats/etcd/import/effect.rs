@@ -37,9 +37,10 @@ impl EntryEffect {
     /// etcd keeps its members in its v2 store, so that raises v2's index.
     fn of_attributes(member: Option<&buckets::Member>) -> Self {
         match member {
-            Some(member) => {
-                Self { v2_changes: 1, ..Self::of(Command::MemberPublish(record(member))) }
-            }
+            Some(member) => Self {
+                v2_changes: 1,
+                ..Self::of(Command::MemberPublish(to_member_message(member)))
+            },
             None => Self::default(),
         }
     }
@@ -53,7 +54,7 @@ impl EntryEffect {
         }
         let mut batch = BatchBuilder::default();
         // Mark the entry as one from etcd's log, with the amount by which it raises v2's index.
-        batch.append_origin(FromEtcd { v2_changes: self.v2_changes.try_into().unwrap_or(0) });
+        batch.append_etcd_marker(FromEtcd { v2_changes: self.v2_changes.try_into().unwrap_or(0) });
         if let Some(caller) = &self.caller {
             batch.append_caller(caller);
         }
@@ -187,7 +188,7 @@ impl EntryDecoder {
 }
 
 /// Converts a member in etcd's JSON form to the protobuf message that Urd's store keeps.
-pub fn record(member: &buckets::Member) -> Member {
+pub fn to_member_message(member: &buckets::Member) -> Member {
     let buckets::Member { id, peer_urls, is_learner, name, client_urls } = member.clone();
     Member {
         id,

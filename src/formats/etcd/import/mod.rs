@@ -21,7 +21,7 @@ mod replay;
 pub(crate) mod request;
 pub(crate) mod source;
 
-pub use effect::record;
+pub use effect::to_member_message;
 pub use error::Error;
 pub use replay::{Continuation, Replay, ReplayReport};
 pub use source::EtcdFiles;

@@ -9,7 +9,7 @@ use urd_store::Store;
 use urd_store::command::{Batch, Command};
 use urd_store::v2::{Counts, Node};
 
-use super::effect::{EntryDecoder, EntryEffect, LearnerLimit, record};
+use super::effect::{EntryDecoder, EntryEffect, LearnerLimit, to_member_message};
 use super::error::Error;
 use super::members::EtcdMembers;
 use crate::etcd::buckets::Member;
@@ -70,7 +70,8 @@ impl<'a> Replay<'a> {
     /// remaining TTLs in v2's events are computed from `now`, in nanoseconds of Unix time.
     pub fn apply(self, store: &mut Store, now: i64) -> Result<ReplayReport, Error> {
         let entries = self.entries_to_replay()?;
-        // Operators compare members by their last entries. Failed campaigns raise the hard state's term, so it is the last resort.
+        // Operators compare members by their last entries. Failed campaigns raise the hard state's term, so it is the last
+        // resort.
         let term = self.log.term(self.begin).unwrap_or(self.log.state.term);
         let before = Position { index: self.begin, term };
         let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
@@ -111,7 +112,7 @@ impl<'a> Replay<'a> {
         let EtcdMembers { members, removed } = &import.decoder.members;
         let removed = removed.iter().filter(|id| !members.contains_key(id));
         let removed: Vec<_> = removed.map(|id| MemberId(*id)).collect();
-        let members: Vec<_> = members.values().map(record).collect();
+        let members: Vec<_> = members.values().map(to_member_message).collect();
         import.store.continue_cluster(&members, &removed, Index(index), Term(term))?;
 
         let tail = tail.iter().map(|entry| {

@@ -126,7 +126,7 @@ impl EtcdFiles {
     }
 
     /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must already be imported.
-    pub fn complete(&self, store: &mut Store, now: i64) -> Result<ReplayReport, Error> {
+    pub fn replay_log_into(&self, store: &mut Store, now: i64) -> Result<ReplayReport, Error> {
         self.check_same_cluster(|_| false)?;
         self.replay()?.apply(store, now)
     }

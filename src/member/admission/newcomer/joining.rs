@@ -22,8 +22,8 @@ impl Newcomer {
         }
         // An empty directory fits any log. One with restored data (`seed`) fits only a log that began with the same data, and
         // that knows no other disk of this member.
-        let seed = self.record.seed?;
-        let has_same_data = member.founding.as_ref().is_some_and(|it| it.seed == Some(seed));
+        let fingerprint = self.record.seed?;
+        let has_same_data = member.founding.as_ref().is_some_and(|it| it.seed == Some(fingerprint));
         let knows_other_disk =
             member.card.disks.get(&own_identity.member).is_some_and(|it| *it != self.record.disk);
         if has_same_data && !knows_other_disk {
@@ -59,7 +59,7 @@ impl Newcomer {
                 return self.request_rejoin(most_advanced, RejoinRequest::default());
             }
             // Refuse to start: the cluster has no member with this id or these peer URLs.
-            return NewcomerStep::Unknown(Box::new(most_advanced.clone()));
+            return NewcomerStep::NotInCluster(Box::new(most_advanced.clone()));
         };
         let id = MemberId(own_member.id);
         // The disks that the running members know for this id. An earlier release records none, so then `has_run` decides.
@@ -79,7 +79,7 @@ impl Newcomer {
         }
         if ran_on_other_disk {
             // Refuse to start: the cluster knows this id with another disk.
-            return NewcomerStep::Known(id);
+            return NewcomerStep::KnownWithOtherDisk(id);
         }
         let can_record_disks = Version(most_advanced.version).has(Feature::Histories);
         if known_disks.is_empty()
@@ -128,7 +128,7 @@ impl Newcomer {
     /// here.
     fn request_rejoin(&self, running: &RunningMember, request: RejoinRequest) -> NewcomerStep {
         let Some(own_member) = self.own_initial_member() else {
-            return NewcomerStep::Unknown(Box::new(running.clone()));
+            return NewcomerStep::NotInCluster(Box::new(running.clone()));
         };
         let urls = running.members.iter().map(|member| member.peer_ur_ls.clone());
         let own_in_list = find_by_peer_urls(running.members.iter(), &own_member.peer_urls);

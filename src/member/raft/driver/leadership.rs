@@ -202,8 +202,10 @@ impl Leadership {
     fn rank_of(&self, id: MemberId, progress: &Progress, disks: &Disks, node: &RaftNode) -> Rank {
         let PeerSurvey { own_condition, own_priority, reached, .. } = &self.survey;
         let (priority, reported) = reached.get(&id).copied().unwrap_or((*own_priority, None));
-        let reported =
-            reported.unwrap_or(Condition { reach: own_condition.reach, ..Condition::default() });
+        let reported = reported.unwrap_or(Condition {
+            reached_voters: own_condition.reached_voters,
+            ..Condition::default()
+        });
         let disk = reported.disk.max(disks.state_of_follower(id, progress, node));
         Rank::new(Condition { disk, ..reported }, priority)
     }

@@ -216,7 +216,7 @@ impl<D: Disk> LogWriter<D> {
     /// Records a completed write. Returns the number of the last `Ready` that became durable, and the messages to send.
     pub(super) fn complete(&mut self, completed: CompletedWrite) -> (Option<u64>, Vec<Message>) {
         // Writes may complete out of order. This is the last one that is durable together with all before it.
-        let durable_write = self.log.completed(completed);
+        let durable_write = self.log.finish_write(completed);
         assert!(durable_write >= self.durable_write, "invariant: a durable write stays durable");
         debug_assert!(
             durable_write <= self.newest_write,

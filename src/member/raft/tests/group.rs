@@ -11,7 +11,7 @@ use raft::eraftpb::{Message, MessageType};
 use urd_base::error::Unavailable;
 use urd_base::ids::{Index, MemberId, Revision};
 use urd_base::limits;
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use urd_store::command::{BatchBuilder, Command, MemberAdd};
 use urd_store::watch::{event, for_each_change};
@@ -261,7 +261,7 @@ impl Group {
 
     /// Raises the cluster version to the newest one. The member must lead.
     pub(super) fn raise_version(&mut self, id: u64) {
-        self.driver(id).raise_version(UNDERSTOOD.highest).expect("a leader");
+        self.driver(id).raise_version(SUPPORTED_VERSIONS.highest).expect("a leader");
         self.work(id);
     }
 
@@ -301,7 +301,7 @@ impl Group {
             if let Some(prepare) = running.driver.log().prepare() {
                 let prepared = block_on(prepare.run());
                 // On a full disk, the log refuses later writes.
-                running.driver.log().prepared(prepared).ok();
+                running.driver.log().finish_preparation(prepared).ok();
             }
             let mut output = DriverOutput::default();
             if running.driver.advance(&mut output).expect("a valid group") {

@@ -309,7 +309,7 @@ fn run_with_checkpoints(disk: &MemoryDisk, start: u64, from: u32, puts: u32) -> 
         }
         if let Some(prepare) = driver.log().prepare() {
             let Some(prepared) = unless_crashed(disk, prepare.run()) else { return count };
-            driver.log().prepared(prepared).unwrap();
+            driver.log().finish_preparation(prepared).unwrap();
         }
         if proposed == from + puts {
             return count;
@@ -362,7 +362,7 @@ fn a_restart_needs_the_checkpoint_and_the_rest_of_the_log() {
     for proposal in 0..40 {
         if let Some(prepare) = driver.log().prepare() {
             let prepared = block_on(prepare.run());
-            driver.log().prepared(prepared).unwrap();
+            driver.log().finish_preparation(prepared).unwrap();
         }
         settle(&mut driver);
         driver.propose(large(proposal), proposal).unwrap();
@@ -386,7 +386,7 @@ fn a_restart_needs_the_checkpoint_and_the_rest_of_the_log() {
     assert_eq!((before, driver.log().first_index()), (2, 43));
     while let Some(prepare) = driver.log().prepare() {
         let prepared = block_on(prepare.run());
-        driver.log().prepared(prepared).unwrap();
+        driver.log().finish_preparation(prepared).unwrap();
     }
     drop(driver);
 

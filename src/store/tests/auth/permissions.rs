@@ -1,7 +1,7 @@
 //! The permissions that requests need, with etcd's errors.
 
 use urd_base::ids::LeaseId;
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{
@@ -190,7 +190,7 @@ fn a_members_own_requests_need_no_permission() {
         alarm(AlarmAction::Activate),
         alarm(AlarmAction::Deactivate),
         compact(2),
-        Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest)),
+        Command::ClusterVersion(ClusterVersion::new(SUPPORTED_VERSIONS.highest)),
         Command::V2(v2::V2Request {
             action: v2::Action::Set.into(),
             path: "/a".to_owned(),

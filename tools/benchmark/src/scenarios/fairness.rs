@@ -164,8 +164,8 @@ impl Fairness {
                 wait_until_set(&this.listers_must_stop)
                     .or(this.list_in_loop(&channel, &lists))
                     .await;
-                // `traffic` returns the sent and the received bytes.
-                lists.borrow_mut().received_bytes += channel.traffic().1;
+                let (_, received_bytes) = channel.traffic();
+                lists.borrow_mut().received_bytes += received_bytes;
             }));
         }
         for task in tasks {

@@ -256,7 +256,7 @@ impl Shared {
     async fn drive(self: Rc<Self>, mut connected: Connected<Attempt<Rc<Call>>>) {
         loop {
             let dial = &self.servers.dials[self.servers.current_index.get()];
-            let disconnection = self.exchange.converse(&*self, dial, connected).await;
+            let disconnection = self.exchange.run_connection(&*self, dial, connected).await;
             self.streaming_calls.borrow_mut().clear();
             match disconnection.cause {
                 // No call was open, so none fails.
@@ -268,7 +268,7 @@ impl Shared {
                     fail_as_lost(disconnection.abandoned, &error.to_string())
                 }
             }
-            let reconnected = self.servers.reconnect(disconnection.used).await;
+            let reconnected = self.servers.reconnect(disconnection.had_response).await;
             // Clear a request from `Channel::leave`, which would otherwise end the new connection, too.
             self.exchange.take_departure();
             match reconnected {
@@ -345,7 +345,7 @@ impl Servers {
     async fn reconnect<T>(&self, had_response: bool) -> Result<Connected<T>, TransportError> {
         match self.connect_timeout {
             Some(connect_timeout) => self.connect_to_next(connect_timeout).await,
-            None => self.dials[self.current_index.get()].again(had_response).await,
+            None => self.dials[self.current_index.get()].reconnect(had_response).await,
         }
     }
 

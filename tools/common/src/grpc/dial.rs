@@ -65,7 +65,7 @@ impl Dial {
 
     /// Reconnects after a loss, with retries until the timeout. Pauses first if the lost connection got no response
     /// (`had_response` is false), to avoid a busy loop with a server that accepts connections and closes them at once.
-    pub async fn again<T>(&self, had_response: bool) -> Result<Connected<T>, TransportError> {
+    pub async fn reconnect<T>(&self, had_response: bool) -> Result<Connected<T>, TransportError> {
         let deadline = Instant::now() + self.timeout;
         let mut pause = if had_response { Duration::ZERO } else { PAUSE_MIN };
         loop {

@@ -74,7 +74,7 @@ pub struct Exchange<T> {
     waiting_calls: RefCell<VecDeque<Attempt<T>>>,
     /// When to give up the connection. `None` unless [`leave`](Self::leave) was called.
     leave_request: Cell<Option<Departure>>,
-    /// Wakes the task that runs [`converse`](Self::converse).
+    /// Wakes the task that runs [`run_connection`](Self::run_connection).
     waker: RefCell<Option<Waker>>,
     calls_open: Cell<usize>,
     bytes_sent: Cell<u64>,
@@ -87,7 +87,7 @@ pub struct Disconnection<T> {
     /// The calls that were still open.
     pub abandoned: Vec<T>,
     /// Whether the connection has received a response.
-    pub used: bool,
+    pub had_response: bool,
 }
 
 /// Why a connection ended.
@@ -152,7 +152,7 @@ impl<T> Exchange<T> {
         (self.bytes_sent.get(), self.bytes_received.get())
     }
 
-    /// Wakes the task that runs [`converse`](Self::converse), so that it looks for new calls and messages.
+    /// Wakes the task that runs [`run_connection`](Self::run_connection), so that it looks for new calls and messages.
     pub fn wake(&self) {
         if let Some(waker) = &*self.waker.borrow() {
             waker.wake_by_ref();
@@ -171,7 +171,7 @@ impl<T> Exchange<T> {
     }
 
     /// Makes the calls of `caller` on a connection to the server of `dial`, until that connection ends.
-    pub async fn converse(
+    pub async fn run_connection(
         &self,
         caller: &impl Caller<Call = T>,
         dial: &Dial,
@@ -188,7 +188,7 @@ impl<T> Exchange<T> {
         .await;
         // The calls that are still open have no outcome. They are returned to the caller.
         let abandoned = link.connection.abandon().map(|attempt| attempt.call).collect();
-        Disconnection { cause, abandoned, used: link.has_received_response }
+        Disconnection { cause, abandoned, had_response: link.has_received_response }
     }
 
     /// Starts waiting calls, sends, receives and delivers responses until the socket would block. Ready once the connection has

@@ -46,7 +46,8 @@ impl Network {
         let address = Self::address(nth);
         member.client = format!("{address}:{CLIENT_PORT}");
         member.peer = format!("{address}:{PEER_PORT}");
-        member.through = ["ip", "netns", "exec", &self.namespace(nth)].map(str::to_owned).into();
+        member.wrapper_command =
+            ["ip", "netns", "exec", &self.namespace(nth)].map(str::to_owned).into();
     }
 
     pub fn namespace(&self, nth: usize) -> String {

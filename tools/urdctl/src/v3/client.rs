@@ -139,7 +139,8 @@ impl Client {
         // Called only to fail for a malformed endpoint.
         parse_endpoint(endpoint)?;
         // Connect and log in if necessary, to get a recent token.
-        let connection = self.failover.link_for_stream(self.failover.policy.timeout(None)).await?;
+        let connection =
+            self.failover.connection_for_stream(self.failover.policy.timeout(None)).await?;
         let credentials = match &connection.metadata.token {
             Some(token) => {
                 ClientCredentials::Token(String::from_utf8_lossy(token).into_owned().into())
@@ -210,7 +211,8 @@ impl Client {
         Q: Message + Default + Send + 'static,
         A: Message + Default + Send + 'static,
     {
-        let connection = self.failover.link_for_stream(self.failover.policy.timeout(None)).await;
+        let connection =
+            self.failover.connection_for_stream(self.failover.policy.timeout(None)).await;
         let connection = connection.map_err(BrokenStream::Unreachable)?;
         let metadata = Metadata { needs_leader, ..connection.metadata.clone() };
         let opened = connection.streaming(method.path, &metadata, requests).await;

@@ -2,7 +2,7 @@
 
 use clap::{Args, Command};
 use clap_complete::Shell;
-use urd_base::command_line::is_called;
+use urd_base::command_line::is_invoked_as;
 
 use crate::failure::Failure;
 use crate::output::print;
@@ -19,7 +19,7 @@ pub(crate) struct CompletionArgs {
 /// `completion`: prints a shell's completion script. It completes `etcdctl` if this binary was started under that name.
 pub(crate) fn run(args: &CompletionArgs, mut command: Command) -> Result<(), Failure> {
     let mut script = Vec::new();
-    let name = if is_called("etcdctl") { "etcdctl" } else { "urdctl" };
+    let name = if is_invoked_as("etcdctl") { "etcdctl" } else { "urdctl" };
     clap_complete::generate(args.shell, &mut command, name, &mut script);
     print(&script)
 }

@@ -14,7 +14,7 @@ use super::global::Global;
 use super::interrupts::Interrupts;
 use super::methods::RANGE;
 use super::print::Printer;
-use super::queue::{hold_first_place, keys_of};
+use super::queue::{keys_of, run_when_first_in_queue};
 use super::watching::ResumingWatch;
 use super::words::bytes_of;
 use crate::failure::Failure;
@@ -52,12 +52,12 @@ pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure>
         None if !args.listen => Err(Failure::bad_arguments("no proposal argument but -l not set")),
         None => {
             let mut interrupts = Interrupts::new()?;
-            interrupts.unless(observe(&client, printer, &name)).await.unwrap_or(Ok(()))
+            interrupts.run_until_signal(observe(&client, printer, &name)).await.unwrap_or(Ok(()))
         }
         Some(_) if args.listen => Err(Failure::bad_arguments("proposal given but -l is set")),
         Some(proposal) => {
             // Adds a key with a lease under `NAME/`, and runs the closure once that key is the oldest there.
-            hold_first_place(
+            run_when_first_in_queue(
                 client,
                 SESSION_TTL_SECONDS,
                 &name,
@@ -90,7 +90,7 @@ async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(
             None => {
                 let candidate_watch =
                     ResumingWatch::new(Rc::clone(client), candidate_keys.watch(revision + 1));
-                candidate_watch.first(EventType::Put).await?
+                candidate_watch.wait_for_event(EventType::Put).await?
             }
         };
         let as_range_response = |leader: &KeyValue| pb::RangeResponse {

@@ -15,7 +15,8 @@ pub(crate) struct Interrupts {
 }
 
 impl Interrupts {
-    /// Installs handlers for SIGINT and SIGTERM. From now on these signals do not end the process: `unless` reports them.
+    /// Installs handlers for SIGINT and SIGTERM. From now on these signals do not end the process: `run_until_signal` reports
+    /// them.
     pub(crate) fn new() -> Result<Interrupts, Failure> {
         let listen = |kind| {
             signal(kind)
@@ -28,7 +29,10 @@ impl Interrupts {
     }
 
     /// The result of a future, or `None` if a signal arrives first.
-    pub(crate) async fn unless<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn run_until_signal<T>(
+        &mut self,
+        future: impl Future<Output = T>,
+    ) -> Option<T> {
         tokio::select! {
             biased;
             _ = self.interrupt.recv() => None,

@@ -53,7 +53,7 @@ impl PutLoad {
         client: &Client,
         mut interrupts: Interrupts,
     ) -> Result<PutResults, Failure> {
-        let results = interrupts.unless(self.run_clients(client)).await;
+        let results = interrupts.run_until_signal(self.run_clients(client)).await;
         results.unwrap_or_else(|| {
             Err(Failure::interrupted("interrupted; the keys of the check are deleted"))
         })

@@ -10,7 +10,7 @@ use urd_proto::etcdserverpb::RangeResponse;
 
 use super::client::Client;
 use super::global::Global;
-use super::queue::hold_first_place;
+use super::queue::run_when_first_in_queue;
 use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::{go, process};
@@ -42,7 +42,7 @@ pub(crate) async fn run(global: &Global, args: LockArgs) -> Result<(), Failure> 
     let printer = global.printer()?;
     let client = Rc::new(Client::new(global)?);
     // Adds a key with a lease under `NAME/`, runs the closure once that key is the oldest there, and then deletes the key.
-    hold_first_place(
+    run_when_first_in_queue(
         client,
         args.ttl,
         &name,

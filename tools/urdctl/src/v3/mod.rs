@@ -52,7 +52,7 @@ use std::ffi::OsString;
 
 use clap::{Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use global::Global;
-use urd_base::command_line::{commands_first, is_called};
+use urd_base::command_line::{commands_first, is_invoked_as};
 use urd_base::version::ETCD_VERSION;
 
 use crate::failure::Failure;
@@ -207,7 +207,7 @@ fn print_options() -> Result<(), Failure> {
 
 /// `version`. If this binary was started under the name `etcdctl`, prints etcd's version in place of Urd's.
 fn print_version() -> Result<(), Failure> {
-    let (name, version) = match is_called("etcdctl") {
+    let (name, version) = match is_invoked_as("etcdctl") {
         true => ("etcdctl", ETCD_VERSION),
         false => ("urdctl", env!("CARGO_PKG_VERSION")),
     };

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process;
 
 use clap::{Arg, ArgAction, Command};
-use urd_base::command_line::{commands_first, is_called, takes_next_word};
+use urd_base::command_line::{commands_first, is_invoked_as, takes_next_word};
 
 use crate::failure::Failure;
 
@@ -33,7 +33,7 @@ pub(crate) fn exec_urdutl_if_needed(
     let sibling_paths = ["urdutl", "etcdutl"].map(|name| urdctl_path.with_file_name(name));
     let tool =
         sibling_paths.into_iter().find(|path| path.is_file()).unwrap_or(PathBuf::from("urdutl"));
-    let arg0 = if is_called("etcdctl") { "etcdutl" } else { "urdutl" };
+    let arg0 = if is_invoked_as("etcdctl") { "etcdutl" } else { "urdutl" };
     let mut command = process::Command::new(&tool);
     // Pass `ETCDCTL_WRITE_OUT` to `urdutl` as its first flag, so that a `--write-out` of the user overrides it.
     let format = std::env::var("ETCDCTL_WRITE_OUT").ok().filter(|format| !format.is_empty());

@@ -34,7 +34,7 @@ pub(super) fn keys_of(name: &[u8]) -> Span {
 
 /// Queues for the lock or election `name` with a new session of `ttl` seconds, and runs `hold` once the session's key is the
 /// oldest. `hold` gets a range response with that key. Leaves the queue in the end, also after an error or an interruption.
-pub(crate) async fn hold_first_place(
+pub(crate) async fn run_when_first_in_queue(
     client: Rc<Client>,
     ttl: i64,
     name: &[u8],
@@ -44,7 +44,7 @@ pub(crate) async fn hold_first_place(
     let mut interrupts = Interrupts::new()?;
     let mut session = Session::start(Rc::clone(&client), ttl).await?;
     let waiter = Waiter::enter(client, &session, name, value).await?;
-    let result = match interrupts.unless(waiter.wait()).await {
+    let result = match interrupts.run_until_signal(waiter.wait()).await {
         None => Err(Failure::error("context canceled")),
         Some(Err(failure)) => Err(failure),
         Some(Ok(own)) => hold(own, &mut session, &mut interrupts).await,
@@ -95,7 +95,9 @@ impl Waiter {
                 start_revision: revision + 1,
                 ..Default::default()
             };
-            ResumingWatch::new(Rc::clone(&self.client), request).first(EventType::Delete).await?;
+            ResumingWatch::new(Rc::clone(&self.client), request)
+                .wait_for_event(EventType::Delete)
+                .await?;
         }
         let own = pb::RangeRequest { key: self.key.clone(), ..Default::default() };
         let own = self.client.call(&RANGE, &own).await?;

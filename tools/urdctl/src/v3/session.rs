@@ -40,7 +40,7 @@ impl Session {
         interrupts: &mut Interrupts,
         expiry_error: &str,
     ) -> Result<(), Failure> {
-        match interrupts.unless(&mut self.renewal_task).await {
+        match interrupts.run_until_signal(&mut self.renewal_task).await {
             Some(_renewals_ended) => Err(Failure::error(expiry_error)),
             None => Ok(()),
         }

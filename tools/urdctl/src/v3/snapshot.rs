@@ -55,7 +55,7 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
     let partial_path = PathBuf::from(partial_path);
     let mut interrupts = Interrupts::new()?;
     // As in etcdctl, the default timeout does not apply: a snapshot takes longer than other commands.
-    let saved = interrupts.unless(async {
+    let saved = interrupts.run_until_signal(async {
         let Some(timeout) = global.command_timeout else {
             return save(&client, &partial_path, path).await;
         };

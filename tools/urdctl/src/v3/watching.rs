@@ -99,7 +99,7 @@ impl ResumingWatch {
     }
 
     /// Waits for the first event of type `kind`, and returns its key-value pair.
-    pub(crate) async fn first(mut self, kind: EventType) -> Result<KeyValue, Failure> {
+    pub(crate) async fn wait_for_event(mut self, kind: EventType) -> Result<KeyValue, Failure> {
         loop {
             let response = self.next_events().await?;
             if let Some(event) = response.events.into_iter().find(|event| event.r#type() == kind) {

@@ -32,7 +32,7 @@ impl ArchiveTarget {
             interval: Duration::ZERO,
             retention: Duration::ZERO,
             cluster: ClusterId(1),
-            patience: Duration::ZERO,
+            stale_leadership_max: Duration::ZERO,
             progress: None,
             seed: 1,
             sizes: UploaderSizes { logs_max: 3, ..UploaderSizes::default() },

@@ -91,8 +91,11 @@ fn run(set: &EngineSample, edits: &Edits<'_>) -> FuzzOutcome {
         && engine.check().is_ok()
     {
         engine.set_defragmenting(true);
-        let wanted =
-            urd_engine::AllowedJobs { checkpoint: true, compacted: Some(1 << 40), merges: true };
+        let wanted = urd_engine::AllowedJobs {
+            checkpoint: true,
+            compact_until: Some(1 << 40),
+            merges: true,
+        };
         block_on(engine.run_all_jobs(&disk, wanted)).expect("files that are checked can be merged");
     }
     outcome

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use urd_base::ids::{Index, Term};
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_proto::authpb::Permission;
 use urd_proto::etcdserverpb::compare::TargetUnion;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -123,7 +123,7 @@ pub fn commands() -> Vec<Command> {
         node("/a/b", Action::CompareAndSwap, None),
         node("/a/b", Action::Delete, None),
         Command::V2Expiry(Expiry { cutoff: i64::MAX, nodes_max: 10, history: 3 }),
-        Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest)),
+        Command::ClusterVersion(ClusterVersion::new(SUPPORTED_VERSIONS.highest)),
         Command::Downgrade(Downgrade { target: "3.6.0".to_owned(), version: "3.7".to_owned() }),
         Command::Auth(auth::AuthRequest::RoleAdd(AuthRoleAddRequest { name: "reader".to_owned() })),
         Command::Auth(auth::AuthRequest::RoleGrantPermission(AuthRoleGrantPermissionRequest {

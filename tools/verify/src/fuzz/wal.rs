@@ -139,7 +139,7 @@ fn append_and_reopen(disk: &MemoryDisk, recovered: &Recovered, outcome: &mut Fuz
         Err(error) => return outcome.text(&error),
         Ok(write) => {
             let completed = block_on(write.done).expect("a disk that works");
-            log.completed(completed);
+            log.finish_write(completed);
         }
     }
     let (_, reopened) =
@@ -252,7 +252,7 @@ impl Writer {
 
     fn append(&mut self, first: u64, count: u64, bytes: usize) {
         while let Some(work) = self.log.prepare() {
-            self.log.prepared(block_on(work.run())).expect("a disk that works");
+            self.log.finish_preparation(block_on(work.run())).expect("a disk that works");
         }
         let version = self.states.len();
         let payload = |index: u64| -> Vec<u8> {
@@ -272,7 +272,7 @@ impl Writer {
             .collect();
         let write = self.log.append(hard_state.as_deref(), &entries).expect("space");
         let completed = block_on(write.done).expect("a disk that works");
-        self.log.completed(completed);
+        self.log.finish_write(completed);
         self.state.1.split_off(&first);
         self.state.1.extend(payloads);
         self.state.0 = hard_state.or(self.state.0.take());

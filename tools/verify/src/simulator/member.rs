@@ -441,6 +441,6 @@ async fn append_stale(log: &mut Log<MemoryDisk>, rng: &mut Rng) -> Result<(), St
     let entry = urd_wal::NewEntry { index: last + 1, payload: [&payload[..], &[]] };
     let Ok(write) = log.append(None, &[entry]) else { return Ok(()) };
     let completed = write.done.await.map_err(|error| error.to_string())?;
-    log.completed(completed);
+    log.finish_write(completed);
     Ok(())
 }

@@ -119,10 +119,10 @@ impl MovedMember<'_> {
         let head = entry::encode_head(&Entry { term: store.term().0, ..Entry::default() });
         let index = applied.0 + 1;
         let write = log.append(None, &[NewEntry { index, payload: [&head, &[]] }])?;
-        log.completed(write.done.await?);
+        log.finish_write(write.done.await?);
         log.trim_prefix(applied.0);
         if let Some(job) = log.prepare() {
-            log.prepared(job.run().await)?;
+            log.finish_preparation(job.run().await)?;
         }
         log.check().await?;
         log.close().await?;

@@ -4,7 +4,7 @@
 //! reports a violation if a member is sent such an entry.
 
 use fastrand::Rng;
-use urd_base::version::{FIRST, UNDERSTOOD, Version};
+use urd_base::version::{FIRST, SUPPORTED_VERSIONS, Version};
 
 /// The versions that a member reports when it connects.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,7 +26,7 @@ impl ProgramVersions {
 pub(super) fn choose(id: u64, life: u64, is_raised: bool, seed: u64) -> Version {
     let mut rng = Rng::with_seed(seed ^ (id << 32) ^ life);
     match is_raised || rng.u32(0..3) == 0 {
-        true => UNDERSTOOD.highest,
+        true => SUPPORTED_VERSIONS.highest,
         false => FIRST,
     }
 }

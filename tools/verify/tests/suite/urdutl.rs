@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_proto::etcdserverpb as pb;
 
 use crate::harness::grpc::put_request;
@@ -301,7 +301,7 @@ async fn every_damaged_page_and_missing_file_is_reported() {
 }
 
 fn wait_for_newest_version(server: &Server) {
-    let newest = format!("\"urdcluster\":{}", UNDERSTOOD.highest);
+    let newest = format!("\"urdcluster\":{}", SUPPORTED_VERSIONS.highest);
     wait_for("the newest cluster version", READY_TIMEOUT, || {
         let page = crate::harness::http::get(&server.endpoint(), "/version").ok()?;
         page.body.find(&newest)
@@ -320,7 +320,7 @@ fn status_has_the_cluster_version_before_the_first_checkpoint() {
     let printed = urdutl(&["status", "-w", "json"], server.data_directory());
     let status: Value = serde_json::from_str(&printed.stdout).expect(&printed.stderr);
     assert_eq!(status["checkpoint"], Value::Null, "{status}");
-    assert_eq!(status["cluster_version"], UNDERSTOOD.highest.0, "{status}");
+    assert_eq!(status["cluster_version"], SUPPORTED_VERSIONS.highest.0, "{status}");
 }
 
 /// The tests of upgrades have a downgrade that works.

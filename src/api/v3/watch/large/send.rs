@@ -30,7 +30,7 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
         let mut is_measured = false;
         while !is_measured && large.unsent_bytes <= limits::RESPONSE_BYTES_MAX {
             wait_for_capacity(node, stream).await?;
-            state.turns.next(share).await;
+            state.turns.wait_for_turn(share).await;
             (large, is_measured) = run_read_step(node, large, |large| large.measure()).await?;
         }
         if large.unsent_bytes > limits::RESPONSE_BYTES_MAX {

@@ -63,7 +63,7 @@ async fn append(log: &mut Log<MemoryDisk>, term: u64, commit: u64, entries: &[En
         .collect();
     let write = log.append(Some(&entry::encode_hard_state(&hard_state)), &records).unwrap();
     let completed = write.done.await.unwrap();
-    log.completed(completed);
+    log.finish_write(completed);
 }
 
 /// The receiver's disk: a checkpoint, and a log with later entries.

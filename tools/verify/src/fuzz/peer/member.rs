@@ -198,7 +198,7 @@ impl FuzzedMember {
         for _ in 0..TURNS_MAX {
             if let Some(prepare) = self.driver.log().prepare() {
                 let prepared = block_on(prepare.run());
-                self.driver.log().prepared(prepared).expect("a disk that works");
+                self.driver.log().finish_preparation(prepared).expect("a disk that works");
             }
             let mut output = DriverOutput::default();
             match self.driver.advance(&mut output) {

@@ -113,7 +113,7 @@ impl ArchiveChecks {
             return Ok(*state);
         }
         let mut files = [bucket.files(), bucket.just_gone()].concat();
-        files.retain(|(piece, _)| piece.keys == claim.keys);
+        files.retain(|(piece, _)| piece.public_keys_checksum == claim.public_keys_checksum);
         let Some(state) = self.restore_up_to(&files, claim)? else {
             let what = format!("{} cannot be restored", claim.name());
             return Err(Violation { checker: Checker::Metrics, what });

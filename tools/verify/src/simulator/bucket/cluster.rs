@@ -93,11 +93,11 @@ pub(super) fn revive(view: &View) -> Store {
 }
 
 /// Gives `store` a new timeline, as the founders of a cluster do.
-fn found(store: &mut Store, rng: &mut Rng) {
+fn give_new_timeline(store: &mut Store, rng: &mut Rng) {
     let drawn = Origin::from_random(rng.u64(..));
     let origin = store.members().history().map_or(drawn, |history| history.origin);
     let timeline = Timeline::from_random(rng.u64(..));
-    store.found(LogId { origin, timeline, is_late: false }).expect("the files are sound");
+    store.record_founding(LogId { origin, timeline, is_late: false }).expect("the files are sound");
 }
 
 impl ArchivedCluster {
@@ -106,7 +106,7 @@ impl ArchivedCluster {
         let mut store = Store::new();
         store.bootstrap(&records(members)).expect("the files are sound");
         if rng.u8(..4) > 0 {
-            found(&mut store, rng);
+            give_new_timeline(&mut store, rng);
         }
         Self::of_store(store, members, truth)
     }
@@ -119,7 +119,7 @@ impl ArchivedCluster {
         rng: &mut Rng,
     ) -> Self {
         store.begin_cluster(&records(members)).expect("the files are sound");
-        found(&mut store, rng);
+        give_new_timeline(&mut store, rng);
         Self::of_store(store, members, truth)
     }
 

@@ -212,7 +212,7 @@ impl ArchiveStorage for Connection {
         self.bucket.is_shared
     }
 
-    fn keys(&self) -> u32 {
+    fn public_keys_checksum(&self) -> u32 {
         self.keys
     }
 

@@ -61,7 +61,7 @@ impl BucketSimulation {
             interval: Duration::from_millis([200, 2000, 10_000][rng.usize(..3)]),
             retention: Duration::from_secs([0, 3, 10, 30][rng.usize(..4)]),
             cluster: ClusterId(1),
-            patience: PATIENCE,
+            stale_leadership_max: PATIENCE,
             progress: None,
             seed: 0,
             sizes,

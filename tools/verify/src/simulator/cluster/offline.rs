@@ -81,7 +81,7 @@ impl SimulatedCluster {
         let known = backup.original.members();
         let origin = known.history().map_or(Origin::from_random(rng.u64(..)), |it| it.origin);
         let log = LogId { origin, timeline: Timeline::from_random(rng.u64(..)), is_late: false };
-        let mut seeds = Vec::new();
+        let mut fingerprints = Vec::new();
         for id in self.running() {
             self.lose(id, Loss::Power);
             let member = self.members.get_mut(&id).expect("it ran");
@@ -91,8 +91,8 @@ impl SimulatedCluster {
             disk.names().iter().for_each(|name| disk.take(name));
             let mut store = backup.restore(disk, sizes, 0, &changes)?;
             store.begin_cluster(&known.to_vec())?;
-            seeds.push(store.view().seed()?);
-            store.found(log)?;
+            fingerprints.push(store.view().fingerprint()?);
+            store.record_founding(log)?;
             let options =
                 LogOptions { segment_bytes: self.settings.segment_bytes, salt: rng.u64(..) };
             drive(disk, write_member(disk, store, options)).expect(POWER)?;
@@ -107,7 +107,9 @@ impl SimulatedCluster {
                     | ScheduledEvent::PeerReply { .. }
             )
         });
-        Ok(seeds.iter().try_for_each(|seed| same("the seed of a founder", seed, &seeds[0]))?)
+        Ok(fingerprints
+            .iter()
+            .try_for_each(|it| same("the seed of a founder", it, &fingerprints[0]))?)
     }
 
     /// Kills a member, and converts its files as `urdutl downgrade` does, if the cluster version allows that. The conversions in

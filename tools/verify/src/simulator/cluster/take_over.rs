@@ -8,7 +8,7 @@ use std::rc::Rc;
 use fastrand::Rng;
 use urd_base::ids::Revision;
 use urd_base::limits::LEASE_TTL_MAX;
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_store::View;
 
 use super::super::contents::{self, KeyChanges, same_hash, same_tables};
@@ -62,7 +62,9 @@ impl StandbyRun {
     fn run(&mut self) -> Result<(), ClusterViolation> {
         // A migration waits for the cluster version, which rises only while all members run.
         self.cluster.is_calm = true;
-        self.reach("raise its version", |view| view.members().version() == UNDERSTOOD.highest)?;
+        self.reach("raise its version", |view| {
+            view.members().version() == SUPPORTED_VERSIONS.highest
+        })?;
         self.cluster.is_calm = false;
         self.cluster.plan_fault();
         for ticks_left in (1..=FOLLOWING_TICKS).rev() {
@@ -71,14 +73,16 @@ impl StandbyRun {
         }
         let is_lost = self.rng.u32(0..3) == 0;
         self.enter(if is_lost { SourceStage::Lost } else { SourceStage::Stopped });
-        self.reach("take over", |view| view.mirror().is_none() && view.revision() > Revision(1))?;
+        self.reach("take over", |view| {
+            view.migration_record().is_none() && view.revision() > Revision(1)
+        })?;
         if !is_lost {
             self.hold_leases()?;
         }
         // A lease whose TTL was not copied never expires.
         let is_endless = |(ttl, _): (i64, i64)| is_lost && ttl == LEASE_TTL_MAX;
         self.reach("end its leases", |view| {
-            view.hold().is_none() && contents::leases(view).into_values().all(is_endless)
+            view.lease_hold().is_none() && contents::leases(view).into_values().all(is_endless)
         })?;
         self.cluster.calm();
         self.cluster.recover()?;
@@ -131,7 +135,8 @@ impl StandbyRun {
                 self.cluster.calm();
             }
             if self.cluster.now > begun + GOAL_MAX {
-                let mirror = self.cluster.newest_view().and_then(|view| view.mirror().copied());
+                let mirror =
+                    self.cluster.newest_view().and_then(|view| view.migration_record().copied());
                 let text = format!("it does not {goal}: {mirror:?}; {}", self.cluster.describe());
                 return Err(ClusterChecker::Recovery.violation(text));
             }

@@ -107,7 +107,7 @@ impl MachineDirectory {
             store.bootstrap(&membership.members).expect("the files are sound");
         }
         if let Some(record) = &self.record {
-            record.found(&mut store).expect("the files are sound");
+            record.write_founding_to(&mut store).expect("the files are sound");
         }
         let own = membership.identity.member;
         let options = DriverOptions {

@@ -159,7 +159,7 @@ fn restore(site: &mut DisasterSite, source: usize, targets: Vec<usize>) {
     site.needs_operator = true;
     site.checks.may_begin_anew = true;
     for machine in targets {
-        let members = site.manifest.founders.iter().map(bootstrap::record).collect();
+        let members = site.manifest.founders.iter().map(bootstrap::to_member_message).collect();
         let membership =
             Membership { identity: site.manifest.identity(machine), members, is_founder: true };
         let disk = MachineDirectory::empty().disk;

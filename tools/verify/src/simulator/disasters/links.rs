@@ -96,10 +96,10 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
     if own != transit.to || !is_known {
         return None;
     }
-    site.machines[to].directory.record.as_mut()?.meet(sender, &transit.card);
+    site.machines[to].directory.record.as_mut()?.record_peer_disk(sender, &transit.card);
     site.machines[to].directory.met.insert(sender);
     if present.check(sender, own, &own_card).is_ok() {
-        site.machines[from].directory.record.as_mut()?.meet(own, &own_card);
+        site.machines[from].directory.record.as_mut()?.record_peer_disk(own, &own_card);
     }
     Some(to)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use urd_member::admission::{
     AdmissionRequest, AdmissionResponse, Admitted, DiskRecord, Newcomer, NewcomerPlan,
@@ -96,13 +96,13 @@ pub(super) fn advance(site: &mut DisasterSite, machine: usize) -> Result<(), Vio
         NewcomerStep::Wait(_) if site.rng.u32(..3) > 0 => {}
         NewcomerStep::Wait(_) => starting.step = starting.newcomer.begin(),
         NewcomerStep::Admitted(admitted) => return admit(site, machine, &starting, admitted),
-        NewcomerStep::Known(member) => {
+        NewcomerStep::KnownWithOtherDisk(member) => {
             site.count("starts that were refused for their disk");
             site.machines[machine].refused_as = Some(member);
             return Ok(());
         }
         NewcomerStep::NothingToJoin
-        | NewcomerStep::Unknown(_)
+        | NewcomerStep::NotInCluster(_)
         | NewcomerStep::Restore
         | NewcomerStep::SkipRestore => return Ok(()),
     }
@@ -238,7 +238,7 @@ fn admit(
         return Ok(());
     }
     let is_founder = admitted.running.is_none();
-    let first = || site.manifest.founders.iter().map(bootstrap::record).collect();
+    let first = || site.manifest.founders.iter().map(bootstrap::to_member_message).collect();
     let members = admitted.running.unwrap_or_else(first);
     let membership = Membership { identity: admitted.identity, members, is_founder };
     site.machines[machine].directory.membership.get_or_insert(membership);
@@ -291,7 +291,7 @@ fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
         sites: &site.manifest.sites,
         disk: directory.disk.clone(),
         restarter: Rc::new(SimulatedRestarter::new(directory.disk.clone(), facts)),
-        understands: UNDERSTOOD.highest,
+        understands: SUPPORTED_VERSIONS.highest,
         learners_max: 5,
         now: clock,
     };

@@ -62,7 +62,7 @@ fn run(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     jobs.append(&mut effects.jobs);
     for view in effects.views.drain(..) {
         if let Some(record) = &mut directory.record {
-            record.learn(view.members().recorded());
+            record.update_from_store(view.members().recorded());
         }
         // A member with a late write may publish entries that are not in its directory.
         if view.applied() <= process.driver().node().durable() {

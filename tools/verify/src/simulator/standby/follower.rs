@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_api::shard::Shard;
 use urd_base::ids::{Index, Revision};
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_rpc::reply::callback;
 use urd_store::View;
 use urd_store::command::CommandKind;
@@ -73,8 +73,8 @@ impl Follower {
         self.shard.published().view.clone()
     }
 
-    fn mirror(&self) -> Result<Mirror, Interrupted> {
-        self.view().mirror().copied().ok_or(Interrupted)
+    fn migration_record(&self) -> Result<Mirror, Interrupted> {
+        self.view().migration_record().copied().ok_or(Interrupted)
     }
 
     fn leads(&self) -> bool {
@@ -86,10 +86,10 @@ impl Follower {
     /// Takes the steps that the phase and the source's stage need now.
     async fn work(&mut self) -> Result<(), Interrupted> {
         let view = self.view();
-        if view.members().version() < UNDERSTOOD.highest {
+        if view.members().version() < SUPPORTED_VERSIONS.highest {
             return Ok(());
         }
-        let Some(mirror) = view.mirror().copied() else {
+        let Some(mirror) = view.migration_record().copied() else {
             if view.revision() == Revision(1) {
                 return self.propose_all([Step::Begin(Begin { cluster_id: 1 })]).await;
             }
@@ -123,10 +123,10 @@ impl Follower {
         let history = self.source.borrow().last.members().history().cloned();
         self.propose_all(history.map(|it| Step::Source(Source::new(&it, Index(0))))).await?;
         self.propose_all([Step::Users(users)]).await?;
-        if !self.mirror()?.can_continue_from(snapshot) {
+        if !self.migration_record()?.can_continue_from(snapshot) {
             self.clear().await?;
         }
-        let after = self.mirror()?.revision;
+        let after = self.migration_record()?.revision;
         let set = leases.into_iter().map(lease).collect();
         let mut steps =
             vec![Step::Snapshot(snapshot), Step::Leases(Leases { set, gone: Vec::new() })];
@@ -183,7 +183,7 @@ impl Follower {
         let held = view.held_leases().expect(SOUND).into_iter().map(|id| id.0);
         let leases: Vec<_> = held.filter(|id| self.source.borrow().expired.contains(id)).collect();
         let ends_hold = self.source.borrow().stage == SourceStage::ShutDown;
-        if view.hold().is_none() || (leases.is_empty() && !ends_hold) {
+        if view.lease_hold().is_none() || (leases.is_empty() && !ends_hold) {
             return Ok(());
         }
         self.propose_all([Step::Release(Release { leases, ends_hold })]).await

@@ -121,7 +121,7 @@ impl SourceCluster {
                 format!(
                     "member {member} after entry {} with {:?}: {text}",
                     view.applied(),
-                    view.mirror()
+                    view.migration_record()
                 )
             });
             ClusterChecker::Copies.check(checked)?;
@@ -148,7 +148,7 @@ impl SourceCluster {
 
     /// A complete copy has the source's history up to its revision. Later revisions are the standby's own.
     fn check_view(&mut self, member: u64, view: &View) -> Result<(), String> {
-        let copied = match view.mirror() {
+        let copied = match view.migration_record() {
             Some(mirror) if mirror.phase() == Phase::Copying => return Ok(()),
             Some(_) => view.revision().0,
             None if view.revision() == Revision(1) => return Ok(()),
@@ -159,7 +159,7 @@ impl SourceCluster {
             return Ok(());
         }
         self.changes.check(view, copied)?;
-        if self.stage == SourceStage::Stopped && view.mirror().is_none() {
+        if self.stage == SourceStage::Stopped && view.migration_record().is_none() {
             let found = contents::leases(view);
             for id in self.leases().difference(&self.expired) {
                 same("a held lease", &found.get(id), &Some(&(ttl(*id), 0)))?;

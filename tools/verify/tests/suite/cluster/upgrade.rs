@@ -1,7 +1,7 @@
 //! Two versions of the program in one cluster: an earlier release, and the one under test. Members that go back to the first
 //! release are tested in [`torture`](crate::torture).
 
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
@@ -115,7 +115,7 @@ async fn members_of_the_first_release_are_upgraded_one_by_one() {
     for name in [&two, &three] {
         exchange(&mut cluster, &load, name, Program::Subject).await;
     }
-    let newest = u64::from(UNDERSTOOD.highest.0);
+    let newest = u64::from(SUPPORTED_VERSIONS.highest.0);
     cluster.wait_for_version(newest);
 
     // The members compress it, since all can read it.
@@ -220,8 +220,9 @@ async fn members_of_the_second_release_are_upgraded_one_by_one() {
     put_text(&cluster, &one, "text/later").await;
     // The second release cannot decode an entry with a deeper transaction.
     let mut client = cluster.client(&one).await;
-    client.txn(nested(urd_proto::txn::DEEP - 2)).await.expect("a transaction");
-    let refusal = client.txn(nested(urd_proto::txn::DEEP)).await.expect_err("too deep");
+    client.txn(nested(urd_proto::txn::PROST_REJECTED_DEPTH - 2)).await.expect("a transaction");
+    let refusal =
+        client.txn(nested(urd_proto::txn::PROST_REJECTED_DEPTH)).await.expect_err("too deep");
     assert!(refusal.message().contains("need cluster version 10"), "{refusal}");
 
     // While one member has the second release, the others can go back to it.
@@ -233,7 +234,7 @@ async fn members_of_the_second_release_are_upgraded_one_by_one() {
     for name in [&one, &three] {
         exchange(&mut cluster, &load, name, Program::Subject).await;
     }
-    cluster.wait_for_version(u64::from(UNDERSTOOD.highest.0));
+    cluster.wait_for_version(u64::from(SUPPORTED_VERSIONS.highest.0));
     write_through_all(&cluster, "upgraded").await;
     check_texts(&cluster).await;
     load.check(&cluster).await;
@@ -292,7 +293,7 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     for name in [&one, &three] {
         exchange(&mut cluster, &load, name, Program::Subject).await;
     }
-    cluster.wait_for_version(u64::from(UNDERSTOOD.highest.0));
+    cluster.wait_for_version(u64::from(SUPPORTED_VERSIONS.highest.0));
     let given = |name: &String| wait_for("a history", SETTLE_TIMEOUT, || history(&cluster, name));
     assert_eq!([given(&two), given(&three)], [given(&one), given(&one)]);
     write_through_all(&cluster, "upgraded").await;

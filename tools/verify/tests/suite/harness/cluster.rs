@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use tempfile::TempDir;
-use urd_base::version::UNDERSTOOD;
+use urd_base::version::SUPPORTED_VERSIONS;
 use urd_proto::etcdserverpb as pb;
 use urd_tools::member::MemberProcess;
 use urd_tools::members::is_leader;
@@ -110,7 +110,7 @@ impl Cluster {
         }
         // The version rises only while all members run. A test that kills one at once would go on without the newer features.
         if program == Program::Subject && !subject_is_etcd() {
-            cluster.wait_for_version(UNDERSTOOD.highest.0.into());
+            cluster.wait_for_version(SUPPORTED_VERSIONS.highest.0.into());
         }
         cluster
     }

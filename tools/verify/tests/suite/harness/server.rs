@@ -44,7 +44,7 @@ pub(crate) struct Launch {
     data_directory: Option<PathBuf>,
     advertised_peer_url: Option<String>,
     client_flag: &'static str,
-    through: Vec<String>,
+    wrapper_command: Vec<String>,
     later_arguments: Vec<String>,
     make_directory: fn() -> TempDir,
 }
@@ -60,7 +60,7 @@ impl Launch {
             data_directory: None,
             advertised_peer_url: None,
             client_flag: "listen-client-urls",
-            through: Vec::new(),
+            wrapper_command: Vec::new(),
             later_arguments: Vec::new(),
             make_directory: scratch_directory,
         }
@@ -116,7 +116,7 @@ impl Launch {
 
     /// Starts the server through another command, such as `prlimit`. The server's path and arguments follow `words`.
     pub(crate) fn through(mut self, words: &[&str]) -> Self {
-        self.through = words.iter().map(|word| (*word).to_owned()).collect();
+        self.wrapper_command = words.iter().map(|word| (*word).to_owned()).collect();
         self
     }
 
@@ -145,7 +145,7 @@ impl Launch {
 
     /// The program with its arguments and without those of the harness.
     pub(crate) fn command(&self) -> Command {
-        let mut command = server::command(&self.program.path(), &self.through);
+        let mut command = server::command(&self.program.path(), &self.wrapper_command);
         command.args(&self.arguments);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command

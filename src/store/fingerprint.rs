@@ -9,9 +9,9 @@ use urd_engine::Checked;
 use super::keys;
 use super::view::View;
 
-/// Describes restored data. Members with equal seeds were restored from the same backup, and in the same way.
+/// Describes restored data. Members with equal fingerprints were restored from the same backup, and in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seed {
+pub struct DataFingerprint {
     /// `None` if the backup is of etcd, or of an earlier release.
     pub origin: Option<Origin>,
     index: u64,
@@ -25,7 +25,7 @@ pub struct Seed {
 impl View {
     /// A fingerprint of all data, by which the initial members of a cluster check that they were restored from the same backup.
     /// It does not depend on how far compacted changes are removed.
-    pub fn seed(&self) -> Checked<Seed> {
+    pub fn fingerprint(&self) -> Checked<DataFingerprint> {
         let keys_hash =
             self.hash_kv(Revision(0))?.expect("invariant: the newest revision can be hashed");
         let mut tables_hash = 0;
@@ -36,7 +36,7 @@ impl View {
                 tables_hash = crc32c_append(crc32c_append(tables_hash, key), value);
             }
         }
-        Ok(Seed {
+        Ok(DataFingerprint {
             origin: self.members().history().map(|history| history.origin),
             index: self.applied().0,
             term: self.term().0,
