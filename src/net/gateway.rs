@@ -62,6 +62,7 @@ async fn serve_within_timeout<S: Service>(
         Err(status) => return gateway::refuse(&status),
     };
     let response = gateway::serve(settings, connection, request, |call| {
+        // The meter counts the call in the metrics and in the memory budget, which `connections` keeps for the whole shard.
         service.call(attach_meter(call, connections));
     });
     let Some(timeout) = timeout else { return response.await };

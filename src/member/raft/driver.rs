@@ -295,6 +295,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Adds the effects to `output`. Before the next call, the caller must take out its messages, snapshots and write.
     pub fn advance(&mut self, output: &mut DriverOutput<P, R>) -> Result<bool, Fatal> {
         let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
+        // The caller grants the work of applying entries in slices, and looks at the clock between them.
         let can_apply = || self.apply_queue.has_slice_budget() && self.has_entry_to_apply();
         if !has_ready && !can_apply() && !self.removal.may_leave(&self.node) {
             return Ok(false);
@@ -305,7 +306,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         self.apply(output)?;
         if self.removal.may_leave(&self.node) {
-            // A leader sends a last message, which makes a successor campaign. All outgoing messages take this route.
+            // A leader sends a last message, which makes a successor campaign. `retention` moves all messages to `output`, since
+            // it must keep the entries after each snapshot that is sent.
             self.retention.route_messages(self.node.leave(), &self.state, output);
         }
         let former_leader =

@@ -55,6 +55,7 @@ impl BenchmarkTask {
     pub(crate) fn new(cli: &Cli) -> Result<BenchmarkTask, String> {
         Ok(match &cli.workload {
             WorkloadArgs::Put(put) => BenchmarkTask::Unary(Workload::put(put, cli.common.seed)?),
+            // With `--paginate` or `--stream`, a range takes several messages, and runs as a scenario.
             WorkloadArgs::Range(range) if cli.workload.is_unary() => {
                 BenchmarkTask::Unary(Workload::range(range, cli.common.seed)?)
             }

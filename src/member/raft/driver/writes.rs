@@ -154,10 +154,12 @@ impl<D: Disk> LogWriter<D> {
     }
 
     /// After `SYNC_MARKER_TICKS` idle ticks, starts a sync marker: an empty log write that proves the earlier writes durable.
+    /// Without it, recovery would take damage to the last write for a torn write, and cut it off.
     pub(super) fn write_sync_marker(&mut self, now_tick: u64) -> Option<PendingLogWrite> {
         if now_tick.saturating_sub(self.newest_write_tick) < SYNC_MARKER_TICKS || !self.is_idle() {
             return None;
         }
+        // The log gives none if it ends with a marker already, or cannot write now.
         let marker = self.log.sync_marker()?;
         self.record_write_begun(marker.number, now_tick);
         let write = marker.number;
