@@ -306,26 +306,37 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         self.apply(output)?;
         if self.removal.may_leave(&self.node) {
-            // A leader sends a last message, which makes a successor campaign. `retention` moves all messages to `output`, since
-            // it must keep the entries after each snapshot that is sent.
-            self.retention.route_messages(self.node.leave(), &self.state, output);
+            self.stop_raft(output);
         }
-        let former_leader =
-            std::mem::replace(&mut self.node.last_leader, self.node.raw.raft.leader_id);
-        if former_leader != self.node.last_leader && former_leader != 0 {
-            // Fail the unconfirmed reads, since the former leader will not respond. Proposals stay pending: the new leader has
-            // their entries, or replaces them.
-            output.failed_reads.extend(self.reads.take_unconfirmed());
-            // Stop keeping entries in memory for followers that got a snapshot from the former leader.
-            self.retention.clear();
-        }
+        self.handle_change_of_leader(output);
         self.reads.release(self.state.store().applied(), &mut output.released_reads);
+        // `retention` decides how long applied entries stay in memory for followers.
         self.retention.drop_old_entries(&mut self.node, &self.state);
         assert!(
             self.applied() <= self.node.committed(),
             "invariant: only committed entries are applied"
         );
         Ok(true)
+    }
+
+    /// Stops raft after this member's removal. A leader sends a last message, which makes a successor campaign.
+    fn stop_raft(&mut self, output: &mut DriverOutput<P, R>) {
+        let last_messages = self.node.leave();
+        // All outgoing messages pass through `retention`, which keeps entries in memory for the receivers of snapshots.
+        self.retention.route_messages(last_messages, &self.state, output);
+    }
+
+    /// Drops what depends on the former leader, if raft has lost it since the last call.
+    fn handle_change_of_leader(&mut self, output: &mut DriverOutput<P, R>) {
+        let former_leader =
+            std::mem::replace(&mut self.node.last_leader, self.node.raw.raft.leader_id);
+        if former_leader != self.node.last_leader && former_leader != 0 {
+            // Fail the unconfirmed reads, since the former leader will not respond. Proposals stay pending: the new leader has
+            // their entries, or replaces them.
+            output.failed_reads.extend(self.reads.take_unconfirmed());
+            // If this member was that leader, it need no longer keep entries for the followers to which it sent a snapshot.
+            self.retention.clear();
+        }
     }
 
     /// Handles one `Ready`: sends or holds its messages, begins its log write, and queues its committed entries.

@@ -60,7 +60,7 @@ pub fn register_and_await_members(
     };
     // The other members may start much later, so only a signal ends this wait, with an error.
     let outcome = stop.run_until_stopped(NO_TIMEOUT, move || block_on(registration.run()))?;
-    // `None` needs a panic of the registration's thread, which ends the process anyway. The inner error is the registration's.
+    // `None` occurs only after a panic of that thread, which ends the process anyway. The inner error is the registration's.
     let members = outcome.ok_or(RunError::Stopped)??;
     tracing::info!(%members, "discovery joined cluster successfully");
     Ok(members)
