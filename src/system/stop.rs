@@ -19,9 +19,6 @@ use super::error::SystemError;
 /// Interval at which waiting threads and tasks check whether the process must stop, as after SIGTERM.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// For [`Stop::run_until_stopped`], if only a signal may end the wait.
-pub const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-
 /// Stop signals within this time after the first one do not force an exit. The command `timeout`, for example, sends its signal
 /// twice: to its child, and to the process group.
 const FORCED_EXIT_DELAY: Duration = Duration::from_secs(1);
@@ -119,6 +116,19 @@ impl Stop {
     pub fn sleep(&self, time: Duration) -> Result<(), SystemError> {
         let never_succeeds = || Err::<(), ()>(());
         self.retry(time, never_succeeds, |()| true).map(drop)
+    }
+
+    /// Runs `work` on a separate thread and waits for its result, however long that takes.
+    ///
+    /// # Errors
+    /// [`SystemError::Stopped`] after a signal or a requested stop; another error if the thread cannot be started, or panics.
+    pub fn run_on_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, SystemError> {
+        const TEN_YEARS: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+        self.run_until_stopped(TEN_YEARS, work)?
+            .ok_or_else(|| SystemError::Executor { what: "a thread has panicked".to_owned() })
     }
 
     /// Runs `work` on a separate thread and waits for its result. `None` if that takes longer than `timeout`. After a timeout or

@@ -7,7 +7,6 @@ use urd_config::Config;
 use urd_member::admission::{AdmissionRequest, AdmissionResponse, RunningMember};
 use urd_runtime as runtime;
 use urd_system::SystemError;
-use urd_system::stop::NO_TIMEOUT;
 
 use super::wire;
 use crate::error::RunError;
@@ -33,14 +32,13 @@ pub fn check_majority_is_lost(
         return Ok(());
     }
     let certificate = Arc::clone(&start.certificates.peer);
-    let ask = move || {
+    let ask = move || -> Result<_, SystemError> {
         let executor = runtime::Executor::new()
             .map_err(|error| SystemError::Executor { what: error.to_string() })?;
         Ok(executor.run(wire::ask_all(&peer_urls, &AdmissionRequest::Status, &certificate)))
     };
     // Each request has a timeout. One for all of them would discard the replies of the running members if another is slow.
-    let replies = start.stop.run_until_stopped(NO_TIMEOUT, ask)?;
-    let replies = replies.unwrap_or(Err(SystemError::Stopped))?;
+    let replies = start.stop.run_on_thread(ask)??;
     let as_running = |reply| match reply {
         Ok(AdmissionResponse::Running(member)) => Some(member),
         _ => None,

@@ -12,7 +12,6 @@ use urd_formats::archive::{ArchiveSource, UtcTime, restore};
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{self, history, snapshot};
 use urd_store::Store;
-use urd_system::stop::NO_TIMEOUT;
 use urd_wal::disk::plain::PlainDisk;
 
 use super::bootstrap;
@@ -39,9 +38,7 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     // List the archive first, and then ask the peers whether the cluster already runs. If it does not, the listing cannot contain
     // files that the restored cluster has uploaded.
     let thread_restore = restore.clone();
-    let backup = stop
-        .run_until_stopped(NO_TIMEOUT, move || open_backup(&thread_restore))?
-        .ok_or(RunError::Stopped)?;
+    let backup = stop.run_on_thread(move || open_backup(&thread_restore))?;
     if joins_running_cluster(config, start)? {
         tracing::info!("ignoring --restore-from: the cluster runs, and this member gets its data");
         return Ok(());
@@ -67,7 +64,7 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
         tracing::info!(%revision, "restored the data");
         Ok(())
     };
-    stop.run_until_stopped(NO_TIMEOUT, work)?.unwrap_or(Err(RunError::Stopped))
+    stop.run_on_thread(work)?
 }
 
 /// With `--require-empty-archive`, refuses to begin an empty cluster unless the archive is known to have no backup. Call it if
@@ -91,8 +88,7 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
         Err(error) => Some(format!("cannot tell whether there is a backup: {error}")),
     };
     // Another thread lists the archive, so that a signal can end the start meanwhile.
-    let refusal = start.stop.run_until_stopped(NO_TIMEOUT, find_refusal)?;
-    match refusal.ok_or(RunError::Stopped)? {
+    match start.stop.run_on_thread(find_refusal)? {
         Some(reason) if !joins_running_cluster(config, start)? => {
             Err(RunError::ArchiveNotEmpty(reason))
         }

@@ -24,7 +24,7 @@ use urd_config::discovery::Registry;
 use urd_config::{ClusterState, Config, InitialCluster};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::mvccpb::KeyValue;
-use urd_system::stop::{NO_TIMEOUT, Stop};
+use urd_system::stop::Stop;
 
 use super::error::TokenError;
 use crate::error::RunError;
@@ -58,10 +58,9 @@ pub fn register_and_await_members(
         token,
         prefix,
     };
-    // The other members may start much later, so only a signal ends this wait, with an error.
-    let outcome = stop.run_until_stopped(NO_TIMEOUT, move || block_on(registration.run()))?;
-    // `None` occurs only after a panic of that thread, which ends the process anyway. The inner error is the registration's.
-    let members = outcome.ok_or(RunError::Stopped)??;
+    // The other members may start much later, so this has no timeout. A signal ends the wait with an error.
+    let outcome = stop.run_on_thread(move || block_on(registration.run()))?;
+    let members = outcome?;
     tracing::info!(%members, "discovery joined cluster successfully");
     Ok(members)
 }
