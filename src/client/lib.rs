@@ -104,7 +104,10 @@ impl Client {
     }
 
     /// Starts a client with the timeouts of `timing`, in place of those of [`Client::start`].
-    pub fn start_timed(source: &SourceCluster, timing: Timing) -> Result<Client, StartError> {
+    pub fn start_with_timeouts(
+        source: &SourceCluster,
+        timing: Timing,
+    ) -> Result<Client, StartError> {
         Client::start_with(source, false, timing)
     }
 

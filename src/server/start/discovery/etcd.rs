@@ -45,7 +45,7 @@ pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Re
         ca_flag: "--peer-trusted-ca-file",
     };
     let timing = Timing { dial_timeout: DIAL_TIMEOUT, ..Timing::default() };
-    let client = Client::start_timed(&source, timing).map_err(|error| error.to_string())?;
+    let client = Client::start_with_timeouts(&source, timing).map_err(|error| error.to_string())?;
     let parse = |page: Bytes| serde_json::from_slice(&page).map_err(|error| error.to_string());
     let pages = block_on(client.get_each("/version"));
     Ok(pages.into_iter().map(|(url, page)| (url, page.and_then(parse))).collect())

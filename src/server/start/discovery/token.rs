@@ -50,7 +50,8 @@ pub fn register_and_await_members(
     let id = identity::member_id(&urls, &token).0;
     let prefix = format!("/_etcd/registry/{}", token.trim_matches('/'));
     let registration = Registration {
-        client: Client::start_timed(&cluster, timing).map_err(TokenError::from)?,
+        // `timing` has the timeouts for dialling and for keepalive pings.
+        client: Client::start_with_timeouts(&cluster, timing).map_err(TokenError::from)?,
         request_timeout,
         own_key: format!("{prefix}/members/{id:x}"),
         // With discovery, `--initial-cluster` has only this member: its name and peer URLs.
