@@ -113,7 +113,7 @@ impl CallObserver for AuditedCall {
     }
 
     /// Queues the audit record of a finished call. A small request is copied, and decoded later by the writer thread. A large one
-    /// is decoded here. Whichever decodes a request drops it if the call has changed nothing: reads are not audited.
+    /// is decoded here. A read-only request gets no line: `describe` returns `None` for it. A refused write gets one.
     fn ended(self, end: CallEnding<'_>) {
         let Self { log, actor, method, message } = self;
         let outcome = match end {

@@ -56,6 +56,7 @@ fn bytes_to_free(file: &File) -> u64 {
 }
 
 /// The loop of the thread that frees the blocks of unlinked files. A file that still has a reader is tried again after a pause.
+/// The channel never closes, since its sender is a static.
 fn free_all(removed: &mpsc::Receiver<File>) {
     let mut waiting = VecDeque::new();
     loop {
