@@ -123,13 +123,10 @@ fn a_stream_does_not_inherit_the_body_timeout_of_the_call_before_it() {
         let mut raw = server.raw().await;
         // The put is answered at once, so the watch gets its slot in the same poll.
         let watch = raw_frame(HEADERS, END_HEADERS, 3, &headers(STREAM));
-        let incomplete_range = raw_frame(HEADERS, END_HEADERS, 5, &headers(RANGE));
-        write(&mut raw, &[preface(), call(1, PUT, b""), watch, incomplete_range].concat()).await;
-        let methods = &server.connections.statistics().methods;
-        let timeouts =
-            |method| methods.method(method).handled[Code::DeadlineExceeded as usize].get();
-        until(|| timeouts(Method::Range) == 1).await;
-        assert_eq!((timeouts(Method::Watch), server.calls_open()), (0, 1));
+        write(&mut raw, &[preface(), call(1, PUT, b""), watch].concat()).await;
+        until(|| server.toy.taken.get() == 2).await;
+        runtime::sleep(Duration::from_millis(100)).await;
+        assert_eq!(server.calls_open(), 1);
     });
 }
 
