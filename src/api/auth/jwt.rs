@@ -129,8 +129,8 @@ impl Jwt {
         Ok(Self { algorithm, ttl: options.ttl, verifying, signing })
     }
 
-    /// Signs a token for `user`, who was authenticated at `auth_revision`. `None` without a private key. `now` is in seconds of
-    /// Unix time.
+    /// Signs a token for `user`. `auth_revision` is the auth store's revision at the login. `now` is in seconds of Unix time.
+    /// Returns `None` without a private key.
     pub fn sign(&self, user: &str, auth_revision: u64, now: u64) -> Option<String> {
         let signing_key = self.signing.as_ref()?;
         let header = json!({ "alg": self.algorithm.name(), "typ": "JWT" });

@@ -111,8 +111,8 @@ fn find_extension(messages: &[u8], wanted_type: [u8; 2]) -> Option<(usize, &[u8]
     }
     // The message's header has 4 bytes: its type, and the length of its body in 3 bytes.
     let hello_end = 4 + read_length(1, 3)?;
-    // Skip the header, the version (2 bytes) and the random (32). Then skip session id, cipher suites and compression methods,
-    // whose lengths have 1, 2 and 1 bytes. Then skip the length of the list of extensions.
+    // Skip the header, the version (2 bytes) and the random (32). Then skip session id, cipher suites and compression methods.
+    // Their length prefixes have 1, 2 and 1 bytes. Then skip the length prefix of the extensions.
     let mut offset = 4 + 2 + 32;
     for width in [1, 2, 1] {
         offset += width + read_length(offset, width)?;
