@@ -243,3 +243,37 @@ impl From<Box<Damage>> for Error {
         Self::Log(damage.into())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use urd_base::history::{DiskId, LogId, Origin, Timeline};
+    use urd_base::identity::InitialMember;
+    use urd_base::version::Feature;
+    use urd_member::admission::DiskRecord;
+    use urd_member::admission::founding::Founding;
+
+    use super::*;
+    use crate::data_dir::store_identity;
+
+    #[test]
+    fn a_new_cluster_without_a_checkpoint_has_its_founded_version() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = Config { data_dir: directory.path().to_owned(), ..Config::default() };
+        fs::create_dir_all(config.engine_dir()).unwrap();
+        fs::create_dir_all(config.log_dir()).unwrap();
+        let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
+        let founder = InitialMember { id: 2, name: "a".to_owned(), peer_urls };
+        store_identity(&config.state_dir(), &StoredIdentity::new(1, 2, vec![founder])).unwrap();
+        let log = LogId { origin: Origin(3), timeline: Timeline(4), is_late: false };
+        let founding = Founding { log, seed: None, disks: BTreeMap::new() };
+        let record =
+            DiskRecord { log: Some(log), founding: Some(founding), ..DiskRecord::new(DiskId(5)) };
+        disk_file::write(&config.state_dir(), &record).unwrap();
+
+        let (_data_dir, member) = RevertedMember::read(&config).unwrap();
+        assert_eq!(member.store.members().log(), Some(log));
+        assert!(member.store.members().version().has(Feature::LimitedCompares));
+    }
+}

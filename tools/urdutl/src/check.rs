@@ -135,3 +135,19 @@ fn check_entries(
         faults.record_damage(decode_batch(entry).map_err(Failure::from)).map(drop)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::member::tests::new_cluster_with_a_rejected_txn;
+
+    #[test]
+    fn a_new_clusters_log_is_replayed_under_its_founded_version() {
+        let directory = tempfile::tempdir().unwrap();
+        let args = Args { directories: new_cluster_with_a_rejected_txn(directory.path()) };
+        let mut out = Vec::new();
+        run(&args, &mut out).unwrap();
+        let printed = String::from_utf8(out).unwrap();
+        assert!(printed.ends_with("both: revision 2, 1 live keys\nclean\n"), "{printed}");
+    }
+}

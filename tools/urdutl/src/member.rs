@@ -184,3 +184,75 @@ pub(crate) fn check_store(store: &Store) -> Result<(), Failure> {
 fn warn(text: &str) {
     complain(&format!("warning: {text}"));
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::collections::BTreeMap;
+
+    use bytes::Bytes;
+    use urd_base::history::{DiskId, LogId, Origin, Timeline};
+    use urd_base::identity::InitialMember;
+    use urd_member::admission::DiskRecord;
+    use urd_member::admission::founding::Founding;
+    use urd_member::raft::entry;
+    use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
+    use urd_proto::etcdserverpb::request_op::Request;
+    use urd_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
+    use urd_store::command::{BatchBuilder, Command};
+    use urd_wal::LogOptions;
+
+    use super::*;
+
+    /// Writes the files of a new cluster's only member, which has no checkpoint yet. Its log has a put, and a transaction that
+    /// the founded cluster version rejects. So a correct replay ends at revision 2, and one under an older version at revision 3.
+    pub(crate) fn new_cluster_with_a_rejected_txn(path: &Path) -> Directories {
+        let data_dir = DataDir::open(path).unwrap();
+        let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
+        let founder = InitialMember { id: 2, name: "a".to_owned(), peer_urls };
+        data_dir.write_first_identity(&StoredIdentity::new(1, 2, vec![founder])).unwrap();
+        fs::create_dir(urd_config::engine_dir(&data_dir.state_dir())).unwrap();
+
+        let log = LogId { origin: Origin(3), timeline: Timeline(4), is_late: false };
+        let founding = Founding { log, seed: None, disks: BTreeMap::new() };
+        let record =
+            DiskRecord { log: Some(log), founding: Some(founding), ..DiskRecord::new(DiskId(5)) };
+        disk_file::write(&data_dir.state_dir(), &record).unwrap();
+
+        write_log(&data_dir.log_dir(None), &put_and_txn_with_too_many_compares());
+        Directories { data_dir: path.to_owned(), wal_dir: None }
+    }
+
+    /// The compares read the put's value so often that they exceed `limits::COMPARED_KEYS_MAX`.
+    fn put_and_txn_with_too_many_compares() -> [Command; 2] {
+        let key = Bytes::from_static(b"key");
+        let put = PutRequest { key: key.clone(), ..PutRequest::default() };
+        let long_put = PutRequest { value: vec![1; 1 << 20].into(), ..put.clone() };
+        let compare = Compare {
+            result: CompareResult::Greater.into(),
+            target: CompareTarget::Value.into(),
+            key,
+            ..Compare::default()
+        };
+        let txn = TxnRequest {
+            compare: vec![compare; 4200],
+            success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
+            failure: Vec::new(),
+        };
+        [Command::Put(long_put), Command::Txn(txn)]
+    }
+
+    /// Writes a new cluster's log, with one entry for each of `commands`.
+    fn write_log(directory: &Path, commands: &[Command]) {
+        let batches: Vec<Bytes> =
+            commands.iter().map(|command| BatchBuilder::of_command(command).finish()).collect();
+        // A head has no index, so all entries of a term have the same one.
+        let head = entry::encode_head(&entry::of_batch(2, 1, batches[0].clone()).unwrap());
+        let payloads: Vec<[&[u8]; 2]> =
+            batches.iter().map(|batch| [&head[..], &batch[..]]).collect();
+        let disk = PlainDisk::open(directory).unwrap();
+        let options = LogOptions { segment_bytes: 2 << 20, salt: 1 };
+        // The only voter needs no commit index: all its durable entries are committed.
+        let hard_state = Default::default();
+        block_on(entry::write_log(disk, options, Index(1), &hard_state, &payloads)).unwrap();
+    }
+}

@@ -88,3 +88,21 @@ impl From<Error> for Failure {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use urd_base::ids::{Index, Revision};
+
+    use super::*;
+    use crate::member::tests::new_cluster_with_a_rejected_txn;
+
+    #[test]
+    fn etcd_gets_no_write_that_a_new_cluster_has_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let directories = new_cluster_with_a_rejected_txn(directory.path());
+        let member = OfflineMember::open(&directories).unwrap();
+        let store = read_member_data(&member).unwrap().store;
+        assert_eq!(store.applied(), Index(3));
+        assert_eq!(store.revision(), Revision(2));
+    }
+}
