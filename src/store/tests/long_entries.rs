@@ -253,6 +253,15 @@ fn only_entries_whose_work_depends_on_the_data_have_no_bound() {
 }
 
 #[test]
+fn the_value_of_a_v2_request_counts_as_work() {
+    const VALUE_BYTES: usize = 10_000;
+    let value = Bytes::from(vec![1; VALUE_BYTES]);
+    let request = Command::V2(v2::V2Request { value, ..v2::V2Request::default() });
+    let batch = Batch::decode(BatchBuilder::of_command(&request).finish()).unwrap();
+    assert_eq!(batch.work_max(), OPERATION_COST + VALUE_BYTES);
+}
+
+#[test]
 fn sorts_by_value_hold_the_values_of_one_range_at_a_time() {
     const VALUE_BYTES: usize = 10_000;
     let mut feed = Feed::new();

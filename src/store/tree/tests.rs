@@ -249,6 +249,26 @@ fn only_the_root_may_be_an_empty_leaf() {
     assert!(error.to_string().contains("page 5: expected 1 cells or more"), "{error}");
 }
 
+#[test]
+fn a_branch_without_cells_is_damage() {
+    let mut file = vec![0; FIRST_PAGE.0 as usize * PAGE_BYTES];
+    Node::new(Kind::Branch, 9).write(FIRST_PAGE, &mut file);
+    let map = Map::loaded("tree".to_owned(), file);
+    let meta = Meta {
+        format: Format::V1,
+        checkpoint_number: 1,
+        version: 9,
+        root: FIRST_PAGE,
+        depth: 2,
+        records: 0,
+        end: map.end(),
+        free_bitmap: map.end(),
+        stamp: Stamp::default(),
+    };
+    let tree = Tree { map, meta };
+    assert_eq!(tree.verify().unwrap_err().expected, "a branch with cells");
+}
+
 fn file_of(pieces: impl IntoIterator<Item = Piece>) -> Vec<u8> {
     let mut file = Vec::new();
     for (offset, bytes) in pieces {
