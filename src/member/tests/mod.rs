@@ -209,3 +209,29 @@ fn a_lease_expires_with_and_without_memory_pressure() {
         assert_eq!(revision(&node), Revision(3), "the lease's key is deleted");
     }
 }
+
+#[test]
+fn compressed_puts_of_one_entry_share_a_prefetch_job() {
+    let numbers: String = (0..200).map(|number| number.to_string()).collect();
+    let value = Bytes::from(numbers.repeat(4));
+    let request = PutRequest { key: Bytes::from_static(b"key"), value, ..PutRequest::default() };
+    let compressed_put = Command::Put(request).compressed().expect("the value repeats itself");
+    let mut batch = BatchBuilder::of_command(&compressed_put);
+    batch.append_command(&compressed_put);
+
+    let mut node = sole_leader();
+    node.world().has_memory_pressure.set(true);
+    let request = ShardRequest::Propose { key: 0, since: node.world().now(), batch };
+    node.member.receive(MemberEvent::Request { shard: 0, request }).unwrap();
+    let mut jobs = 0;
+    for _pass in 0..100 {
+        node.member.pass().unwrap();
+        let Some(event) = node.world().next_event() else { continue };
+        if matches!(event, MemberEvent::Prefetched(_)) {
+            jobs += 1;
+        }
+        node.member.receive(event).unwrap();
+    }
+    assert_eq!(revision(&node), Revision(3));
+    assert_eq!(jobs, 1);
+}
