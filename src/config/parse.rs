@@ -9,6 +9,8 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
+use urd_base::values;
+
 use super::failure::{ConfigFailure, did_you_mean};
 use super::flag::{Flag, FlagKind};
 use super::names;
@@ -50,9 +52,7 @@ pub(super) fn command_line(
         match name {
             "help" | "h" => return Ok(Command::Help),
             "version" => {
-                wants_version = value.is_none_or(|value| {
-                    FlagKind::Bool.check_syntax(value).as_deref() == Ok("true")
-                });
+                wants_version = value.map_or(Ok(true), parse_version_value)?;
                 continue;
             }
             _ => {}
@@ -74,6 +74,17 @@ pub(super) fn command_line(
         }
     }
     Ok(if wants_version { Command::Version } else { Command::Run(settings) })
+}
+
+/// Parses the value of `--version=VALUE`, a boolean flag that is not in the table of flags.
+fn parse_version_value(value: &str) -> Result<bool, ConfigFailure> {
+    values::boolean(value).map_err(|reason| ConfigFailure::InvalidValue {
+        name: "version",
+        boolean: true,
+        value: value.to_owned(),
+        origin: FlagOrigin::CommandLine,
+        reason,
+    })
 }
 
 /// Splits a flag into its name without dashes and the value after the equals sign. Returns `None` if it is not a flag.

@@ -670,6 +670,12 @@ fn help_and_version_take_precedence() {
 }
 
 #[test]
+fn version_refuses_a_value_that_is_not_a_boolean() {
+    let text = failure("--version=yes", &[]).to_string();
+    assert!(text.starts_with(r#"invalid boolean value "yes" for -version: "#), "{text}");
+}
+
+#[test]
 fn equivalent_peer_urls_match() {
     let config = config(
         "--initial-advertise-peer-urls http://127.0.0.1:2380 \
