@@ -1,6 +1,5 @@
 //! Builds a [`Config`] from the settings and checks each value. `validate` checks combinations of values.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -322,10 +321,11 @@ fn advertise_client_urls(
 /// Reads `--initial-cluster`. Without it, the cluster has only this member, at `peer_urls`.
 fn initial_cluster(settings: &FlagValues, peer_urls: &[Url]) -> InitialCluster {
     match settings.text("initial-cluster") {
-        "" => InitialCluster {
-            members: BTreeMap::from([(settings.text("name").to_owned(), peer_urls.to_vec())]),
-            malformed: None,
-        },
+        "" => {
+            let mut cluster = InitialCluster::default();
+            cluster.members.insert(settings.text("name").to_owned(), peer_urls.to_vec());
+            cluster
+        }
         text => InitialCluster::parse(text),
     }
 }

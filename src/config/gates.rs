@@ -1,6 +1,6 @@
 //! `--feature-gates`: etcd's switches for unfinished features, such as `CompactHashCheck=true`.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use urd_base::values;
 
@@ -45,8 +45,8 @@ pub(super) const GATES: &[(&str, &str, GateEffect)] = &[
 ];
 
 /// Parses a list such as `A=true,B=false`. The last value of a repeated gate counts. Errors begin with etcd's texts.
-pub(super) fn parse(text: &str) -> Result<BTreeMap<&'static str, bool>, String> {
-    let mut gates = BTreeMap::new();
+pub(super) fn parse(text: &str) -> Result<HashMap<&'static str, bool>, String> {
+    let mut gates = HashMap::new();
     for part in text.split(',').filter(|part| !part.is_empty()) {
         let Some((name, value)) = part.split_once('=') else {
             return Err(format!("missing bool value for {part}; write {part}=true"));

@@ -96,11 +96,7 @@ fn shown_default(flag: &Flag) -> String {
 }
 
 /// Appends a section of `--help` with the flags for which `reason_for` returns an explanation, grouped by that explanation.
-fn append_section(
-    text: &mut String,
-    title: &str,
-    reason_for: impl Fn(Support) -> Option<&'static str>,
-) {
+fn append_section(text: &mut String, title: &str, reason_for: fn(Support) -> Option<&'static str>) {
     let mut flags_by_reason: Vec<(&str, Vec<&str>)> = Vec::new();
     for flag in FLAGS {
         let Some(why) = reason_for(flag.support) else { continue };

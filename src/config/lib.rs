@@ -303,7 +303,7 @@ impl Config {
         let (_, own_host, own_port) =
             self.initial_cluster.members.get(&self.name)?.first()?.normalized();
         let first_peer_urls = self.initial_cluster.members.values().filter_map(|urls| urls.first());
-        let mut ports: Vec<u16> = first_peer_urls
+        let ports: Vec<u16> = first_peer_urls
             .map(Url::normalized)
             .filter(|(_, host, _)| *host == own_host)
             .map(|(_, _, port)| port)
@@ -311,8 +311,7 @@ impl Config {
         if ports.len() <= 1 {
             return None;
         }
-        ports.sort_unstable();
-        ports.iter().position(|port| *port == own_port)
+        Some(ports.iter().filter(|port| **port < own_port).count())
     }
 
     /// The initial members, sorted by their ids.

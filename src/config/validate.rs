@@ -1,6 +1,6 @@
 //! Checks bounds and combinations of values of a [`Config`]. Errors have etcd's texts where etcd has the same check.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use urd_base::limits;
 use urd_base::url::{Url, texts};
@@ -224,7 +224,7 @@ fn urls_not_in(urls: &[Url], others: &[Url]) -> Vec<Url> {
 }
 
 fn has_duplicate_url(cluster: &InitialCluster) -> bool {
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     cluster.members.values().flatten().any(|url| !seen.insert(url))
 }
 

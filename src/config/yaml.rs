@@ -3,7 +3,7 @@
 //! Scalars are texts whatever type YAML gives them, because only the flag determines the type: `0012` and `12e4` may be
 //! names. Anchors, aliases and merge keys (`<<`) are resolved. As in etcd, only the first document counts.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 
@@ -52,7 +52,7 @@ pub(super) struct MalformedYaml {
 /// Parses the first YAML document in `text`. Its root is `Null` if there is no document.
 pub(super) fn parse(text: &str) -> Result<Document, MalformedYaml> {
     let mut parser =
-        TreeParser { events: Parser::new_from_str(text), anchors: BTreeMap::new(), node_count: 0 };
+        TreeParser { events: Parser::new_from_str(text), anchors: HashMap::new(), node_count: 0 };
     let root = loop {
         match parser.next_event()? {
             (Event::StreamStart | Event::DocumentStart(..), _) => {}
@@ -75,7 +75,7 @@ pub(super) fn parse(text: &str) -> Result<Document, MalformedYaml> {
 struct TreeParser<'a> {
     events: Parser<'a, StrInput<'a>>,
     /// By the id of the anchor: its node, and the number of nodes in it.
-    anchors: BTreeMap<usize, (YamlNode, usize)>,
+    anchors: HashMap<usize, (YamlNode, usize)>,
     /// The number of nodes parsed so far. An alias counts with all nodes of its anchor.
     node_count: usize,
 }

@@ -1,7 +1,7 @@
 //! Serves the requests of `--auto-rejoin`: proposes what the [leader decides](urd_member::admission::rejoin).
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub struct Rejoins {
     may_replace_members: bool,
     pub transport: OnceCell<Weak<Transport>>,
     /// Below `Feature::Histories`: the learners for the members that this leader has removed, by their peer URLs.
-    learners_to_add: RefCell<BTreeMap<Vec<String>, MemberAdd>>,
+    learners_to_add: RefCell<HashMap<Vec<String>, MemberAdd>>,
     /// Held while a request is handled.
     request_lock: Mutex<()>,
 }

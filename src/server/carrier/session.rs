@@ -29,9 +29,10 @@ pub(super) struct LocalReport {
 
 /// The client URLs of all members, this member's first.
 pub(super) fn client_endpoints(local: &LocalReport) -> Vec<Url> {
-    let mut members: Vec<_> = local.members.iter().collect();
-    members.sort_by_key(|member| member.id != local.identity.member.0);
-    let urls = members.into_iter().flat_map(|member| &member.client_ur_ls);
+    let own_id = local.identity.member.0;
+    let own_member = local.members.iter().filter(|member| member.id == own_id);
+    let others = local.members.iter().filter(|member| member.id != own_id);
+    let urls = own_member.chain(others).flat_map(|member| &member.client_ur_ls);
     urls.filter_map(|url| Url::parse(url).ok()).collect()
 }
 

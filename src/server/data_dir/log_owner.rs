@@ -45,7 +45,7 @@ fn state_token_files(state_dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The sorted paths of the entries in `directory` whose names `is_wanted` accepts.
-fn sorted_files(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+fn sorted_files(directory: &Path, is_wanted: fn(&str) -> bool) -> Vec<PathBuf> {
     let wanted = names(directory).filter(|name| is_wanted(name));
     let mut found: Vec<PathBuf> = wanted.map(|name| directory.join(name)).collect();
     found.sort_unstable();

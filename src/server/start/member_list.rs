@@ -5,7 +5,7 @@
 //! response   FORMAT u8 | `MemberListResponse`, whose header has the cluster's id
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -67,7 +67,7 @@ impl MemberList {
         let list = MemberListResponse::decode(message)
             .map_err(|error| MalformedList(error.to_string()))?;
         let cluster = list.header.unwrap_or_default().cluster_id;
-        let mut ids = BTreeSet::new();
+        let mut ids = HashSet::new();
         for member in &list.members {
             if member.id == 0 || !ids.insert(member.id) {
                 return malformed(format!("id {:x} is invalid, or there twice", member.id));

@@ -5,7 +5,7 @@
 //! for [`LOOKUPS_TIMEOUT`] in all, as in etcd.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
@@ -42,7 +42,7 @@ impl Resolver {
         }
         // Avoid DNS lookups that cannot change the result.
         let schemes_and_ports =
-            |urls: &[Url]| urls.iter().map(scheme_and_port).collect::<BTreeSet<_>>();
+            |urls: &[Url]| urls.iter().map(scheme_and_port).collect::<HashSet<_>>();
         if schemes_and_ports(urls) != schemes_and_ports(others) {
             return Ok(false);
         }

@@ -69,7 +69,7 @@ pub fn members(
 fn sorted_urls(servers: &[SrvTarget]) -> Result<Vec<Url>, String> {
     let urls = servers.iter().map(|server| Url::parse(&server.to_string()));
     let mut urls = urls.collect::<Result<Vec<Url>, String>>()?;
-    urls.sort_by_cached_key(|url| (url.host().to_owned(), url.port(), url.scheme()));
+    urls.sort_unstable_by_key(|url| (url.host().to_owned(), url.port(), url.scheme()));
     urls.dedup();
     Ok(urls)
 }

@@ -141,7 +141,7 @@ impl Registration {
         let (key, range_end) = self.members_range();
         let request = pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() };
         let mut response: pb::RangeResponse = self.call(RANGE, request).await?;
-        response.kvs.sort_by_key(|member| member.create_revision);
+        response.kvs.sort_unstable_by_key(|member| (member.create_revision, member.key.clone()));
         if let Some(first_registered) = response.kvs.get(..size)
             && first_registered.iter().all(|member| member.key != self.own_key.as_bytes())
         {
