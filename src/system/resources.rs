@@ -4,11 +4,11 @@
 //! panic, or hide the reason.
 
 use std::io;
-use std::sync::{Arc, Mutex, mpsc};
-use std::thread;
+use std::sync::Arc;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
+use urd_base::mutex::Mutex;
 
 use super::memory_limit;
 
@@ -94,20 +94,19 @@ pub fn check(shards: usize) -> Result<(), MissingResource> {
 /// Checks that enough threads can be started by starting them: the limits alone do not tell, since other processes count too.
 fn check_threads(shards: usize) -> Result<(), MissingResource> {
     let needed = THREADS_BESIDES_SHARDS + THREADS_PER_SHARD * shards;
-    let (sender, receiver) = mpsc::channel::<()>();
-    let receiver = Arc::new(Mutex::new(receiver));
+    // To probe the thread limit, all threads must exist at once, so each waits for a lock that this thread holds.
+    let lock = Arc::new(Mutex::new(()));
+    let guard = lock.lock();
     let mut threads = Vec::new();
     let mut spawn_error = None;
     while threads.len() < needed && spawn_error.is_none() {
-        let receiver = Arc::clone(&receiver);
-        // To probe the thread limit, all threads must exist at once, so each blocks until `sender` is dropped.
-        let wait_for_disconnect = move || drop(receiver.lock().map(|receiver| receiver.recv()));
-        match thread::Builder::new().spawn(wait_for_disconnect) {
+        let lock = Arc::clone(&lock);
+        match urd_base::thread::spawn("urd-check", move || drop(lock.lock())) {
             Ok(thread) => threads.push(thread),
             Err(source) => spawn_error = Some(source),
         }
     }
-    drop(sender);
+    drop(guard);
     let started = threads.len();
     for thread in threads {
         // Joining cannot fail: the threads that probe the thread limit only wait, and never panic.

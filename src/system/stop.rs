@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use signal_hook::iterator::Signals;
+use urd_base::thread::{BoxedOutput, BoxedWork};
 
 use super::error::SystemError;
 
@@ -142,6 +143,15 @@ impl Stop {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<Option<T>, SystemError> {
         let (work, unbox_result) = urd_base::thread::erase(work);
+        Ok(self.run_boxed_until_stopped(timeout, work)?.map(unbox_result))
+    }
+
+    /// The part of [`Stop::run_until_stopped`] that does not depend on the type of the work, so that it is compiled once.
+    fn run_boxed_until_stopped(
+        &self,
+        timeout: Duration,
+        work: BoxedWork,
+    ) -> Result<Option<BoxedOutput>, SystemError> {
         let (sender, receiver) = mpsc::channel();
         let deadline = Instant::now() + timeout;
         let run_and_send = move || {
@@ -152,7 +162,7 @@ impl Stop {
             .map_err(|error| SystemError::Executor { what: error.to_string() })?;
         loop {
             match receiver.recv_timeout(POLL_INTERVAL) {
-                Ok(boxed_result) => return Ok(Some(unbox_result(boxed_result))),
+                Ok(output) => return Ok(Some(output)),
                 // The thread has ended without a result: `work` has panicked.
                 Err(RecvTimeoutError::Disconnected) => return Ok(None),
                 Err(RecvTimeoutError::Timeout) => self.check()?,

@@ -1,8 +1,10 @@
 //! The parts of a start that its steps share, and a way to run a step that talks to other members before any shard exists.
 
 use std::cell::OnceCell;
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 
+use urd_base::mutex::Mutex;
 use urd_system::executor;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
@@ -35,20 +37,21 @@ impl StartContext<'_> {
         step: impl FnOnce() -> F + Send + 'static,
         report: impl Fn(),
     ) -> Result<T, RunError> {
-        let (sender, receiver) = mpsc::channel();
-        let body = move || async move { drop(sender.send(step().await)) };
+        // The result is not sent, because a channel would be compiled for each `T`. The channel only closes when the step ends.
+        let outcome = Arc::new(Mutex::new(None));
+        let thread_outcome = Arc::clone(&outcome);
+        let (end_sender, end_receiver) = mpsc::channel::<()>();
+        let body = move || async move {
+            let result = step().await;
+            *thread_outcome.lock() = Some(result);
+            drop(end_sender);
+        };
         let thread = executor::spawn(name, self.cpus[0], body)?;
-        loop {
-            match receiver.recv_timeout(POLL_INTERVAL) {
-                Ok(result) => return executor::join(thread).map_err(RunError::from).and(result),
-                // The thread has ended without a result. Joining it returns its error, if it has one.
-                Err(RecvTimeoutError::Disconnected) => {
-                    executor::join(thread)?;
-                    return Err(RunError::Stopped);
-                }
-                Err(RecvTimeoutError::Timeout) => self.stop.check()?,
-            }
+        while end_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            self.stop.check()?;
             report();
         }
+        executor::join(thread)?;
+        outcome.lock().take().unwrap_or(Err(RunError::Stopped))
     }
 }
