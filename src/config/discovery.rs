@@ -105,14 +105,13 @@ pub(super) fn build(
         INSECURE_TRANSPORT_FLAG,
         SKIP_VERIFY_FLAG,
         DIAL_TIMEOUT_FLAG,
-    ];
-    let discovery_cluster_flags = discovery_cluster_flags.into_iter().chain([
         REQUEST_TIMEOUT_FLAG,
         KEEPALIVE_TIME_FLAG,
         KEEPALIVE_TIMEOUT_FLAG,
-    ]);
-    discovery_cluster_flags
-        .for_each(|name| settings.warn_no_effect_without(name, ENDPOINTS_FLAG, warnings));
+    ];
+    for name in discovery_cluster_flags {
+        settings.warn_no_effect_without(name, ENDPOINTS_FLAG, warnings);
+    }
     Ok(None)
 }
 

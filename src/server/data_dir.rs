@@ -91,8 +91,7 @@ impl DataDir {
     fn lock(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
         // A placeholder: the layout is read last, when no other process can change it.
         let layout = DataDirLayout::Current;
-        let locks = Vec::new();
-        let mut data_dir = Self { path: path.to_owned(), layout, is_shared, locks };
+        let mut data_dir = Self { path: path.to_owned(), layout, is_shared, locks: Vec::new() };
         data_dir.lock_directory(path)?;
         // Lock only the lock files that exist: a copy of a data directory may have none.
         for directory in [path, &nested::old_state_dir(path), &state_dir(path)] {

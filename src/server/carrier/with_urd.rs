@@ -100,7 +100,7 @@ impl RevertWatch {
         let urd_version = env!("CARGO_PKG_VERSION").to_owned();
         LocalReport {
             identity,
-            members: view.members().iter().cloned().collect(),
+            members: view.members().to_vec(),
             report: TakeoverReport {
                 is_prepared,
                 ..TakeoverReport::new(MemberProgram::Urd, urd_version, checks)

@@ -49,9 +49,11 @@ impl Hasher {
                 restarter.restart_after_failed_read(&damage);
                 Unavailable::Stopped
             })?;
-            let compacted = hash.compact_revision;
-            let revision = hash.revision;
-            Ok(HistoryHash { hash: hash.hash, compacted, revision })
+            Ok(HistoryHash {
+                hash: hash.hash,
+                compacted: hash.compact_revision,
+                revision: hash.revision,
+            })
         }
     }
 }

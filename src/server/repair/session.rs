@@ -193,20 +193,15 @@ impl Session {
         let transport =
             Transport::start(self.options.clone(), Rc::clone(&service) as _, self.disk_records()?);
         let accept_tasks = peer_port::accept_all(listeners, &transport, None);
-        let own_id = self.options.member;
-        let state_dir = self.config.state_dir();
-        let leader_deadline = Instant::now() + self.config.election_timeout * LEADER_WAIT_ELECTIONS;
-        let peer_ids = RefCell::default();
-        let retry_pause = Cell::new(RETRY_PAUSE_MIN);
         let repair_peers = RepairPeers {
-            own_id,
+            own_id: self.options.member,
             transport,
             service,
             disk: store_disk,
-            state_dir,
-            peer_ids,
-            leader_deadline,
-            retry_pause,
+            state_dir: self.config.state_dir(),
+            peer_ids: RefCell::default(),
+            leader_deadline: Instant::now() + self.config.election_timeout * LEADER_WAIT_ELECTIONS,
+            retry_pause: Cell::new(RETRY_PAUSE_MIN),
         };
         repair_peers.set_members(&self.members);
         let mut warnings = Throttle::starting_at(started_at + WARNING_DELAY, WARNING_INTERVAL);
@@ -257,12 +252,11 @@ impl Session {
         let log_options = urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt };
         // The recorded end is only a lower bound, so an unreadable record counts as position 0.
         let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default().position;
-        let engine_sizes = urd_engine::EngineSizes::PRODUCTION;
         Ok(RepairFiles {
             store,
             log,
             log_options,
-            engine_sizes,
+            engine_sizes: urd_engine::EngineSizes::PRODUCTION,
             known_end,
             first: self.initial_index,
         })

@@ -153,12 +153,11 @@ impl IdentityClaim {
             }
             None => identity_in_new_cluster(config),
         };
-        let first_flags = FirstFlags::default();
         Ok(Self {
             identity,
             disk_record: Some(disk_record),
             running_members,
-            first_flags,
+            first_flags: FirstFlags::default(),
             is_first_start: true,
         })
     }

@@ -50,17 +50,17 @@ pub struct NewMemberTarget {
 /// # Errors
 /// One of the directories has files, or cannot be listed.
 pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error> {
-    let log_blockers =
-        wal_dir.map(|wal_dir| (wal_dir, contents::log_names_blocking_restore(data_dir, wal_dir)));
-    for (directory, names) in
-        [(data_dir, contents::names_blocking_restore(data_dir))].into_iter().chain(log_blockers)
-    {
-        let names = names?;
-        if !names.is_empty() {
-            return Err(Error::NotEmpty { directory: directory.to_owned(), names });
-        }
+    require_empty(data_dir, contents::names_blocking_restore(data_dir)?)?;
+    let Some(wal_dir) = wal_dir else { return Ok(()) };
+    require_empty(wal_dir, contents::log_names_blocking_restore(data_dir, wal_dir)?)
+}
+
+/// Fails if there are `names`, the entries of `directory` that prevent a restore.
+fn require_empty(directory: &Path, names: Vec<String>) -> Result<(), Error> {
+    if names.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    Err(Error::NotEmpty { directory: directory.to_owned(), names })
 }
 
 /// A data directory that is being made. If it is dropped before [`NewMember::finish`], its files are removed.

@@ -163,8 +163,8 @@ impl Revert {
     /// # Errors
     /// Fails with an [`enum@Error`] if the member's files cannot be replaced.
     pub fn run(&self, member: RevertedMember, options: RevertOptions) -> Result<PathBuf, Error> {
+        let state = urd_config::state_dir(&self.paths.data_dir);
         if let Some(etcd_data) = etcd_paths::find_data(&self.paths.data_dir) {
-            let state = urd_config::state_dir(&self.paths.data_dir);
             return Err(DataDirError::BesideMember { state, other: etcd_data }.into());
         }
         // An interrupted attempt may have left an incomplete export.
@@ -176,7 +176,6 @@ impl Revert {
         if drops_v2 || !self.matches_kept_etcd_files(&raft_state) {
             self.export(member, options)?;
         }
-        let state = urd_config::state_dir(&self.paths.data_dir);
         // A later take-over reads both files: to see whether etcd has run since, and to ignore older orders to switch to Urd.
         raft_state.write(&state)?;
         replace(&state, REVERTED_REVISION_FILE, format!("{revision}\n").as_bytes())?;
