@@ -121,7 +121,7 @@ impl RequestQueue {
         }
     }
 
-    /// Drops the unsent requests, and passes `error` to every caller that waits for a response, after the connection was lost.
+    /// Drops the unsent requests, and passes `error` to every caller that waits for a response.
     pub(super) fn fail_all(&self, error: &RequestError) {
         self.unsent.borrow_mut().clear();
         for (_, sender) in self.response_senders.take() {

@@ -14,6 +14,7 @@ use urd_member::admission::{Card, Mismatch};
 
 use super::address::PeerAddress;
 use super::connection::BrokenConnection;
+use super::error::RequestError;
 use super::frame::ConnectionPurpose;
 use super::liveness::Liveness;
 use super::queue::{MessageQueue, RequestQueue};
@@ -112,11 +113,12 @@ impl RemotePeer {
         self.control_queue.is_idle() && self.bulk_queue.is_idle()
     }
 
-    /// Ends the connections that carry raft messages to and from a removed peer.
+    /// Ends the connections for raft messages and requests to and from a removed peer, and fails the requests that wait for it.
     /// The peer learns of its removal when its next handshake is refused.
     pub(super) fn mark_removed(&self) {
         let was_removed = self.is_removed.replace(true);
         debug_assert!(!was_removed, "invariant: a peer is removed once");
+        self.requests.fail_all(&RequestError::Unreachable("the member was removed".to_owned()));
         self.requests.wake_writer.notify_one();
         self.wake_connections();
     }

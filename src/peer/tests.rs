@@ -601,6 +601,17 @@ fn a_removed_peer_gets_the_messages_that_are_queued() {
 }
 
 #[test]
+fn a_request_fails_when_its_peer_is_removed() {
+    run(async {
+        let (one, _two) = pair();
+        let request = one.transport.request(MemberId(2), NEVER, Bytes::new(), PATIENCE);
+        let removal = async { one.transport.set_peers(&[]) };
+        let (response, ()) = futures_lite::future::zip(request, removal).await;
+        assert_eq!(response, Err(RequestError::Unreachable("the member was removed".to_owned())));
+    });
+}
+
+#[test]
 fn damaged_frames_end_the_connection() {
     run(async {
         let (one, _two) = pair();

@@ -127,16 +127,12 @@ impl Transport {
     ) -> Result<Bytes, RequestError> {
         let peer = self.peers.get(to).ok_or(RequestError::UnknownPeer(to))?;
         let (number, response) = peer.requests.push(kind, body)?;
-        let responded = async {
-            let removed = || RequestError::Unreachable("the member was removed".to_owned());
-            response.await.unwrap_or_else(|_| Err(removed()))
-        };
-        let response = within(timeout, RequestError::TimedOut, responded).await;
-        // Forget the request, and do not send it if it is still queued.
-        if response == Err(RequestError::TimedOut) {
+        let Some(response) = runtime::within(timeout, response).await else {
+            // Forget the request, and do not send it if it is still queued.
             peer.requests.cancel(number);
-        }
-        response
+            return Err(RequestError::TimedOut);
+        };
+        response.expect("invariant: each request that is not cancelled gets a response or an error")
     }
 
     /// Sends a snapshot, and waits until the receiver has installed it. `next_chunk` is called for each chunk, after the receiver
