@@ -121,8 +121,12 @@ impl TransportState {
             (ConnectionPurpose::Snapshot, Some(peer)) => {
                 accept_snapshot(self, &peer, reader, writer).await
             }
-            (ConnectionPurpose::Request, peer) => {
-                serve_requests(self, peer.as_deref(), &mut reader, &writer).await
+            (ConnectionPurpose::Request, Some(peer)) => {
+                let serving = serve_requests(self, Some(peer.as_ref()), &mut reader, &writer);
+                or(peer.wait_for_removal_or_invalid_handshake(self), serving).await
+            }
+            (ConnectionPurpose::Request, None) if hello.from == MemberId(0) => {
+                serve_requests(self, None, &mut reader, &writer).await
             }
             // Close the connection: the peer was removed after its HELLO was checked.
             (_, None) => Ok(()),

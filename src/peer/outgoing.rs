@@ -409,8 +409,8 @@ impl RemotePeer {
         }
     }
 
-    /// Writes the queued requests until the peer is removed. An idle connection gets pings, or both sides would close it as
-    /// silent.
+    /// Writes the queued requests until the peer is removed, or its handshake no longer holds. An idle connection gets pings, or
+    /// both sides would close it as silent.
     async fn send_requests(
         &self,
         shared: &TransportState,
@@ -418,6 +418,7 @@ impl RemotePeer {
     ) -> Result<(), BrokenConnection> {
         let mut out = Vec::new();
         loop {
+            self.check_handshake(shared)?;
             out.clear();
             while out.len() < PEER_WRITE_BATCH_BYTES
                 && let Some(request) = self.requests.pop()

@@ -123,8 +123,8 @@ impl RemotePeer {
         self.wake_connections();
     }
 
-    /// Wakes the tasks of the connections that carry raft messages to and from this peer. They end if the peer was removed, its
-    /// release is too old, or its card disagrees.
+    /// Wakes the tasks that send raft messages to this peer, and those that receive its messages and requests. They end if the
+    /// peer was removed, its release is too old, or its card disagrees.
     pub(super) fn wake_connections(&self) {
         self.control_queue.wake_writer.notify_one();
         self.bulk_queue.wake_writer.notify_one();
@@ -155,8 +155,8 @@ impl RemotePeer {
         stored.map_err(|error| format!("cannot record the disk of member {}: {error}", self.id))
     }
 
-    /// Ends the connections for raft messages with the peer, because its card (its log and known disks) does not agree with this
-    /// member's. Logs and reports the mismatch, and returns a short text for it.
+    /// Ends the connections for raft messages and requests with the peer, because its card (its log and known disks) does not
+    /// agree with this member's. Logs and reports the mismatch, and returns a short text for it.
     pub(super) fn disconnect_for_mismatch(
         &self,
         shared: &TransportState,

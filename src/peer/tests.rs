@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
+use urd_base::history::{LogId, Origin, Timeline};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::{FIRST, SUPPORTED_VERSIONS, Version, VersionRange};
+use urd_member::admission::Card;
 use urd_runtime::{self as runtime, Executor, Task, TcpListener};
 
 use super::connection::{
@@ -203,8 +205,7 @@ async fn greet(
     writer.write(&out, PATIENCE).await.unwrap();
     let mut frame = reader.read_frame_within(PATIENCE).await.unwrap();
     if frame.0 == PeerFrameKind::Card {
-        let card =
-            |out: &mut Vec<u8>| urd_member::admission::Card::default().encode(hello.from, out);
+        let card = |out: &mut Vec<u8>| Card::default().encode(hello.from, out);
         writer.write_frame(PeerFrameKind::Card, PATIENCE, card).await.unwrap();
         frame = reader.read_frame_within(PATIENCE).await.unwrap();
     }
@@ -608,6 +609,37 @@ fn a_request_fails_when_its_peer_is_removed() {
         let removal = async { one.transport.set_peers(&[]) };
         let (response, ()) = futures_lite::future::zip(request, removal).await;
         assert_eq!(response, Err(RequestError::Unreachable("the member was removed".to_owned())));
+    });
+}
+
+#[test]
+fn a_request_connection_ends_with_a_removal_or_a_mismatch_of_cards() {
+    run(async {
+        for is_removal in [true, false] {
+            let one = Member::new(TransportOptions { silence_max: 4 * PATIENCE, ..options(9, 1) });
+            one.transport.set_peers(&[Peer { id: MemberId(2), addresses: Vec::new() }]);
+            let hello = |purpose| Hello {
+                supported_versions: SUPPORTED_VERSIONS,
+                cluster: ClusterId(9),
+                from: MemberId(2),
+                to: MemberId(1),
+                purpose,
+            };
+            let (verdict, _, mut responses, _) =
+                greet(&one.address, hello(ConnectionPurpose::Request)).await;
+            assert_eq!(verdict, PeerFrameKind::Welcome);
+            let (.., control) = greet(&one.address, hello(ConnectionPurpose::Control)).await;
+            if is_removal {
+                one.transport.set_peers(&[]);
+            } else {
+                let log = LogId { origin: Origin(5), timeline: Timeline(6), is_late: false };
+                let card = Card { log: Some(log), ..Card::default() };
+                let body = |out: &mut Vec<u8>| card.encode(MemberId(2), out);
+                control.write_frame(PeerFrameKind::Card, PATIENCE, body).await.unwrap();
+            }
+            let end = responses.read_frame_within(PATIENCE).await;
+            assert!(matches!(end, Err(BrokenConnection::Closed)), "{end:?}");
+        }
     });
 }
 
