@@ -1,7 +1,7 @@
 //! Log lines about failed connections: the cause and remedy of a TLS error, and how often an error is logged.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const DISTINCT_ERRORS_MAX: usize = 256;
 #[derive(Default)]
 pub(super) struct LoggedErrors {
     /// The text of each error, with the time when it occurred last.
-    last_occurrences: RefCell<BTreeMap<String, Instant>>,
+    last_occurrences: RefCell<HashMap<String, Instant>>,
 }
 
 impl LoggedErrors {
