@@ -3,7 +3,7 @@
 //! A serializable read may return old data. The cache adds at most [`AGE_MAX`] to its age. Writes through this proxy remove the
 //! responses that they change, so that a client reads its own writes. Clients share responses only if they have the same token.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -55,7 +55,7 @@ struct CachedResponse {
 
 #[derive(Default)]
 pub(super) struct Cache {
-    responses: BTreeMap<CacheKey, CachedResponse>,
+    responses: HashMap<CacheKey, CachedResponse>,
     /// The keys of `responses`, oldest first.
     keys_by_age: VecDeque<CacheKey>,
     cached_bytes: usize,

@@ -1,7 +1,7 @@
 //! The state of the proxy, and its requests to the cluster.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -35,8 +35,7 @@ pub struct Proxy {
     pub(super) settings: ProxySettings,
     pub(super) hub: RefCell<ProxyWatchHub>,
     /// The tasks that forward lease keep-alives, by auth token. The key `None` is for clients without a token.
-    pub(super) renewal_senders:
-        RefCell<BTreeMap<Option<Bytes>, mpsc::WeakUnboundedSender<Renewal>>>,
+    pub(super) renewal_senders: RefCell<HashMap<Option<Bytes>, mpsc::WeakUnboundedSender<Renewal>>>,
     pub(super) cache: RefCell<Cache>,
     pub(super) users: RefCell<Users>,
     /// True once the proxy is shutting down, and must end its gRPC streams.

@@ -3,7 +3,7 @@
 //! The proxy knows a token's user if the user has requested the token through this proxy. Only the cluster knows whether the
 //! token is still valid and what the user may read, so the cluster checks each client that joins a watch.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
 use prost::Message;
@@ -13,7 +13,7 @@ use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 const TOKENS_MAX: usize = 100_000;
 
 /// The user on whose behalf the proxy watches. Only clients with the same identity share a watch at the cluster.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub enum WatchIdentity {
     /// A client without a token.
     #[default]
@@ -26,11 +26,11 @@ pub enum WatchIdentity {
 
 #[derive(Default)]
 pub(super) struct Users {
-    user_by_token: BTreeMap<Bytes, String>,
+    user_by_token: HashMap<Bytes, String>,
     /// The tokens in `user_by_token`, oldest first.
     tokens_by_age: VecDeque<Bytes>,
     /// For each user name, the auth token that most recently passed a permission check at the cluster.
-    accepted_token_by_user: BTreeMap<String, Bytes>,
+    accepted_token_by_user: HashMap<String, Bytes>,
 }
 
 impl Users {

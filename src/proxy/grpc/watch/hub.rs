@@ -11,7 +11,7 @@
 //!
 //! The hub has no I/O and no clock: responses of the cluster go in; requests to the cluster and responses to clients come out.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::task::Waker;
 
 use slab::Slab;
@@ -119,7 +119,7 @@ pub struct ProxyWatchHub {
     pub(super) feeds: Slab<Feed>,
     pub(super) feeds_by_topic: BTreeMap<Topic, Vec<usize>>,
     pub(super) upstreams: Slab<Upstream>,
-    pub(super) upstream_by_identity: BTreeMap<WatchIdentity, usize>,
+    pub(super) upstream_by_identity: HashMap<WatchIdentity, usize>,
     /// The newest response header received from the cluster. Its revision is the newest one that the proxy knows of.
     pub(super) header: ResponseHeader,
     pub(super) events_saved: u64,
