@@ -32,12 +32,12 @@ impl MetricsPage {
 
     /// Adds a series to the metric that [`MetricsPage::begin_metric`] has begun.
     pub(super) fn series(&mut self, labels: Labels<'_>, value: impl Display) {
-        self.sample("", labels, value);
+        self.sample("", labels, &value);
     }
 
     /// Writes a line of the current metric: its name, `labels` in braces, and `value`. `suffix` follows the name, as `_sum` does
     /// in a histogram.
-    fn sample(&mut self, suffix: &str, labels: Labels<'_>, value: impl Display) {
+    fn sample(&mut self, suffix: &str, labels: Labels<'_>, value: &dyn Display) {
         self.text.extend([self.current_metric, suffix]);
         let mut separator = "{";
         for (label, text) in labels {
@@ -88,7 +88,7 @@ impl MetricsPage {
         let histogram = histogram.clone();
         let mut bucket = |bound: &dyn Display, cumulative: u64| {
             let labels = [labels, &[("le", bound)]].concat();
-            self.sample("_bucket", &labels, cumulative);
+            self.sample("_bucket", &labels, &cumulative);
         };
         let mut cumulative = 0;
         for (bound, count) in histogram.bounds.iter().zip(histogram.buckets()) {
@@ -98,8 +98,8 @@ impl MetricsPage {
         }
         let count = histogram.count();
         bucket(&"+Inf", count);
-        self.sample("_sum", labels, histogram.total().as_secs_f64());
-        self.sample("_count", labels, count);
+        self.sample("_sum", labels, &histogram.total().as_secs_f64());
+        self.sample("_count", labels, &count);
     }
 }
 

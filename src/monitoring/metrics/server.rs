@@ -150,7 +150,7 @@ impl ServerMetrics {
 
     /// Renders the results of health checks: `/health` as a whole, and each named check of `/livez` and `/readyz`.
     fn render_health_checks(&self, page: &mut MetricsPage) {
-        let checks = self.checks.lock().clone();
+        let checks = self.checks.lock();
         let health = checks.get(&HEALTH_ENDPOINT_KEY).copied().unwrap_or_default();
         page.counter("etcd_server_health_success", "Passed checks of /health.", health.passed);
         page.counter("etcd_server_health_failures", "Failed checks of /health.", health.failed);

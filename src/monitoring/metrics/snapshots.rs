@@ -1,6 +1,6 @@
 //! Metrics of snapshots that clients download, and of those that the leader sends to this member.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ const FLUSH_BOUNDS: [Duration; 14] = doubling(Duration::from_millis(1));
 pub(super) struct SnapshotMetrics {
     next_download_number: AtomicU64,
     /// Start times of clients' running snapshot downloads, by sequence number.
-    running_downloads: Mutex<BTreeMap<u64, Instant>>,
+    running_downloads: Mutex<HashMap<u64, Instant>>,
     download_durations: Histogram<17>,
     save_durations: Histogram<10>,
     flush_durations: Histogram<14>,
