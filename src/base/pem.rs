@@ -2,12 +2,13 @@
 //!
 //! Text around the blocks and damaged blocks are skipped.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::{env, fs};
 
 use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+
+use crate::values::sorted_without_duplicates;
 
 /// The label of a block with a certificate.
 pub const CERTIFICATE: &str = "CERTIFICATE";
@@ -110,7 +111,7 @@ fn plain_certificates(bytes: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// The system's CAs in DER, not parsed. Files that cannot be read are skipped, so there may be none. Does blocking I/O.
-pub fn system_authorities() -> BTreeSet<Vec<u8>> {
+pub fn system_authorities() -> Vec<Vec<u8>> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
     let bundle = match variable("SSL_CERT_FILE") {
         Some(path) => fs::read(path).ok(),
@@ -122,11 +123,12 @@ pub fn system_authorities() -> BTreeSet<Vec<u8>> {
     };
     let entries = directories.iter().filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
     // Resolve symbolic links, so that each CA file is read once: the system's CA directories list most under several names.
-    let paths: BTreeSet<PathBuf> =
+    let paths: Vec<PathBuf> =
         entries.filter_map(|entry| entry.path().canonicalize().ok()).collect();
+    let paths = sorted_without_duplicates(paths);
     let files = paths.iter().filter(|path| path.is_file()).filter_map(|path| fs::read(path).ok());
     let texts = bundle.into_iter().chain(files);
-    texts.flat_map(|text| plain_certificates(&text)).collect()
+    sorted_without_duplicates(texts.flat_map(|text| plain_certificates(&text)).collect())
 }
 
 #[cfg(test)]

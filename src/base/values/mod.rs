@@ -5,7 +5,6 @@
 mod decimal;
 pub mod hints;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use self::decimal::{multiply_decimal, sum_with_units};
@@ -148,9 +147,8 @@ pub fn duration_or_off(text: &str) -> Result<Duration, String> {
 
 /// Splits a comma-separated list. As in etcd, the words are sorted and duplicates are removed.
 pub fn list(text: &str) -> Vec<String> {
-    let words: BTreeSet<&str> =
-        text.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
-    words.into_iter().map(str::to_owned).collect()
+    let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
+    sorted_without_duplicates(words.map(str::to_owned).collect())
 }
 
 /// Parses a comma-separated list of URLs, which may be empty. Sorts it and removes duplicates.
@@ -158,8 +156,8 @@ pub fn urls(text: &str) -> Result<Vec<Url>, String> {
     if text.is_empty() {
         return Ok(Vec::new());
     }
-    let urls = text.split(',').map(url).collect::<Result<BTreeSet<Url>, String>>()?;
-    Ok(urls.into_iter().collect())
+    let urls = text.split(',').map(url).collect::<Result<Vec<Url>, String>>()?;
+    Ok(sorted_without_duplicates(urls))
 }
 
 pub fn url(text: &str) -> Result<Url, String> {
@@ -188,7 +186,7 @@ pub fn cpus(text: &str) -> Result<Vec<usize>, String> {
             )),
         }
     };
-    let mut cpus = BTreeSet::new();
+    let mut cpus = Vec::new();
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let first = parse_cpu(first)?;
@@ -198,5 +196,11 @@ pub fn cpus(text: &str) -> Result<Vec<usize>, String> {
         }
         cpus.extend(first..=last);
     }
-    Ok(cpus.into_iter().collect())
+    Ok(sorted_without_duplicates(cpus))
+}
+
+pub(crate) fn sorted_without_duplicates<T: Ord>(mut items: Vec<T>) -> Vec<T> {
+    items.sort_unstable();
+    items.dedup();
+    items
 }

@@ -125,7 +125,7 @@ fn retry_after(answer: &HttpAnswer) -> Option<Duration> {
 /// The certificates in `AWS_CA_BUNDLE`, or else the system's CAs.
 fn ca_certificates(variables: &Variables) -> Result<Vec<Vec<u8>>, String> {
     let Some(path) = variables.get("AWS_CA_BUNDLE") else {
-        return Ok(Vec::from_iter(pem::system_authorities()));
+        return Ok(pem::system_authorities());
     };
     let text = fs::read(path).map_err(|error| format!("read AWS_CA_BUNDLE {path}: {error}"))?;
     // OpenSSL also reads the labels `X509 CERTIFICATE` and `TRUSTED CERTIFICATE`, and a file with a byte order mark.
