@@ -9,8 +9,6 @@
 //! So members that start with the same flags agree on the ids without exchanging messages, and clusters with different
 //! tokens have different ids. The hash protects no secret.
 
-use std::fmt::Display;
-
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
@@ -34,24 +32,20 @@ pub struct InitialMember {
     pub peer_urls: Vec<String>,
 }
 
-pub fn member_id(peer_urls: &[impl AsRef<str>], cluster_token: &str) -> MemberId {
-    hash_to_member_id(peer_urls, cluster_token)
-}
-
 /// Returns the id of a member that is added to a running cluster at the Unix time `seconds`.
 pub fn added_member_id(peer_urls: &[impl AsRef<str>], seconds: u64) -> MemberId {
-    hash_to_member_id(peer_urls, seconds)
+    member_id(peer_urls, &seconds.to_string())
 }
 
 /// A member's id as etcd computes it. `salt` is the cluster token for an initial member, and the Unix time for an added one.
-fn hash_to_member_id(peer_urls: &[impl AsRef<str>], salt: impl Display) -> MemberId {
+pub fn member_id(peer_urls: &[impl AsRef<str>], salt: &str) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(AsRef::as_ref).collect();
     urls.sort_unstable();
     let mut hash = Sha1::new();
     for url in urls {
         hash.update(url);
     }
-    hash.update(salt.to_string());
+    hash.update(salt);
     MemberId(first_eight_bytes(hash))
 }
 
