@@ -3,7 +3,7 @@
 //! A [`RestorableSpan`] is a base with the logs that follow it without a gap: each moment in it can be restored. A log follows a
 //! file only if it names that file's link. So a span never mixes the entries of two clusters, even if both have uploaded at once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use thiserror::Error;
@@ -196,12 +196,15 @@ impl Series {
             return self.numbered_spans();
         }
         let restorable = RestorableFiles::of(&self.files);
-        let continued: BTreeSet<EntryId> =
+        let mut continued: Vec<EntryId> =
             restorable.logs.values().map(|log| entry_before(log)).collect();
-        let file_ends = restorable.bases.keys().chain(restorable.logs.keys());
-        let span_ends: BTreeSet<&EntryId> =
-            file_ends.filter(|entry| !continued.contains(*entry)).collect();
-        span_ends.into_iter().map(|end| restorable.span_to(*end)).collect()
+        continued.sort_unstable();
+        let file_ends = restorable.bases.keys().chain(restorable.logs.keys()).copied();
+        let mut span_ends: Vec<EntryId> =
+            file_ends.filter(|entry| continued.binary_search(entry).is_err()).collect();
+        span_ends.sort_unstable();
+        span_ends.dedup();
+        span_ends.into_iter().map(|end| restorable.span_to(end)).collect()
     }
 
     /// The part of the series that leads to the file whose last entry has the hash `link`. `None` if that cannot be restored.

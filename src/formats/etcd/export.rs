@@ -87,7 +87,7 @@ impl ExportPlan {
     pub fn new(view: View) -> Self {
         let bucket = |name, source| PlannedBucket { name, source, leaves: Vec::new() };
         let listed = |mut entries: Vec<_>| {
-            entries.sort();
+            entries.sort_unstable();
             BucketSource::Listed(entries.into())
         };
         let mut buckets = vec![

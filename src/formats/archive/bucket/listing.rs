@@ -1,6 +1,6 @@
 //! The objects of a bucket, and reading them.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 
@@ -29,15 +29,15 @@ pub(in crate::archive) struct BucketListing {
     client: BucketClient,
     pub(in crate::archive) catalogue: Catalogue,
     /// The size in bytes of each object, by name.
-    sizes: BTreeMap<String, u64>,
+    sizes: HashMap<String, u64>,
 }
 
 impl BucketListing {
     pub(in crate::archive) fn of(address: &BucketAddress) -> Result<Self, Error> {
         let client = BucketClient::new(address)?;
-        let sizes: BTreeMap<String, u64> = client.list("", None)?.into_iter().collect();
-        let catalogue = sizes.keys().filter_map(|name| parse_object_name(name)).collect();
-        Ok(Self { client, catalogue, sizes })
+        let objects = client.list("", None)?;
+        let catalogue = objects.iter().filter_map(|(name, _)| parse_object_name(name)).collect();
+        Ok(Self { client, catalogue, sizes: objects.into_iter().collect() })
     }
 
     /// The name and the size in bytes of the bucket's object that holds `file`.

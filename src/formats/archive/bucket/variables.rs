@@ -1,11 +1,10 @@
 //! The environment variables that configure the way to a bucket. They are those of AWS' tools.
 
-use std::collections::BTreeMap;
 use std::env;
 
 /// A copy of environment variables. It has secrets, so it cannot be printed.
 #[derive(Clone, Default)]
-pub(super) struct Variables(pub(super) BTreeMap<String, String>);
+pub(super) struct Variables(pub(super) Vec<(String, String)>);
 
 impl Variables {
     /// The variables of this process, without those that are not UTF-8.
@@ -18,7 +17,8 @@ impl Variables {
 
     /// The value of the variable `name`. `None` if it is not set, or empty.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
+        let (_, value) = self.0.iter().rfind(|(variable, _)| variable == name)?;
+        if value.is_empty() { None } else { Some(value.as_str()) }
     }
 
     /// The value of the first variable in `names` that is set and not empty.

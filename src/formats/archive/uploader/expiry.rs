@@ -92,15 +92,15 @@ impl Removals {
     }
 
     /// Sets the expired files that wait for their removal. Those whose removal has failed before come last, so that they do not
-    /// hold up the others.
+    /// hold up the others. `files` must be in the order of their series.
     pub(super) fn set_waiting(&mut self, mut files: Vec<ArchiveFile>) {
-        let sort_keys: BTreeSet<FileOrder> = files.iter().map(sort_key).collect();
-        self.failed_files.retain(|sort_key, _| sort_keys.contains(sort_key));
+        self.failed_files.retain(|failed, _| files.binary_search_by_key(failed, sort_key).is_ok());
         files.sort_by_cached_key(|file| self.failed_files.get(&sort_key(file)).copied());
         // Files are taken from the end.
         files.reverse();
         // Remember that these files are the member's own, because the files that prove it may be removed first.
-        self.expired_own_links = files.iter().map(|file| file.link).collect();
+        self.expired_own_links.clear();
+        self.expired_own_links.extend(files.iter().map(|file| file.link));
         self.waiting = files;
     }
 

@@ -140,9 +140,9 @@ impl EtcdFiles {
         now: i64,
         learners_max: u64,
     ) -> Result<Continuation, Error> {
-        let removed = self.member_ids(buckets::MEMBERS_REMOVED)?;
+        let removed = self.member_ids(&[buckets::MEMBERS_REMOVED])?;
         // etcd logs even those additions of learners that it rejects. The members in its database show which it has accepted.
-        let accepted = &self.member_ids(buckets::MEMBERS)? | &removed;
+        let accepted = self.member_ids(&[buckets::MEMBERS, buckets::MEMBERS_REMOVED])?;
         // Detect a database restored from a backup of Urd, on which no etcd has run yet: it has Urd's bucket and no cluster
         // version. Its v2 keys are in the database, not in a `.snap` file.
         let is_urd_backup =
@@ -168,8 +168,7 @@ impl EtcdFiles {
         if self.consistent_index <= self.replay_after && !self.lacks_log_start() {
             return Ok(());
         }
-        let ids =
-            &self.member_ids(buckets::MEMBERS)? | &self.member_ids(buckets::MEMBERS_REMOVED)?;
+        let ids = self.member_ids(&[buckets::MEMBERS, buckets::MEMBERS_REMOVED])?;
         let log_member = self.log.owner.member;
         if ids.is_empty()
             || log_member == 0
@@ -225,13 +224,17 @@ impl EtcdFiles {
         buckets::number(found).ok_or_else(|| Error::database(&self.path, refused()))
     }
 
-    /// The member ids in the bucket `name`, which is `members` or `members_removed`.
-    fn member_ids(&self, name: &'static str) -> Result<BTreeSet<u64>, Error> {
-        let ids = restore::records(&self.database, name, |key, _| {
-            Ok::<_, Infallible>(buckets::member_id(key))
-        });
-        let ids = ids.map_err(|source| Error::database(&self.path, source))?;
-        Ok(ids.into_iter().flatten().collect())
+    /// The member ids in the buckets with these names, which are `members` or `members_removed`.
+    fn member_ids(&self, bucket_names: &[&'static str]) -> Result<BTreeSet<u64>, Error> {
+        let mut ids = BTreeSet::new();
+        for &name in bucket_names {
+            let found = restore::records(&self.database, name, |key, _| {
+                Ok::<_, Infallible>(buckets::member_id(key))
+            });
+            let found = found.map_err(|source| Error::database(&self.path, source))?;
+            ids.extend(found.into_iter().flatten());
+        }
+        Ok(ids)
     }
 
     fn is_without_v2(&self) -> Result<bool, Error> {

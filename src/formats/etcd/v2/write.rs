@@ -1,5 +1,7 @@
 //! Writes a v2 store for etcd.
 
+use std::collections::BTreeMap;
+
 use urd_base::limits::V2_HISTORY_EVENTS_DEFAULT as CAPACITY;
 use urd_store::v2::Node;
 use urd_store::{Checked, View};
@@ -22,12 +24,15 @@ pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Checked<Vec<u8>> 
     if has_keys {
         view.v2_for_each_node(|node| root.insert(&Node { key: etcd_path(&node.key), ..node }))?;
     }
-    let mut counts = view.v2_statistics();
+    let mut stats = BTreeMap::new();
+    for (name, count) in view.v2_statistics().by_name() {
+        stats.insert(name.to_owned(), *count);
+    }
     let parts = Parts {
         root,
         watcher_hub: Some(event_history(view)?),
         current_index: view.v2_index(),
-        stats: counts.by_name().map(|(name, count)| (name.to_owned(), *count)).into(),
+        stats,
         current_version: 2,
     };
     Ok(serde_json::to_vec(&parts).expect("invariant: numbers and texts"))
