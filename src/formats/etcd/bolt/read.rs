@@ -11,6 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use urd_base::numbers::{u32_at, u64_at};
 use urd_wal::disk::Mapped;
 
 use super::{
@@ -159,19 +160,19 @@ impl Meta {
         let content = page.get(PAGE_HEADER_BYTES..)?.get(..META_BYTES)?;
         // The page's header has its kind at offset 8. Offsets in the content: magic 0, version 4, page size 8, root page 16, page
         // count 40, transaction 48, and the checksum last.
-        let page_bytes = usize::try_from(u32_at(content, 8)?).ok()?;
+        let page_bytes = u32_at(content, 8) as usize;
         let is_valid = u16_at(page, 8)? == KIND_META
-            && u32_at(content, 0)? == MAGIC
-            && u32_at(content, 4)? == VERSION
-            && u64_at(content, META_CHECKED_BYTES)? == checksum(content.get(..META_CHECKED_BYTES)?)
+            && u32_at(content, 0) == MAGIC
+            && u32_at(content, 4) == VERSION
+            && u64_at(content, META_CHECKED_BYTES) == checksum(&content[..META_CHECKED_BYTES])
             && page_bytes.is_power_of_two()
             && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
         if !is_valid {
             return None;
         }
-        let root = u64_at(content, 16)?;
-        let page_count = u64_at(content, 40)?;
-        let transaction = u64_at(content, 48)?;
+        let root = u64_at(content, 16);
+        let page_count = u64_at(content, 40);
+        let transaction = u64_at(content, 48);
         Some(Self { page_bytes, root, page_count, transaction })
     }
 
@@ -180,7 +181,7 @@ impl Meta {
     }
 }
 
-/// All pages of a database.
+/// All pages of a database. [`Database::from_bytes`] has checked that `bytes` have as many as `meta` counts.
 #[derive(Clone, Copy)]
 struct Pages<'a> {
     bytes: &'a [u8],
@@ -195,12 +196,10 @@ impl<'a> Pages<'a> {
         if id < 2 || id >= page_count {
             return Err(damaged(id, format!("out of range: the database has {page_count} pages")));
         }
-        // Read the page's own number and its count of overflow pages from its header.
-        let header =
-            self.bytes_of(id, 1).and_then(|page| Some((u64_at(page, 0)?, u32_at(page, 12)?)));
-        let Some((header_id, overflow_pages)) = header else {
-            return Err(damaged(id, "after the end of the file".to_owned()));
-        };
+        let bytes = &self.bytes[id as usize * self.meta.page_bytes..];
+        // The header has the page's own number at offset 0, and its count of overflow pages at offset 12.
+        let header_id = u64_at(bytes, 0);
+        let overflow_pages = u32_at(bytes, 12);
         if header_id != id {
             return Err(damaged(id, format!("its header has the number {header_id}")));
         }
@@ -211,16 +210,7 @@ impl<'a> Pages<'a> {
                 format!("{length_in_pages} pages long, of {page_count} in the database"),
             ));
         }
-        let bytes = self.bytes_of(id, length_in_pages);
-        let bytes = bytes.ok_or_else(|| damaged(id, "after the end of the file".to_owned()))?;
-        Page::parse(id, bytes)
-    }
-
-    /// The bytes of `count` pages from page number `id` on. `None` if the file ends before them.
-    fn bytes_of(self, id: u64, count: u64) -> Option<&'a [u8]> {
-        let offset = usize::try_from(id).ok()?.checked_mul(self.meta.page_bytes)?;
-        let length = usize::try_from(count).ok()?.checked_mul(self.meta.page_bytes)?;
-        self.bytes.get(offset..)?.get(..length)
+        Page::parse(id, &bytes[..length_in_pages as usize * self.meta.page_bytes])
     }
 }
 
@@ -251,17 +241,15 @@ impl<'a> Page<'a> {
     }
 
     /// The header of the page's element `index` as four `u32`, and the page's bytes from that header on.
-    fn element_header(&self, index: usize) -> Result<([u32; 4], &'a [u8]), Error> {
-        let bytes = self.bytes.get(PAGE_HEADER_BYTES + index * ELEMENT_BYTES..).unwrap_or_default();
-        match (u32_at(bytes, 0), u32_at(bytes, 4), u32_at(bytes, 8), u32_at(bytes, 12)) {
-            (Some(a), Some(b), Some(c), Some(d)) => Ok(([a, b, c, d], bytes)),
-            _ => Err(self.damaged(index, "out of range")),
-        }
+    fn element_header(&self, index: usize) -> ([u32; 4], &'a [u8]) {
+        assert!(index < self.element_count, "invariant: the page has this element");
+        let bytes = &self.bytes[PAGE_HEADER_BYTES + index * ELEMENT_BYTES..];
+        ([0, 4, 8, 12].map(|offset| u32_at(bytes, offset)), bytes)
     }
 
     /// The key of the page's element `index`.
     fn key(&self, index: usize) -> Result<&'a [u8], Error> {
-        let ([first, second, third, _], bytes) = self.element_header(index)?;
+        let ([first, second, third, _], bytes) = self.element_header(index);
         // A branch element begins with the key's position and length. In a leaf element, flags come before them.
         let (position, length) = if self.is_leaf { (second, third) } else { (first, second) };
         let key = slice(bytes, position as usize, length as usize);
@@ -269,15 +257,15 @@ impl<'a> Page<'a> {
     }
 
     /// The page number of a branch's child `index`.
-    fn child_id(&self, index: usize) -> Result<u64, Error> {
-        let ([_, _, low, high], _) = self.element_header(index)?;
-        Ok(u64::from(low) | u64::from(high) << 32)
+    fn child_id(&self, index: usize) -> u64 {
+        let ([_, _, low, high], _) = self.element_header(index);
+        u64::from(low) | u64::from(high) << 32
     }
 
     /// The key and the value of a leaf page's element `index`. The key's position counts from the element, and the value follows
     /// the key.
     fn leaf_element(&self, index: usize) -> Result<Element<'a>, Error> {
-        let ([flags, position, key_bytes, value_bytes], bytes) = self.element_header(index)?;
+        let ([flags, position, key_bytes, value_bytes], bytes) = self.element_header(index);
         let position = position as usize;
         let key_bytes = key_bytes as usize;
         let key = slice(bytes, position, key_bytes);
@@ -337,10 +325,10 @@ impl<'a> Bucket<'a> {
     /// The bucket that `element` of its parent describes. The value begins with the number of the root page; 0 means that the
     /// page is stored inline, after the bucket's header.
     fn of(pages: Pages<'a>, element: &Element<'a>) -> Result<Self, Error> {
-        let (true, Some(root)) = (element.is_bucket, u64_at(element.value, 0)) else {
+        if !element.is_bucket || element.value.len() < size_of::<u64>() {
             return Err(damaged(element.page, "a value where a bucket is expected".to_owned()));
-        };
-        let root = match root {
+        }
+        let root = match u64_at(element.value, 0) {
             0 => Root::Inline(element.value.get(BUCKET_BYTES..).unwrap_or_default()),
             page => Root::Page(page),
         };
@@ -371,7 +359,7 @@ impl<'a> Bucket<'a> {
                 let element = page.leaf_element(last_index)?;
                 return Ok(Some((element.key, element.value)));
             }
-            page = self.pages.page(page.child_id(last_index)?)?;
+            page = self.pages.page(page.child_id(last_index))?;
         }
         Err(damaged(page.id, format!("below {DEPTH_MAX} others")))
     }
@@ -454,7 +442,7 @@ impl<'a> Elements<'a> {
         if self.path.len() >= DEPTH_MAX {
             return Err(damaged(branch.id, format!("below {DEPTH_MAX} others")));
         }
-        let page = self.pages.page(branch.child_id(index)?)?;
+        let page = self.pages.page(branch.child_id(index))?;
         let lower_bound = branch.key(index)?;
         if page.element_count == 0 {
             return Err(damaged(page.id, "without elements, below a branch".to_owned()));
@@ -521,14 +509,6 @@ fn slice(bytes: &[u8], position: usize, length: usize) -> Option<&[u8]> {
 
 fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
     Some(u16::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
-}
-
-fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
-}
-
-fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
 #[cfg(test)]
