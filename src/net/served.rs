@@ -1,6 +1,9 @@
 //! A connection as both versions of HTTP see it, and the dispatch of its requests that are not gRPC.
 
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, Uri};
@@ -62,6 +65,14 @@ impl<S: Service> ServedConnection<S> {
             Body::Whole(bytes) => bytes,
             Body::Pieces(_) => Bytes::new(),
         });
-        service.http(*scope, client, request).await
+        let mut response = pin!(service.http(*scope, client, request));
+        poll_fn(|context| poll_out_of_line(response.as_mut(), context)).await
     }
+}
+
+/// Polls `future` from one codegen unit. rustc compiles an `async fn`, with all that it awaits, in each unit that polls it. So
+/// HTTP/1.1 and HTTP/2 would each get a copy of a service's HTTP handlers.
+#[inline(never)]
+fn poll_out_of_line<F: Future>(future: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F::Output> {
+    future.poll(context)
 }
