@@ -4,7 +4,7 @@
 //! between samples grows with the load, so that sampling takes less than a thousandth of the shard's time.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -69,7 +69,7 @@ impl Period {
 /// The `SHOWN_NAMES_MAX` names with the most calls a second. Each of `tables` has one shard's counts, and the seconds that they
 /// cover.
 fn highest_rates<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
-    let mut rates = BTreeMap::<&[u8], f64>::new();
+    let mut rates = HashMap::<&[u8], f64>::new();
     for (seconds, counts) in tables {
         for NameCount { name, count, inherited_count } in &counts.0 {
             // Leave out the calls that a name has taken over from the name that it replaced in a full table.
@@ -77,7 +77,9 @@ fn highest_rates<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
         }
     }
     let mut rates: Rates = rates.into_iter().map(|(name, rate)| (name.to_vec(), rate)).collect();
-    rates.sort_by(|(_, rate), (_, other_rate)| other_rate.total_cmp(rate));
+    rates.sort_unstable_by(|(name, rate), (other_name, other_rate)| {
+        other_rate.total_cmp(rate).then_with(|| name.cmp(other_name))
+    });
     rates.truncate(SHOWN_NAMES_MAX);
     rates
 }

@@ -1,6 +1,5 @@
 //! The members that this one refuses, because they have another history or another disk.
 
-use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
@@ -12,35 +11,50 @@ const FORGET_AFTER: Duration = Duration::from_secs(10);
 /// Most conflicts that are kept, so that a process at the peer port cannot fill the memory.
 const CONFLICTS_MAX: usize = 16;
 
-/// The current conflicts, which all shards share. Each has the time of its last handshake, and its explanation for operators.
+/// The current conflicts, ordered by member id. All shards share them.
 #[derive(Debug, Default)]
-pub struct Conflicts(Mutex<BTreeMap<MemberId, (Instant, String)>>);
+pub struct Conflicts(Mutex<Vec<Conflict>>);
+
+#[derive(Debug)]
+struct Conflict {
+    peer: MemberId,
+    last_refusal: Instant,
+    explanation: String,
+}
 
 impl Conflicts {
     /// Records that the handshake with `peer` was refused, with the `explanation` for operators. A further peer is ignored while
     /// `CONFLICTS_MAX` are recorded.
     pub fn report(&self, peer: MemberId, explanation: &str) {
         let mut conflicts = self.lock_unexpired();
-        if conflicts.len() < CONFLICTS_MAX || conflicts.contains_key(&peer) {
-            conflicts.insert(peer, (Instant::now(), explanation.to_owned()));
+        let conflict =
+            Conflict { peer, last_refusal: Instant::now(), explanation: explanation.to_owned() };
+        match conflicts.binary_search_by_key(&peer, |known| known.peer) {
+            Ok(position) => conflicts[position] = conflict,
+            Err(position) if conflicts.len() < CONFLICTS_MAX => {
+                conflicts.insert(position, conflict)
+            }
+            Err(_) => {}
         }
     }
 
     /// Records that a handshake with `peer` has succeeded.
     pub fn end(&self, peer: MemberId) {
-        self.lock_unexpired().remove(&peer);
+        self.lock_unexpired().retain(|conflict| conflict.peer != peer);
     }
 
     /// The refused members, each with the explanation.
     pub fn get(&self) -> Vec<(MemberId, String)> {
-        self.lock_unexpired().iter().map(|(peer, (_, text))| (*peer, text.clone())).collect()
+        self.lock_unexpired()
+            .iter()
+            .map(|conflict| (conflict.peer, conflict.explanation.clone()))
+            .collect()
     }
 
-    /// Locks the conflicts, and drops those that no handshake has shown for `FORGET_AFTER`. Each has its time and its
-    /// explanation.
-    fn lock_unexpired(&self) -> MutexGuard<'_, BTreeMap<MemberId, (Instant, String)>> {
+    /// Locks the conflicts, and drops those that no handshake has shown for `FORGET_AFTER`.
+    fn lock_unexpired(&self) -> MutexGuard<'_, Vec<Conflict>> {
         let mut conflicts = self.0.lock();
-        conflicts.retain(|_, (last_refusal, _)| last_refusal.elapsed() < FORGET_AFTER);
+        conflicts.retain(|conflict| conflict.last_refusal.elapsed() < FORGET_AFTER);
         conflicts
     }
 }

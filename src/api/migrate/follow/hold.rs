@@ -4,7 +4,7 @@
 //! etcd cannot revoke an expired lease while its writes are stopped, but it does not renew it either. While etcd does not
 //! respond, no lease is released: its holder may still reach etcd.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -57,7 +57,7 @@ impl<M: MigratingMember> Follower<M> {
     /// etcd, where its client may still renew it. Never returns.
     async fn release_held_leases(&self) {
         // For each lease, the earliest time at which it can have expired at etcd.
-        let mut earliest_expiries = BTreeMap::new();
+        let mut earliest_expiries = HashMap::new();
         let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
         loop {
             let Ok(mut due_leases) = self.fail_if_damaged(self.member.view().held_leases()) else {
@@ -97,7 +97,7 @@ impl<M: MigratingMember> Follower<M> {
     async fn release_expired(
         &self,
         ids: &[LeaseId],
-        earliest_expiries: &mut BTreeMap<LeaseId, Instant>,
+        earliest_expiries: &mut HashMap<LeaseId, Instant>,
     ) -> Result<(), Interruption> {
         let term = self.term_of_etcd().await?;
         let lease_times = self.client.lease_times(ids.to_vec()).await?;

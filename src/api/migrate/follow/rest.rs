@@ -9,7 +9,7 @@
 //! - **Users.** Only a snapshot has the hashes of passwords. The leader takes one when the auth revision has changed. etcd 3.4
 //!   does not report this revision. There the leader compares names, roles and permissions, and passwords only at the end.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::ops::Bound;
 use std::time::{Duration, SystemTime};
 
@@ -128,7 +128,7 @@ impl<M: MigratingMember> Follower<M> {
         let local_ttls = self.fail_if_damaged(granted_ttls(&self.member.view()))?;
         let etcd_leases: pb::LeaseLeasesResponse =
             self.client.unary(Method::LeaseLeases.path(), pb::LeaseLeasesRequest {}).await?;
-        let etcd_leases: BTreeSet<LeaseId> =
+        let etcd_leases: HashSet<LeaseId> =
             etcd_leases.leases.iter().map(|lease| LeaseId(lease.id)).collect();
         // A lease that a copied key has created has the placeholder `LEASE_TTL_MAX` until its TTL is fetched.
         let has_real_ttl =
@@ -136,16 +136,18 @@ impl<M: MigratingMember> Follower<M> {
         let without_ttl = etcd_leases.iter().filter(|id| !has_real_ttl(id));
         // Ask etcd again about the leases that its list lacks: the list comes from one member, which may lag.
         let unlisted = local_ttls.keys().filter(|id| !etcd_leases.contains(id));
-        let mut ids_to_check: BTreeSet<LeaseId> = without_ttl.chain(unlisted).copied().collect();
+        let mut ids_to_check: Vec<LeaseId> = without_ttl.chain(unlisted).copied().collect();
         // Also check some known leases: one may have been granted again with the same id and another TTL.
         let after_last_checked = (Bound::Excluded(self.last_checked_lease.get()), Bound::Unbounded);
         let mut round_robin = local_ttls.range(after_last_checked).map(|(&id, _)| id);
         let recheck_count = if is_last_comparison { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
         ids_to_check.extend(round_robin.by_ref().take(recheck_count));
+        ids_to_check.sort_unstable();
+        ids_to_check.dedup();
         // Remember the lease id at which the next poll of etcd continues to check TTLs. After the highest id, wrap around.
         let next_id = round_robin.next();
         self.last_checked_lease.set(LeaseId(next_id.map_or(i64::MIN, |next_id| next_id.0 - 1)));
-        let lease_times = self.client.lease_times(ids_to_check.iter().copied().collect()).await?;
+        let lease_times = self.client.lease_times(ids_to_check.clone()).await?;
         let mut updated = Vec::new();
         let mut removed_ids = Vec::new();
         for (id, times) in ids_to_check.into_iter().zip(lease_times) {

@@ -184,7 +184,10 @@ impl KeyPatterns {
 }
 
 fn name_set(names: &Names) -> BTreeSet<String> {
-    names.iter().flatten().cloned().collect()
+    // `collect` would compile a stable sort.
+    let mut set = BTreeSet::new();
+    set.extend(names.iter().flatten().cloned());
+    set
 }
 
 /// The key patterns of `current` and `grant`, sorted. Granting a pattern twice is a conflict; `access_kind` ("read" or "write")

@@ -8,7 +8,6 @@
 //! Each attempt has separate alarms, so that undoing an attempt does not affect a later one. Their member id has [`MARK`] in its
 //! upper half and the time in its lower half.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use urd_base::error::Rejected;
@@ -58,8 +57,12 @@ pub(super) async fn raised_by_switch(client: &Client) -> Result<Vec<AlarmMember>
 }
 
 /// The distinct member ids of the alarms that `urdctl migrate finish` has raised at etcd.
-pub(super) async fn switch_member_ids(client: &Client) -> Result<BTreeSet<u64>, Status> {
-    Ok(raised_by_switch(client).await?.iter().map(|alarm| alarm.member_id).collect())
+pub(super) async fn switch_member_ids(client: &Client) -> Result<Vec<u64>, Status> {
+    let raised = raised_by_switch(client).await?;
+    let mut member_ids: Vec<u64> = raised.iter().map(|alarm| alarm.member_id).collect();
+    member_ids.sort_unstable();
+    member_ids.dedup();
+    Ok(member_ids)
 }
 
 /// Stops writes at etcd by raising its `CORRUPT` alarm. `with_nospace` raises `NOSPACE` first. Set it only if this cluster has
@@ -84,7 +87,7 @@ pub(super) async fn raise_again(client: &Client, member_id: u64) -> Result<(), S
 }
 
 /// Disarms etcd's `NOSPACE` and `CORRUPT` alarms of `member_ids`. An alarm that is not raised causes no error.
-pub(super) async fn disarm(client: &Client, member_ids: &BTreeSet<u64>) -> Result<(), Status> {
+pub(super) async fn disarm(client: &Client, member_ids: &[u64]) -> Result<(), Status> {
     for member_id in member_ids {
         change_alarm(client, AlarmAction::Deactivate, AlarmType::Nospace, *member_id).await?;
         change_alarm(client, AlarmAction::Deactivate, AlarmType::Corrupt, *member_id).await?;

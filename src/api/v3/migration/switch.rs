@@ -12,7 +12,6 @@
 //! After an error, an entry sets the phase back, and then the alarms are disarmed. If that entry comes after the one that
 //! ends the migration, it is rejected and the alarms stay. So the two clusters never accept writes at the same time.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -105,7 +104,7 @@ pub(super) async fn finish<N: LogAccess + Upkeep>(
     };
     tracing::warn!(%reason, "giving the switch up");
     let reason = reason.trim_start_matches("urd: ");
-    match undo_switch(node, &client, &BTreeSet::from([alarm_member_id])).await {
+    match undo_switch(node, &client, &[alarm_member_id]).await {
         Ok(true) => {
             // The switch from etcd returned an error, but the migration has ended. etcd stays read-only, so its newest revision
             // is the last copied one.
@@ -217,7 +216,7 @@ fn elapsed_ms(begun: Instant) -> i64 {
 pub(super) async fn undo_switch<N: LogAccess>(
     node: &Rc<N>,
     client: &Client,
-    alarm_member_ids: &BTreeSet<u64>,
+    alarm_member_ids: &[u64],
 ) -> Result<bool, Status> {
     while let Err(status) = set_phase(node, Phase::Following).await {
         match node.published().view.migration_record().map(|mirror| mirror.phase()) {

@@ -20,7 +20,12 @@ impl<T: Copy + Ord> Few<T> {
     pub(super) fn insert(&mut self, value: T) {
         match self {
             Self::None => *self = Self::One(value),
-            Self::One(first) => *self = Self::Many([*first, value].into()),
+            Self::One(first) => {
+                // `BTreeSet::from` would compile a stable sort for each `T`.
+                let mut values = BTreeSet::new();
+                values.extend([*first, value]);
+                *self = Self::Many(values);
+            }
             Self::Many(values) => drop(values.insert(value)),
         }
     }
