@@ -21,7 +21,7 @@ use super::auth::access;
 use super::guard::{Admission, Denied, NEEDS_ROOT};
 use super::json;
 use super::parameters::{KeyParameters, error_of};
-use super::refusal::{INSUFFICIENT, v2_fail_if_damaged};
+use super::refusal::{INSUFFICIENT, internal_error, v2_fail_if_damaged};
 use super::watch::V2WatchBody;
 use crate::node::{LogAccess, Tasks, WatchAccess, linearizable, wait_for_turn, with_owned_state};
 use crate::quota;
@@ -264,11 +264,6 @@ fn no_memory_error() -> Error {
     let cause = "urd: the listing needs more memory than --memory-limit leaves now; \
                  list a smaller directory";
     error_of(ErrorCode::RaftInternal, cause)
-}
-
-/// The v2 error for a failure of the server. As in etcd, it is reported as an internal error of raft.
-fn internal_error(status: impl Into<Status>) -> Error {
-    error_of(ErrorCode::RaftInternal, status.into().message)
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
-//! Errors of `/v2/members` and `/v2/auth`.
+//! Errors of `/v2/members` and `/v2/auth`, and internal errors of `/v2/keys`.
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_base::ids::ClusterId;
-use urd_rpc::responses;
+use urd_rpc::{Status, responses};
 use urd_store::{Checked, v2};
 
 use super::json;
+use super::parameters::error_of;
 use crate::node::{StateAccess, fail_if_damaged};
 
 pub(super) type V2Result = Result<Response<Bytes>, V2Refusal>;
@@ -51,9 +52,10 @@ pub(super) fn v2_fail_if_damaged<N: StateAccess, T>(
     node: &N,
     read: Checked<T>,
 ) -> Result<T, v2::Error> {
-    fail_if_damaged(node, read).map_err(|status| v2::Error {
-        code: v2::ErrorCode::RaftInternal,
-        cause: status.message.into_owned(),
-        index: 0,
-    })
+    fail_if_damaged(node, read).map_err(internal_error)
+}
+
+/// The v2 error for a failure of the server. As in etcd, it is reported as an internal error of raft.
+pub(super) fn internal_error(status: impl Into<Status>) -> v2::Error {
+    error_of(v2::ErrorCode::RaftInternal, status.into().message)
 }

@@ -134,7 +134,9 @@ fn get_user(
     request: &AuthUserGetRequest,
 ) -> Result<Encoded, Rejected> {
     let is_caller = caller.map_or("", |caller| &caller.user) == request.name;
-    auth.check_root(caller).or_else(|rejected| if is_caller { Ok(()) } else { Err(rejected) })?;
+    if !is_caller {
+        auth.check_root(caller)?;
+    }
     let user = auth.user(&request.name).ok_or(Rejected::UserNotFound)?;
     Ok(Encoded::new(&AuthUserGetResponse { header, roles: user.roles().to_vec() }))
 }
@@ -148,8 +150,9 @@ fn get_role(
 ) -> Result<Encoded, Rejected> {
     let user = caller.and_then(|caller| auth.user(&caller.user));
     let caller_has_role = user.is_some_and(|user| user.has_role(&request.role));
-    auth.check_root(caller)
-        .or_else(|rejected| if caller_has_role { Ok(()) } else { Err(rejected) })?;
+    if !caller_has_role {
+        auth.check_root(caller)?;
+    }
     let role = auth.role(&request.role).ok_or(Rejected::RoleNotFound)?;
     Ok(Encoded::new(&AuthRoleGetResponse { header, perm: role.permissions() }))
 }

@@ -138,7 +138,7 @@ impl<M: MigratingMember> Follower<M> {
     }
 
     /// The replicated progress of the migration. Fails if there is no migration.
-    fn migration_record(&self) -> Result<Mirror, Interruption> {
+    pub(super) fn migration_record(&self) -> Result<Mirror, Interruption> {
         self.member.view().migration_record().copied().ok_or(Interruption::Phase)
     }
 

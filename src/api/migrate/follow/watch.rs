@@ -103,8 +103,7 @@ impl<M: MigratingMember> Follower<M> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);
         }
-        let view = self.member.view();
-        let mirror = view.migration_record().ok_or(Interruption::Phase)?;
+        let mirror = self.migration_record()?;
         match mirror.phase() {
             phase @ (Phase::Following | Phase::Switching) => Ok((phase, Revision(mirror.revision))),
             Phase::Copying | Phase::Aborted => Err(Interruption::Phase),

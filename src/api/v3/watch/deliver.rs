@@ -303,7 +303,7 @@ impl WatchHub {
             ids.push(watcher_id.id);
         }
         let Some(events) = events else {
-            for id in unfragmented_ids.into_iter().chain(fragmented_ids) {
+            for id in unfragmented_ids {
                 self.set_next_revision(WatcherId { id, ..*first_id }, first_revision);
             }
             return self.streams[first_id.stream].outbox.waker.wake();
