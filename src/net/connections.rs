@@ -268,9 +268,7 @@ impl Connections {
             }
         }
 
-        let mut expired = Vec::new();
-        self.deadlines.expire(now, &mut expired);
-        for Expiry { calls, slot } in expired {
+        for Expiry { calls, slot } in self.deadlines.expire(now) {
             if let Some(calls) = calls.upgrade() {
                 calls.expire(slot);
             }

@@ -49,11 +49,10 @@ impl<T> Deadlines<T> {
         self.earliest.get()
     }
 
-    /// Moves the values of expired deadlines to `expired`, and updates `earliest`, the lower bound of the remaining deadlines.
-    /// Each entry is a pair of a deadline and its value.
-    pub(super) fn expire(&self, now: Instant, expired: &mut Vec<T>) {
+    /// Removes the expired deadlines and returns their values. It also updates `earliest`, the lower bound of the others.
+    pub(super) fn expire(&self, now: Instant) -> Vec<T> {
         if self.earliest.get().is_none_or(|earliest| now < earliest) {
-            return;
+            return Vec::new();
         }
         let mut entries = self.entries.borrow_mut();
         let mut expired_keys = Vec::new();
@@ -65,10 +64,8 @@ impl<T> Deadlines<T> {
                 earliest = Some(earliest.map_or(*deadline, |earliest| earliest.min(*deadline)));
             }
         }
-        for key in expired_keys {
-            expired.push(entries.remove(key).1);
-        }
         self.earliest.set(earliest);
+        expired_keys.into_iter().map(|key| entries.remove(key).1).collect()
     }
 }
 

@@ -13,16 +13,11 @@ fn a_deadline_expires_once() {
     let (early, is_earliest) = deadlines.insert(at(10), 'a');
     assert!(is_earliest);
 
-    let expired_at = |now| {
-        let mut expired = Vec::new();
-        deadlines.expire(now, &mut expired);
-        expired
-    };
-    assert_eq!(expired_at(at(9)), []);
+    assert_eq!(deadlines.expire(at(9)), []);
     assert!(deadlines.remove(early));
-    assert_eq!(expired_at(at(50)), ['b']);
+    assert_eq!(deadlines.expire(at(50)), ['b']);
     assert_eq!(deadlines.earliest(), Some(at(90)));
-    assert_eq!(expired_at(at(100)), ['c']);
+    assert_eq!(deadlines.expire(at(100)), ['c']);
     assert_eq!(deadlines.earliest(), None);
 }
 
@@ -47,8 +42,7 @@ fn random_histories_agree_with_a_list() {
             }
             _ => {
                 now += Duration::from_millis(random.u64(..30));
-                let mut expired = Vec::new();
-                deadlines.expire(now, &mut expired);
+                let mut expired = deadlines.expire(now);
                 expired.sort_unstable();
                 let mut expected: Vec<u32> =
                     list.extract_if(.., |(_, at, _)| *at <= now).map(|(.., value)| value).collect();
