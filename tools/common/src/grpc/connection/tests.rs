@@ -432,3 +432,20 @@ fn random_bytes_do_not_panic() {
         assert!(whole, "seed {seed}, round {round}: {parsed:?}");
     }
 }
+
+#[test]
+fn empty_header_blocks_are_malformed() {
+    let mut connection = open(&[]);
+    connection.start(&message(b""), Keep::Nothing, 1);
+    receive(&mut connection, &frame(kind::HEADERS, flag::END_HEADERS, 1, &[]));
+    assert_eq!(
+        finished(&mut connection),
+        [(1, Err(CallError::Malformed("it has no HTTP status")))]
+    );
+
+    connection.start(&message(b""), Keep::Nothing, 2);
+    receive(&mut connection, &frame(kind::HEADERS, flag::END_HEADERS, 3, &headers_ok()));
+    receive(&mut connection, &frame(kind::DATA, 0, 3, &message(b"")));
+    receive(&mut connection, &frame(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 3, &[]));
+    assert_eq!(finished(&mut connection), [(2, Err(CallError::Malformed("it has no status")))]);
+}
