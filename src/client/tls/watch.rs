@@ -84,7 +84,7 @@ pub(super) struct WatchedIdentity {
     /// Metadata of the TLS files, if they failed to load at the last check.
     failed_stamps: Option<Vec<Option<FileStamp>>>,
     /// When to reload files that were refused because their certificate was not valid yet.
-    retry_at: Option<CertificateTime>,
+    pub(super) retry_at: Option<CertificateTime>,
     /// The warnings that have been logged, so that they are not repeated.
     logged_warnings: Vec<Warning>,
 }

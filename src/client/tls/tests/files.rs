@@ -13,7 +13,7 @@ use x509_parser::der_parser::parse_der;
 use super::Files;
 use crate::tls::authority::CertificateRequest;
 use crate::tls::watch::WatchedIdentity;
-use crate::tls::{Settings, TlsIdentity};
+use crate::tls::{CertificateTime, Settings, TlsIdentity};
 
 /// A PEM block with CRLF, lines of 64 characters, and text before it.
 fn pem(label: &str, der: &[u8]) -> String {
@@ -227,4 +227,18 @@ fn changed_files_are_reloaded_unless_they_are_invalid() {
     assert!(!std::sync::Arc::ptr_eq(&first, &identity.server()));
     drop(identity);
     assert!(!watched.reload_if_changed(), "nobody uses it any more");
+}
+
+#[test]
+fn a_timed_reload_that_fails_is_repeated_at_the_next_date() {
+    let files = Files::new();
+    let identity = files.identity("a");
+    let not_before = SystemTime::now() + Duration::from_secs(24 * 3600);
+    let request = CertificateRequest { not_before, ..CertificateRequest::new("a", &[]) };
+    files.settings("a", &files.authority.issue(&request).unwrap());
+    // The new files count as handled, so only the due time causes the reload.
+    let mut watched = WatchedIdentity::new(&identity, "test");
+    watched.retry_at = Some(CertificateTime(0));
+    assert!(watched.reload_if_changed());
+    assert!(watched.retry_at > Some(CertificateTime::now()), "{:?}", watched.retry_at);
 }
