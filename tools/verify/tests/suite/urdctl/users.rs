@@ -80,3 +80,13 @@ fn users_and_roles_are_printed_as_in_etcdctl_3_7() {
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
+
+#[test]
+fn all_clients_of_a_check_share_one_prompt() {
+    let server = Launch::new(Program::Subject).start();
+    let mut command = Ctl::Urdctl.command(&[("ETCDCTL_ENDPOINTS", &server.endpoint())]);
+    command.args(["--user=root", "check", "perf", "--duration=1ms"]);
+    let printed = Ctl::Urdctl.run(&mut command, b"sesame\n");
+    assert!(printed.stdout().contains("Throughput"), "{}", printed.stderr());
+    assert_eq!(printed.stderr().matches("Password: ").count(), 1, "{}", printed.stderr());
+}

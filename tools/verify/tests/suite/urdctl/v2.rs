@@ -201,3 +201,18 @@ fn tries_the_next_endpoint() {
         );
     }
 }
+
+/// `--total-timeout` begins with the client. A missing CA file fails its creation, so an earlier prompt shows the order.
+#[test]
+fn a_new_password_is_read_before_the_timeout_begins() {
+    let scratch = crate::harness::scratch_directory();
+    for action in ["add", "passwd"] {
+        let mut command = Ctl::Urdctl.command(&[("ETCDCTL_API", "2")]);
+        command
+            .arg("--endpoints")
+            .arg(format!("https://127.0.0.1:{}", crate::harness::ports::free()));
+        command.arg("--ca-file").arg(scratch.path().join("missing.pem"));
+        let error = Ctl::Urdctl.run(command.args(["user", action, "ann"]), b"sesame\n").stderr();
+        assert!(error.starts_with("New password: \nError: "), "{action}: {error}");
+    }
+}
