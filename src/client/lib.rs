@@ -46,6 +46,8 @@ pub mod lookup;
 mod members;
 mod passing;
 mod raw;
+#[cfg(test)]
+mod tests;
 pub mod tls;
 
 use std::future::Future;
@@ -301,7 +303,7 @@ impl Client {
         let (sender, receiver) = mpsc::channel(RESPONSES_MAX);
         self.run_on_thread(move |endpoints| async move {
             let (responses, link) = endpoints.streaming(CALL_TIMEOUT, path, requests).await?;
-            tokio::task::spawn_local(forward_responses(responses, link, sender));
+            tokio::task::spawn_local(forward_responses(endpoints, responses, link, sender));
             Ok(())
         })
         .await?;
@@ -368,23 +370,26 @@ fn request_channel<Q: Send + 'static>() -> (RequestSender<Q>, impl Stream<Item =
     (RequestSender(sender), request_stream)
 }
 
-/// Forwards the messages of a stream until the stream ends or its reader is dropped. `_link` keeps the connection open. Returns
-/// whether the member has ended the stream because it knows no leader.
+/// Forwards the messages of a stream until the stream ends or its reader is dropped. `link` keeps the connection open. If that
+/// is the shared connection and the member ends the stream because it knows no leader, later calls go to the next endpoint.
 async fn forward_responses<A>(
+    endpoints: Rc<Endpoints>,
     mut responses: Streaming<A>,
-    _link: TargetLink,
+    link: TargetLink,
     sender: mpsc::Sender<Result<A, Status>>,
-) -> bool {
+) {
     loop {
         let message = tokio::select! {
             message = responses.message() => message,
-            () = sender.closed() => return false,
+            () = sender.closed() => return,
         };
-        let Some(message) = message.transpose() else { return false };
+        let Some(message) = message.transpose() else { return };
         let is_error = message.is_err();
-        let is_leaderless = message.as_ref().is_err_and(|status| status.message() == NO_LEADER);
+        if message.as_ref().is_err_and(|status| status.message() == NO_LEADER) {
+            endpoints.leave(&link, NO_LEADER);
+        }
         if sender.send(message).await.is_err() || is_error {
-            return is_leaderless;
+            return;
         }
     }
 }

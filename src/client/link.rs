@@ -316,7 +316,8 @@ impl Endpoints {
     }
 
     /// Opens a streaming call that fails while the member knows no leader. The caller must keep the returned connection until the
-    /// stream ends. If connecting fails or times out, this call fails, and later ones go to the next endpoint.
+    /// stream ends. If connecting fails or times out, or the member has no leader, this call fails, and later ones go to the
+    /// next endpoint.
     pub(super) async fn streaming<Q: Message + 'static, A: Message + Default + 'static>(
         &self,
         timeout: Duration,
@@ -348,6 +349,10 @@ impl Endpoints {
                 if is_broken(&status) || self.policy.is_refused_by_learner(&status) =>
             {
                 Err(self.leave_with_error(&shared_link, &failure_text(&status)))
+            }
+            Some(Err(status)) if status.message() == NO_LEADER => {
+                self.leave(&shared_link, NO_LEADER);
+                Err(status)
             }
             Some(Err(status)) => Err(status),
             None => Err(self.leave_with_error(&shared_link, NO_RESPONSE)),

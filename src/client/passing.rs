@@ -11,7 +11,7 @@ use futures_lite::stream::Stream;
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-use super::link::{Endpoints, NO_LEADER, PAUSE, TargetLink, failure_text, is_read};
+use super::link::{Endpoints, PAUSE, TargetLink, failure_text, is_read};
 use super::{
     CALL_TIMEOUT, Client, RESPONSES_MAX, Raw, RequestSender, ResponseReceiver, forward_responses,
     request_channel,
@@ -55,10 +55,7 @@ impl Client {
             };
             match opened {
                 Ok((responses, link)) => {
-                    // `forward_responses` returns true if the member has ended the stream because it knows no leader.
-                    if forward_responses(responses, link.clone(), sender).await {
-                        endpoints.leave(&link, NO_LEADER);
-                    }
+                    forward_responses(endpoints, responses, link, sender).await
                 }
                 // Ignore a failed send: the caller has dropped the response stream.
                 Err(status) => drop(sender.send(Err(status)).await),
