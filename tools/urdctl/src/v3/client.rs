@@ -165,6 +165,11 @@ impl Client {
         &self.failover.policy.endpoints
     }
 
+    /// Connects and logs in, unless there is a connection.
+    pub(crate) async fn connect(&self) -> Result<(), Failure> {
+        self.failover.connection(self.failover.policy.timeout(None)).await.map(drop)
+    }
+
     /// Makes a unary gRPC call, limited by `--command-timeout`.
     pub(crate) async fn call<Q, A>(&self, method: &Method<Q, A>, request: &Q) -> Result<A, Failure>
     where

@@ -47,6 +47,8 @@ pub(crate) async fn run_when_first_in_queue(
     let result = match interrupts.run_until_signal(waiter.wait()).await {
         None => Err(Failure::error("context canceled")),
         Some(Err(failure)) => Err(failure),
+        // The key may still exist, but its lease is no longer renewed.
+        Some(Ok(_)) if session.is_lost() => Err(Failure::error("session expired")),
         Some(Ok(own)) => hold(own, &mut session, &mut interrupts).await,
     };
     // Report a lost lease at once. Requests to clean up could hang while another client already holds the lock.

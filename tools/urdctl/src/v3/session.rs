@@ -26,11 +26,15 @@ pub(crate) struct Session {
 impl Session {
     /// Grants a lease of `ttl` seconds, and starts a task that keeps renewing it.
     pub(crate) async fn start(client: Rc<Client>, ttl: i64) -> Result<Session, Failure> {
+        // The lease may begin as soon as its request is sent. The time to connect and to log in does not count.
+        client.connect().await?;
+        let requested_at = Instant::now();
         let granted = client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { ttl, id: 0 }).await?;
         let lease = granted.id;
         // Use the TTL of the response: the server may grant more than was requested.
         let ttl = Duration::from_secs(u64::try_from(granted.ttl).unwrap_or(1).max(1));
-        let renewal_task = tokio::task::spawn_local(keep_renewing(Rc::clone(&client), lease, ttl));
+        let renewal_task =
+            tokio::task::spawn_local(keep_renewing(Rc::clone(&client), lease, ttl, requested_at));
         Ok(Session { client, lease, renewal_task })
     }
 
@@ -60,8 +64,8 @@ impl Session {
 }
 
 /// Renews a lease after each third of its `ttl`. Returns when it has expired, or may have: no renewal has succeeded for `ttl`.
-async fn keep_renewing(client: Rc<Client>, lease: i64, ttl: Duration) {
-    let mut renewed_at = Instant::now();
+/// `renewed_at` is when the lease's grant was requested.
+async fn keep_renewing(client: Rc<Client>, lease: i64, ttl: Duration, mut renewed_at: Instant) {
     loop {
         sleep_until(renewed_at + ttl / 3).await;
         match timeout_at(renewed_at + ttl, renew_with_retries(&client, lease, ttl)).await {
@@ -119,4 +123,51 @@ async fn try_to_renew(
     response.ok_or_else(|| {
         broken_stream(tonic::Status::unavailable("the stream ended without a response"))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use clap::{Args, Command, FromArgMatches};
+    use tokio::net::TcpListener;
+    use tokio::task::LocalSet;
+    use urd_tools::grpc::unary::framed;
+
+    use super::*;
+    use crate::v3::global::Global;
+
+    /// Grants and renews leases of one second on one connection. The response to a grant is later than that.
+    async fn serve_late_grants(listener: TcpListener) {
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut connection = h2::server::handshake(stream).await.unwrap();
+        while let Some(Ok((request, mut responder))) = connection.accept().await {
+            let message = if request.uri().path() == LEASE_GRANT.path {
+                sleep(Duration::from_millis(1100)).await;
+                framed(&pb::LeaseGrantResponse { ttl: 1, ..Default::default() })
+            } else {
+                framed(&pb::LeaseKeepAliveResponse { ttl: 1, ..Default::default() })
+            };
+            let head =
+                http::Response::builder().header("content-type", "application/grpc").body(());
+            let mut response = responder.send_response(head.unwrap(), false).unwrap();
+            response.send_data(Bytes::from(message), false).unwrap();
+            let mut trailers = http::HeaderMap::new();
+            trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
+            response.send_trailers(trailers).unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn the_first_ttl_counts_from_the_request() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoints = format!("--endpoints={}", listener.local_addr().unwrap());
+        tokio::spawn(serve_late_grants(listener));
+        let words = ["urdctl", endpoints.as_str(), "--command-timeout=30s"];
+        let flags = Global::augment_args(Command::new("urdctl")).get_matches_from(words);
+        let client = Client::new(&Global::from_arg_matches(&flags).unwrap()).unwrap();
+        let tasks = LocalSet::new();
+        let session = tasks.run_until(Session::start(Rc::new(client), 1)).await.unwrap();
+        let ended = tasks.run_until(timeout(Duration::from_secs(30), session.renewal_task)).await;
+        assert!(matches!(ended, Ok(Ok(()))), "the session outlives a lease that may have expired");
+    }
 }
