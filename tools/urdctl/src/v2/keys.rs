@@ -306,8 +306,9 @@ fn key_and_value(arguments: &[String]) -> Result<(&str, String), Failure> {
     }
 }
 
+/// The URL path of `key`. Unlike in etcdctl, `..` cannot lead out of the keys API, for example to the members.
 pub(crate) fn key_url_path(key: &str) -> String {
-    escape_path(&canonical_path(&format!("{KEYS_PATH}/{}", key.strip_prefix('/').unwrap_or(key))))
+    escape_path(&format!("{KEYS_PATH}{}", canonical_path(key)))
 }
 
 /// A path without empty parts, `.` and `..`. A slash at its end stays.
@@ -332,4 +333,10 @@ fn equal_keys_have_one_path() {
     assert_eq!(key_url_path("//a/./b/../c/"), "/v2/keys/a/c/");
     assert_eq!(key_url_path("/"), "/v2/keys/");
     assert_eq!(canonical_path("a*"), "/a*");
+}
+
+#[test]
+fn no_key_leaves_the_keys_api() {
+    assert_eq!(key_url_path("../members/1"), "/v2/keys/members/1");
+    assert_eq!(key_url_path("/a/../../.."), "/v2/keys/");
 }
