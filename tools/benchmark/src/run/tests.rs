@@ -1,5 +1,6 @@
 //! Whole runs against a small server made with `h2`.
 
+mod scenarios;
 mod watches;
 
 use super::*;

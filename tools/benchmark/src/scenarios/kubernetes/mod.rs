@@ -131,15 +131,20 @@ impl KubernetesThread {
                 Change::Delete => delete_op(key.clone()),
             };
             let transaction = optimistic_txn(key.clone(), expected_revision, operation);
-            match self.transact(client, &transaction).await? {
-                (Ok(new_revision), at) => {
+            let (outcome, at) = self.transact(client, &transaction).await?;
+            let found_revision = outcome.err().unwrap_or(expected_revision);
+            if change == Change::Delete && found_revision == 0 && !self.thread.survives_failover() {
+                return Err("an object to delete does not exist".into());
+            }
+            match outcome {
+                Ok(new_revision) => {
                     object.revision = new_revision;
                     self.plan.last_write_revision.fetch_max(new_revision, Ordering::SeqCst);
                     return Ok(at);
                 }
-                // No other client deletes this object. So if it is gone, an earlier attempt succeeded and its response was lost.
-                (Err(0), at) if change == Change::Delete => return Ok(at),
-                (Err(current_revision), _) => {
+                // With `--survive-failover`, a missing object counts as deleted by an attempt whose response was lost.
+                Err(0) if change == Change::Delete => return Ok(at),
+                Err(current_revision) => {
                     self.thread.add_to_counter("conflicts", 1);
                     expected_revision = current_revision;
                 }
