@@ -8,7 +8,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
 use std::cell::Cell;
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -61,12 +60,12 @@ impl Gateway {
         HttpRequest { body: body.into(), ..HttpRequest::new("POST", path) }
     }
 
-    /// Opens a plain HTTP/1.1 connection to the server of `client`. Its keys begin at the client's number.
+    /// Opens a plain HTTP/1.1 connection to the server of `client`.
     async fn connect(
         &self,
         thread: &ScenarioThread,
         client: &LoadClient,
-    ) -> Result<Connection, String> {
+    ) -> Result<HttpSession<TcpStream>, String> {
         let dial = thread.dial(client);
         let ResolvedAddress::Tcp(address) = dial.address else {
             return Err("the gateway is measured over TCP only".into());
@@ -78,11 +77,33 @@ impl Gateway {
             async { TcpStream::connect(address).await.map_err(|error| error.to_string()) };
         let stream = with_timeout(self.timeout, "a connection for each client", connected).await?;
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
-        let session = HttpSession::new(stream);
-        Ok(Connection {
-            session: Cell::new(Some(session)),
-            next_key_number: Cell::new(client.number),
-        })
+        Ok(HttpSession::new(stream))
+    }
+
+    /// Sends the next request of `client`, and returns the time of its response. Any error closes the connection, and the next
+    /// request opens a new one.
+    async fn send(
+        &self,
+        thread: &ScenarioThread,
+        client: &LoadClient,
+        connection: &Connection,
+    ) -> Result<Instant, String> {
+        let mut session = match connection.session.take() {
+            Some(session) => session,
+            None => self.connect(thread, client).await?,
+        };
+        let key_number = connection.next_key_number.get();
+        connection.next_key_number.set(key_number + 1);
+        // "benchmark" is the Host header. The response may have any size.
+        let request =
+            self.request(key_number).encode("benchmark").map_err(|error| error.to_string())?;
+        let answer = session.send(&request, usize::MAX).await.map_err(|error| error.to_string())?;
+        if answer.status != 200 {
+            let body = String::from_utf8_lossy(&answer.body);
+            return Err(format!("HTTP/1.1 {}: {body}", answer.status));
+        }
+        connection.session.set(Some(session));
+        Ok(Instant::now())
     }
 }
 
@@ -93,29 +114,14 @@ struct Connection {
     next_key_number: Cell<u64>,
 }
 
-impl Connection {
-    /// Sends `request`, and returns the time of its response. After any error the connection stays closed.
-    async fn send(&self, request: HttpRequest) -> io::Result<Instant> {
-        let mut session =
-            self.session.take().ok_or_else(|| io::Error::other("the connection was lost"))?;
-        // "benchmark" is the Host header. The response may have any size.
-        let answer = session.send(&request.encode("benchmark")?, usize::MAX).await?;
-        if answer.status != 200 {
-            let body = String::from_utf8_lossy(&answer.body);
-            return Err(io::Error::other(format!("HTTP/1.1 {}: {body}", answer.status)));
-        }
-        self.session.set(Some(session));
-        Ok(Instant::now())
-    }
-}
-
 impl Scenario for Gateway {
     /// Opens an HTTP/1.1 connection for each client, then sends JSON puts or ranges over them until the run ends.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let mut connections = Vec::new();
             for client in thread.clients() {
-                connections.push(self.connect(&thread, client).await?);
+                let session = Cell::new(Some(self.connect(&thread, client).await?));
+                connections.push(Connection { session, next_key_number: Cell::new(client.number) });
             }
             let kind = match self.args.operation {
                 Operation::Put => "gateway-put",
@@ -123,17 +129,9 @@ impl Scenario for Gateway {
             };
             thread.begin_load()?;
             thread
-                .run_clients(async move |_: &ScenarioThread, client: &LoadClient, _| {
+                .run_clients(async move |thread: &ScenarioThread, client: &LoadClient, _| {
                     let connection = &connections[client.index_in_thread];
-                    let key_number =
-                        connection.next_key_number.replace(connection.next_key_number.get() + 1);
-                    (
-                        kind,
-                        connection
-                            .send(self.request(key_number))
-                            .await
-                            .map_err(|error| error.to_string()),
-                    )
+                    (kind, self.send(thread, client, connection).await)
                 })
                 .await;
             Ok(())

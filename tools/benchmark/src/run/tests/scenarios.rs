@@ -2,6 +2,7 @@
 
 use super::*;
 use prost::Message;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use urd_proto::etcdserverpb::{
     RangeResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse, request_op, response_op,
 };
@@ -27,9 +28,27 @@ fn benchmark(line: &str) -> BenchmarkReport {
 }
 
 async fn serve_connection(stream: TcpStream) {
+    let mut first_bytes = [0; 4];
+    stream.peek(&mut first_bytes).await.unwrap();
+    if &first_bytes == b"POST" {
+        return serve_gateway(stream).await;
+    }
     let Ok(mut connection) = h2::server::handshake(stream).await else { return };
     while let Some(Ok((request, responder))) = connection.accept().await {
         tokio::spawn(respond_without_keys(request, responder));
+    }
+}
+
+/// Serves JSON requests over HTTP/1.1. Those for key number 0 fail.
+async fn serve_gateway(stream: TcpStream) {
+    let mut stream = BufReader::new(stream);
+    let mut request = Vec::new();
+    while stream.read_until(b'}', &mut request).await.is_ok_and(|bytes| bytes > 0) {
+        let is_key_0 = String::from_utf8_lossy(&request).contains("AAAAAAAAAAA=");
+        let status = if is_key_0 { "503 Service Unavailable" } else { "200 OK" };
+        let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
+        stream.write_all(response.as_bytes()).await.unwrap();
+        request.clear();
     }
 }
 
@@ -67,4 +86,10 @@ fn deleting_a_missing_object_is_an_error() {
     );
     assert_eq!(report.requests, 0);
     assert_eq!(report.error_counts, [("an object to delete does not exist".to_string(), 1)].into());
+}
+
+#[test]
+fn gateway_clients_reconnect_after_an_error() {
+    let report = benchmark("gateway range --total=3 --key-space-size=3");
+    assert_eq!((report.requests, report.errors), (2, 1), "{:?}", report.error_counts);
 }
