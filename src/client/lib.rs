@@ -46,8 +46,6 @@ pub mod lookup;
 mod members;
 mod passing;
 mod raw;
-#[cfg(test)]
-mod tests;
 pub mod tls;
 
 use std::future::Future;
@@ -418,3 +416,6 @@ impl<A> ResponseReceiver<A> {
         self.0.poll_recv(context)
     }
 }
+
+#[cfg(test)]
+mod tests;
