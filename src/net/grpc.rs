@@ -101,9 +101,14 @@ impl Assembler {
             _ if body.is_empty() => {
                 Err(Status::new(Code::Internal, "grpc: no request message in the call"))
             }
-            _ => Err(Status::new(Code::Internal, "unexpected EOF")),
+            _ => Err(incomplete_message()),
         }
     }
+}
+
+/// The status for a request body that ends within a gRPC message.
+pub(super) fn incomplete_message() -> Status {
+    Status::new(Code::Internal, "unexpected EOF")
 }
 
 /// Splits a request stream into messages.

@@ -19,7 +19,7 @@ use urd_rpc::{Cancelled, Code, Encoded, Status};
 
 use super::session::Session;
 use super::stream::{Http2Stream, ResponseEnd};
-use crate::grpc::Encoding;
+use crate::grpc::{Encoding, incomplete_message};
 use crate::gzip;
 
 /// The stream in `slot`, if its client still waits for a response.
@@ -246,7 +246,8 @@ impl Session {
         match next_message {
             Ok(Some(message)) => Poll::Ready(Some(Ok(message))),
             Err(status) => Poll::Ready(Some(Err(status))),
-            Ok(None) if stream.request.ended => Poll::Ready(None),
+            Ok(None) if stream.request.ended && buffered_before == 0 => Poll::Ready(None),
+            Ok(None) if stream.request.ended => Poll::Ready(Some(Err(incomplete_message()))),
             Ok(None) => {
                 stream.wait_for_request(context);
                 Poll::Pending

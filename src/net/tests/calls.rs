@@ -439,10 +439,11 @@ fn a_request_stream_is_split_into_messages() {
 fn a_malformed_message_ends_its_stream_with_a_status() {
     with_server(Options::default(), async |server| {
         let client = server.client().await;
-        let bad = Bytes::from_static(&[1, 0, 0, 0, 0]);
-        let response = client.exchange(request(STREAM), &[frame(b"good"), bad]).await.unwrap();
-        assert_eq!(response.messages(), [b"good"]);
-        assert_eq!(response.status().0, Code::Internal as u16);
+        for bad in [Bytes::from_static(&[1, 0, 0, 0, 0]), frame(b"cut off").slice(..7)] {
+            let response = client.exchange(request(STREAM), &[frame(b"good"), bad]).await.unwrap();
+            assert_eq!(response.messages(), [b"good"]);
+            assert_eq!(response.status().0, Code::Internal as u16);
+        }
         assert_eq!(client.call(PUT, b"hello").await.status().0, 0);
         assert_eq!(server.calls_open(), 0);
     });
