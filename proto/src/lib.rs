@@ -19,6 +19,7 @@
 
 pub mod http2;
 pub mod keys;
+pub mod schema;
 mod secrets;
 pub mod txn;
 

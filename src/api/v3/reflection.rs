@@ -2,20 +2,19 @@
 //!
 //! The responses are the same for every member, proxy and user, and reveal nothing about a cluster. So they need no login.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
-use std::sync::LazyLock;
+use std::iter::once;
 use std::task::Poll;
 
 use bytes::Bytes;
 use futures_lite::future::yield_now;
-use prost_reflect::{DescriptorPool, FileDescriptor};
 use urd_proto::grpc_reflection_v1::server_reflection_request::MessageRequest;
 use urd_proto::grpc_reflection_v1::server_reflection_response::MessageResponse;
 use urd_proto::grpc_reflection_v1::{
     ErrorResponse, ExtensionNumberResponse, FileDescriptorResponse, ListServiceResponse,
     ServerReflectionRequest, ServerReflectionResponse, ServiceResponse,
 };
+use urd_proto::schema::{FILES, ProtoFile};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::ReplyStream;
 use urd_rpc::status::{Code, Status};
@@ -26,94 +25,51 @@ use crate::node::until_stopped;
 /// Largest reflection request, which has only a name or two. The response repeats the request, so this also bounds the response.
 const REQUEST_BYTES_MAX: usize = 4096;
 
-static INDEX: LazyLock<Index> = LazyLock::new(Index::new);
-
-struct Index {
-    services: BTreeSet<String>,
-    messages: BTreeSet<String>,
-    /// For each file's name: its encoded descriptor, and those of its imports.
-    files: BTreeMap<String, Vec<Bytes>>,
-    /// For each full name of a service, method, message, field or enum: the name of its file.
-    symbols: BTreeMap<String, String>,
-}
-
-impl Index {
-    /// Indexes the API's protobuf descriptors by the names for which gRPC reflection can ask.
-    fn new() -> Self {
-        let pool = DescriptorPool::decode(urd_proto::FILE_DESCRIPTOR_SET)
-            .expect("invariant: the build has written the descriptors");
-        let mut symbols = BTreeMap::new();
-        let mut add_symbol = |file: FileDescriptor, name: &str| {
-            symbols.insert(name.to_owned(), file.name().to_owned());
-        };
-        for service in pool.services() {
-            add_symbol(service.parent_file(), service.full_name());
-            service.methods().for_each(|it| add_symbol(it.parent_file(), it.full_name()));
+/// Answers a gRPC reflection request. The API's types have no protobuf extensions. The error says what was not found.
+fn find(request: &MessageRequest) -> Result<MessageResponse, String> {
+    match request {
+        MessageRequest::ListServices(_) => {
+            let mut names: Vec<_> = FILES.iter().flat_map(|file| file.services).collect();
+            names.sort_unstable();
+            let service = names.iter().map(|name| ServiceResponse { name: name.to_string() });
+            let response = ListServiceResponse { service: service.collect() };
+            Ok(MessageResponse::ListServicesResponse(response))
         }
-        for message in pool.all_messages() {
-            add_symbol(message.parent_file(), message.full_name());
-            message.fields().for_each(|it| add_symbol(it.parent_file(), it.full_name()));
-            message.oneofs().for_each(|it| add_symbol(it.parent_file(), it.full_name()));
+        MessageRequest::FileByFilename(name) => {
+            let file = FILES.iter().find(|file| file.name == name);
+            file.map(describe_with_imports).ok_or_else(|| format!("file {name}"))
         }
-        for enumeration in pool.all_enums() {
-            add_symbol(enumeration.parent_file(), enumeration.full_name());
-            enumeration.values().for_each(|it| add_symbol(it.parent_file(), it.full_name()));
+        MessageRequest::FileContainingSymbol(name) => {
+            let file = FILES.iter().find(|file| defines(file, name));
+            file.map(describe_with_imports).ok_or_else(|| format!("symbol {name}"))
         }
-        Self {
-            services: pool.services().map(|it| it.full_name().to_owned()).collect(),
-            messages: pool.all_messages().map(|it| it.full_name().to_owned()).collect(),
-            files: pool.files().map(|it| (it.name().to_owned(), with_imports(it))).collect(),
-            symbols,
-        }
-    }
-
-    /// Answers a gRPC reflection request. The API's types have no protobuf extensions. The error says what was not found.
-    fn find(&self, request: &MessageRequest) -> Result<MessageResponse, String> {
-        let file_response = |name: &String| {
-            let file_descriptor_proto = self.files.get(name)?.clone();
-            let response = FileDescriptorResponse { file_descriptor_proto };
-            Some(MessageResponse::FileDescriptorResponse(response))
-        };
-        match request {
-            MessageRequest::ListServices(_) => {
-                let names = self.services.iter().cloned();
-                let service = names.map(|name| ServiceResponse { name }).collect();
-                Ok(MessageResponse::ListServicesResponse(ListServiceResponse { service }))
+        MessageRequest::AllExtensionNumbersOfType(name) => {
+            if !FILES.iter().any(|file| file.messages.contains(&name.as_str())) {
+                return Err(format!("message {name}"));
             }
-            MessageRequest::FileByFilename(name) => {
-                file_response(name).ok_or_else(|| format!("file {name}"))
-            }
-            MessageRequest::FileContainingSymbol(name) => self
-                .symbols
-                .get(name)
-                .and_then(file_response)
-                .ok_or_else(|| format!("symbol {name}")),
-            MessageRequest::AllExtensionNumbersOfType(name) if self.messages.contains(name) => {
-                Ok(MessageResponse::AllExtensionNumbersResponse(ExtensionNumberResponse {
-                    base_type_name: name.clone(),
-                    extension_number: Vec::new(),
-                }))
-            }
-            MessageRequest::AllExtensionNumbersOfType(name) => Err(format!("message {name}")),
-            MessageRequest::FileContainingExtension(extension) => Err(format!(
-                "extension {} of {}",
-                extension.extension_number, extension.containing_type
-            )),
+            Ok(MessageResponse::AllExtensionNumbersResponse(ExtensionNumberResponse {
+                base_type_name: name.clone(),
+                extension_number: Vec::new(),
+            }))
         }
+        MessageRequest::FileContainingExtension(extension) => Err(format!(
+            "extension {} of {}",
+            extension.extension_number, extension.containing_type
+        )),
     }
 }
 
-/// The encoded descriptors of a file, and of all that it imports directly or indirectly.
-fn with_imports(file: FileDescriptor) -> Vec<Bytes> {
-    let mut files = vec![file];
-    let mut next_index = 0;
-    while let Some(file) = files.get(next_index).cloned() {
-        let new_imports: Vec<_> =
-            file.dependencies().filter(|import| !files.contains(import)).collect();
-        files.extend(new_imports);
-        next_index += 1;
-    }
-    files.iter().map(|file| file.encode_to_vec().into()).collect()
+fn defines(file: &ProtoFile, symbol: &str) -> bool {
+    [file.services, file.messages, file.other_symbols].iter().any(|names| names.contains(&symbol))
+}
+
+/// The response with the encoded descriptor of a file, followed by those of all that it imports.
+fn describe_with_imports(file: &ProtoFile) -> MessageResponse {
+    // In reverse order, each file comes before its own imports.
+    let imports = FILES.iter().rev().filter(|other| file.imports.contains(&other.name));
+    let descriptors = once(file).chain(imports).map(|it| Bytes::from_static(it.descriptor));
+    let response = FileDescriptorResponse { file_descriptor_proto: descriptors.collect() };
+    MessageResponse::FileDescriptorResponse(response)
 }
 
 /// Answers gRPC reflection requests until the client ends the stream, or until `drained` signals that the server is stopping.
@@ -153,7 +109,7 @@ fn respond(message: &Bytes) -> Result<ServerReflectionResponse, Status> {
     let Some(query) = &request.message_request else {
         return Err(Status::new(Code::InvalidArgument, "the reflection request asks for nothing"));
     };
-    let response = INDEX.find(query).unwrap_or_else(|missing| {
+    let response = find(query).unwrap_or_else(|missing| {
         let error_code = Code::NotFound as i32;
         let error_message = format!("unknown {missing}");
         MessageResponse::ErrorResponse(ErrorResponse { error_code, error_message })
@@ -168,6 +124,7 @@ fn respond(message: &Bytes) -> Result<ServerReflectionResponse, Status> {
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use prost_reflect::DescriptorPool;
     use urd_rpc::method::Method;
 
     use super::*;
@@ -195,7 +152,9 @@ mod tests {
             }
             assert!(pool.get_service_by_name(service).is_some(), "{method:?}");
         }
-        assert!(INDEX.services.iter().all(|service| Method::is_service(service)));
+        assert!(
+            FILES.iter().flat_map(|file| file.services).all(|service| Method::is_service(service))
+        );
     }
 
     #[test]

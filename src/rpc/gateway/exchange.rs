@@ -19,8 +19,8 @@ use urd_base::waker::WakerSlot;
 
 use super::connection::{Backlog, GatewayConnection};
 use super::errors;
+use super::json::method_type;
 use super::large::JsonWriter;
-use super::messages::method_descriptor;
 use super::requests::JsonRequests;
 use super::routes::Route;
 use crate::body::{Body, Pieces};
@@ -111,7 +111,7 @@ impl Exchange {
         // Reserve space for base64, which encodes three bytes as four.
         let mut json = Vec::with_capacity(256 + message.len() / 3 * 4);
         json.extend_from_slice(json_prefix);
-        if (self.route.codec.write)(message.clone(), &mut json).is_err() {
+        if (self.route.write_response)(message.clone(), &mut json).is_err() {
             // Start over with the incremental converter: prost cannot decode the response to a deeply nested transaction.
             json.truncate(json_prefix.len());
             self.new_json_writer(message.len()).write(&message, &mut json)?;
@@ -121,7 +121,7 @@ impl Exchange {
     }
 
     fn new_json_writer(&self, message_bytes: usize) -> JsonWriter {
-        JsonWriter::new(method_descriptor(self.route.method).output(), message_bytes)
+        JsonWriter::new(method_type(self.route.method).response, message_bytes)
     }
 
     /// Converts the next part of a large response message from protobuf to JSON. The result is charged to the memory budget if it

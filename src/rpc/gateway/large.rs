@@ -7,7 +7,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::encoding::{WireType, decode_key, decode_varint};
-use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use urd_proto::schema::{Field, FieldKind, MessageType};
 
 use crate::status::{Code, Status};
 
@@ -28,7 +28,7 @@ pub(super) struct JsonWriter {
 }
 
 struct Object {
-    message: MessageDescriptor,
+    message: &'static MessageType,
     /// The offset in the encoded response at which the protobuf message of this JSON object ends.
     end: usize,
     /// The protobuf number of the field last written to this JSON object, and whether it is a repeated field.
@@ -39,7 +39,7 @@ struct Malformed;
 
 impl JsonWriter {
     /// Creates a converter to JSON for a protobuf message of type `message` that is `bytes` bytes long.
-    pub(super) fn new(message: MessageDescriptor, bytes: usize) -> Self {
+    pub(super) fn new(message: &'static MessageType, bytes: usize) -> Self {
         let open_objects = vec![Object { message, end: bytes, last_field: None }];
         Self {
             open_objects,
@@ -109,35 +109,35 @@ impl JsonWriter {
             .filter(|end| *end <= object.end);
         let end = end.ok_or(Malformed)?;
         // Skip unknown fields, which a newer etcd behind the proxy may send.
-        let Some(field) = object.message.get_field(field_number) else {
+        let Some(field) = object.message.fields.iter().find(|it| it.number == field_number) else {
             if content.len() < length {
                 return Ok(None);
             }
             return Ok(Some(head_bytes + length));
         };
-        match field.kind() {
-            Kind::Message(message) => {
-                object.begin_value(&field, json);
+        match field.kind {
+            FieldKind::Message(message) => {
+                object.begin_value(field, json);
                 json.push(b'{');
                 self.open_objects.push(Object { message, end, last_field: None });
             }
             // Omit from the JSON a non-repeated field with protobuf's default value: zero or empty.
-            _ if varint == 0 && !field.is_list() => {}
-            Kind::Bytes => {
-                object.begin_value(&field, json);
+            _ if varint == 0 && !field.is_list => {}
+            FieldKind::Bytes => {
+                object.begin_value(field, json);
                 json.push(b'"');
                 self.bytes_field_end = Some(end);
             }
-            Kind::String => {
+            FieldKind::String => {
                 let Some(text) = content.get(..length) else { return Ok(None) };
-                object.begin_value(&field, json);
+                object.begin_value(field, json);
                 let text = String::from_utf8_lossy(text);
                 serde_json::to_writer(json, &text).map_err(|_| Malformed)?;
                 return Ok(Some(head_bytes + length));
             }
             kind => {
-                object.begin_value(&field, json);
-                write_number(&kind, varint, json).map_err(|_| Malformed)?;
+                object.begin_value(field, json);
+                write_number(kind, varint, json).map_err(|_| Malformed)?;
             }
         }
         Ok(Some(head_bytes))
@@ -164,9 +164,9 @@ impl JsonWriter {
 
 impl Object {
     /// Writes the JSON before a value: a comma, and the field's name unless the value continues a list.
-    fn begin_value(&mut self, field: &FieldDescriptor, json: &mut Vec<u8>) {
-        let this_field = (field.number(), field.is_list());
-        if field.is_list() && self.last_field == Some(this_field) {
+    fn begin_value(&mut self, field: &Field, json: &mut Vec<u8>) {
+        let this_field = (field.number, field.is_list);
+        if field.is_list && self.last_field == Some(this_field) {
             return json.push(b',');
         }
         self.end_list(json);
@@ -174,8 +174,8 @@ impl Object {
             json.push(b',');
         }
         json.push(b'"');
-        json.extend_from_slice(field.name().as_bytes());
-        json.extend_from_slice(if field.is_list() { b"\":[" } else { b"\":" });
+        json.extend_from_slice(field.name.as_bytes());
+        json.extend_from_slice(if field.is_list { b"\":[" } else { b"\":" });
     }
 
     /// Closes the JSON array of the object's last field, if that is a repeated field. `last_field` has its number and that flag.
@@ -187,16 +187,18 @@ impl Object {
 }
 
 /// Writes the value of a protobuf varint field as JSON: a boolean, an enum name or a number. 64-bit numbers are quoted.
-fn write_number(kind: &Kind, value: u64, json: &mut Vec<u8>) -> std::io::Result<()> {
+fn write_number(kind: FieldKind, value: u64, json: &mut Vec<u8>) -> std::io::Result<()> {
     use std::io::Write;
     match kind {
-        Kind::Bool => write!(json, "{}", value != 0),
-        Kind::Int64 => write!(json, "\"{}\"", value.cast_signed()),
-        Kind::Uint64 => write!(json, "\"{value}\""),
-        Kind::Enum(values) => match values.get_value(value as i32) {
-            Some(known) => write!(json, "\"{}\"", known.name()),
-            None => write!(json, "{}", value as i32),
-        },
+        FieldKind::Bool => write!(json, "{}", value != 0),
+        FieldKind::Int64 => write!(json, "\"{}\"", value.cast_signed()),
+        FieldKind::Uint64 => write!(json, "\"{value}\""),
+        FieldKind::Enum(values) => {
+            match values.iter().find(|(_, number)| *number == value as i32) {
+                Some((name, _)) => write!(json, "\"{name}\""),
+                None => write!(json, "{}", value as i32),
+            }
+        }
         _ => write!(json, "{}", value.cast_signed()),
     }
 }
@@ -212,12 +214,12 @@ mod tests {
 
     use super::*;
     use crate::Method;
-    use crate::gateway::messages::method_descriptor;
+    use crate::gateway::json::method_type;
 
     fn assert_same_json(method: Method, response: &(impl Message + Serialize)) {
         let message = response.encode_to_vec();
         for size in [1, 2, 3, 7, 100, message.len()] {
-            let mut writer = JsonWriter::new(method_descriptor(method).output(), message.len());
+            let mut writer = JsonWriter::new(method_type(method).response, message.len());
             let mut json = Vec::new();
             for part in message.chunks(size) {
                 assert!(!writer.has_ended() && writer.unconverted.len() < FIELD_HEAD_BYTES_MAX);
@@ -261,8 +263,7 @@ mod tests {
     #[test]
     fn a_malformed_message_is_an_error() {
         for message in [&[0xff; 30][..], b"\x12\x05\x0a\x09key"] {
-            let mut writer =
-                JsonWriter::new(method_descriptor(Method::Range).output(), message.len());
+            let mut writer = JsonWriter::new(method_type(Method::Range).response, message.len());
             assert!(writer.write(message, &mut Vec::new()).is_err());
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! Like gRPC over HTTP/2, it is a codec: it turns an HTTP request into a [`Call`], and the response into JSON.
 //!
-//! - `routes` has the path, the method and the messages of each route, `json` and `messages` convert the messages, and
-//!   `txn` the requests of transactions.
+//! - `routes` has the path, the method and the response of each route.
+//! - `json` converts whole messages. `reader` and `scalars` read the JSON of requests.
 //! - `requests` cuts the body of a stream's request into its messages.
 //! - `exchange` is between a service, which writes the response, and the HTTP response. `large` converts large
 //!   responses while they are sent.
@@ -14,16 +14,14 @@
 //! error.
 
 mod connection;
-mod duplicates;
 mod errors;
 mod exchange;
 mod json;
 mod large;
-mod lenient;
-mod messages;
+mod reader;
 mod requests;
 mod routes;
-mod txn;
+mod scalars;
 
 use std::rc::Rc;
 
@@ -112,11 +110,9 @@ fn begin_call(
     }
     let (message, requests) = match body {
         body if route.method.streams_requests() => {
-            (Bytes::new(), Some(JsonRequests::new(route, body, connection)))
+            (Bytes::new(), Some(JsonRequests::new(route.method, body, connection)))
         }
-        Body::Whole(body) => {
-            (route.codec.read_message(route.method, &body, message_bytes_max)?, None)
-        }
+        Body::Whole(body) => (json::read_request(route.method, &body, message_bytes_max)?, None),
         Body::Pieces(_) => {
             return Err(Status::new(Code::Internal, "the request body has not been read"));
         }

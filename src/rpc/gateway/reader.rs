@@ -1,21 +1,27 @@
-//! Converts the JSON of a transaction to protobuf, one compare or operation at a time.
+//! Converts the JSON of a request to protobuf, one value at a time.
 //!
-//! The decoded transaction is never in memory: it may have a million operations, which the service counts before it decodes
-//! them. `serde_json` reads all values but the transactions themselves, since it stops at 128 levels of JSON, and each level of
-//! transactions takes three.
+//! The decoded request is never in memory: a transaction may have a million operations, which the service counts before it
+//! decodes them. `serde_json` reads only the values that are not messages or lists, since it stops at 128 levels of JSON, and each
+//! level of transactions takes three.
 
-use prost::Message;
+use std::borrow::Cow;
+
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
-use serde::de::{DeserializeOwned, IgnoredAny};
-use urd_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use urd_proto::schema::{Field, FieldKind, MessageType};
 use urd_proto::txn::DEPTH_MAX;
 
-use super::messages::read_nested;
+use super::scalars::{self, JsonValue};
 
-/// Converts a `TxnRequest` from JSON to protobuf, and ignores the text after it. An error has its cause and position.
-pub(super) fn read(json: &[u8]) -> Result<Vec<u8>, String> {
+/// Messages within more than this many others are skipped. Each level of transactions takes two, so the service still sees one
+/// level too many, and refuses the request.
+const MESSAGE_DEPTH_MAX: usize = 2 * (DEPTH_MAX + 1);
+
+/// Converts a message from JSON to protobuf, and ignores the text after it. An error has its cause and position.
+pub(super) fn read(message: &MessageType, json: &[u8]) -> Result<Vec<u8>, String> {
     let mut reader = Reader { json, position: 0, protobuf: Output::default() };
-    reader.convert_txn(0)?;
+    reader.convert_message(message, 0)?;
     Ok(reader.protobuf.finish())
 }
 
@@ -25,97 +31,71 @@ struct Reader<'a> {
     protobuf: Output,
 }
 
-impl Reader<'_> {
-    /// Converts a JSON `TxnRequest` that is nested in `depth` others. 1 to 3 are the numbers of its protobuf fields.
-    fn convert_txn(&mut self, depth: usize) -> Result<(), String> {
-        if depth > DEPTH_MAX {
-            // Skip a transaction beyond the nesting limit: the service refuses the request anyway.
+/// The content of a JSON string. It is copied only if it has escapes.
+#[derive(Deserialize)]
+struct JsonString<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl<'a> Reader<'a> {
+    /// Converts a JSON object to the fields of `message`, which lies within `depth` other messages. As in etcd, `null` means that
+    /// a field is not set, and unknown fields are ignored.
+    fn convert_message(&mut self, message: &MessageType, depth: usize) -> Result<(), String> {
+        if depth > MESSAGE_DEPTH_MAX {
             return self.skip_value();
         }
-        let mut seen_fields = Vec::new();
-        self.read_object(|reader, name| {
-            let field_number = match name {
-                "compare" => 1,
-                "success" => 2,
-                "failure" => 3,
-                _ => return reader.skip_value(),
-            };
-            if seen_fields.contains(&field_number) {
-                return Err(reader.error(&format!("duplicate field `{name}`")));
+        let mut seen_numbers = Vec::new();
+        let mut is_oneof_set = false;
+        self.read_items(*b"{}", |reader| {
+            let JsonString(name) = reader.parse_value()?;
+            reader.expect(b':')?;
+            let field = message.fields.iter().find(|it| it.name == name || it.json_name == name);
+            let Some(field) = field else { return reader.skip_value() };
+            if seen_numbers.contains(&field.number) {
+                return Err(reader.field_error(field, "is given twice"));
             }
-            seen_fields.push(field_number);
+            seen_numbers.push(field.number);
             if reader.is_null() {
                 return reader.skip_value();
             }
-            reader.read_items(*b"[]", |reader| {
-                reader.write_field(field_number, |reader| match field_number {
-                    1 => reader.convert_message::<Compare>("etcdserverpb.Compare"),
-                    _ => reader.convert_op(depth),
-                })
-            })
-        })
-    }
-
-    /// Converts a JSON `RequestOp` of a transaction at nesting level `depth`. 1 to 4 are the numbers of its protobuf fields.
-    /// As in etcd, `null` means that a field is not set, and unknown fields are ignored.
-    fn convert_op(&mut self, depth: usize) -> Result<(), String> {
-        let mut has_request = false;
-        self.read_object(|reader, name| {
-            let field_number = match name {
-                _ if reader.is_null() => return reader.skip_value(),
-                "request_range" | "requestRange" => 1,
-                "request_put" | "requestPut" => 2,
-                "request_delete_range" | "requestDeleteRange" => 3,
-                "request_txn" | "requestTxn" => 4,
-                _ => return reader.skip_value(),
-            };
-            if std::mem::replace(&mut has_request, true) {
-                return Err(reader.error("an operation has more than one request"));
+            if field.is_in_oneof && std::mem::replace(&mut is_oneof_set, true) {
+                return Err(reader.field_error(field, "excludes a field before it"));
             }
-            reader.write_field(field_number, |reader| match field_number {
-                1 => reader.convert_message::<RangeRequest>("etcdserverpb.RangeRequest"),
-                2 => reader.convert_message::<PutRequest>("etcdserverpb.PutRequest"),
-                3 => {
-                    reader.convert_message::<DeleteRangeRequest>("etcdserverpb.DeleteRangeRequest")
-                }
-                _ => reader.convert_txn(depth + 1),
-            })
+            match field.is_list {
+                true => reader.read_items(*b"[]", |reader| reader.convert_value(field, depth)),
+                false => reader.convert_value(field, depth),
+            }
         })
     }
 
-    /// Converts the next JSON value to the protobuf message `M`, which has no lists. `name` is the full name of `M`.
-    // Inlined, its large locals would take stack at each level of nesting.
+    /// Converts the next JSON value to `field`, or to one of its items. The field's message lies within `depth` others.
+    fn convert_value(&mut self, field: &Field, depth: usize) -> Result<(), String> {
+        match (field.kind, self.peek()) {
+            (FieldKind::Message(message), Some(b'{')) => {
+                let open_field = self.protobuf.begin_field(field.number);
+                self.convert_message(message, depth + 1)?;
+                self.protobuf.end_field(open_field);
+                Ok(())
+            }
+            _ => self.convert_scalar(field),
+        }
+    }
+
+    /// Converts the next JSON value to `field`. Fails if the field is a message, or the value has another type.
+    // Inlined, its locals would take stack at each level of nesting.
     #[inline(never)]
-    fn convert_message<M: Message + DeserializeOwned>(&mut self, name: &str) -> Result<(), String> {
+    fn convert_scalar(&mut self, field: &Field) -> Result<(), String> {
         let begin = self.position;
-        // Skip the value only to find its end.
-        self.skip_value()?;
-        let message = read_nested::<M>(name, &self.json[begin..self.position]);
-        self.protobuf.bytes.extend(message.map_err(|error| error_in_value(&error, begin))?);
-        Ok(())
-    }
-
-    /// Writes a length-delimited protobuf field. Its length is filled in after `write_content` has written its bytes.
-    fn write_field(
-        &mut self,
-        field_number: u32,
-        write_content: impl FnOnce(&mut Self) -> Result<(), String>,
-    ) -> Result<(), String> {
-        let open_field = self.protobuf.begin_field(field_number);
-        write_content(self)?;
-        self.protobuf.end_field(open_field);
-        Ok(())
-    }
-
-    /// Reads an object. `read_value` gets the name of each field, and reads its value.
-    fn read_object(
-        &mut self,
-        mut read_value: impl FnMut(&mut Self, &str) -> Result<(), String>,
-    ) -> Result<(), String> {
-        self.read_items(*b"{}", |reader| {
-            let name: String = reader.parse_value()?;
-            reader.expect(b':')?;
-            read_value(reader, &name)
+        let value = if self.peek() == Some(b'"') {
+            JsonValue::Quoted(self.parse_value::<JsonString<'_>>()?.0)
+        } else {
+            self.skip_value()?;
+            JsonValue::Bare(String::from_utf8_lossy(&self.json[begin..self.position]))
+        };
+        scalars::encode(field, value, &mut self.protobuf.bytes).ok_or_else(|| {
+            format!(
+                "`{}` at byte {begin} must be {}",
+                field.name,
+                scalars::expected_form(field.kind)
+            )
         })
     }
 
@@ -137,11 +117,11 @@ impl Reader<'_> {
 
     /// Parses the next JSON value with `serde_json`, and moves past it.
     #[inline(never)]
-    fn parse_value<T: DeserializeOwned>(&mut self) -> Result<T, String> {
+    fn parse_value<T: Deserialize<'a>>(&mut self) -> Result<T, String> {
         let mut values =
             serde_json::Deserializer::from_slice(&self.json[self.position..]).into_iter();
         let value = values.next().ok_or_else(|| self.error("EOF while parsing a value"))?;
-        let value = value.map_err(|error| error_in_value(&error, self.position))?;
+        let value = value.map_err(|error| self.error(&format!("{error} of the value")))?;
         self.position += values.byte_offset();
         Ok(value)
     }
@@ -173,10 +153,10 @@ impl Reader<'_> {
     fn error(&self, what: &str) -> String {
         format!("{what} at byte {}", self.position)
     }
-}
 
-fn error_in_value(error: &serde_json::Error, begin: usize) -> String {
-    format!("{error} of the value at byte {begin}")
+    fn field_error(&self, field: &Field, what: &str) -> String {
+        format!("`{}` at byte {} {what}", field.name, self.position)
+    }
 }
 
 /// A protobuf message under construction, in which a field's length is written after its content. One byte is reserved for each
@@ -240,53 +220,4 @@ impl Output {
 }
 
 #[cfg(test)]
-mod tests {
-    use urd_proto::etcdserverpb::TxnRequest;
-    use urd_proto::txn::Census;
-
-    use super::*;
-
-    #[test]
-    fn the_message_is_that_of_the_generated_conversion() {
-        let long = "QUJD".repeat(9000);
-        let put = format!(r#"{{"requestPut":{{"key":"YQ==","value":"{long}"}}}}"#);
-        for json in [
-            "{}".to_owned(),
-            r#" { "compare" : [ { "key":"YQ==", "version":0 } , {} ], "x":[1,{"y":null}], "success":[{}] }"#
-                .to_owned(),
-            format!(
-                r#"{{"success":[{put},{{"x":1,"request_txn":{{"failure":[{put},{{"request_range":{{}}}}]}}}}],
-                "failure":[{{"request_delete_range":{{"key":"YQ=="}}}}]}}"#
-            ),
-        ] {
-            let expected: TxnRequest = serde_json::from_str(&json).unwrap();
-            assert!(read(json.as_bytes()).unwrap() == expected.encode_to_vec(), "{json:.200}");
-        }
-        let loose =
-            r#"{"compare":null,"success":[{"request_put":null,"request_range":{"limit":2.0}}]} x"#;
-        assert_eq!(read(loose.as_bytes()).unwrap(), b"\x12\x04\x0a\x02\x18\x02");
-    }
-
-    #[test]
-    fn errors_name_their_place() {
-        for (json, error) in [
-            ("[]", "expected `{` at byte 0"),
-            (r#"{"success":[{},]}"#, "expected `{` at byte 15"),
-            (r#"{"success":[{}"#, "expected `]` at byte 14"),
-            (r#"{"success":[],"success":[]}"#, "duplicate field `success` at byte 24"),
-            (r#"{"success":[{"request_put":{},"request_txn":{}}]}"#, "one request at byte 44"),
-            (r#"{"compare":[{"key":5}]}"#, "of the value at byte 12"),
-            (r#"{"compare":nothing}"#, "of the value at byte 11"),
-        ] {
-            let found = read(json.as_bytes()).unwrap_err();
-            assert!(found.ends_with(error), "{json}: {found}");
-        }
-    }
-
-    #[test]
-    fn levels_beyond_the_limit_need_no_stack() {
-        let json = r#"{"success":[{"request_txn":"#.repeat(20_000) + "{}" + &"}]}".repeat(20_000);
-        let message = read(json.as_bytes()).unwrap();
-        assert_eq!(Census::of_request(&message).unwrap().depth, DEPTH_MAX + 1);
-    }
-}
+mod tests;

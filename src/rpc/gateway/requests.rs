@@ -9,7 +9,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use urd_base::error::Unavailable;
 
 use super::connection::{GatewayConnection, body_bytes_max};
-use super::routes::Route;
+use super::json::read_request;
+use crate::Method;
 use crate::body::{Body, Pieces};
 use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure};
 use crate::status::{Status, too_large};
@@ -19,7 +20,7 @@ const UNREAD_BYTES_MAX_UNDER_PRESSURE: usize = 256 * 1024;
 
 /// Splits an HTTP body into the JSON objects of a request stream.
 pub(super) struct JsonRequests {
-    route: &'static Route,
+    method: Method,
     /// The rest of the HTTP request's body. `None` once it has ended.
     body: Option<Body>,
     unread: BytesMut,
@@ -31,9 +32,9 @@ pub(super) struct JsonRequests {
 }
 
 impl JsonRequests {
-    pub(super) fn new(route: &'static Route, body: Body, connection: &GatewayConnection) -> Self {
+    pub(super) fn new(method: Method, body: Body, connection: &GatewayConnection) -> Self {
         Self {
-            route,
+            method,
             body: Some(body),
             unread: BytesMut::new(),
             scanner: Scanner::default(),
@@ -49,9 +50,8 @@ impl JsonRequests {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, Status>>> {
         let Some(object) = ready!(self.poll_object(context)) else { return Poll::Ready(None) };
-        let Route { method, codec } = self.route;
         let message =
-            object.and_then(|json| codec.read_message(*method, &json, self.message_bytes_max));
+            object.and_then(|json| read_request(self.method, &json, self.message_bytes_max));
         // An error ends the stream: drop the rest of the body, and release its memory.
         if message.is_err() {
             self.body = None;

@@ -126,14 +126,17 @@ fn a_transaction_nests() {
 #[test]
 fn errors_explain_invalid_json() {
     for (json, part) in [
-        ("{", "EOF while parsing an object at line 1 column 1"),
-        ("nonsense", "line 1 column 2"),
-        ("[]", "expected a map"),
-        (r#"{"key":"!!"}"#, "invalid base64: "),
-        (r#"{"limit":1.5}"#, "expected integer value"),
-        (r#"{"key":5}"#, "expected a base64-encoded string"),
-        (r#"{"key":"YQ==","limit":"x"}"#, "invalid digit"),
-        (r#"{"key":"YQ==","key":"YQ=="}"#, "duplicate field `key`"),
+        ("{", "EOF while parsing a value at byte 1"),
+        ("nonsense", "expected `{` at byte 0"),
+        (r#"{"key":"!!"}"#, "`key` at byte 7 must be a string in base64"),
+        (r#"{"key":"+_8="}"#, "`key` at byte 7 must be a string in base64"),
+        (r#"{"key":5}"#, "`key` at byte 7 must be a string in base64"),
+        (r#"{"limit":1.5}"#, "`limit` at byte 9 must be an integer of 64 bits"),
+        (r#"{"limit":"9223372036854775808"}"#, "`limit` at byte 9 must be an integer of 64 bits"),
+        (r#"{"limit":[1]}"#, "`limit` at byte 9 must be an integer of 64 bits"),
+        (r#"{"keysOnly":"true"}"#, "`keys_only` at byte 12 must be true or false"),
+        (r#"{"keys_only":1}"#, "`keys_only` at byte 13 must be true or false"),
+        (r#"{"range_end":null,"rangeEnd":"YQ=="}"#, "`range_end` at byte 29 is given twice"),
     ] {
         let (status, text) = received::<pb::RangeRequest>("/v3/kv/range", json).unwrap_err();
         assert_eq!(status, 400, "{json}");
@@ -296,6 +299,7 @@ fn a_status_has_its_http_status_and_the_fields_of_all_versions() {
 fn paths_and_methods_are_those_of_etcd() {
     for path in routes::PATHS {
         let route = routes::find(path).unwrap();
+        assert_eq!(json::method_type(route.method).path, route.method.path());
         for prefix in PREFIXES {
             let path = format!("{prefix}{path}");
             assert!(is_gateway_request(&HttpMethod::POST, &path));

@@ -1,0 +1,151 @@
+//! Converts the JSON of a field that is not a message to protobuf.
+//!
+//! These forms are accepted, as in etcd:
+//!
+//! - base64 in either alphabet, with or without padding and line ends;
+//! - integers as numbers or strings, also with a fraction or an exponent (`5.0`, `"1e3"`);
+//! - values of enumerations as names or numbers. An unknown name means the default.
+
+use std::borrow::Cow;
+
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use base64::{Engine as _, alphabet};
+use prost::encoding::{WireType, encode_key, encode_varint};
+use urd_proto::schema::{Field, FieldKind};
+
+const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
+    .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+    .with_decode_allow_trailing_bits(true);
+const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
+const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
+
+/// One value in a request's JSON.
+pub(super) enum JsonValue<'a> {
+    /// The content of a string.
+    Quoted(Cow<'a, str>),
+    /// The JSON text of any other value.
+    Bare(Cow<'a, str>),
+}
+
+/// Appends `value` to `protobuf` as `field`. `None` if it is not a value of the field's type.
+pub(super) fn encode(field: &Field, value: JsonValue<'_>, protobuf: &mut Vec<u8>) -> Option<()> {
+    use JsonValue::{Bare, Quoted};
+    match (field.kind, value) {
+        (FieldKind::String, Quoted(text)) => append_bytes(field, text.as_bytes(), protobuf),
+        (FieldKind::Bytes, Quoted(text)) => append_bytes(field, &decode_base64(&text)?, protobuf),
+        (FieldKind::Enum(values), Quoted(name)) => {
+            if let Some((_, number)) = values.iter().find(|(known, _)| *known == name) {
+                append_number(field, (*number).into(), protobuf);
+            }
+        }
+        (FieldKind::Bool, Bare(text)) => {
+            append_number(field, text.parse::<bool>().ok()?.into(), protobuf);
+        }
+        (kind, Quoted(text) | Bare(text)) => {
+            let number = parse_integer(text.trim()).filter(|number| is_in_range(*number, kind))?;
+            append_number(field, number, protobuf);
+        }
+    }
+    Some(())
+}
+
+/// What a JSON value of type `kind` must be, for an error's text.
+pub(super) fn expected_form(kind: FieldKind) -> &'static str {
+    match kind {
+        FieldKind::Bool => "true or false",
+        FieldKind::Int64 => "an integer of 64 bits",
+        FieldKind::Uint32 => "an unsigned integer of 32 bits",
+        FieldKind::Uint64 => "an unsigned integer of 64 bits",
+        FieldKind::String => "a string",
+        FieldKind::Bytes => "a string in base64",
+        FieldKind::Enum(_) => "the name or the number of a value",
+        FieldKind::Message(_) => "an object",
+    }
+}
+
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    if let Ok(bytes) = STANDARD.decode(text) {
+        return Some(bytes);
+    }
+    // MIME's encoders write line ends.
+    let text = text.replace(['\r', '\n'], "");
+    STANDARD.decode(&text).or_else(|_| URL_SAFE.decode(&text)).ok()
+}
+
+/// The exact value of a decimal number such as `-7`, `5.0` or `1.5e3`. `None` unless it is an integer.
+fn parse_integer(text: &str) -> Option<i128> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    if whole.is_empty() {
+        return None;
+    }
+    let fraction = fraction.trim_end_matches('0');
+    // The number is `digits` times ten to the power of `exponent`.
+    let digits: i128 = [whole, fraction].concat().parse().ok()?;
+    let exponent = exponent.parse::<i32>().ok()?.checked_sub(fraction.len().try_into().ok()?)?;
+    let scale = 10_i128.checked_pow(exponent.unsigned_abs())?;
+    match exponent {
+        0.. => digits.checked_mul(scale),
+        _ if digits % scale == 0 => Some(digits / scale),
+        _ => None,
+    }
+}
+
+/// Whether a field of type `kind` can hold `number`.
+fn is_in_range(number: i128, kind: FieldKind) -> bool {
+    match kind {
+        FieldKind::Int64 => i64::try_from(number).is_ok(),
+        FieldKind::Uint32 => u32::try_from(number).is_ok(),
+        FieldKind::Uint64 => u64::try_from(number).is_ok(),
+        FieldKind::Enum(_) => i32::try_from(number).is_ok(),
+        FieldKind::Bool | FieldKind::String | FieldKind::Bytes | FieldKind::Message(_) => false,
+    }
+}
+
+fn append_number(field: &Field, number: i128, protobuf: &mut Vec<u8>) {
+    if number != 0 || encodes_default(field) {
+        encode_key(field.number, WireType::Varint, protobuf);
+        // Protobuf encodes a negative number as its two's complement of 64 bits.
+        encode_varint(number as u64, protobuf);
+    }
+}
+
+fn append_bytes(field: &Field, bytes: &[u8], protobuf: &mut Vec<u8>) {
+    if !bytes.is_empty() || encodes_default(field) {
+        encode_key(field.number, WireType::LengthDelimited, protobuf);
+        encode_varint(bytes.len() as u64, protobuf);
+        protobuf.extend_from_slice(bytes);
+    }
+}
+
+/// Whether protobuf encodes a zero or empty value of `field`. It omits that unless its presence has a meaning.
+fn encodes_default(field: &Field) -> bool {
+    field.is_list || field.is_in_oneof
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn integers_are_exact() {
+        for (text, number) in [
+            ("-7", -7),
+            ("+05", 5),
+            ("-0.0", 0),
+            ("1.50E3", 1500),
+            ("-0.5e1", -5),
+            ("1200e-2", 12),
+            ("9007199254740993.0", (1 << 53) + 1),
+            ("1.8446744073709551615e19", u64::MAX.into()),
+        ] {
+            assert_eq!(parse_integer(text), Some(number), "{text}");
+        }
+        let long = "9".repeat(50);
+        for text in
+            ["", "-", "1.5", "15e-1", ".-5e2", "1e", "1e99", "0.1e-2147483648", "0x10", &long]
+        {
+            assert_eq!(parse_integer(text), None, "{text}");
+        }
+    }
+}
