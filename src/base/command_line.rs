@@ -68,13 +68,12 @@ fn find_by_prefix<'a>(command: &'a Command, name: &str) -> Option<&'a Command> {
     if let Some(exact) = command.find_subcommand(name) {
         return Some(exact);
     }
-    let mut candidates =
-        command.get_subcommands().filter(|inner| inner.get_name().starts_with(name));
-    let first = candidates.next()?;
-    if candidates.next().is_some() {
-        return None;
+    let candidates: Vec<&Command> =
+        command.get_subcommands().filter(|inner| inner.get_name().starts_with(name)).collect();
+    match candidates[..] {
+        [only] => Some(only),
+        _ => None,
     }
-    Some(first)
 }
 
 /// Whether `word` is a flag of `command`, or of a command in it, whose value is the next word.

@@ -41,27 +41,21 @@ pub fn added_member_id(peer_urls: &[impl AsRef<str>], seconds: u64) -> MemberId 
 pub fn member_id(peer_urls: &[impl AsRef<str>], salt: &str) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(AsRef::as_ref).collect();
     urls.sort_unstable();
-    let mut hash = Sha1::new();
-    for url in urls {
-        hash.update(url);
-    }
-    hash.update(salt);
-    MemberId(first_eight_bytes(hash))
+    let text = urls.concat() + salt;
+    MemberId(hash_to_id(text.as_bytes()))
 }
 
 /// Returns the id of the cluster with these initial members.
 pub fn cluster_id(members: &[MemberId]) -> ClusterId {
     let mut members = members.to_vec();
     members.sort_unstable();
-    let mut hash = Sha1::new();
-    for member in members {
-        hash.update(member.0.to_be_bytes());
-    }
-    ClusterId(first_eight_bytes(hash))
+    let bytes: Vec<u8> = members.iter().flat_map(|member| member.0.to_be_bytes()).collect();
+    ClusterId(hash_to_id(&bytes))
 }
 
-fn first_eight_bytes(hash: Sha1) -> u64 {
+/// The first eight bytes of the SHA-1 hash of `input`, as a big-endian number.
+fn hash_to_id(input: &[u8]) -> u64 {
     let mut bytes = [0; 8];
-    bytes.copy_from_slice(&hash.finalize()[..8]);
+    bytes.copy_from_slice(&Sha1::digest(input)[..8]);
     u64::from_be_bytes(bytes)
 }

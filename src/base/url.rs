@@ -2,6 +2,7 @@
 //!
 //! A [`Url`] may have a host name. `urd_config::ListenUrl` is a URL whose address this process can bind.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -134,10 +135,8 @@ pub fn texts(urls: &[Url]) -> Vec<String> {
 
 /// Whether two lists have equivalent URLs, without resolving names. Order and duplicates are ignored.
 pub fn are_equivalent(urls: &[Url], others: &[Url]) -> bool {
-    let normalized = |urls: &[Url]| urls.iter().map(Url::normalized).collect::<Vec<_>>();
-    let urls = normalized(urls);
-    let others = normalized(others);
-    urls.iter().all(|url| others.contains(url)) && others.iter().all(|url| urls.contains(url))
+    let normalized = |urls: &[Url]| urls.iter().map(Url::normalized).collect::<BTreeSet<_>>();
+    normalized(urls) == normalized(others)
 }
 
 /// Validates a member's peer URLs, and returns them in the given order, with any duplicates.

@@ -12,12 +12,9 @@ pub(crate) fn multiply_decimal(number: &str, unit: i64) -> Option<i64> {
     let mut value = if whole.is_empty() { 0 } else { whole.parse::<i64>().ok()? };
     value = value.checked_mul(unit)?;
     // Ignore fraction digits after the 18th: even for hours, they are below a nanosecond. 18 digits times `unit` need `u128`.
-    let mut denominator: u128 = 1;
-    let mut numerator: u128 = 0;
-    for digit in fraction.chars().take(18) {
-        numerator = numerator * 10 + u128::from(digit.to_digit(10)?);
-        denominator *= 10;
-    }
+    let fraction = fraction.get(..18).unwrap_or(fraction);
+    let numerator: u128 = if fraction.is_empty() { 0 } else { fraction.parse().ok()? };
+    let denominator = 10_u128.pow(fraction.len() as u32);
     let fraction_value = numerator * u128::try_from(unit).ok()? / denominator;
     value.checked_add(i64::try_from(fraction_value).ok()?)
 }
