@@ -71,9 +71,9 @@ pub(super) fn read_restore(
         _ => Ok(text.to_owned()),
     })?;
     if backup_location.is_none() {
-        settings.warn_no_effect_without("restore-identity", "restore-from", warnings);
-        settings.warn_no_effect_without("restore-timeline", "restore-from", warnings);
-        settings.warn_no_effect_without("restore-to", "restore-from", warnings);
+        for name in ["restore-identity", "restore-timeline", "restore-to"] {
+            settings.warn_no_effect_without(name, "restore-from", warnings);
+        }
     }
     let timeline = settings.read_optional("restore-timeline", |text| Ok(text.to_owned()))?;
     let target = settings

@@ -322,9 +322,8 @@ fn advertise_client_urls(
 fn initial_cluster(settings: &FlagValues, peer_urls: &[Url]) -> InitialCluster {
     match settings.text("initial-cluster") {
         "" => {
-            let mut cluster = InitialCluster::default();
-            cluster.members.insert(settings.text("name").to_owned(), peer_urls.to_vec());
-            cluster
+            let own_entry = (settings.text("name").to_owned(), peer_urls.to_vec());
+            InitialCluster { members: [own_entry].into(), malformed: None }
         }
         text => InitialCluster::parse(text),
     }

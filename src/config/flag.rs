@@ -166,8 +166,7 @@ impl Flag {
     }
 
     /// Exempts the values in `harmless_values` from the warning or error of an unsupported flag.
-    pub(super) const fn unless(mut self, harmless_values: &'static [&'static str]) -> Flag {
-        self.harmless_values = harmless_values;
-        self
+    pub(super) const fn unless(self, harmless_values: &'static [&'static str]) -> Flag {
+        Flag { harmless_values, ..self }
     }
 }

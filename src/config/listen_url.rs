@@ -53,23 +53,23 @@ impl TryFrom<Url> for ListenUrl {
     type Error = String;
 
     fn try_from(url: Url) -> Result<ListenUrl, String> {
-        if matches!(url.scheme(), Scheme::Unix | Scheme::Unixs) {
-            if url.host().is_empty() {
+        let is_unix = matches!(url.scheme(), Scheme::Unix | Scheme::Unixs);
+        let address = match url.host() {
+            "" if is_unix => {
                 return Err(format!("{url} has no path; add one, like unix:///run/urd.sock"));
             }
-            let address = ListenAddress::Unix(PathBuf::from(url.host()));
-            return Ok(ListenUrl { url, address });
-        }
-        let ip = match url.host() {
-            "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            host => host.parse().map_err(|_| {
-                format!(
-                    "expected IP in URL for binding ({url}); write an address of this machine, or \
-                     0.0.0.0 for all of them"
-                )
-            })?,
+            path if is_unix => ListenAddress::Unix(path.into()),
+            "localhost" => ListenAddress::Tcp((Ipv4Addr::LOCALHOST, url.port()).into()),
+            host => match host.parse::<IpAddr>() {
+                Ok(ip) => ListenAddress::Tcp(SocketAddr::new(ip, url.port())),
+                Err(_) => {
+                    return Err(format!(
+                        "expected IP in URL for binding ({url}); write an address of this machine, or \
+                         0.0.0.0 for all of them"
+                    ));
+                }
+            },
         };
-        let address = ListenAddress::Tcp(SocketAddr::new(ip, url.port()));
         Ok(ListenUrl { url, address })
     }
 }

@@ -106,9 +106,8 @@ fn parse_rotation(text: &str) -> Result<Rotation, String> {
                 rotation.age_max = days.map(|days| DAY * days);
             }
             "maxbackups" => {
-                let files =
+                rotation.old_files_max =
                     positive_number()?.map(|files| usize::try_from(files).unwrap_or(usize::MAX));
-                rotation.old_files_max = files;
             }
             "localtime" => rotation.is_local_time = boolean_rotation_setting(&name, value)?,
             "compress" => rotation.compresses = boolean_rotation_setting(&name, value)?,

@@ -61,17 +61,15 @@ pub(super) fn command_line(
             let nearest = names::most_similar(name);
             return Err(ConfigFailure::UnknownFlag { name: name.to_owned(), nearest });
         };
-        match (value, flag.kind) {
-            (Some(value), _) => settings.set(flag, value, FlagOrigin::CommandLine)?,
-            (None, kind) if kind.needs_equals_sign() => {
+        let value = match value {
+            Some(value) => value.to_owned(),
+            None if flag.kind.needs_equals_sign() => {
                 preceding_boolean = Some(flag.name);
-                settings.set(flag, "true", FlagOrigin::CommandLine)?;
+                "true".to_owned()
             }
-            (None, _) => {
-                let value = arguments.next().ok_or(ConfigFailure::MissingValue(flag.name))??;
-                settings.set(flag, &value, FlagOrigin::CommandLine)?;
-            }
-        }
+            None => arguments.next().ok_or(ConfigFailure::MissingValue(flag.name))??,
+        };
+        settings.set(flag, &value, FlagOrigin::CommandLine)?;
     }
     Ok(if wants_version { Command::Version } else { Command::Run(settings) })
 }
@@ -136,9 +134,7 @@ impl Environment {
             etcd_variables.insert(name.to_owned(), value);
         }
         // Drop variables such as `ETCD_VERSION` of etcd's container images, so that they are not reported as unknown.
-        for name in VARIABLES_WITHOUT_FLAG {
-            etcd_variables.remove(name);
-        }
+        etcd_variables.retain(|name, _| !VARIABLES_WITHOUT_FLAG.contains(&name.as_str()));
         Ok(Environment { variables: etcd_variables })
     }
 
@@ -161,12 +157,11 @@ impl Environment {
         for flag in FLAGS {
             let Some((variable, value)) = self.take(flag) else { continue };
             if settings.is_set(flag.name) {
-                let name = flag.name;
                 // Do not warn if a flag and its environment variable agree: systemd units often have `--name=${ETCD_NAME}`.
-                if settings.text(name) == value {
-                    continue;
+                if settings.text(flag.name) != value {
+                    warnings
+                        .push(format!("{variable} is ignored, because --{} is set too", flag.name));
                 }
-                warnings.push(format!("{variable} is ignored, because --{name} is set too"));
             } else {
                 if matches!(flag.kind, FlagKind::Text | FlagKind::List) && is_quoted(&value) {
                     warnings.push(format!(

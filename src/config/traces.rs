@@ -39,10 +39,13 @@ pub(super) fn build(
         return Ok(None);
     }
     // As in etcd, an invalid collector address does not prevent the start: it turns tracing off with a warning.
-    let collector = settings.read(ADDRESS_FLAG, parse_collector_address);
-    let collector =
-        collector.inspect_err(|error| warnings.push(format!("no traces are sent: {error}")));
-    let Ok(collector) = collector else { return Ok(None) };
+    let collector = match settings.read(ADDRESS_FLAG, parse_collector_address) {
+        Ok(collector) => collector,
+        Err(error) => {
+            warnings.push(format!("no traces are sent: {error}"));
+            return Ok(None);
+        }
+    };
     Ok(Some(Options {
         collector,
         service: settings.text(SERVICE_NAME_FLAG).to_owned(),
