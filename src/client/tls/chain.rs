@@ -96,9 +96,7 @@ impl<'a> Search<'a> {
             match outcome {
                 Ok(true) => return true,
                 Ok(false) => {}
-                Err(violation) => {
-                    self.first_violation = self.first_violation.take().or(Some(violation))
-                }
+                Err(violation) => _ = self.first_violation.get_or_insert(violation),
             }
         }
         false

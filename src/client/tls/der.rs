@@ -239,19 +239,14 @@ fn split_oid_numbers(identifier: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// The text of an attribute in a subject or issuer. `None` for the types and characters that Go does not read.
 pub(super) fn attribute_text(value: DerValue<'_>) -> Option<String> {
     let bytes = value.content;
-    let ascii_text = |is_allowed: fn(&u8) -> bool| {
-        if !bytes.iter().all(is_allowed) {
-            return None;
-        }
-        Some(String::from_utf8_lossy(bytes).into_owned())
-    };
+    let is_printable = |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);
     match value.tag {
-        UTF8_STRING => String::from_utf8(bytes.to_vec()).ok(),
-        PRINTABLE_STRING => {
-            ascii_text(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte))
+        PRINTABLE_STRING if !bytes.iter().all(is_printable) => None,
+        IA5_STRING if !bytes.is_ascii() => None,
+        NUMERIC_STRING if !bytes.iter().all(|byte| matches!(byte, b'0'..=b'9' | b' ')) => None,
+        UTF8_STRING | PRINTABLE_STRING | IA5_STRING | NUMERIC_STRING => {
+            String::from_utf8(bytes.to_vec()).ok()
         }
-        IA5_STRING => ascii_text(u8::is_ascii),
-        NUMERIC_STRING => ascii_text(|byte| byte.is_ascii_digit() || *byte == b' '),
         // A T61String is read as Latin-1.
         T61_STRING => Some(bytes.iter().copied().map(char::from).collect()),
         BMP_STRING => {

@@ -98,19 +98,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
         tls.set_buffer_limit(Some(UNSENT_BYTES_MAX));
         // A server inspects the client's first bytes: whether they are TLS at all, and the server name in the `ClientHello`.
         let awaits_first_byte = matches!(tls, Connection::Server(_));
-        let undecrypted = Vec::new();
         let partial_hello = if awaits_first_byte { Some(Vec::new()) } else { None };
         let mut encrypted = Box::new(Encrypted {
             stream,
             tls,
-            undecrypted,
+            undecrypted: Vec::new(),
             awaits_first_byte,
             partial_hello,
             peer_names: None,
         });
         poll_fn(|context| encrypted.poll_handshake(context)).await?;
-        let certificate = encrypted.tls.peer_certificates().and_then(<[_]>::first);
-        if let Some(certificate) = certificate {
+        if let Some([certificate, ..]) = encrypted.tls.peer_certificates() {
             // The verifier has decided whether a negative serial number is allowed.
             let certificate =
                 Certificate::parse_with_any_serial(certificate).map_err(tls_io_error)?;
@@ -238,15 +236,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         loop {
             self.tls.read_tls(&mut bytes)?;
             let state = self.tls.process_new_packets().map_err(tls_io_error)?;
-            if bytes.is_empty() {
-                return Ok(());
-            }
             if state.plaintext_bytes_to_read() > PLAINTEXT_BYTES_MAX {
                 self.undecrypted.extend_from_slice(bytes);
                 return Ok(());
             }
             // Bytes after the other side's `close_notify` are dropped.
-            if state.peer_has_closed() {
+            if bytes.is_empty() || state.peer_has_closed() {
                 return Ok(());
             }
         }
