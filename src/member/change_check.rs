@@ -34,13 +34,12 @@ pub(super) fn check_change(
             matched: matched_index(member),
         })
         .collect();
-    let is_strict = settings.strict_reconfig_check;
     ReconfigCheck {
         leader: own_id,
         leader_matched: matched_index(own_id),
         members,
         peers: &peers,
-        is_strict,
+        is_strict: settings.strict_reconfig_check,
     }
     .check(change)
 }

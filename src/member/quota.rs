@@ -126,12 +126,10 @@ impl QuotaWatch {
         let mut batch = BatchBuilder::default();
         for member in to_disarm {
             tracing::info!(%member, quota = quota.bytes, in_use, "there is space again: disarming the NOSPACE alarm");
-            let action = AlarmAction::Deactivate.into();
-            let alarm = AlarmType::Nospace.into();
             batch.append_command(&Command::Alarm(AlarmRequest {
-                action,
+                action: AlarmAction::Deactivate.into(),
                 member_id: member.0,
-                alarm,
+                alarm: AlarmType::Nospace.into(),
             }));
         }
         RarePath::AutoDisarm.mark();

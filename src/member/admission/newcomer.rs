@@ -126,12 +126,11 @@ impl Newcomer {
         // An interrupted start may have been admitted. It has not run, so it asks again.
         let record =
             DiskRecord { seed: record.seed, vote: Some(vote), ..DiskRecord::new(record.disk) };
-        let random = SplitMix64::new(random);
         Self {
             plan,
             record,
             phase: Phase::Status,
-            random,
+            random: SplitMix64::new(random),
             enough_founders_since: None,
             known_not_running: BTreeSet::new(),
             has_met_cluster: false,

@@ -188,11 +188,10 @@ impl<A> Lessor<A> {
         match change {
             LeaseChange::Granted { id, ttl } => {
                 let ttl = seconds(ttl);
-                let stored_ttl = StoredTtl::Full;
                 let lease = TimedLease {
                     ttl,
                     expires_at: now + ttl,
-                    stored_ttl,
+                    stored_ttl: StoredTtl::Full,
                     timer_at: None,
                     is_held_for_etcd: false,
                 };

@@ -37,9 +37,14 @@ struct Unconfirmed<R> {
 impl<R> ReadIndex<R> {
     /// An empty queue of reads. `start_id` must differ at each start of this member, so that no request's context is used twice.
     pub(super) fn new(member: MemberId, start_id: u64, commit_at_start: Index) -> Self {
-        let unconfirmed = VecDeque::new();
-        let confirmed = VecDeque::new();
-        Self { member, start_id, commit_at_start, last_sequence: 0, unconfirmed, confirmed }
+        Self {
+            member,
+            start_id,
+            commit_at_start,
+            last_sequence: 0,
+            unconfirmed: VecDeque::new(),
+            confirmed: VecDeque::new(),
+        }
     }
 
     /// Registers one read index request for all `readers`, made at `tick`. Returns the unique context to pass to raft-rs.

@@ -190,9 +190,7 @@ impl Storage for EntryWindow {
         if metadata.index == 0 || metadata.index < request_index {
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
-        let mut snapshot = Snapshot::default();
-        snapshot.set_metadata(metadata.clone());
-        Ok(snapshot)
+        Ok(Snapshot { metadata: Some(metadata.clone()).into(), ..Snapshot::default() })
     }
 }
 

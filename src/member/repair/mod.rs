@@ -84,9 +84,13 @@ impl<D: Disk> Repair<D> {
     /// Begins a repair: reads all files to find the damage.
     pub async fn begin(files: RepairFiles<D>) -> Result<Self, Setback> {
         let (findings, intact_pieces) = findings::examine(&files).await?;
-        let intact_pieces = Rc::new(intact_pieces);
-        let records_from_peers = Replacements::new();
-        Ok(Self { files, findings, intact_pieces, missing_records: None, records_from_peers })
+        Ok(Self {
+            files,
+            findings,
+            intact_pieces: Rc::new(intact_pieces),
+            missing_records: None,
+            records_from_peers: Replacements::new(),
+        })
     }
 
     /// Describes the damage in the member's files that is not repaired yet. `None` if there is none.

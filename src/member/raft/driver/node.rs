@@ -219,12 +219,14 @@ impl RaftNode {
 
     /// Proposes `entry` as a `MsgPropose`, because `RawNode::propose` would copy its data.
     pub(super) fn step_proposal(&mut self, entry: Entry) -> raft::Result<()> {
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.raw.raft.id;
-        // Only the leader of the current term may append the proposal. `log_term` carries that term: raft-rs forwards it unread.
-        message.log_term = self.raw.raft.term;
-        message.set_entries(vec![entry].into());
+        let message = Message {
+            msg_type: MessageType::MsgPropose,
+            from: self.raw.raft.id,
+            // Only the leader of this term may append the proposal. `log_term` carries the term: raft-rs forwards it unread.
+            log_term: self.raw.raft.term,
+            entries: vec![entry].into(),
+            ..Message::default()
+        };
         self.raw.raft.step(message)
     }
 

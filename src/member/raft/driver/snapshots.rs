@@ -124,14 +124,18 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub(crate) fn snapshot_for_repair(&mut self, to: MemberId) -> (Message, View) {
         let view = self.published().clone();
         let raft = &mut self.node.raw.raft;
-        let from = raft.id;
-        let term = raft.term;
-        let mut message = Message { from, to: to.0, term, reject: true, ..Message::default() };
-        message.set_msg_type(MessageType::MsgSnapshot);
+        let mut message = Message {
+            msg_type: MessageType::MsgSnapshot,
+            from: raft.id,
+            to: to.0,
+            term: raft.term,
+            reject: true,
+            ..Message::default()
+        };
         message.mut_snapshot().set_metadata(conf_state::snapshot_metadata(&view));
         // A leader treats it like its own snapshots: it pauses appends to the member, and keeps the later entries in memory.
         if raft.state == StateRole::Leader
-            && to.0 != from
+            && to.0 != raft.id
             && let Some(progress) = raft.mut_prs().get_mut(to.0)
         {
             progress.become_snapshot(view.applied().0);

@@ -60,16 +60,14 @@ struct InFlight {
 impl<D: Disk> LogWriter<D> {
     /// Wraps an opened write-ahead log. `hard_state` must be the last raft hard state in `log`.
     pub(super) fn new(log: Log<D>, hard_state: &HardState) -> Self {
-        let (in_flight, newest_write, durable_write) = Default::default();
-        let term_and_vote = (hard_state.term, hard_state.vote);
         Self {
             log,
-            in_flight,
-            newest_write,
+            in_flight: VecDeque::new(),
+            newest_write: WriteNumber(0),
             newest_write_tick: 0,
-            durable_write,
+            durable_write: WriteNumber(0),
             unwritten_hard_state: None,
-            term_and_vote,
+            term_and_vote: (hard_state.term, hard_state.vote),
         }
     }
 
@@ -162,13 +160,11 @@ impl<D: Disk> LogWriter<D> {
         // The log gives none if it ends with a marker already, or cannot write now.
         let marker = self.log.sync_marker()?;
         self.record_write_begun(marker.number, now_tick);
-        let write = marker.number;
-        let messages = Vec::new();
         self.in_flight.push_back(InFlight {
-            write,
+            write: marker.number,
             ready_number: None,
             has_new_term_or_vote: false,
-            messages,
+            messages: Vec::new(),
         });
         Some(PendingLogWrite { bytes: 0, done: Box::pin(marker.done) })
     }
