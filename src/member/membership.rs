@@ -25,7 +25,7 @@ use crate::raft::upgrade::Upgrade;
 use crate::settings::MemberSettings;
 use crate::suspicion::Suspicion;
 use crate::transfers::Transfers;
-use crate::waiters::{MemberDriver, Proposal, RequestKey, Ticket};
+use crate::waiters::{BatchOwner, MemberDriver, Proposal, RequestKey, Ticket};
 use crate::world::{RequestId, ShardResponse, World};
 
 /// Membership changes that wait to be proposed, and whether this member was removed.
@@ -63,6 +63,12 @@ struct ClientChange {
 }
 
 impl ClientChange {
+    /// Registers this change as a pending proposal. Returns the `context` of its raft entry.
+    fn register(&self, driver: &mut MemberDriver<impl Disk>) -> Bytes {
+        let owner = BatchOwner::Shard { shard: self.shard, key: self.key };
+        driver.register_change(&self.batch, Proposal::of_change(owner))
+    }
+
     fn may_be_sent(&self, term: Term, now: Instant) -> bool {
         self.last_refusal
             .is_none_or(|(refused_term, resend_at)| refused_term != term || now >= resend_at)
@@ -195,8 +201,7 @@ impl Membership {
         let Some(leader) = driver.node().leader() else {
             return respond_with_failure(world, &change, Unavailable::NoLeader);
         };
-        let proposal = Proposal::of_change(change.shard, change.key);
-        let context = driver.register_change(&change.batch, proposal);
+        let context = change.register(driver);
         let call_key = self.forwarded_to_leader.insert((change, context.clone()));
         let id = RequestId::ChangeMembers(call_key);
         world.request(leader, id, PeerRequest::ChangeMembers(context));
@@ -295,8 +300,7 @@ fn propose_change(
         respond_with_failure(world, &change, unavailable);
         return None;
     }
-    let proposal = Proposal::of_change(change.shard, change.key);
-    let context = driver.register_change(&change.batch, proposal);
+    let context = change.register(driver);
     let Err(unavailable) = driver.propose_change(context.clone()) else { return None };
     driver.unregister_change(&context);
     // A log without space usually gets its next segment soon. Fail the change only if that cannot be expected.
@@ -308,8 +312,7 @@ fn propose_change(
 }
 
 fn respond_with_failure(world: &impl World, change: &ClientChange, unavailable: Unavailable) {
-    let key = change.key;
-    world.respond(change.shard, ShardResponse::Failed { key, unavailable });
+    world.respond(change.shard, ShardResponse::Failed { key: change.key, unavailable });
 }
 
 fn respond_to_follower(world: &impl World, ticket: Ticket, outcome: ChangeResponse) {

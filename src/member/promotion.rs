@@ -16,7 +16,7 @@ use urd_wal::disk::Disk;
 
 use crate::change_check::check_change;
 use crate::settings::MemberSettings;
-use crate::waiters::{BatchOwner, MemberDriver, Proposal, ProposalPart};
+use crate::waiters::{BatchOwner, MemberDriver, Proposal};
 use crate::world::World;
 
 /// Time between two attempts to promote a learner, so that a failing promotion is not proposed again in every pass.
@@ -60,8 +60,7 @@ impl Promotion {
             return;
         }
         self.retry_at = Some(now + RETRY_DELAY);
-        let parts = vec![ProposalPart { owner: BatchOwner::Promotion, request_count: 1 }];
-        let context = driver.register_change(&batch, Proposal { parts, origin: None });
+        let context = driver.register_change(&batch, Proposal::of_change(BatchOwner::Promotion));
         match driver.propose_change(context.clone()) {
             Ok(()) => {
                 let member = MemberId(id);

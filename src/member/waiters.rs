@@ -55,9 +55,8 @@ pub(super) struct ProposalOrigin {
 }
 
 impl Proposal {
-    /// Creates the proposal for a membership change, whose outcome goes to request `key` of `shard`.
-    pub(super) fn of_change(shard: usize, key: RequestKey) -> Self {
-        let owner = BatchOwner::Shard { shard, key };
+    /// Creates the proposal for a membership change, whose outcome goes to `owner`.
+    pub(super) fn of_change(owner: BatchOwner) -> Self {
         Self { parts: vec![ProposalPart { owner, request_count: 1 }], origin: None }
     }
 }

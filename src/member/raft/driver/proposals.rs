@@ -75,22 +75,23 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// `DiskFull` if the log has no space. Otherwise `NoLeader`, after which callers retry: this member is not the leader or
     /// transfers leadership, another change is pending, or `context` is malformed.
     pub fn propose_change(&mut self, context: Bytes) -> Result<(), Unavailable> {
-        let no_leader_error = Err(Unavailable::NoLeader);
         let batch = pending::batch_in_context(&context).and_then(|batch| Batch::decode(batch).ok());
-        let Some([command]) = batch.as_ref().map(Batch::commands) else { return no_leader_error };
-        let Some(change) = conf_state::proposed_change(command) else { return no_leader_error };
+        let Some([command]) = batch.as_ref().map(Batch::commands) else {
+            return Err(Unavailable::NoLeader);
+        };
+        let change = conf_state::proposed_change(command).ok_or(Unavailable::NoLeader)?;
         let leads = self.node.stage == MembershipStage::Member
             && self.node.raw.raft.state == StateRole::Leader;
         if !leads || self.node.has_pending_change() {
-            return no_leader_error;
+            return Err(Unavailable::NoLeader);
         }
         let removes_self =
             matches!(command, Command::MemberRemove(it) if it.id == self.node.raw.raft.id);
         let successor = self.successor();
         if removes_self && self.removal.transfer_before_own_removal(&mut self.node, successor) {
-            return no_leader_error;
+            return Err(Unavailable::NoLeader);
         }
-        let Ok(data) = change.write_to_bytes() else { return no_leader_error };
+        let data = change.write_to_bytes().map_err(|_| Unavailable::NoLeader)?;
         if !self.writer.has_space(1, data.len() + context.len()) {
             return Err(Unavailable::DiskFull);
         }
