@@ -53,16 +53,12 @@ impl Health {
         let mut survey =
             PeerSurvey { own_priority: settings.failover.priority, ..PeerSurvey::default() };
         let mut reached_voters = 0;
-        let mut voters = 0;
         let mut reached_without_reserve = 0;
         self.has_serving_peer = false;
         for member in driver.members().iter() {
             let id = MemberId(member.id);
             // This value applies if `member` is this member, which always counts as reached. A peer's report overwrites it.
             let mut lacks_reserve = upkeep.space.lacks_reserve();
-            if !member.is_learner {
-                voters += 1;
-            }
             if let Some(peer) = responsive_connection(world, settings, id) {
                 lacks_reserve = peer.condition.is_some_and(|it| it.lacks_reserve);
                 survey.reached.insert(id, (peer.priority, peer.condition));
@@ -79,6 +75,7 @@ impl Health {
                 reached_without_reserve += 1;
             }
         }
+        let voters = driver.members().voters().count() as u32;
         // Data may grow only while a majority has its reserve: the disk space with which deletions can still be committed.
         self.refuses_growth =
             reached_without_reserve > 0 && reached_voters - reached_without_reserve <= voters / 2;

@@ -20,13 +20,10 @@ const STEP_BYTES: u64 = 8 << 20;
 /// `checkpoint` has found no space. Returns whether the member has its reserve, or is too small to need one.
 pub(super) async fn adjust(disk: &impl Disk, checkpoint: &JobResult, bytes_in_use: u64) -> bool {
     let reserve_bytes = bytes_in_use.min(BYTES_MAX) / STEP_BYTES * STEP_BYTES;
-    if checkpoint.has_found_no_space() {
+    let is_disk_full = checkpoint.has_found_no_space();
+    if is_disk_full || reserve_bytes == 0 {
         remove_reserve(disk).await;
-        return false;
-    }
-    if reserve_bytes == 0 {
-        remove_reserve(disk).await;
-        return true;
+        return !is_disk_full;
     }
     let Err(error) = allocate_reserve(disk, reserve_bytes).await else { return true };
     remove_reserve(disk).await;

@@ -49,9 +49,7 @@ pub(super) struct ApplyWait {
 impl ApplyTimer {
     /// Starts to time how long committed entries wait to be applied. If the timer already runs, does not even call `now`.
     pub(super) fn begin(&mut self, now: impl FnOnce() -> Instant) {
-        if self.waiting_since.is_none() {
-            self.waiting_since = Some(now());
-        }
+        self.waiting_since.get_or_insert_with(now);
     }
 
     /// Returns how long committed entries have waited to be published, and whether any were published since the last measurement.

@@ -130,7 +130,6 @@ impl Leadership {
         let own_rank = self.own_rank(disks, node);
         let mut best = None;
         for (id, progress) in node.other_voters() {
-            let id = MemberId(id);
             let rank = self.rank_of(id, progress, disks, node);
             let Some(reason) = TransferReason::between(own_rank, rank) else { continue };
             // A transfer for reach or priority is not urgent. It waits until this leader serves, and the target has started.
@@ -167,7 +166,6 @@ impl Leadership {
         let PeerSurvey { reached, unreached, .. } = &self.survey;
         let mut best = None;
         for (id, progress) in node.other_voters() {
-            let id = MemberId(id);
             // `reached` and `unreached` are by responses to pings. For a voter in neither, raft's messages decide.
             let responds =
                 reached.contains_key(&id) || progress.recent_active && !unreached.contains(&id);

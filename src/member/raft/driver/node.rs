@@ -194,15 +194,15 @@ impl RaftNode {
     fn voter_with_longest_log(&self) -> Option<MemberId> {
         self.other_voters()
             .max_by_key(|(id, progress)| (progress.matched, progress.recent_active, *id))
-            .map(|(id, _)| MemberId(id))
+            .map(|(id, _)| id)
     }
 
     /// The id and replication progress of each voter but this member.
-    pub(super) fn other_voters(&self) -> impl Iterator<Item = (u64, &Progress)> {
+    pub(super) fn other_voters(&self) -> impl Iterator<Item = (MemberId, &Progress)> {
         let own_id = self.raw.raft.id;
         let tracker = self.raw.raft.prs();
-        let members = tracker.iter().map(|(id, progress)| (*id, progress));
-        members.filter(move |(id, _)| *id != own_id && tracker.conf().voters().contains(*id))
+        let members = tracker.iter().map(|(id, progress)| (MemberId(*id), progress));
+        members.filter(move |(id, _)| id.0 != own_id && tracker.conf().voters().contains(id.0))
     }
 
     /// Whether this member is the only voter, and not all of its entries are durable. It would win an election at once, and

@@ -43,7 +43,7 @@ impl Removal {
             return self.reported_commit >= removal_index;
         }
         let knows_removal =
-            |(_, progress): &(u64, &Progress)| progress.committed_index >= removal_index.0;
+            |(_, progress): &(MemberId, &Progress)| progress.committed_index >= removal_index.0;
         node.other_voters().filter(knows_removal).count() > node.other_voters().count() / 2
     }
 
