@@ -7,7 +7,7 @@ use std::path::Path;
 use memmap2::Mmap;
 use urd_base::numbers::{u32_at, u64_at};
 
-use super::damage::{Damage, Mismatch};
+use super::damage::{Damage, ensure};
 use super::layout::{PAGE_BYTES, PAGES_MAX, verify_trailer};
 use super::page::{BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, Node, VERSION_AT};
 use super::page_id::PageId;
@@ -89,40 +89,40 @@ impl Map {
     /// The node or the overflow pages at `id`, with the trailer. Verifies the checksum, the version, and that they match `shape`.
     /// A checksum alone would accept the stale page that a lost write leaves.
     pub(super) fn verified_pages(&self, shape: Shape, id: PageId) -> Result<&[u8], Damage> {
-        self.try_verify(shape, id).map_err(|mismatch| mismatch.at(id))
-    }
-
-    /// Returns the node or the overflow pages (a run) at `id`, if they are within the file, intact, and of the expected `shape`.
-    fn try_verify(&self, shape: Shape, id: PageId) -> Result<&[u8], Mismatch> {
-        if id >= self.end() {
-            let found = format!("a file of {} pages", self.end());
-            return Err(Mismatch::new(format!("page {id} in the file"), found));
-        }
+        let end = self.end();
+        ensure!(id < end, id, format!("page {id} in the file"), format!("a file of {end} pages"));
         let header = self.header(id);
         let page_count = header.page_count();
-        if id.0 + page_count as u64 > self.end().0 {
-            let found = format!("a file of {} pages", self.end());
-            return Err(Mismatch::new(format!("a run of {page_count} pages in the file"), found));
-        }
-        verify_trailer(id, self.pages(id, page_count))?;
+        ensure!(
+            id.0 + page_count as u64 <= end.0,
+            id,
+            format!("a run of {page_count} pages in the file"),
+            format!("a file of {end} pages")
+        );
+        verify_trailer(id, self.pages(id, page_count)).map_err(|mismatch| mismatch.at(id))?;
         let kind = header.kind();
-        if ![KIND_LEAF, KIND_BRANCH, KIND_OVERFLOW].contains(&kind) {
-            return Err(Mismatch::new("a leaf, a branch or a run", format!("kind {kind}")));
-        }
+        ensure!(
+            [KIND_LEAF, KIND_BRANCH, KIND_OVERFLOW].contains(&kind),
+            id,
+            "a leaf, a branch or a run",
+            format!("kind {kind}")
+        );
         let version = header.version();
         let version_max = self.version_max;
         // Each page has the version of the copy-on-write tree that wrote it. A higher one than the opened checkpoint's is from a
         // later checkpoint, which was lost.
-        if version > version_max {
-            let expected = format!("a page of publication {version_max} or before");
-            return Err(Mismatch::new(expected, format!("one of publication {version}")));
-        }
+        ensure!(
+            version <= version_max,
+            id,
+            format!("a page of publication {version_max} or before"),
+            format!("one of publication {version}")
+        );
         match (shape, kind) {
             (Shape::Overflow, KIND_OVERFLOW) | (Shape::Node, KIND_LEAF | KIND_BRANCH) => {
                 Ok(self.pages(id, page_count))
             }
-            (Shape::Overflow, _) => Err(Mismatch::new("a run", format!("kind {kind}"))),
-            (Shape::Node, _) => Err(Mismatch::new("a leaf or a branch", format!("kind {kind}"))),
+            (Shape::Overflow, _) => Err(Damage::new(id, "a run", format!("kind {kind}"))),
+            (Shape::Node, _) => Err(Damage::new(id, "a leaf or a branch", format!("kind {kind}"))),
         }
     }
 

@@ -46,13 +46,13 @@ pub(super) fn validate_node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box
     ensure!(gap_bytes + hole_bytes <= USABLE_BYTES, page, "holes within the page", hole_bytes);
     for cell in 0..cell_count {
         let offset = u16_at(body, HEADER_BYTES + cell * SLOT_BYTES + SLOT_OFFSET_AT);
-        let bytes = match body.get(offset..) {
-            Some(bytes) if offset >= heap_start => bytes,
-            _ => {
-                let expected = format!("a cell from {heap_start} on, up to {BODY_BYTES}");
-                return Err(Damage::new(page, expected, offset));
-            }
-        };
+        ensure!(
+            (heap_start..=BODY_BYTES).contains(&offset),
+            page,
+            format!("a cell from {heap_start} on, up to {BODY_BYTES}"),
+            offset
+        );
+        let bytes = &body[offset..];
         if kind == KIND_LEAF {
             check_leaf_cell(page, bytes)?
         } else {
