@@ -155,8 +155,10 @@ impl Assembly {
         let Some(trailer) = self.input.take(END_BYTES) else { return Ok(false) };
         check_trailer(&trailer, tree.pages, checksum)?;
         let records_in_header = tree.header.records;
-        if tree.records != records_in_header {
-            return Err(Mismatch::new(format!("{records_in_header} records"), tree.records).into());
+        if tree.build.records != records_in_header {
+            return Err(
+                Mismatch::new(format!("{records_in_header} records"), tree.build.records).into()
+            );
         }
         self.has_trailer = true;
         Ok(true)
@@ -242,7 +244,6 @@ struct IncomingTree {
     /// The nodes that are not complete yet, from the root down.
     stack: Vec<OpenNode>,
     key_order: KeyOrder,
-    records: u64,
     /// Number of the snapshot's pages received so far.
     pages: u64,
     build: Build,
@@ -267,7 +268,6 @@ impl IncomingTree {
             header,
             stack: Vec::new(),
             key_order: KeyOrder::default(),
-            records: 0,
             pages: 0,
             build: Build::default(),
         })
@@ -440,9 +440,6 @@ impl IncomingTree {
     /// Removes the tree node on top of `stack`, once all its children have arrived, and checks its sum of live keys.
     fn complete_node(&mut self) -> Result<(), Damage> {
         let Some(OpenNode { page, node, .. }) = self.stack.pop() else { return Ok(()) };
-        if node.kind() == Kind::Leaf {
-            self.records += node.cell_count() as u64;
-        }
         // The page's total of live keys must be the sum over its entries. A branch's entries were checked against its children.
         let sum = (0..node.cell_count())
             .try_fold(0_u64, |sum, index| sum.checked_add(node.live_keys_of_cell(index)));

@@ -27,7 +27,8 @@ pub(super) struct Build {
     ready_pages: Vec<u8>,
     /// The offset in the file at which `ready_pages` belongs.
     ready_offset: u64,
-    records: u64,
+    /// Number of records that were added.
+    pub(super) records: u64,
     /// The key of the last record that was added.
     last_key: Vec<u8>,
     /// The incomplete page of each level of the tree, from the leaf up.

@@ -83,8 +83,8 @@ struct Unreadable;
 /// Copies the verified B+tree of an earlier release into the storage engine, in steps.
 pub(super) struct TreeConverter {
     tree: Tree,
-    /// The key of the last B+tree record that was copied to the engine. Copying resumes after it.
-    last_copied_key: Option<Vec<u8>>,
+    /// The B+tree's key at which the next step begins to copy.
+    resume_key: Vec<u8>,
     /// Revision of a compaction that was interrupted in the B+tree, or -1. Key versions that it would have removed are skipped.
     interrupted_compaction: Revision,
     /// Number of B+tree records read, for progress reports. Each change has two: one ordered by revision, and one by key.
@@ -108,7 +108,7 @@ impl TreeConverter {
         let finishes_compaction = meta.finished_compaction != meta.compacted && !is_migrating;
         let interrupted_compaction =
             if finishes_compaction { meta.compacted } else { Revision(-1) };
-        Ok(Self { tree, last_copied_key: None, interrupted_compaction, records_read: 0 })
+        Ok(Self { tree, resume_key: Vec::new(), interrupted_compaction, records_read: 0 })
     }
 
     /// Estimates the peak disk space for converting the B+tree to engine files, including the temporary space for merging them.
@@ -135,20 +135,17 @@ impl TreeConverter {
         engine: &mut Engine,
         step_bytes: u64,
     ) -> Result<bool, EngineError> {
-        // Resume at the smallest key after the last copied one: that key with a zero byte appended.
-        let start_key = self
-            .last_copied_key
-            .take()
-            .map_or(Vec::new(), |previous_key| [&previous_key[..], &[0]].concat());
         let mut previous_key = None;
         let mut metadata_buffer = Vec::new();
         let unwritten_bytes_max = engine.statistics().unwritten_bytes.saturating_add(step_bytes);
-        for (key, value) in
-            self.tree.records_from(&start_key).take_while(|(key, _)| key.first() != Some(&KV_TABLE))
+        for (key, value) in self
+            .tree
+            .records_from(&self.resume_key)
+            .take_while(|(key, _)| key.first() != Some(&KV_TABLE))
         {
             let invalid = || self.tree.invalid(unreadable_record_message(key));
             // The keys of a valid tree ascend.
-            if previous_key >= Some(key) || key < &start_key[..] {
+            if previous_key >= Some(key) || key < &self.resume_key[..] {
                 return Err(invalid());
             }
             previous_key = Some(key);
@@ -182,7 +179,8 @@ impl TreeConverter {
             }
             self.records_read += 1;
             if engine.statistics().unwritten_bytes >= unwritten_bytes_max {
-                self.last_copied_key = Some(key.to_vec());
+                // Resume at the smallest key after this one: this key with a zero byte appended.
+                self.resume_key = [key, &[0]].concat();
                 return Ok(false);
             }
         }
