@@ -50,13 +50,11 @@ impl V2Progress {
     ) -> Poll<Checked<Box<Outcome>>> {
         // With an outcome, this call continues a paused request, which has only a directory's contents left to remove.
         if self.outcome.is_none() {
-            let now = request.now;
-            let history_events_max = request.history;
             let mut writer = NodeWriter {
                 engine,
                 numbers,
-                now,
-                history_events_max,
+                now: request.now,
+                history_events_max: request.history,
                 pending_contents: &mut self.pending_contents,
             };
             let outcome = separate_damage(writer.apply_request(request))?;
@@ -92,13 +90,11 @@ impl V2Progress {
             if self.removed_nodes >= request.nodes_max {
                 return Poll::Ready(Ok(self.expire_events));
             }
-            let now = request.cutoff;
-            let history_events_max = request.history;
             let mut writer = NodeWriter {
                 engine,
                 numbers,
-                now,
-                history_events_max,
+                now: request.cutoff,
+                history_events_max: request.history,
                 pending_contents: &mut self.pending_contents,
             };
             let Some(path) = writer.expire_first()? else {
@@ -124,15 +120,13 @@ impl V2Progress {
             // expirations.
             let mut batch = Vec::new();
             let mut records = engine.cursor_in(prefix, keys::prefix_end(prefix))?;
-            while batch.len() < REMOVED_PER_BATCH
+            while *work > 0
+                && batch.len() < REMOVED_PER_BATCH
                 && let Some((key, value)) = records.try_next()?
             {
                 let record = Record::decode_or_panic(value);
                 spend(work, work::DELETED_KEY_COST + key.len() + value.len());
                 batch.push((key.to_vec(), record.expiring_key(key)));
-                if *work == 0 {
-                    break;
-                }
             }
             if batch.is_empty() {
                 self.pending_contents = None;

@@ -112,8 +112,7 @@ impl V2Listing {
         let bytes_max = *read_bytes + RANGE_SLICE_BYTES;
         while let Some((key, value)) = cursor.try_next()? {
             if visited_nodes == nodes_max || *read_bytes >= bytes_max {
-                next_key.clear();
-                next_key.extend_from_slice(key);
+                key.clone_into(next_key);
                 return Ok(None);
             }
             visited_nodes += 1;

@@ -43,10 +43,7 @@ impl V2Importer<'_> {
         self.numbers.index = index;
         // The history has no gaps, so an invisible change is stored as a refresh of the root, which notifies no watcher.
         let invisible_event = || {
-            let key = "/".to_owned();
-            let dir = true;
-            let node =
-                Node { key, dir, modified_index: index, created_index: index, ..Node::default() };
+            let node = Record::implicit_directory(index).to_node("/", 0);
             V2Event { action: Action::Set, node, prev_node: None, index }
         };
         let refresh = refresh || event.is_none();
@@ -73,8 +70,7 @@ impl V2Importer<'_> {
     /// prefix of [`V2Path::auth`]. Returns false if the node is invalid or exists already.
     pub fn put_node(&mut self, node: &Node) -> Checked<bool> {
         let path = V2Path::from_stored(&node.key);
-        let modified_index = node.modified_index;
-        let created_index = node.created_index;
+        let Node { dir, expiration, modified_index, created_index, .. } = *node;
         let is_valid_path = path.as_str() == node.key && !path.is_root() && !path.is_too_long();
         if !is_valid_path || created_index > modified_index || modified_index > self.numbers.index {
             return Ok(false);
@@ -84,7 +80,6 @@ impl V2Importer<'_> {
         if path == V2Path::auth(AUTH_ENABLED) {
             self.numbers.auth_enabled = value == AUTH_IS_ENABLED;
         }
-        let Node { dir, expiration, .. } = *node;
         let record =
             Record { dir, modified: modified_index, created: created_index, expiration, value };
         let is_new = self.engine.get(&keys::node(path.as_str()))?.is_none();
