@@ -444,10 +444,10 @@ impl BatchBuilder {
             Command::Downgrade(message) => self.append_message(CommandKind::Downgrade, message),
             Command::Identify(message) => self.append_message(CommandKind::Identify, message),
             Command::Auth(request) => {
-                // `AuthRequest` is a protobuf oneof, not a message, so `append_message` cannot encode it.
-                self.append_record_header(CommandKind::Auth as u8, request.encoded_len());
-                request.encode(&mut self.bytes);
-                self.request_count += 1;
+                self.append_message(
+                    CommandKind::Auth,
+                    &Envelope { request: Some(request.clone()) },
+                );
             }
         }
     }

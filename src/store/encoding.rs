@@ -62,18 +62,14 @@ impl KeyValueShape {
     }
 }
 
-/// Copies a stored version into a `KeyValue` message, with the fields that `shape` selects.
+/// Copies a stored version, as [`KeyValueShape::load`] has loaded it for `shape`, into a `KeyValue` message.
 pub(super) fn to_key_value(live: &LoadedKeyValue<'_>, shape: KeyValueShape) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(live.key),
         create_revision: live.record.create_revision.0,
         mod_revision: live.mod_revision().0,
         version: live.record.version,
-        value: if shape == KeyValueShape::Whole {
-            live.record.value.to_bytes()
-        } else {
-            Bytes::new()
-        },
+        value: live.record.value.to_bytes(),
         lease: shape.lease(live.record.lease).0,
     }
 }
@@ -97,7 +93,6 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
 
     /// Length of the `KeyValue` as protobuf. Empty and zero fields take no bytes, and each tag takes one.
     pub(super) fn encoded_len(&self) -> usize {
-        let bytes_field_len = |len| if len == 0 { 0 } else { delimited_field_bytes(len) };
         let integer_fields = self.integer_fields();
         let integer_lens = integer_fields.iter().map(|&(_, number)| match number {
             0 => 0,
@@ -196,6 +191,12 @@ pub(super) fn encode_tagged(tag: u8, number: u64, out: &mut impl BufMut) {
 #[inline]
 pub(super) fn delimited_field_bytes(content: usize) -> usize {
     1 + encoded_len_varint(content as u64) + content
+}
+
+/// The size of a protobuf field of type `bytes` with `content` bytes and a tag of one byte. proto3 omits an empty one.
+#[inline]
+pub(super) fn bytes_field_len(content: usize) -> usize {
+    if content == 0 { 0 } else { delimited_field_bytes(content) }
 }
 
 /// Encodes the field `KeyValue.key`. A tombstone's message has no other field.

@@ -122,18 +122,17 @@ impl HashScan {
 
     /// Continues the HashKV over about `budget_bytes` of the store. Returns `None` until the hash is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<HashKv>> {
-        let view = self.view.clone();
         // First set up `replaced`: the versions up to the compacted revision that were overwritten or deleted by the reference
         // revision. HashKV skips them.
         if self.replaced.is_none() {
-            let Some(reference) = self.find_reference_revision(&view, &mut budget_bytes)? else {
+            let Some(reference) = self.find_reference_revision(&mut budget_bytes)? else {
                 return Ok(None);
             };
             let unsigned = |revision: Revision| revision.0.max(0).cast_unsigned();
             self.replaced =
                 Some(ReplacedVersions::new(unsigned(self.compacted), unsigned(reference)));
         }
-        if !self.hash_slice(&view, budget_bytes)? {
+        if !self.hash_slice(budget_bytes)? {
             return Ok(None);
         }
         Ok(Some(HashKv {
@@ -146,18 +145,14 @@ impl HashScan {
     /// Of the key versions up to the compacted revision, HashKV includes only those still current at a reference revision.
     /// Returns that revision: the requested one, or as in etcd the compacted one if the requested one has no live key. `None` if
     /// `budget_bytes` run out.
-    fn find_reference_revision(
-        &mut self,
-        view: &View,
-        budget_bytes: &mut usize,
-    ) -> Checked<Option<Revision>> {
+    fn find_reference_revision(&mut self, budget_bytes: &mut usize) -> Checked<Option<Revision>> {
         let compacted = self.compacted;
         if compacted < Revision(0) || self.revision < Revision(0) {
             // Skip the search for a live key: with nothing compacted or a negative revision, HashKV hashes no compacted version.
             return Ok(Some(compacted));
         }
         let mut reference = compacted;
-        let progress = self.live_key_search.run(view.snapshot(), budget_bytes, |_| {
+        let progress = self.live_key_search.run(self.view.snapshot(), budget_bytes, |_| {
             reference = self.revision;
             Ok(ControlFlow::Break(()))
         })?;
@@ -165,8 +160,8 @@ impl HashScan {
     }
 
     /// Hashes changes until `budget_bytes` are spent. True if the hash is complete.
-    fn hash_slice(&mut self, view: &View, mut budget_bytes: usize) -> Checked<bool> {
-        let Self { revision, compacted, replaced, hash, next_change, unhashed, .. } = self;
+    fn hash_slice(&mut self, mut budget_bytes: usize) -> Checked<bool> {
+        let Self { view, revision, compacted, replaced, hash, next_change, unhashed, .. } = self;
         let reader = view.snapshot();
         let replaced = replaced.as_mut().expect("invariant: the search has ended");
         // Before any change is hashed, find all overwritten or deleted versions that HashKV skips. That may take several calls.

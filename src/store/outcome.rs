@@ -10,7 +10,6 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::draft::{Drafting, ResponseDraft};
-use super::scan::ScanEnd;
 use super::view::View;
 use super::work::{self, spend};
 use super::{auth, v2};
@@ -101,10 +100,9 @@ impl ResponseDraft {
             {
                 match response {
                     Operation::ResponseRange(range) => {
-                        let ScanEnd { more, count } = end;
                         range.kvs = kvs;
-                        range.more = more;
-                        range.count = count;
+                        range.more = end.more;
+                        range.count = end.count;
                     }
                     Operation::ResponsePut(put) => put.prev_kv = kvs.pop(),
                     Operation::ResponseDeleteRange(delete) => delete.prev_kvs = kvs,

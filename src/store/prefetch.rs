@@ -222,11 +222,10 @@ impl Prefetch<'_> {
     fn prefetch_revocation(&mut self, id: LeaseId) -> Checked<()> {
         self.prefetch_lease(id)?;
         let mut user_keys = attached_keys(self.view.snapshot(), id, &[])?;
-        while let Some(user_key) = user_keys.try_next()? {
+        while self.budget_bytes > 0
+            && let Some(user_key) = user_keys.try_next()?
+        {
             self.prefetch_key(user_key, false)?;
-            if self.budget_bytes == 0 {
-                return Ok(());
-            }
         }
         Ok(())
     }

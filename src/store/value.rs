@@ -131,8 +131,8 @@ impl<'a> StoredValue<'a> {
         }
         let len_before = out.len();
         out.resize(len_before + self.len(), 0);
-        let (_, appended) = out.split_at_mut(len_before);
-        compression::decompress(self.stored_bytes(), appended).expect(CHECKED_WHEN_STORED);
+        compression::decompress(self.stored_bytes(), &mut out[len_before..])
+            .expect(CHECKED_WHEN_STORED);
     }
 
     /// Whether the value is compressed, and short enough that a response sent in parts keeps a decompressed copy. Longer values

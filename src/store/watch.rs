@@ -14,8 +14,8 @@ use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::change_id::ChangeId;
 use super::encoding::{
-    KeyValueFields, KeyValueShape, MOD_REVISION_TAG, delimited_field_bytes, encode_key,
-    encode_tagged, to_key_value,
+    KeyValueFields, KeyValueShape, MOD_REVISION_TAG, bytes_field_len, delimited_field_bytes,
+    encode_key, encode_tagged, to_key_value,
 };
 use super::record::LoadedKeyValue;
 use super::view::View;
@@ -175,11 +175,7 @@ impl EventField<'_> {
 
     /// Length of a deletion's `KeyValue` as protobuf: its key, and its mod revision with a tag of one byte.
     fn tombstone_bytes(&self) -> usize {
-        let key = if self.change.key.is_empty() {
-            0
-        } else {
-            delimited_field_bytes(self.change.key.len())
-        };
+        let key = bytes_field_len(self.change.key.len());
         key + 1 + encoded_len_varint(self.change.revision().0.cast_unsigned())
     }
 }

@@ -94,7 +94,7 @@ impl fmt::Debug for TokenChange {
     }
 }
 
-/// Wraps the oneof [`AuthRequest`] in a protobuf message, so that it can be decoded from an entry.
+/// Wraps the oneof [`AuthRequest`] in a protobuf message, as an entry holds it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Envelope {
     #[prost(oneof = "AuthRequest", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]

@@ -4,7 +4,7 @@
 //! step for an older state.
 
 use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::Poll;
 
 use prost::Message;
 use urd_base::error::Rejected;
@@ -61,8 +61,7 @@ impl Migrator<'_> {
             spend(work, work::OPERATION_COST);
             self.apply_step(request, unwritten)?;
         }
-        ready!(self.write_changes(unwritten, work))?;
-        Poll::Ready(Ok(()))
+        self.write_changes(unwritten, work).map_err(RequestFailure::from)
     }
 
     /// Applies a migration step, except for its key changes: it leaves those in `unwritten`, for the caller to write. `mirror` is
