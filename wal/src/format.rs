@@ -27,6 +27,8 @@
 
 use std::fmt;
 
+use urd_base::numbers::{u32_at, u64_at};
+
 /// Size limit of raft's encoded hard state. Every segment stores it, and reserves space to update it even on a full disk.
 pub const HARD_STATE_BYTES_MAX: usize = 1024;
 /// The first bytes of every segment.
@@ -178,14 +180,6 @@ const IN_RECORD: &str = "invariant: a field lies within its record (asserted at 
 /// Reads a field from a record of constant size.
 fn field<const RECORD: usize, const FIELD: usize>(record: &[u8; RECORD], at: usize) -> [u8; FIELD] {
     *record.get(at..).and_then(<[u8]>::first_chunk).expect(IN_RECORD)
-}
-
-fn u32_at<const RECORD: usize>(record: &[u8; RECORD], at: usize) -> u32 {
-    u32::from_le_bytes(field(record, at))
-}
-
-fn u64_at<const RECORD: usize>(record: &[u8; RECORD], at: usize) -> u64 {
-    u64::from_le_bytes(field(record, at))
 }
 
 /// Writes a field into a record of constant size.

@@ -5,10 +5,10 @@
 //! is repeated with the same bytes at the same offset. Every attempt writes all bytes, and relies on nothing from an earlier one.
 
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
-use std::task::{Poll, Waker};
+use std::rc::Rc;
 
 use urd_base::coverage::RarePath;
+use urd_base::signal::Signal;
 
 use crate::error::WriteError;
 
@@ -21,9 +21,8 @@ pub(super) struct SpaceWaiters {
     waiting_writes: Cell<usize>,
     /// The last error of the writes that wait for space.
     last_error: RefCell<String>,
-    /// Counts the calls of [`SpaceWaiters::wake_writes`]. A write that waits for disk space tries again when this changes.
-    attempt: Cell<u64>,
-    wakers: RefCell<Vec<Waker>>,
+    /// A signal for each write that waits for the next call of [`SpaceWaiters::wake_writes`].
+    signals: RefCell<Vec<Rc<Signal>>>,
 }
 
 impl SpaceWaiters {
@@ -41,9 +40,8 @@ impl SpaceWaiters {
 
     /// Wakes the log writes that found the disk full, so that each tries again.
     pub(super) fn wake_writes(&self) {
-        self.attempt.set(self.attempt.get() + 1);
-        for waker in self.wakers.take() {
-            waker.wake();
+        for signal in self.signals.take() {
+            signal.set();
         }
     }
 
@@ -69,14 +67,8 @@ impl SpaceWaiters {
 
     /// Waits for the next call of `wake_writes`, at which writes that found the disk full are tried again.
     async fn next_attempt(&self) {
-        let failed_attempt = self.attempt.get();
-        poll_fn(|context| {
-            if self.attempt.get() != failed_attempt {
-                return Poll::Ready(());
-            }
-            self.wakers.borrow_mut().push(context.waker().clone());
-            Poll::Pending
-        })
-        .await;
+        let signal = Rc::new(Signal::default());
+        self.signals.borrow_mut().push(Rc::clone(&signal));
+        signal.wait().await;
     }
 }
