@@ -399,13 +399,15 @@ impl WriteHead {
         let Ok(record) = <&[u8; WRITE_HEAD_BYTES]>::try_from(frame.payload) else {
             return Err(FrameFault::Structure("a write head of the wrong size"));
         };
-        let segment = u64_at(record, write_head::DURABLE_SEGMENT);
-        let offset = u32_at(record, write_head::DURABLE_OFFSET);
+        let durable_end = LogPosition {
+            segment: SegmentId(u64_at(record, write_head::DURABLE_SEGMENT)),
+            offset: u32_at(record, write_head::DURABLE_OFFSET),
+        };
         let bytes = u32_at(record, write_head::BYTES);
         if (bytes as usize) < frame.bytes() {
             return Err(FrameFault::Structure("a write shorter than its head"));
         }
-        Ok(WriteHead { durable_end: LogPosition { segment: SegmentId(segment), offset }, bytes })
+        Ok(WriteHead { durable_end, bytes })
     }
 }
 
@@ -432,9 +434,11 @@ impl StartFrame {
             Ok(record) if u32_at(record, start::ZERO) == 0 => record,
             _ => return Err(FrameFault::Structure("a start frame with a wrong size or padding")),
         };
-        let segment = u64_at(record, start::AFTER_SEGMENT);
-        let offset = u32_at(record, start::AFTER_OFFSET);
-        Ok(StartFrame { previous_end: LogPosition { segment: SegmentId(segment), offset } })
+        let previous_end = LogPosition {
+            segment: SegmentId(u64_at(record, start::AFTER_SEGMENT)),
+            offset: u32_at(record, start::AFTER_OFFSET),
+        };
+        Ok(StartFrame { previous_end })
     }
 }
 

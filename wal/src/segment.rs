@@ -357,8 +357,7 @@ impl<D: Disk> PrepareSegment<D> {
         next: NextSegment<D::File>,
     ) -> FileResult<NextSegment<D::File>> {
         let disk = &self.disk;
-        let target_offset = self.fill_target;
-        match next {
+        let filling = match next {
             NextSegment::Planned(header) => {
                 if let Some(spare) = self.spares.pop() {
                     RarePath::ReusedSegment.mark();
@@ -368,23 +367,15 @@ impl<D: Disk> PrepareSegment<D> {
                         .await
                         .map(NextSegment::Ready);
                 }
-                let step = async {
-                    FillingFile::create(disk, header).await?.advance(disk, target_offset).await
-                };
-                remove_files_on_error(disk, header.id, &filling_name(header.id), step).await
+                let create = FillingFile::create(disk, header);
+                remove_files_on_error(disk, header.id, &filling_name(header.id), create).await?
             }
-            NextSegment::Filling(filling) => {
-                let id = filling.header.id;
-                remove_files_on_error(
-                    disk,
-                    id,
-                    &filling_name(id),
-                    filling.advance(disk, target_offset),
-                )
-                .await
-            }
-            NextSegment::Ready(_) => Ok(next),
-        }
+            NextSegment::Filling(filling) => filling,
+            NextSegment::Ready(_) => return Ok(next),
+        };
+        let id = filling.header.id;
+        remove_files_on_error(disk, id, &filling_name(id), filling.advance(disk, self.fill_target))
+            .await
     }
 
     /// Keeps the files of trimmed segments for reuse as new segments, and removes the files that are not needed.

@@ -302,9 +302,7 @@ impl MemoryDisk {
 
     /// The contents of a file as readers see them, durable or not. Empty if the file does not exist.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
-        let state = self.state.borrow();
-        let content = state.names.get(name).and_then(|inode| state.files.get(inode));
-        content.map(|content| content.visible.clone()).unwrap_or_default()
+        self.state.borrow().visible_bytes(name).unwrap_or_default().to_vec()
     }
 
     /// Creates or replaces a file, durably.
@@ -432,6 +430,12 @@ impl State {
         }
     }
 
+    /// The contents of a file, as readers see them. `None` if the file does not exist.
+    fn visible_bytes(&self, name: &str) -> Option<&[u8]> {
+        let inode = self.names.get(name)?;
+        self.files.get(inode).map(|content| content.visible.as_slice())
+    }
+
     /// The length of a file, as readers see it.
     fn length(&self, inode: &Inode) -> u64 {
         self.files.get(inode).map_or(0, |content| content.visible.len() as u64)
@@ -557,10 +561,8 @@ impl ReadDisk for MemoryDisk {
     /// Copies `range` of the file as readers see it: a simulated file cannot be mapped.
     fn map(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
         let state = self.state.borrow();
-        let inode = state.names.get(name).ok_or_else(|| State::not_found(name))?;
-        let content = state.files.get(inode).ok_or_else(|| State::not_found(name))?;
-        let range = range.start as usize..range.end as usize;
-        let bytes = content.visible.get(range);
+        let visible = state.visible_bytes(name).ok_or_else(|| State::not_found(name))?;
+        let bytes = visible.get(range.start as usize..range.end as usize);
         Ok(bytes.ok_or(io::ErrorKind::UnexpectedEof)?.to_vec())
     }
 }
@@ -571,10 +573,6 @@ impl Disk for MemoryDisk {
 
     fn block_bytes(&self) -> u32 {
         self.state.borrow().block_bytes
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        Vec::new()
     }
 
     /// A buffer that is filled with a pattern, to expose code that relies on zeros.
@@ -605,14 +603,10 @@ impl Disk for MemoryDisk {
 
     /// Opens or creates a file whose writes are durable only after a sync.
     async fn open_cached(&self, name: &str) -> io::Result<MemoryFile> {
-        let existing = self.state.borrow().names.get(name).copied();
-        match existing {
-            Some(inode) => {
-                hang_if_power_is_cut(&self.state).await;
-                Ok(MemoryFile { state: self.state.clone(), inode, durability: Durability::OnSync })
-            }
-            None => self.create(name).await,
+        if !self.state.borrow().names.contains_key(name) {
+            return self.create(name).await;
         }
+        Ok(MemoryFile { durability: Durability::OnSync, ..self.open(name).await? })
     }
 
     /// Renames a file. A power cut may undo that until the directory is synced.

@@ -83,7 +83,9 @@ pub trait Disk: ReadDisk + Clone + 'static {
     fn block_bytes(&self) -> u32;
 
     /// Warnings for the operator about this disk, such as that it is not durable.
-    fn warnings(&self) -> Vec<String>;
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     fn buffer(&self, bytes: usize) -> Self::Buffer;
 

@@ -47,10 +47,6 @@ impl Disk for PlainDisk {
         format::HEADER_AREA_BYTES
     }
 
-    fn warnings(&self) -> Vec<String> {
-        Vec::new()
-    }
-
     fn buffer(&self, bytes: usize) -> Vec<u8> {
         vec![0; bytes]
     }
