@@ -116,9 +116,9 @@ fn runs_to_merge(
 ) -> Option<Range<usize>> {
     let (index, compacted_before) = data.index(role);
     let file_runs = &index.runs[..index.runs_in_files()];
-    let jobs = plan.running.iter().filter(|job| job.role == role);
-    // The position of the newest run that a running merge reads.
-    let last_claimed = jobs.filter_map(|job| index.position_of_run(job.input_runs.last()?)).max();
+    // The position of the newest run of this index that a running merge reads.
+    let last_claimed =
+        plan.running.iter().filter_map(|job| index.position_of_run(job.input_runs.last()?)).max();
     // A merge that frees space begins at the oldest run, so it waits for the other merges of its index.
     if last_claimed.is_none() {
         if let Some(runs) = runs_to_defragment(plan, file_runs, compacted_before) {

@@ -19,7 +19,6 @@ pub(crate) struct RunningJob {
     pub(crate) kind: JobKind,
     /// The input runs, if the job is a merge.
     pub(crate) input_runs: Vec<Arc<Run>>,
-    pub(crate) role: FileRole,
     pub(crate) is_canceled: Arc<AtomicBool>,
     /// Whether `Engine::clear_keys` was called during this job. History or key index files that the job writes are discarded.
     pub(crate) were_keys_cleared: bool,
@@ -105,12 +104,11 @@ impl JobPlan {
         work: JobWork,
         sizes: EngineSizes,
     ) -> EngineJob {
-        let (role, input_runs) = match &work {
-            JobWork::Output(OutputFile { role, source: FileSource::Merge(merge), .. }) => {
-                (*role, merge.inputs.clone())
+        let input_runs = match &work {
+            JobWork::Output(OutputFile { source: FileSource::Merge(merge), .. }) => {
+                merge.inputs.clone()
             }
-            // Only a merge occupies runs of an index. Other jobs get `History`, which matches neither index.
-            _ => (FileRole::History, Vec::new()),
+            _ => Vec::new(),
         };
         let excluded: &[JobKind] = match kind {
             JobKind::Checkpoint => &[JobKind::Checkpoint, JobKind::Compaction],
@@ -141,7 +139,6 @@ impl JobPlan {
             number,
             kind,
             input_runs,
-            role,
             is_canceled,
             were_keys_cleared: false,
         });

@@ -34,7 +34,6 @@ pub struct EngineExport {
     /// Number of the snapshot's files that are completely exported.
     sent_files: usize,
     unsent: UnsentPiece,
-    is_manifest_queued: bool,
     /// Most bytes of file contents in one chunk.
     chunk_data_bytes: usize,
     sent_bytes: u64,
@@ -88,7 +87,6 @@ impl EngineExport {
             manifest,
             sent_files: 0,
             unsent,
-            is_manifest_queued: false,
             chunk_data_bytes,
             sent_bytes: 0,
             estimated_bytes,
@@ -120,10 +118,9 @@ impl EngineExport {
         while self.unsent.data.is_empty() {
             let Some(output) = self.outputs.front_mut() else {
                 // All data files are sent. The manifest comes last, since it lists their lengths and checksums.
-                if self.is_manifest_queued {
+                if self.unsent.role == MANIFEST_ROLE {
                     return Ok(None);
                 }
-                self.is_manifest_queued = true;
                 self.unsent = UnsentPiece {
                     role: MANIFEST_ROLE,
                     offset: 0,

@@ -42,13 +42,12 @@ pub(crate) struct CompactionResult {
 
 impl Compaction {
     /// Prepares a compaction up to `target_revision`. The job reads a copy of `history`, whose segments are frozen first: later
-    /// writes do not join them, so the job's result still fits them.
+    /// writes do not join them, so the job's result still fits them. Call [`History::seal_buffer`] first.
     pub(crate) fn new(history: &mut History, target_revision: u64, sizes: &EngineSizes) -> Self {
         assert!(
             target_revision >= history.compacted_before,
             "invariant: a revision is compacted once"
         );
-        history.seal_buffer(sizes);
         history.freeze();
         Self {
             history: history.clone_for_readers(),

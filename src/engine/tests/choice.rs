@@ -36,14 +36,7 @@ const COMMIT: Given = Defragmenting(Defragmentation::Commit { after_job: 0 });
 
 fn running(kind: JobKind) -> RunningJob {
     let is_canceled = Arc::default();
-    RunningJob {
-        number: 0,
-        kind,
-        input_runs: Vec::new(),
-        role: FileRole::History,
-        is_canceled,
-        were_keys_cleared: false,
-    }
+    RunningJob { number: 0, kind, input_runs: Vec::new(), is_canceled, were_keys_cleared: false }
 }
 
 fn check(data: &EngineReader, table: &[(&[Given], NextJob)]) {
@@ -61,11 +54,7 @@ fn check(data: &EngineReader, table: &[(&[Given], NextJob)]) {
                 Runs(kind) => plan.running.push(running(kind)),
                 MergingKeys(count) => {
                     let runs = data.keys.runs[..count].to_vec();
-                    plan.running.push(RunningJob {
-                        input_runs: runs,
-                        role: FileRole::Keys,
-                        ..running(JobKind::Merge)
-                    });
+                    plan.running.push(RunningJob { input_runs: runs, ..running(JobKind::Merge) });
                 }
             }
         }
