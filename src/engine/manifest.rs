@@ -51,10 +51,14 @@ impl Manifest {
             Some(ListedFile { role, id: blob.file_id()?, dead: dead.clone() })
         });
         let History { compacted_before, kept_bytes, .. } = data.history;
-        let files = files.collect();
-        let table_bytes = data.table_bytes;
         // A checkpoint sets its own number afterwards. An exported snapshot keeps the number 1.
-        Self { files, checkpoint_number: 1, compacted_before, kept_bytes, table_bytes }
+        Self {
+            files: files.collect(),
+            checkpoint_number: 1,
+            compacted_before,
+            kept_bytes,
+            table_bytes: data.table_bytes,
+        }
     }
 
     /// Lists a file as the newest one of its `role`.
@@ -78,17 +82,15 @@ impl Manifest {
                 file_count,
             ],
         );
-        let no_dead_records = Arc::default();
         for ListedFile { role, id, dead } in &self.files {
-            let DeadRecords { bits, bytes: dead_bytes, .. } =
-                &**dead.as_ref().unwrap_or(&no_dead_records);
+            let dead = dead.clone().unwrap_or_default();
             let fingerprint = id.fingerprint.into();
-            let bitmap_words = bits.len() as u64;
+            let bitmap_words = dead.bits.len() as u64;
             put_numbers(
                 &mut body,
-                &[*role as u64, id.number, id.bytes, fingerprint, *dead_bytes, bitmap_words],
+                &[*role as u64, id.number, id.bytes, fingerprint, dead.bytes, bitmap_words],
             );
-            put_numbers(&mut body, bits);
+            put_numbers(&mut body, &dead.bits);
         }
         FileChecksummer::default().finish(body)
     }

@@ -40,18 +40,14 @@ impl MappedFile {
         // again, and shortens none that a reader has locked. The server locks the directory. If another process writes
         // regardless, a checksum fails: the bytes are read as `u8`, which has no invalid values.
         let mapping = unsafe { Mmap::map(&file) };
-        let with_mapping = |mapping| Self {
-            map: Some(mapping),
-            path: path.to_owned(),
-            direct_file: OnceLock::new(),
-        };
-        mapping.map(with_mapping).map_err(|error| match error.kind() {
+        let mapping = mapping.map_err(|error| match error.kind() {
             io::ErrorKind::OutOfMemory => io::Error::other(format!(
                 "this process has no address space left ({error}): lift the limit with `ulimit -v unlimited`, or \
                  LimitAS=infinity in a systemd unit"
             )),
             _ => error,
-        })
+        })?;
+        Ok(Self { map: Some(mapping), path: path.to_owned(), direct_file: OnceLock::new() })
     }
 
     #[inline]

@@ -70,9 +70,15 @@ impl OutputFile {
         source: FileSource,
         estimated_bytes: u64,
     ) -> Self {
-        let body = Vec::new();
-        let checksummer = FileChecksummer::default();
-        Self { role, number, source, estimated_bytes, body, checksummer, is_complete: false }
+        Self {
+            role,
+            number,
+            source,
+            estimated_bytes,
+            body: Vec::new(),
+            checksummer: FileChecksummer::default(),
+            is_complete: false,
+        }
     }
 
     /// Plans the history file `number`, with those records of the segments `parts` that are not compacted.

@@ -78,16 +78,13 @@ impl EngineExport {
         outputs.sort_by_key(|output| output.role);
         let estimated_bytes =
             outputs.iter().map(|output| output.estimated_bytes + PAGE_BYTES as u64).sum();
-        let outputs = outputs.into();
-        let unsent = UnsentPiece::default();
-        // A chunk has whole pages of data, and one page of its limit is left for its header.
-        let chunk_data_bytes = CHUNK_BYTES - PAGE_BYTES;
         Self {
-            outputs,
+            outputs: outputs.into(),
             manifest,
             sent_files: 0,
-            unsent,
-            chunk_data_bytes,
+            unsent: UnsentPiece::default(),
+            // A chunk has whole pages of data, and one page of its limit is left for its header.
+            chunk_data_bytes: CHUNK_BYTES - PAGE_BYTES,
             sent_bytes: 0,
             estimated_bytes,
         }

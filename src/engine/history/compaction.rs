@@ -29,6 +29,7 @@ pub(crate) struct Compaction {
     changes_max: usize,
 }
 
+#[derive(Default)]
 pub(crate) struct CompactionResult {
     /// For each segment, its new bitmap of dead records. `None` if the compaction has not changed the segment.
     dead_by_segment: Vec<Option<DeadRecords>>,
@@ -62,13 +63,10 @@ impl Compaction {
         let history = &self.history;
         let end_revision = self.end_revision()?;
         RarePath::CompactionCutShort.mark_if(end_revision < self.target_revision);
-        let dead_by_segment = vec![None; history.frozen.len()];
         let mut result = CompactionResult {
-            dead_by_segment,
-            removed_records: 0,
-            removed_bytes: 0,
-            removed_record_bytes: 0,
+            dead_by_segment: vec![None; history.frozen.len()],
             compacted_before: end_revision + 1,
+            ..CompactionResult::default()
         };
         // Begin at the previously compacted revision: its deletions were kept for watchers that start there, and can go now.
         let (first_segment, mut first_index) =

@@ -117,9 +117,8 @@ impl History {
         let bytes_of_kept_records =
             |part: &HistoryPart| part.bytes_without_dead().saturating_sub(FOOTER_BYTES as u64);
         let kept_record_bytes = parts.iter().map(bytes_of_kept_records).sum();
-        let frozen = Arc::new(parts);
         Self {
-            frozen,
+            frozen: Arc::new(parts),
             kept_records,
             kept_bytes,
             kept_record_bytes,
@@ -137,9 +136,12 @@ impl History {
     /// A copy of the history for readers, which shares the segments' memory. Call [`History::seal_buffer`] first.
     pub(crate) fn clone_for_readers(&self) -> Self {
         assert!(self.buffer.data.is_empty(), "invariant: pending records are sealed first");
-        let frozen = Arc::clone(&self.frozen);
-        let joinable = self.joinable.clone();
-        Self { frozen, joinable, buffer: RecordBuffer::default(), ..*self }
+        Self {
+            frozen: Arc::clone(&self.frozen),
+            joinable: self.joinable.clone(),
+            buffer: RecordBuffer::default(),
+            ..*self
+        }
     }
 
     /// Asserts, in debug builds, that the counter `kept_records` agrees with the segments. Call [`History::seal_buffer`] first.

@@ -54,14 +54,12 @@ impl Index {
     /// A copy for readers that shares the runs. Call [`Index::seal_buffer`] first.
     pub(crate) fn clone_for_readers(&self) -> Self {
         assert!(self.buffer_slots.is_empty(), "invariant: pending entries are sealed first");
-        let runs = self.runs.clone();
-        let identity = Arc::clone(&self.identity);
         Self {
-            runs,
+            runs: self.runs.clone(),
             buffer_slots: Vec::new(),
             buffer_cells: Vec::new(),
             live_keys: self.live_keys,
-            identity,
+            identity: Arc::clone(&self.identity),
             cached_look_ups: None,
         }
     }

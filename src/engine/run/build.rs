@@ -47,11 +47,9 @@ pub(super) struct RunBuilder {
 impl RunBuilder {
     /// Begins a run with a Bloom filter of `filter_bytes` (0: none). `compacted_before` is only recorded in the run's footer.
     pub(super) fn new(filter_bytes: usize, compacted_before: u64) -> Self {
-        // Each added entry lowers this to its revision.
-        let oldest_revision = u64::MAX;
-        let filter = vec![0; filter_bytes];
         let footer = Footer {
-            oldest_revision,
+            // Each added entry lowers this to its revision.
+            oldest_revision: u64::MAX,
             compacted_before,
             filter_bytes: filter_bytes as u64,
             ..Footer::default()
@@ -59,7 +57,7 @@ impl RunBuilder {
         Self {
             levels: vec![Level::default()],
             previous_leaf_last_key: None,
-            filter,
+            filter: vec![0; filter_bytes],
             pending_hashes: Vec::new(),
             footer,
         }

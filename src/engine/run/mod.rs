@@ -82,12 +82,13 @@ impl Footer {
             compacted_before,
             root_offset,
             height,
+            nodes_end,
+            filter_bytes,
+            creations_and_deletions,
         ] = input.numbers()?;
-        let [nodes_end, filter_bytes, creations_and_deletions] = input.numbers()?;
-        let live_key_delta = live_key_delta.cast_signed();
         Some(Self {
             entry_count,
-            live_key_delta,
+            live_key_delta: live_key_delta.cast_signed(),
             oldest_revision,
             newest_revision,
             compacted_before,
