@@ -301,11 +301,7 @@ impl ProxyWatchHub {
             // A watcher without a start revision begins after the proxy's newest revision, which its client may have seen.
             watcher.next_revision = feed.next_revision.max(Revision(self.header.revision).next());
         }
-        watcher.next_batch_number = if watcher.next_revision == FROM_NOW {
-            feed.end_batch_number()
-        } else {
-            feed.find_batch(watcher.next_revision)
-        };
+        watcher.next_batch_number = feed.find_batch(watcher.next_revision);
         let has_events = watcher.next_batch_number < feed.end_batch_number();
         if !has_events && feed.state == FeedState::Paused {
             self.request_feed(feed_key);
@@ -448,11 +444,11 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Cancels a shared watch at the cluster. Its buffered events stay.
+    /// Cancels a shared watch at the cluster, and marks it as paused. Its buffered events stay.
     pub(super) fn cancel_at_cluster(&mut self, feed_key: usize) {
-        let feed = &self.feeds[feed_key];
+        let feed = &mut self.feeds[feed_key];
         let upstream = &mut self.upstreams[feed.topic.upstream];
-        match feed.state {
+        match std::mem::replace(&mut feed.state, FeedState::Paused) {
             FeedState::Opening => {
                 // The cluster has not sent the watch's id yet. `None` makes the proxy cancel the watch when the id arrives.
                 for unconfirmed in &mut upstream.unconfirmed_feeds {

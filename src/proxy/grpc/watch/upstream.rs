@@ -163,9 +163,8 @@ impl ProxyWatchHub {
         feed.state = FeedState::Paused;
         feed.is_confirmed = false;
         feed.first_revision = Some(Revision(i64::MAX));
-        let watcher_keys: Vec<usize> = feed.watchers.iter().copied().collect();
         let compact_revision = response.compact_revision;
-        for watcher_key in watcher_keys {
+        for watcher_key in feed.watchers.clone() {
             let ProxyWatcher { stream, id, next_revision, is_created_queued, .. } =
                 self.watchers[watcher_key];
             if compact_revision > 0 && next_revision >= Revision(compact_revision) {
@@ -203,9 +202,7 @@ impl ProxyWatchHub {
         if !has_space {
             // The shared watch's event buffer is full, and all its watchers lag. Stop watching the cluster until one catches up.
             self.cancel_at_cluster(feed_key);
-            let paused = &mut self.feeds[feed_key];
-            paused.state = FeedState::Paused;
-            paused.caught_up_after = Revision(self.header.revision);
+            self.feeds[feed_key].caught_up_after = Revision(self.header.revision);
             return;
         }
         for watcher_key in &feed.watchers {
