@@ -130,8 +130,7 @@ async fn serve(listener: TcpListener, members: Rc<Members>) -> ! {
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
-                let members = Rc::clone(&members);
-                tokio::task::spawn_local(async move { members.forward(client).await });
+                tokio::task::spawn_local(Rc::clone(&members).forward(client));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -183,7 +182,7 @@ impl Members {
     }
 
     /// Connects a client to the next member that accepts, and copies bytes both ways. Closes the connection if none accepts.
-    async fn forward(&self, mut client: TcpStream) {
+    async fn forward(self: Rc<Self>, mut client: TcpStream) {
         for member in self.round_robin_order() {
             match member.connect().await {
                 Ok(mut server) => {

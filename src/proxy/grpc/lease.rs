@@ -32,11 +32,11 @@ const OUTAGE_MAX: Duration = Duration::from_secs(5);
 /// Serves a client's `LeaseKeepAlive` stream until it ends or the proxy shuts down. All clients with the same auth token
 /// share one stream to the cluster.
 pub(super) async fn keep_alive(
-    proxy: &Rc<Proxy>,
+    proxy: Rc<Proxy>,
     metadata: Metadata,
     mut stream: Box<dyn ReplyStream>,
 ) {
-    let renewals = renewal_sender(proxy, metadata.token);
+    let renewals = renewal_sender(&proxy, metadata.token);
     let mut client = KeepAliveClient {
         renewals,
         pending_renewals: VecDeque::new(),

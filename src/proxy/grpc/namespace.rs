@@ -30,10 +30,6 @@ impl From<String> for Namespace {
 }
 
 impl Namespace {
-    pub fn prefix_len(&self) -> usize {
-        self.prefix.len()
-    }
-
     pub fn is_empty(&self) -> bool {
         self.prefix.is_empty()
     }
@@ -146,7 +142,7 @@ impl Namespace {
                 edit_response(message, |response: &mut LeaseTimeToLiveResponse| {
                     // A lease may also have keys outside the namespace, which the client must not see.
                     response.keys.retain(|key| key.starts_with(&self.prefix));
-                    response.keys.iter_mut().for_each(|key| *key = key.slice(self.prefix_len()..));
+                    response.keys.iter_mut().for_each(|key| *key = key.slice(self.prefix.len()..));
                 })
             }
             _ => Ok(message),
@@ -156,7 +152,7 @@ impl Namespace {
     /// Removes the namespace's prefix from the key of each pair. It cuts by length: the keys are those of a prefixed request.
     pub fn strip_keys<'a>(&self, pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
         for pair in pairs {
-            pair.key = pair.key.slice(self.prefix_len().min(pair.key.len())..);
+            pair.key = pair.key.slice(self.prefix.len().min(pair.key.len())..);
         }
     }
 

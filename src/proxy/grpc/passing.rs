@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use super::proxy::{Proxy, encode_for_client};
 
 /// Forwards a client's streaming call to the cluster. `message` is the request, if the call does not stream its requests.
 pub(super) async fn forward_stream(
-    proxy: &Proxy,
+    proxy: Rc<Proxy>,
     method: Method,
     metadata: Metadata,
     message: Bytes,

@@ -35,7 +35,7 @@ impl Proxy {
 
     /// Responds to a unary call. With `--advertise-client-url`, the proxy answers `MemberList` itself, and lists proxies.
     async fn serve_unary(
-        &self,
+        self: Rc<Self>,
         method: Method,
         metadata: Metadata,
         message: Bytes,
@@ -64,24 +64,26 @@ impl Service for Proxy {
         let metadata = Metadata { token, needs_leader };
         let proxy = Rc::clone(self);
         match method.streaming() {
-            Streaming::Unary => runtime::spawn_local(async move {
-                proxy.serve_unary(method, metadata, message, reply).await;
-            }),
-            Streaming::Both if method == Method::Watch => runtime::spawn_local(async move {
-                watching::watch(&proxy, metadata, reply.stream()).await;
-            }),
+            Streaming::Unary => {
+                runtime::spawn_local(proxy.serve_unary(method, metadata, message, reply))
+            }
+            Streaming::Both if method == Method::Watch => {
+                runtime::spawn_local(watching::watch(proxy, metadata, reply.stream()))
+            }
             Streaming::Both if method == Method::LeaseKeepAlive => {
-                runtime::spawn_local(async move {
-                    keep_alive(&proxy, metadata, reply.stream()).await;
-                })
+                runtime::spawn_local(keep_alive(proxy, metadata, reply.stream()))
             }
             // The proxy serves gRPC reflection itself, because the members may be etcd, which has none.
             Streaming::Both if method.is_reflection() => {
                 runtime::spawn_local(reflection::serve(reply.stream(), proxy.wait_for_shutdown()))
             }
-            Streaming::Answers | Streaming::Both => runtime::spawn_local(async move {
-                passing::forward_stream(&proxy, method, metadata, message, reply.stream()).await;
-            }),
+            Streaming::Answers | Streaming::Both => runtime::spawn_local(passing::forward_stream(
+                proxy,
+                method,
+                metadata,
+                message,
+                reply.stream(),
+            )),
         }
         .detach();
     }

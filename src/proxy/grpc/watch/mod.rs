@@ -37,14 +37,14 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
 /// Serves a client's `Watch` stream until it ends or the proxy shuts down. All streams of one user or token share a stream to
 /// the cluster, the upstream. The first of them starts its task.
-pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box<dyn ReplyStream>) {
+pub(super) async fn watch(proxy: Rc<Proxy>, metadata: Metadata, mut stream: Box<dyn ReplyStream>) {
     let Metadata { token, needs_leader } = metadata;
     let identity = proxy.users.borrow().identity(&token);
     let (stream_key, upstream) = proxy.hub.borrow_mut().open_stream(identity.clone(), needs_leader);
     if let Some(upstream) = upstream {
-        runtime::spawn_local(run_upstream(Rc::clone(proxy), upstream, identity.clone())).detach();
+        runtime::spawn_local(run_upstream(Rc::clone(&proxy), upstream, identity.clone())).detach();
     }
-    let client = Client { proxy, stream_key, identity, token };
+    let client = Client { proxy: &proxy, stream_key, identity, token };
     let mut requests =
         RequestReader { client: &client, pending_create: None, has_sent_last_request: false };
     let serving = poll_fn(|context| poll_client_stream(&mut *stream, &mut requests, context));
@@ -292,13 +292,10 @@ fn poll_upstream(
     responses: &mut ResponseReceiver<Raw>,
     context: &mut Context<'_>,
 ) -> Poll<UpstreamEvent> {
-    if let Poll::Ready(has_request) = proxy.hub.borrow_mut().poll_has_request(upstream_key, context)
-    {
-        return Poll::Ready(if has_request {
-            UpstreamEvent::Request
-        } else {
-            UpstreamEvent::Unused
-        });
+    match proxy.hub.borrow_mut().poll_has_request(upstream_key, context) {
+        Poll::Ready(true) => return Poll::Ready(UpstreamEvent::Request),
+        Poll::Ready(false) => return Poll::Ready(UpstreamEvent::Unused),
+        Poll::Pending => {}
     }
     responses.poll_next(context).map(|response| match response {
         Some(Ok(Raw(message))) => match WatchResponse::decode(message) {
