@@ -91,7 +91,7 @@ impl Database {
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_>>, Error> {
         let mut elements = self.root_bucket().elements_from(name);
         match elements.next().transpose()? {
-            Some(element) if element.key == name => Bucket::of(self.pages(), &element).map(Some),
+            Some(element) if element.key == name => Bucket::of(self, &element).map(Some),
             _ => Ok(None),
         }
     }
@@ -105,7 +105,7 @@ impl Database {
     pub fn buckets(&self) -> impl Iterator<Item = Result<(&[u8], Bucket<'_>), Error>> {
         self.root_bucket().elements_from(&[]).map(|element| {
             let element = element?;
-            Ok((element.key, Bucket::of(self.pages(), &element)?))
+            Ok((element.key, Bucket::of(self, &element)?))
         })
     }
 
@@ -116,11 +116,32 @@ impl Database {
 
     /// bbolt's root bucket, which contains all other buckets.
     fn root_bucket(&self) -> Bucket<'_> {
-        Bucket { pages: self.pages(), root: Root::Page(self.meta.root) }
+        Bucket { database: self, root: Root::Page(self.meta.root) }
     }
 
-    fn pages(&self) -> Pages<'_> {
-        Pages { bytes: self.file_bytes(), meta: self.meta }
+    /// Reads the branch or leaf page `id` with its overflow pages, and checks its header.
+    fn page(&self, id: u64) -> Result<Page<'_>, Error> {
+        let page_count = self.meta.page_count;
+        // Pages 0 and 1 are the meta pages.
+        if id < 2 || id >= page_count {
+            return Err(damaged(id, format!("out of range: the database has {page_count} pages")));
+        }
+        // `from_bytes` has checked that `self.bytes` have as many pages as `meta` counts.
+        let bytes = &self.bytes[id as usize * self.meta.page_bytes..];
+        // The header has the page's own number at offset 0, and its count of overflow pages at offset 12.
+        let header_id = u64_at(bytes, 0);
+        let overflow_pages = u32_at(bytes, 12);
+        if header_id != id {
+            return Err(damaged(id, format!("its header has the number {header_id}")));
+        }
+        let length_in_pages = u64::from(overflow_pages) + 1;
+        if length_in_pages > page_count - id {
+            return Err(damaged(
+                id,
+                format!("{length_in_pages} pages long, of {page_count} in the database"),
+            ));
+        }
+        Page::parse(id, &bytes[..length_in_pages as usize * self.meta.page_bytes])
     }
 }
 
@@ -170,47 +191,16 @@ impl Meta {
         if !is_valid {
             return None;
         }
-        let root = u64_at(content, 16);
-        let page_count = u64_at(content, 40);
-        let transaction = u64_at(content, 48);
-        Some(Self { page_bytes, root, page_count, transaction })
+        Some(Self {
+            page_bytes,
+            root: u64_at(content, 16),
+            page_count: u64_at(content, 40),
+            transaction: u64_at(content, 48),
+        })
     }
 
     fn database_bytes(&self) -> u64 {
         self.page_count.saturating_mul(self.page_bytes as u64)
-    }
-}
-
-/// All pages of a database. [`Database::from_bytes`] has checked that `bytes` have as many as `meta` counts.
-#[derive(Clone, Copy)]
-struct Pages<'a> {
-    bytes: &'a [u8],
-    meta: Meta,
-}
-
-impl<'a> Pages<'a> {
-    /// Reads the branch or leaf page `id` with its overflow pages, and checks its header.
-    fn page(self, id: u64) -> Result<Page<'a>, Error> {
-        let page_count = self.meta.page_count;
-        // Pages 0 and 1 are the meta pages.
-        if id < 2 || id >= page_count {
-            return Err(damaged(id, format!("out of range: the database has {page_count} pages")));
-        }
-        let bytes = &self.bytes[id as usize * self.meta.page_bytes..];
-        // The header has the page's own number at offset 0, and its count of overflow pages at offset 12.
-        let header_id = u64_at(bytes, 0);
-        let overflow_pages = u32_at(bytes, 12);
-        if header_id != id {
-            return Err(damaged(id, format!("its header has the number {header_id}")));
-        }
-        let length_in_pages = u64::from(overflow_pages) + 1;
-        if length_in_pages > page_count - id {
-            return Err(damaged(
-                id,
-                format!("{length_in_pages} pages long, of {page_count} in the database"),
-            ));
-        }
-        Page::parse(id, &bytes[..length_in_pages as usize * self.meta.page_bytes])
     }
 }
 
@@ -266,15 +256,11 @@ impl<'a> Page<'a> {
     /// the key.
     fn leaf_element(&self, index: usize) -> Result<Element<'a>, Error> {
         let ([flags, position, key_bytes, value_bytes], bytes) = self.element_header(index);
-        let position = position as usize;
-        let key_bytes = key_bytes as usize;
-        let key = slice(bytes, position, key_bytes);
-        let value = position
-            .checked_add(key_bytes)
-            .and_then(|position| slice(bytes, position, value_bytes as usize));
-        let (Some(key), Some(value)) = (key, value) else {
+        let entry_bytes = (key_bytes as usize).saturating_add(value_bytes as usize);
+        let Some(entry) = slice(bytes, position as usize, entry_bytes) else {
             return Err(self.damaged(index, "its key and value are not within the page"));
         };
+        let (key, value) = entry.split_at(key_bytes as usize);
         Ok(Element { key, value, is_bucket: flags & FLAG_BUCKET != 0, page: self.id })
     }
 
@@ -317,14 +303,14 @@ enum Root<'a> {
 /// A bucket: keys with their values.
 #[derive(Clone, Copy)]
 pub struct Bucket<'a> {
-    pages: Pages<'a>,
+    database: &'a Database,
     root: Root<'a>,
 }
 
 impl<'a> Bucket<'a> {
     /// The bucket that `element` of its parent describes. The value begins with the number of the root page; 0 means that the
     /// page is stored inline, after the bucket's header.
-    fn of(pages: Pages<'a>, element: &Element<'a>) -> Result<Self, Error> {
+    fn of(database: &'a Database, element: &Element<'a>) -> Result<Self, Error> {
         if !element.is_bucket || element.value.len() < size_of::<u64>() {
             return Err(damaged(element.page, "a value where a bucket is expected".to_owned()));
         }
@@ -332,7 +318,7 @@ impl<'a> Bucket<'a> {
             0 => Root::Inline(element.value.get(BUCKET_BYTES..).unwrap_or_default()),
             page => Root::Page(page),
         };
-        Ok(Self { pages, root })
+        Ok(Self { database, root })
     }
 
     /// Iterates over the bucket's keys and values in the order of keys. The iterator ends after an error.
@@ -359,7 +345,7 @@ impl<'a> Bucket<'a> {
                 let element = page.leaf_element(last_index)?;
                 return Ok(Some((element.key, element.value)));
             }
-            page = self.pages.page(page.child_id(last_index))?;
+            page = self.database.page(page.child_id(last_index))?;
         }
         Err(damaged(page.id, format!("below {DEPTH_MAX} others")))
     }
@@ -367,15 +353,19 @@ impl<'a> Bucket<'a> {
     /// The root page of the bucket's tree. An inline page, which is stored in the parent's value, gets the number 0.
     fn root_page(&self) -> Result<Page<'a>, Error> {
         match self.root {
-            Root::Page(id) => self.pages.page(id),
+            Root::Page(id) => self.database.page(id),
             Root::Inline(bytes) => Page::parse(0, bytes),
         }
     }
 
     /// Iterates over the leaf elements from `key` on. An error of the seek becomes the iterator's first item.
     fn elements_from(&self, key: &[u8]) -> Elements<'a> {
-        let mut elements =
-            Elements { pages: self.pages, path: Vec::new(), last_key: None, seek_error: None };
+        let mut elements = Elements {
+            database: self.database,
+            path: Vec::new(),
+            last_key: None,
+            seek_error: None,
+        };
         elements.seek_error = elements.seek(self.root_page(), key).err();
         elements
     }
@@ -405,7 +395,7 @@ impl<'a> Iterator for Entries<'a> {
 
 /// The elements of a bucket's leaves.
 struct Elements<'a> {
-    pages: Pages<'a>,
+    database: &'a Database,
     /// The pages from the root to the current leaf, each with the index of its next element to visit.
     path: Vec<(Page<'a>, usize)>,
     /// The key that the iterator returned last, to check that keys ascend.
@@ -442,7 +432,7 @@ impl<'a> Elements<'a> {
         if self.path.len() >= DEPTH_MAX {
             return Err(damaged(branch.id, format!("below {DEPTH_MAX} others")));
         }
-        let page = self.pages.page(branch.child_id(index))?;
+        let page = self.database.page(branch.child_id(index))?;
         let lower_bound = branch.key(index)?;
         if page.element_count == 0 {
             return Err(damaged(page.id, "without elements, below a branch".to_owned()));
