@@ -3,7 +3,7 @@
 //! Two copies of a cluster that upload at the same moment may both add to one series. So a file expires only if links lead back
 //! to it from the member's own entries, and no span of the other copy needs it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ownership::LogEvidence;
 use crate::archive::file_name::{ArchiveFile, ArchiveFileKind};
@@ -17,8 +17,7 @@ const FAILURES_MAX: u64 = 3;
 /// The expired files that wait for their removal.
 #[derive(Default)]
 pub(super) struct Removals {
-    /// The next one is last.
-    waiting: Vec<ArchiveFile>,
+    waiting: VecDeque<ArchiveFile>,
     /// The expired files whose removal has failed, each with the value of `failure_count` after its last attempt.
     failed_files: BTreeMap<FileOrder, u64>,
     /// The links of the files that were last found expired. The files that led to them may be gone by now.
@@ -96,12 +95,9 @@ impl Removals {
     pub(super) fn set_waiting(&mut self, mut files: Vec<ArchiveFile>) {
         self.failed_files.retain(|failed, _| files.binary_search_by_key(failed, sort_key).is_ok());
         files.sort_by_cached_key(|file| self.failed_files.get(&sort_key(file)).copied());
-        // Files are taken from the end.
-        files.reverse();
         // Remember that these files are the member's own, because the files that prove it may be removed first.
-        self.expired_own_links.clear();
-        self.expired_own_links.extend(files.iter().map(|file| file.link));
-        self.waiting = files;
+        self.expired_own_links = files.iter().map(|file| file.link).collect();
+        self.waiting = files.into();
     }
 
     pub(super) fn drop_waiting(&mut self) {
@@ -109,7 +105,7 @@ impl Removals {
     }
 
     pub(super) fn take_next(&mut self) -> Option<ArchiveFile> {
-        self.waiting.pop()
+        self.waiting.pop_front()
     }
 
     /// Records that the removal of `file` has failed. Returns true if no failed removal was on record before.
