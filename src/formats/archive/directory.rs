@@ -167,16 +167,16 @@ fn read_owner(directory: &Path) -> Result<Option<ArchiveOwner>, Error> {
     if record.format > OWNER_FORMAT {
         return Err(Error::Newer { file: path, found: record.format, known: OWNER_FORMAT });
     }
-    let cluster = ClusterId(record.cluster_id);
-    let member = MemberId(record.member_id);
-    Ok(Some(ArchiveOwner { cluster, member }))
+    Ok(Some(ArchiveOwner {
+        cluster: ClusterId(record.cluster_id),
+        member: MemberId(record.member_id),
+    }))
 }
 
 /// Durably replaces `owner.json`, which names the member that archives to `directory`.
 fn write_owner(directory: &Path, owner: ArchiveOwner) -> io::Result<()> {
-    let cluster_id = owner.cluster.0;
-    let member_id = owner.member.0;
-    let record = Record { format: OWNER_FORMAT, cluster_id, member_id };
+    let record =
+        Record { format: OWNER_FORMAT, cluster_id: owner.cluster.0, member_id: owner.member.0 };
     files::write_and_rename(directory, OWNER_FILE, &serde_json::to_vec_pretty(&record)?)?;
     files::sync_path(directory)
 }

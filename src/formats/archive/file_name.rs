@@ -294,10 +294,12 @@ impl NameFields<'_> {
         file.standing = Standing::ALL.into_iter().find(|it| it.letter() == letter)?;
         file.previous_link = EntryLink(self.next_hexadecimal()?);
         if kind == ArchiveFileKind::Base {
-            file.descent.parent = Timeline::unless_zero(self.next_hexadecimal()?);
-            file.descent.branch = Index(self.next_decimal()?);
-            file.descent.followed_number = self.next_hexadecimal_u32()?;
-            file.descent.began_at = self.next_time()?;
+            file.descent = Descent {
+                parent: Timeline::unless_zero(self.next_hexadecimal()?),
+                branch: Index(self.next_decimal()?),
+                followed_number: self.next_hexadecimal_u32()?,
+                began_at: self.next_time()?,
+            };
         }
         // The number 0 is reserved for the files of releases up to 0.2.0.
         if series.number == 0 {

@@ -340,8 +340,7 @@ fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) -> Checked<(
         key.clear();
         ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
         page.push(&key, |out| value.encode(out));
-    })?;
-    Ok(())
+    })
 }
 
 /// Writes the records of the store's `table` that are planned for `leaf` to `page`, in etcd's encoding.
@@ -356,8 +355,7 @@ fn write_table_entries(
         page.push(key, |out| out.put_slice(&etcd_value(table, key, record)));
         entries_left -= 1;
         entries_left > 0
-    })?;
-    Ok(())
+    })
 }
 
 fn alarm_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {

@@ -199,17 +199,21 @@ impl Internal {
         let password_request = match (self.user_add, self.user_change_password) {
             (Some(mut request), _) => {
                 let no_password = request.options.is_some_and(|options| options.no_password);
-                let hashed = &mut request.hashed_password;
-                let password = &mut request.password;
                 if !no_password {
-                    hashing.replace_password_by_hash(hashed, password, &request.name)?;
+                    hashing.replace_password_by_hash(
+                        &mut request.hashed_password,
+                        &mut request.password,
+                        &request.name,
+                    )?;
                 }
                 Some(AuthRequest::UserAdd(request))
             }
             (None, Some(mut request)) => {
-                let hashed = &mut request.hashed_password;
-                let password = &mut request.password;
-                hashing.replace_password_by_hash(hashed, password, &request.name)?;
+                hashing.replace_password_by_hash(
+                    &mut request.hashed_password,
+                    &mut request.password,
+                    &request.name,
+                )?;
                 Some(AuthRequest::UserChangePassword(request))
             }
             (None, None) => None,

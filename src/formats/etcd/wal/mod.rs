@@ -116,12 +116,11 @@ impl EtcdLog {
     /// The member id and the cluster id at the beginning of the newest WAL file in `directory`. The etcd that writes it may be
     /// running.
     pub fn owner(directory: &Path) -> Option<Owner> {
-        const BEGINNING_BYTES: usize = 4096;
+        const BEGINNING_BYTES: u64 = 4096;
         let path = list_files(directory, |name| sequence_number(name).is_some()).ok()?.pop()?;
-        let mut beginning = vec![0; BEGINNING_BYTES];
+        let mut beginning = Vec::new();
         // Read the file and do not map it, because etcd shortens a file when it is complete.
-        let read_bytes = File::open(path).and_then(|mut file| file.read(&mut beginning)).ok()?;
-        beginning.truncate(read_bytes);
+        File::open(path).ok()?.take(BEGINNING_BYTES).read_to_end(&mut beginning).ok()?;
         let mut log = Self::default();
         // Only the first records matter, so an error in a later one is ignored.
         log.read_file(true, "", &beginning.into()).ok();
