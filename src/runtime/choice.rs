@@ -117,13 +117,13 @@ impl IoChoice {
 
     /// Advice for the operator on how to enable io_uring. `None` if it is in use.
     pub fn advice(&self) -> Option<String> {
-        if self.io != Io::Epoll {
-            return None;
+        match (self.io, &self.uring_error) {
+            (Io::Uring, _) => None,
+            (Io::Epoll, Some(uring_error)) => Some(uring_error.to_string()),
+            (Io::Epoll, None) => {
+                Some("--io=epoll is set: --io=auto uses io_uring where it is allowed".to_owned())
+            }
         }
-        Some(match &self.uring_error {
-            Some(uring_error) => uring_error.to_string(),
-            None => "--io=epoll is set: --io=auto uses io_uring where it is allowed".to_owned(),
-        })
     }
 
     /// Logs whether the process runs on io_uring or on epoll. It is a warning if io_uring was tried and is unavailable.

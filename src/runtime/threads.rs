@@ -69,15 +69,13 @@ impl Shared {
 impl Pool {
     /// A pool of up to `threads_max` threads, which run on `cpus`.
     pub fn new(name: &'static str, threads_max: usize, cpus: Vec<usize>) -> Self {
-        let started_threads = Cell::new(0);
-        let has_warned = Cell::new(false);
         Self {
             name,
             threads_max,
             cpus,
             is_background: false,
-            started_threads,
-            has_warned,
+            started_threads: Cell::new(0),
+            has_warned: Cell::new(false),
             shared: Arc::default(),
         }
     }

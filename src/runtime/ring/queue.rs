@@ -106,11 +106,11 @@ impl Ring {
             RingLevel::Multishot => builder.setup_single_issuer().setup_defer_taskrun(),
         };
         let uring = builder.build(SUBMISSION_QUEUE_ENTRIES)?;
-        let mut buffers = None;
-        if level == RingLevel::Multishot {
+        let buffers = match level {
+            RingLevel::Basic | RingLevel::Cooperative => None,
             // SAFETY: `drop` frees the buffers only if no request is left.
-            buffers = Some(unsafe { ReceiveBuffers::register(&uring) }?);
-        }
+            RingLevel::Multishot => Some(unsafe { ReceiveBuffers::register(&uring) }?),
+        };
         Ok(Self {
             uring: RefCell::new(uring),
             level,
