@@ -37,7 +37,7 @@ fn add_call_fields(
         Method::Put => add_put(fields, &pb::PutRequest::decode(message)?),
         Method::DeleteRange => {
             let request = pb::DeleteRangeRequest::decode(message)?;
-            add_range(fields, &request.key, &request.range_end);
+            fields.range(&request.key, &request.range_end);
             // `deleted` is field 2 of the response.
             if let Some(deleted) = varint_field_2(response) {
                 fields.unquoted("deleted", deleted);
@@ -104,69 +104,52 @@ fn add_administration(
         Method::MemberAdd => {
             let request = pb::MemberAddRequest::decode(message)?;
             fields.unquoted("peer_urls", serde_json::Value::from(request.peer_ur_ls));
-            fields.unquoted("learner", request.is_learner);
+            fields.unquoted("learner", request.is_learner)
         }
-        Method::MemberRemove => {
-            fields.id("member", pb::MemberRemoveRequest::decode(message)?.id);
-        }
+        Method::MemberRemove => fields.id("member", pb::MemberRemoveRequest::decode(message)?.id),
         Method::MemberUpdate => {
             let request = pb::MemberUpdateRequest::decode(message)?;
             fields.id("member", request.id);
-            fields.unquoted("peer_urls", serde_json::Value::from(request.peer_ur_ls));
+            fields.unquoted("peer_urls", serde_json::Value::from(request.peer_ur_ls))
         }
-        Method::MemberPromote => {
-            fields.id("member", pb::MemberPromoteRequest::decode(message)?.id);
-        }
+        Method::MemberPromote => fields.id("member", pb::MemberPromoteRequest::decode(message)?.id),
         Method::MoveLeader => {
-            fields.id("member", pb::MoveLeaderRequest::decode(message)?.target_id);
+            fields.id("member", pb::MoveLeaderRequest::decode(message)?.target_id)
         }
-        Method::AuthUserAdd => {
-            fields.text("name", &pb::AuthUserAddRequest::decode(message)?.name);
-        }
+        Method::AuthUserAdd => fields.text("name", &pb::AuthUserAddRequest::decode(message)?.name),
         Method::AuthUserDelete => {
-            fields.text("name", &pb::AuthUserDeleteRequest::decode(message)?.name);
+            fields.text("name", &pb::AuthUserDeleteRequest::decode(message)?.name)
         }
         Method::AuthUserChangePassword => {
-            fields.text("name", &pb::AuthUserChangePasswordRequest::decode(message)?.name);
+            fields.text("name", &pb::AuthUserChangePasswordRequest::decode(message)?.name)
         }
         Method::AuthUserGrantRole => {
             let request = pb::AuthUserGrantRoleRequest::decode(message)?;
-            fields.text("name", &request.user).text("role", &request.role);
+            fields.text("name", &request.user).text("role", &request.role)
         }
         Method::AuthUserRevokeRole => {
             let request = pb::AuthUserRevokeRoleRequest::decode(message)?;
-            fields.text("name", &request.name).text("role", &request.role);
+            fields.text("name", &request.name).text("role", &request.role)
         }
-        Method::AuthRoleAdd => {
-            fields.text("role", &pb::AuthRoleAddRequest::decode(message)?.name);
-        }
+        Method::AuthRoleAdd => fields.text("role", &pb::AuthRoleAddRequest::decode(message)?.name),
         Method::AuthRoleDelete => {
-            fields.text("role", &pb::AuthRoleDeleteRequest::decode(message)?.role);
+            fields.text("role", &pb::AuthRoleDeleteRequest::decode(message)?.role)
         }
         Method::AuthRoleGrantPermission => {
             let request = pb::AuthRoleGrantPermissionRequest::decode(message)?;
             let permission = request.perm.unwrap_or_default();
             let kind = permission::Type::try_from(permission.perm_type).unwrap_or_default();
             fields.text("role", &request.name).text("permission", kind.as_str_name());
-            add_range(fields, &permission.key, &permission.range_end);
+            fields.range(&permission.key, &permission.range_end)
         }
         Method::AuthRoleRevokePermission => {
             let request = pb::AuthRoleRevokePermissionRequest::decode(message)?;
-            fields.text("role", &request.role);
-            add_range(fields, &request.key, &request.range_end);
+            fields.text("role", &request.role).range(&request.key, &request.range_end)
         }
         // Methods such as `Defragment` and `AuthEnable` are logged without details.
-        _ => {}
-    }
+        _ => fields,
+    };
     Ok(())
-}
-
-/// Adds a key, or a key range, to an audit line's JSON fields.
-fn add_range(fields: &mut JsonFields, key: &[u8], range_end: &[u8]) {
-    fields.bytes("key", key);
-    if !range_end.is_empty() {
-        fields.bytes("range_end", range_end);
-    }
 }
 
 /// Adds a put's key and lease to an audit line's JSON fields. The audit log never has values.
@@ -210,8 +193,7 @@ fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
                 add_put(&mut fields, put);
             }
             Some(Operation::RequestDeleteRange(delete)) => {
-                fields.text("type", "delete");
-                add_range(&mut fields, &delete.key, &delete.range_end);
+                fields.text("type", "delete").range(&delete.key, &delete.range_end);
             }
             Some(Operation::RequestTxn(txn)) => {
                 add_writes(writes, &txn.success);

@@ -38,4 +38,13 @@ impl JsonFields {
             Err(_) => self.text(&format!("{name}_base64"), &STANDARD.encode(value)),
         }
     }
+
+    /// Adds the field `key`, and for a range of keys also `range_end`.
+    pub(super) fn range(&mut self, key: &[u8], range_end: &[u8]) -> &mut Self {
+        self.bytes("key", key);
+        if !range_end.is_empty() {
+            self.bytes("range_end", range_end);
+        }
+        self
+    }
 }

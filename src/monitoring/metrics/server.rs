@@ -170,9 +170,7 @@ impl ServerMetrics {
         );
         for ((endpoint, check), outcomes) in named_checks {
             for (status, count) in [("success", outcomes.passed), ("error", outcomes.failed)] {
-                let labels: [(&str, &dyn std::fmt::Display); 3] =
-                    [("name", check), ("status", &status), ("type", endpoint)];
-                page.series(&labels, count);
+                page.series(&[("name", check), ("status", &status), ("type", endpoint)], count);
             }
         }
     }
