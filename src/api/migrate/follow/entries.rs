@@ -114,11 +114,14 @@ impl ChangeEntries {
         self.whole_count_and_bytes = (0, 0);
         let last_revision =
             changes.last().map_or(self.last_revision, |change| Revision(change.revision));
-        let after = self.finished_revision.0;
-        let part = self.split_entries;
-        let source_revision = self.source_revision.0;
-        let entry =
-            Changes { after, changes, source_revision, part, has_more, piece: Bytes::new() };
+        let entry = Changes {
+            after: self.finished_revision.0,
+            changes,
+            source_revision: self.source_revision.0,
+            part: self.split_entries,
+            has_more,
+            piece: Bytes::new(),
+        };
         self.finished_entries.push_back(entry);
         if has_more {
             self.split_entries += 1;

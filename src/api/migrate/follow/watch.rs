@@ -215,7 +215,7 @@ impl ChangeCollector {
 
     /// Collects an event as a change. Events have no sub-revision, but come in that order, so counting gives it.
     fn add_event(&mut self, event: Event) -> Result<(), Interruption> {
-        let is_deletion = event.r#type() == EventType::Delete;
+        let event_type = event.r#type();
         let Some(kv) = event.kv else { return Ok(()) };
         let (revision, sub) = self.last_revision_and_sub;
         self.last_revision_and_sub = match kv.mod_revision - revision.0 {
@@ -228,16 +228,21 @@ impl ChangeCollector {
             self.revisions_in_response += 1;
         }
         self.collected_bytes += kv.key.len() + kv.value.len();
-        self.entries.add(Change {
+        let deletion = Change {
             revision: kv.mod_revision,
             sub: self.last_revision_and_sub.1,
             key: kv.key,
             value: kv.value,
-            create_revision: if is_deletion { 0 } else { kv.create_revision },
-            version: if is_deletion { 0 } else { kv.version },
-            lease: if is_deletion { 0 } else { kv.lease },
-            // The value is not compressed.
-            form: 0,
+            ..Change::default()
+        };
+        self.entries.add(match event_type {
+            EventType::Delete => deletion,
+            EventType::Put => Change {
+                create_revision: kv.create_revision,
+                version: kv.version,
+                lease: kv.lease,
+                ..deletion
+            },
         });
         Ok(())
     }
