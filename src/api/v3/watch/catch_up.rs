@@ -13,7 +13,7 @@ use super::hub::WatchHub;
 use super::large::LargeRevision;
 use super::range::{EventOptions, WatchedRange};
 use super::sizes::{STEP_BYTES, WatchSizes};
-use super::stream::ProgressNotification;
+use super::stream::{ProgressNotification, Watcher};
 
 /// Most lagging watchers of a stream that catch up in one step. The shard does other work between two steps.
 const STEP_WATCHERS_MAX: usize = 256;
@@ -136,9 +136,11 @@ impl WatchHub {
     fn catch_up_watcher(&mut self, watcher_id: WatcherId, view: &View) -> Checked<bool> {
         let WatcherId { stream, id } = watcher_id;
         let sizes = self.sizes();
-        let Some(watcher) = self.streams[stream].watchers.get(&id) else { return Ok(true) };
-        let next_revision = watcher.next_revision;
-        let accepts_fragments = watcher.accepts_fragments;
+        let Some(&Watcher { next_revision, accepts_fragments, group, .. }) =
+            self.streams[stream].watchers.get(&id)
+        else {
+            return Ok(true);
+        };
         debug_assert!(
             next_revision < self.next_revision,
             "invariant: a lagging watcher is before the synced ones"
@@ -156,7 +158,7 @@ impl WatchHub {
             self.streams[stream].outbox.push(&response);
             return Ok(true);
         }
-        let Some(group) = self.groups.get(watcher.group) else { return Ok(true) };
+        let Some(group) = self.groups.get(group) else { return Ok(true) };
         let (events, mut resume_revision) = read_whole_revisions(
             view,
             next_revision..self.next_revision,

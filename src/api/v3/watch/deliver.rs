@@ -250,7 +250,12 @@ impl WatchHub {
                 group.synced.append_after(delivery.last_served, watchers_max, &mut watcher_ids);
             }
             for ids_of_stream in watcher_ids.chunk_by(|one, next| one.stream == next.stream) {
-                self.queue_for_stream(ids_of_stream, events.as_ref(), delivery.first_revision);
+                self.queue_for_stream(
+                    ids_of_stream[0].stream,
+                    ids_of_stream,
+                    events.as_ref(),
+                    delivery.first_revision,
+                );
             }
             watchers_served += watcher_ids.len().max(1);
             delivery.last_served = watcher_ids.last().copied();
@@ -268,16 +273,16 @@ impl WatchHub {
     /// watchers catch up from the history instead, from revision `first_revision`.
     fn queue_for_stream(
         &mut self,
+        stream_id: usize,
         watcher_ids: &[WatcherId],
         events: Option<&EncodedEvents>,
         first_revision: Revision,
     ) {
-        let Some(first_id) = watcher_ids.first() else { return };
-        let events = if self.is_full(first_id.stream) { None } else { events };
+        let events = if self.is_full(stream_id) { None } else { events };
         let last_revision = Revision(self.next_revision.0 - 1);
-        let stream = &mut self.streams[first_id.stream];
+        let stream = &mut self.streams[stream_id];
         let needs_fragments =
-            events.is_some_and(|events| events.len_bytes() >= self.fragment_bytes);
+            events.is_some_and(|events| events.bytes.len() >= self.fragment_bytes);
         let mut unfragmented_ids = Vec::with_capacity(watcher_ids.len());
         let mut fragmented_ids = Vec::new();
         for watcher_id in watcher_ids {
@@ -304,9 +309,9 @@ impl WatchHub {
         }
         let Some(events) = events else {
             for id in unfragmented_ids {
-                self.set_next_revision(WatcherId { id, ..*first_id }, first_revision);
+                self.set_next_revision(WatcherId { stream: stream_id, id }, first_revision);
             }
-            return self.streams[first_id.stream].outbox.waker.wake();
+            return self.streams[stream_id].outbox.waker.wake();
         };
         if !unfragmented_ids.is_empty() {
             stream.outbox.push_events(events.as_one_response(), last_revision, unfragmented_ids);

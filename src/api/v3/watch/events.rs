@@ -83,10 +83,6 @@ pub struct ResponseEvents {
 }
 
 impl EncodedEvents {
-    pub(super) fn len_bytes(&self) -> usize {
-        self.bytes.len()
-    }
-
     /// Returns all encoded events for a single `WatchResponse`, without fragmentation.
     pub(super) fn as_one_response(&self) -> ResponseEvents {
         ResponseEvents {

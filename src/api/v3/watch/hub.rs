@@ -26,7 +26,7 @@ use urd_store::View;
 use urd_store::auth::Caller;
 
 use super::deliver::Delivery;
-use super::groups::{WatcherGroups, WatcherId};
+use super::groups::{WatcherGroup, WatcherGroups, WatcherId};
 use super::outbox::{NO_WATCH_ID, WatchOutput};
 use super::range::{EventOptions, WatchedRange};
 use super::sizes::{OUTBOX_BYTES_MAX, WatchSizes};
@@ -331,7 +331,7 @@ impl WatchHub {
             if stream.outbox.bytes() > self.outbox_bytes_max {
                 continue;
             }
-            for (id, watcher) in &mut stream.watchers {
+            for (&watch_id, watcher) in &mut stream.watchers {
                 let sent_revision = Revision(next_revision.max(watcher.next_revision).0 - 1);
                 if watcher.progress_notification == ProgressNotification::Unwanted
                     || !watcher.may_report_progress(sent_revision)
@@ -345,7 +345,6 @@ impl WatchHub {
                 ) == ProgressNotification::Quiet
                 {
                     let header = Some(ResponseHeader { revision: sent_revision.0, ..header });
-                    let watch_id = *id;
                     stream.outbox.push_progress(&WatchResponse {
                         header,
                         watch_id,
@@ -369,17 +368,14 @@ impl WatchHub {
         let mut forbidden = Vec::new();
         for (stream, hub_stream) in &self.streams {
             for (id, Watcher { owner, group, .. }) in &hub_stream.watchers {
-                let Some(group) = self.groups.get(*group) else { continue };
+                let Some(WatcherGroup { range, .. }) = self.groups.get(*group) else { continue };
                 let caller = owner.as_ref().map(|owner| Caller {
                     user: Arc::clone(&owner.user),
                     revision: auth.revision(),
                 });
                 let permitted = match owner {
                     Some(owner) if owner.is_outdated(auth) => Err(Rejected::InvalidAuthToken),
-                    _ => {
-                        let range = &group.range;
-                        auth.check_range(caller.as_ref(), &range.key, &range.range_end())
-                    }
+                    _ => auth.check_range(caller.as_ref(), &range.key, &range.range_end()),
                 };
                 if let Err(rejected) = permitted {
                     forbidden.push((WatcherId { stream, id: *id }, rejected));

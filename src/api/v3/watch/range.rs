@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
+use urd_proto::keys::prefix_end;
 use urd_store::watch::WatchedChange;
 
 /// The keys that a watcher watches: a single key, or a range that begins at `key`. Clones share the bytes.
@@ -44,12 +45,7 @@ impl WatchedRange {
     pub(super) fn range_end(&self) -> Cow<'_, [u8]> {
         match &self.end {
             WatchedRangeEnd::OneKey => Cow::Borrowed(&[]),
-            WatchedRangeEnd::Prefix => {
-                let mut end = self.key.to_vec();
-                // This cannot overflow: a range is a `Prefix` only if its request had this very end.
-                end.last_mut().into_iter().for_each(|last| *last += 1);
-                Cow::Owned(end)
-            }
+            WatchedRangeEnd::Prefix => Cow::Owned(prefix_end(&self.key).into()),
             WatchedRangeEnd::Before(end) => Cow::Borrowed(end),
             WatchedRangeEnd::None => Cow::Borrowed(&[0]),
         }
