@@ -39,8 +39,6 @@ pub trait StateAccess: Sized + 'static {
     fn report_damage(&self, damage: &Damage);
     /// Whether the member does not accept clients yet. Until then only probes and other members reach it.
     fn is_starting(&self) -> bool;
-    /// The longest time for which one of the member's shards has not run.
-    fn longest_stop(&self) -> Duration;
     fn is_learner(&self) -> bool;
     /// Whether v3's authentication is enabled.
     fn is_auth_enabled(&self) -> bool;

@@ -58,7 +58,7 @@ impl Check {
 
     /// Runs one health check. The error is the reason that the probe's response shows. `longest_stop` is the longest time for
     /// which one of the member's threads has not run.
-    async fn run<N: LogAccess>(self, node: &Rc<N>) -> Result<(), String> {
+    async fn run<N: LogAccess + Upkeep>(self, node: &Rc<N>) -> Result<(), String> {
         let roles = node.state().limits.roles;
         match self {
             Self::DataCorruption => match node.published().view.alarms(AlarmType::Corrupt)[..] {
@@ -72,10 +72,10 @@ impl Check {
             Self::NonLearner if node.is_learner() && !roles.learner_serves_clients => {
                 Err("not supported for learner".to_owned())
             }
-            Self::Responsive if node.longest_stop() > STOP_WHILE_ALIVE_MAX => {
+            Self::Responsive if node.upkeep().longest_stop() > STOP_WHILE_ALIVE_MAX => {
                 fail_if_some(Some(SHARD_STALLED))
             }
-            Self::LinearizableRead if node.longest_stop() > STOP_WHILE_READY_MAX => {
+            Self::LinearizableRead if node.upkeep().longest_stop() > STOP_WHILE_READY_MAX => {
                 fail_if_some(Some(SHARD_STALLED))
             }
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
@@ -207,7 +207,7 @@ pub(super) async fn health<N: LogAccess + Upkeep>(
 }
 
 /// The reason why a member is not healthy, as etcd words it. Empty if it is healthy.
-async fn find_fault<N: LogAccess>(node: &Rc<N>, parameters: &HealthQuery<'_>) -> String {
+async fn find_fault<N: LogAccess + Upkeep>(node: &Rc<N>, parameters: &HealthQuery<'_>) -> String {
     let published = node.published();
     let alarms = published.view.alarms(AlarmType::None);
     let mut raised = alarms.iter().map(|alarm| alarm.alarm().as_str_name());

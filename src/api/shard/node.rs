@@ -35,10 +35,6 @@ impl<H: ShardHost> StateAccess for Shard<H> {
         self.host.is_starting()
     }
 
-    fn longest_stop(&self) -> Duration {
-        self.host.longest_stop()
-    }
-
     fn state(&self) -> &ShardState {
         &self.state
     }

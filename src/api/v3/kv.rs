@@ -34,7 +34,7 @@ use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
 use crate::node::{
     DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, fail_if_damaged,
-    fail_if_damaged_or_rejected, read_then, with_owned_state,
+    fail_if_damaged_or_rejected, read_then, run_read_step,
 };
 use crate::quota;
 use crate::read::WaitingRead;
@@ -303,11 +303,10 @@ fn continue_range_in_turn<N: Tasks>(
     node.spawn_with(|node| async move {
         node.state().turns.wait_for_turn(&share).await;
         drop(held_memory);
-        let scan_slice = with_owned_state((scan, encoded), |(scan, encoded)| {
+        let scan_slice = run_read_step(&*node, (scan, encoded), |(scan, encoded)| {
             scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer())
         });
-        let ((scan, encoded), step) = node.run_store_read(scan_slice).await;
-        let Ok(step) = fail_if_damaged(&*node, step) else { return reply.fail(DAMAGED) };
+        let Ok(((scan, encoded), step)) = scan_slice.await else { return reply.fail(DAMAGED) };
         if let RangeStep::Done(tail) = &step {
             return finish_range(&*node, &published, &request, tail, encoded, reply);
         }
