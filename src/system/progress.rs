@@ -40,14 +40,21 @@ impl ShardProgress {
     pub fn is_steady(&self, now: Instant, period: Duration) -> bool {
         // Without a pending write, its time is `u64::MAX`, which is never the oldest.
         let times = self.shard_last_run_ms.iter().chain([&self.pending_write_begin_ms]);
-        let oldest = times.map(|time| time.load(Ordering::Relaxed)).min();
-        let age_ms = self.millis_since_start(now).saturating_sub(oldest.unwrap_or_default());
-        u128::from(age_ms) <= period.as_millis()
+        self.age_of_oldest(times, now) <= period
     }
 
     /// The longest time for which a shard has not run.
     pub fn longest_stop(&self, now: Instant) -> Duration {
-        let oldest = self.shard_last_run_ms.iter().map(|time| time.load(Ordering::Relaxed)).min();
+        self.age_of_oldest(self.shard_last_run_ms.iter(), now)
+    }
+
+    /// How long before `now` the oldest of `times` was, in whole milliseconds.
+    fn age_of_oldest<'a>(
+        &self,
+        times: impl Iterator<Item = &'a AtomicU64>,
+        now: Instant,
+    ) -> Duration {
+        let oldest = times.map(|time| time.load(Ordering::Relaxed)).min();
         Duration::from_millis(
             self.millis_since_start(now).saturating_sub(oldest.unwrap_or_default()),
         )

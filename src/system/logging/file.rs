@@ -18,7 +18,7 @@ use chrono::{DateTime, Local, NaiveDateTime, Utc};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use signal_hook::consts::SIGHUP;
-use urd_base::files::parent;
+use urd_base::files::{create_private, parent};
 use urd_config::log::Rotation;
 
 /// Format of the time in the name of a rotated file.
@@ -89,13 +89,11 @@ impl LogFile {
     fn rotate(&mut self, is_local_time: bool) -> io::Result<()> {
         let old_metadata = self.file.metadata()?;
         let mut now = SystemTime::now();
-        let mut rotated_path = rotated_name(&self.path, now, is_local_time);
         // Rotated files are named by the millisecond. Do not overwrite one.
-        while rotated_path.exists() {
+        while rotated_name(&self.path, now, is_local_time).exists() {
             now += Duration::from_millis(1);
-            rotated_path = rotated_name(&self.path, now, is_local_time);
         }
-        fs::rename(&self.path, rotated_path)?;
+        fs::rename(&self.path, rotated_name(&self.path, now, is_local_time))?;
         self.file = open_for_append(&self.path, self.mode)?;
         if self.mode != PRIVATE_MODE || old_metadata.mode() & OTHER_USERS_MODE_BITS == 0 {
             // If the old file's permissions cannot be copied, the new file keeps its default mode.
@@ -249,12 +247,7 @@ fn compress(path: &Path) -> io::Result<()> {
     let write_compressed = || {
         let mut original = File::open(path)?;
         // Create the file as private, so that it is never more accessible than the original.
-        let output = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(PRIVATE_MODE)
-            .open(&compressed_path)?;
+        let output = create_private(Path::new(&compressed_path))?;
         output.set_permissions(original.metadata()?.permissions())?;
         let mut encoder = GzEncoder::new(output, Compression::default());
         io::copy(&mut original, &mut encoder)?;
