@@ -31,7 +31,6 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, flock};
 use urd_config::{log_dir, state_dir};
 pub use urd_store::storage::CHECKPOINT_FILE;
 
@@ -39,8 +38,8 @@ pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};
 pub(super) use self::files::set_member_aside;
 pub(super) use self::files::{
-    MEMBERS, MIGRATED, create_private_dir, has_log, is_of_log, is_same, names, read_if_exists,
-    remove, rename, replace, sync, with_checksum,
+    MEMBERS, MIGRATED, create_private_dir, has_log, is_of_log, names, read_if_exists, remove,
+    rename, replace, sync, with_checksum,
 };
 pub(super) use self::identity::{IDENTITY, store as store_identity};
 pub use self::identity::{StoredIdentity, refuse_first_release};
@@ -143,11 +142,10 @@ impl DataDir {
         if self.locks.iter().any(|locked| inode_of(locked).is_ok_and(|inode| inode == new_inode)) {
             return Ok(());
         }
-        let operation = match self.is_shared {
-            true => FlockOperation::NonBlockingLockShared,
-            false => FlockOperation::NonBlockingLockExclusive,
-        };
-        flock(&file, operation)?;
+        match self.is_shared {
+            true => file.try_lock_shared()?,
+            false => file.try_lock()?,
+        }
         self.locks.push(file);
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The file `identity.json`.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
 
@@ -114,9 +115,8 @@ pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<StoredIdentity, DataDir
     } else {
         serde_json::from_value(value).map_err(unreadable)?
     };
-    let mut ids: Vec<u64> = identity.initial_members.iter().map(|member| member.id).collect();
-    ids.sort_unstable();
-    let has_duplicates = ids.windows(2).any(|pair| pair.first() == pair.last());
+    let ids: HashSet<u64> = identity.initial_members.iter().map(|member| member.id).collect();
+    let has_duplicates = ids.len() < identity.initial_members.len();
     let lacks_own_id = !ids.is_empty() && !ids.contains(&identity.member_id);
     if identity.member_id == 0 || lacks_own_id || has_duplicates {
         return Err(malformed("the member is not among the first members".to_owned()));

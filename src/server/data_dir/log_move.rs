@@ -122,7 +122,8 @@ pub(crate) fn move_out_of_state_dir(
     remove(&state.join(COPIED_LOG_NAME))
 }
 
-fn is_wal_dir(directory: &Path, wal_dir: Option<&Path>) -> bool {
+/// Whether `--wal-dir` is given, and leads to `directory`.
+pub(crate) fn is_wal_dir(directory: &Path, wal_dir: Option<&Path>) -> bool {
     wal_dir.is_some_and(|wal_dir| is_same(wal_dir, directory))
 }
 

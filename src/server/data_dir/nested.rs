@@ -13,7 +13,7 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use urd_config::{MEMBER, engine_dir, log_dir, state_dir};
 
 use super::error::{DataDirError, io_error};
-use super::files::{is_same, link, remove, rename};
+use super::files::{link, remove, rename};
 use super::{etcd_paths, log_end, log_move, log_owner};
 
 /// The state directory of release 0.2.0.
@@ -83,8 +83,10 @@ pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), D
     log_end::write_for_0_2(&state)?;
     // Release 0.2.0 expects the log inside its state directory. A log that cannot move there is linked.
     if !has_inner_log && default_log.exists() {
-        let is_default_the_wal_dir = wal_dir.is_some_and(|log| is_same(log, &default_log));
-        if is_default_the_wal_dir || default_log.is_symlink() || is_mount_point(&default_log) {
+        if log_move::is_wal_dir(&default_log, wal_dir)
+            || default_log.is_symlink()
+            || is_mount_point(&default_log)
+        {
             link(Path::new("../wal"), &inner_log)?;
         } else {
             rename(&default_log, &inner_log)?;

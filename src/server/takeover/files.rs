@@ -22,7 +22,7 @@ use urd_config::{Config, MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_formats::etcd::wal::message::Owner;
 
 use crate::data_dir::{
-    DataDirError, StoredIdentity, create_private_dir, etcd_paths, flat, has_log, io_error, is_same,
+    DataDirError, StoredIdentity, create_private_dir, etcd_paths, flat, has_log, io_error,
     log_move, names, remove, rename, sync,
 };
 use crate::start::new_member::{self, NewMember, NewMemberTarget};
@@ -208,9 +208,10 @@ impl TakeOverPaths {
             if !default_log.exists() {
                 remove(&default_log)?;
             }
-            let is_default_the_wal_dir =
-                self.wal_dir.as_deref().is_some_and(|log| is_same(log, &default_log));
-            if has_log(&default_log) && !default_log.is_symlink() && !is_default_the_wal_dir {
+            if has_log(&default_log)
+                && !default_log.is_symlink()
+                && !log_move::is_wal_dir(&default_log, self.wal_dir.as_deref())
+            {
                 // Renaming `member/wal` fails if it is a mount point. Ignore that: its files are then set aside in it.
                 rename(
                     &default_log,
