@@ -46,13 +46,11 @@ impl Roster {
         record: DiskRecord,
         open_member: Option<OpenMember>,
     ) -> Rc<Self> {
-        let durable_record = RefCell::new(record.clone());
-        let record = RefCell::new(record);
         Rc::new(Self {
             own_id,
             state_dir,
-            record,
-            durable_record,
+            record: RefCell::new(record.clone()),
+            durable_record: RefCell::new(record),
             write_lock: Mutex::new(()),
             open_member,
         })

@@ -84,15 +84,13 @@ pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> TakeoverChec
 /// Whether etcd `version` starts with the data in `view`.
 pub(super) fn data_for_etcd(view: &View, version: &str) -> TakeoverCheck {
     let has_v2_keys = if version.starts_with("3.6.") { view.v2_has_nodes() } else { Ok(false) };
-    // A mirror is the store's record of a migration in progress.
-    let outcome = if view.migration_record().is_some() {
-        Err("the cluster follows another one: finish that migration".to_owned())
-    } else if let Err(damage) = &has_v2_keys {
-        Err(format!("{damage}: run `urdctl scrub`"))
-    } else if has_v2_keys == Ok(true) {
-        Err("etcd 3.6 does not start with keys of the v2 API: delete them".to_owned())
-    } else {
-        Ok("etcd can read them".to_owned())
+    let outcome = match has_v2_keys {
+        _ if view.migration_record().is_some() => {
+            Err("the cluster follows another one: finish that migration".to_owned())
+        }
+        Err(damage) => Err(format!("{damage}: run `urdctl scrub`")),
+        Ok(true) => Err("etcd 3.6 does not start with keys of the v2 API: delete them".to_owned()),
+        Ok(false) => Ok("etcd can read them".to_owned()),
     };
     TakeoverCheck::new("data", outcome)
 }

@@ -42,12 +42,10 @@ pub fn accept_all(
     frontend: Option<&Rc<Frontend>>,
 ) -> Vec<Task<()>> {
     let accept_tasks = listeners.into_iter().map(|(bound, options)| {
-        let transport = Rc::clone(transport);
-        let frontend = frontend.cloned();
         let port = Rc::new(PeerPort {
             options,
-            transport,
-            frontend,
+            transport: Rc::clone(transport),
+            frontend: frontend.cloned(),
             handshake_permits: Semaphore::new(PEER_HANDSHAKES_MAX),
         });
         runtime::spawn_local(accept(bound.listen(), port.options.scope, move |accepted| {

@@ -124,16 +124,14 @@ impl LogExecutor {
         let world = self.world(inbox, &shard_ports, transport, &driver, &disk, roster);
         let defragmentations = Arc::clone(&shared.defragmentations);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
-        let tick_interval = self.config.heartbeat_interval;
-        let stop = &self.stop;
         // End the thread that has answered health probes during the start. A shard takes its listeners.
         drop(self.early_probes);
         // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
         let accepting = Accepting::start(self.listeners, &shard_ports, &shared);
         let member_loop = log_shard::run(
             member,
-            tick_interval,
-            stop,
+            self.config.heartbeat_interval,
+            &self.stop,
             log_end_recorder,
             &has_passed_initial_check,
             &accepting,
@@ -179,15 +177,15 @@ impl LogExecutor {
     /// count only if the store has none for it.
     async fn open_data(&self, archive: Option<ArchiveQueue>) -> Result<OpenedData, RunError> {
         let config = &self.config;
-        let forced_member = if config.force_new_cluster {
-            let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
-            Some(ProtoMember { peer_ur_ls, ..self.shared.startup.advertised.clone() })
-        } else {
-            None
-        };
         let cpus = &self.shared.shards.cpus;
-        OpenedData::open(config, &self.raft_options, &self.claim, archive, forced_member, cpus)
-            .await
+        let mut data =
+            OpenedData::open(config, &self.raft_options, &self.claim, archive, cpus).await?;
+        if config.force_new_cluster {
+            let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
+            let own_member = ProtoMember { peer_ur_ls, ..self.shared.startup.advertised.clone() };
+            data.force_new_cluster(&own_member).await?;
+        }
+        Ok(data)
     }
 
     /// Writes the file that has the random ids of this member's raft log and of each member's data directory (its disk), from

@@ -118,11 +118,11 @@ impl World for ServerWorld {
 
     /// Raises the format in `identity.json` before a checkpoint is written that Urd's first release cannot read.
     fn prepare_checkpoint(&self, view: &View) -> impl Future<Output = ()> + 'static {
-        let state_dir = if view.fits_first_release() { None } else { Some(self.state_dir.clone()) };
+        let needs_newer_release = !view.fits_first_release();
+        let state_dir = self.state_dir.clone();
+        let raise_format = move || refuse_first_release(&state_dir);
         async move {
-            let Some(state_dir) = state_dir else { return };
-            let raise_format = move || refuse_first_release(&state_dir);
-            if let Err(error) = runtime::spawn_blocking(raise_format).await {
+            if needs_newer_release && let Err(error) = runtime::spawn_blocking(raise_format).await {
                 // Failing to raise the format in `identity.json` is not fatal: Urd's first release refuses the newer checkpoint
                 // anyway, only with a less clear error.
                 tracing::warn!("{error}");

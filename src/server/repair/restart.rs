@@ -159,16 +159,20 @@ impl Restarter {
     /// `wait_for_last_lines` lets the logging thread write its queue first.
     fn exec_again(&self) {
         let facts = *self.facts.lock();
-        let Some(restart_count) = facts.next_failures() else { return wait_for_last_lines() };
-        if self.stop.is_signalled() {
-            return wait_for_last_lines();
+        if let Some(restart_count) = facts.next_failures()
+            && !self.stop.is_signalled()
+        {
+            tracing::warn!("restarting for the repair");
+            wait_for_last_lines();
+            let has_opened_data = self.had_opened_data || self.stage() >= StartStage::Opened;
+            let error =
+                again().env(RESTART_VARIABLE, format!("{restart_count} {has_opened_data}")).exec();
+            tracing::error!(
+                target: urd_system::logging::FATAL,
+                %error,
+                "cannot restart: start this member again, and it repairs its files"
+            );
         }
-        tracing::warn!("restarting for the repair");
-        wait_for_last_lines();
-        let has_opened_data = self.had_opened_data || self.stage() >= StartStage::Opened;
-        let error =
-            again().env(RESTART_VARIABLE, format!("{restart_count} {has_opened_data}")).exec();
-        tracing::error!(target: urd_system::logging::FATAL, %error, "cannot restart: start this member again, and it repairs its files");
         wait_for_last_lines();
     }
 }

@@ -35,11 +35,10 @@ pub fn add_initial_members<D: ReadDisk>(
     // Only an earlier release's log has an entry 1. Bootstrapping would put the store at index 1, and so skip that entry.
     let is_log_of_earlier_release = entries.first() == 1 && entries.last() > 0;
     if store.applied() == Index(0) && !is_log_of_earlier_release {
-        store.bootstrap(&initial_members)?;
+        store.bootstrap(&initial_members)
     } else {
-        store.set_members(&initial_members)?;
+        store.set_members(&initial_members)
     }
-    Ok(())
 }
 
 /// Converts an initial member from `identity.json` to etcd's `Member` message.

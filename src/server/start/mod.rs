@@ -414,10 +414,9 @@ async fn run_shard(
     let (to_log, mut receiver) = channels;
 
     let frontend = Frontend::start(new_shard(id, shared, Uplink::Mesh(to_log)), options);
-    while let Some(message) = receiver.recv().await {
-        if matches!(message, ToShard::End) {
-            break;
-        }
+    while let Some(message) = receiver.recv().await
+        && !matches!(message, ToShard::End)
+    {
         frontend.receive(message);
     }
 }

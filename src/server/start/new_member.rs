@@ -229,10 +229,9 @@ impl NewMember {
     ) -> Result<(), Error> {
         let applied = store.as_ref().map_or(Index(0), Store::applied);
         let needs_newer_release = self.write_checkpoint(store).await?;
-        write_log(log_directory, applied, hard_state, entries).await.map_err(|reason| {
-            let directory = log_directory.to_owned();
-            Error::Log { directory, reason }
-        })?;
+        write_log(log_directory, applied, hard_state, entries)
+            .await
+            .map_err(|reason| Error::Log { directory: log_directory.to_owned(), reason })?;
         self.locked_build_dir.write_first_identity(&self.target.identity)?;
         // Urd's first release cannot read this checkpoint, and must ask for an upgrade instead of reporting damage.
         if needs_newer_release {

@@ -35,14 +35,12 @@ pub struct OpenedData {
 }
 
 impl OpenedData {
-    /// Opens checkpoint and log, and replays the log. `forced_member` is `Some` with `--force-new-cluster`: this member, which
-    /// becomes the cluster's only one.
+    /// Opens checkpoint and log, and replays the log.
     pub async fn open(
         config: &Config,
         options: &raft::DriverOptions,
         claim: &IdentityClaim,
         archive: Option<ArchiveQueue>,
-        forced_member: Option<Member>,
         cpus: &[usize],
     ) -> Result<Self, RunError> {
         let engine_dir = &config.engine_dir();
@@ -80,15 +78,11 @@ impl OpenedData {
         let replay_log = || Driver::open_with_observer(options, log, &recovered, store, observer);
         // Threads that the replay starts must not inherit this thread's single CPU.
         let driver = runtime::unpinned(cpus, replay_log).map_err(RunError::Replay)?;
-        let mut data = Self { driver, disk };
-        if let Some(own_member) = forced_member {
-            data.force_new_cluster(&own_member).await?;
-        }
-        Ok(data)
+        Ok(Self { driver, disk })
     }
 
     /// Carries out `--force-new-cluster`: removes all members except `own_member`, and gives the raft log a new random id.
-    async fn force_new_cluster(&mut self, own_member: &Member) -> Result<(), RunError> {
+    pub async fn force_new_cluster(&mut self, own_member: &Member) -> Result<(), RunError> {
         tracing::warn!("forcing a new cluster, with this member alone and all of its data");
         let random = random::unpredictable().map_err(RunError::Random)?;
         self.driver.force_new_cluster(own_member, random).map_err(RunError::Replay)?;

@@ -63,19 +63,21 @@ impl CompactionSchedule {
     /// The schedule of automatic compactions, or `None` if they are off. As in etcd, the periodic mode samples the store's
     /// revision `SAMPLES_PER_COMPACTION` times in each period or hour, whichever is shorter, and keeps the samples of one period.
     fn new(mode: AutoCompaction) -> Option<Self> {
-        let (interval, samples_max, retained_revisions) = match mode {
-            AutoCompaction::Off => return None,
+        match mode {
+            AutoCompaction::Off => None,
             AutoCompaction::Periodic(period) => {
                 let interval =
                     (period.min(COMPACTION_PERIOD_MAX) / SAMPLES_PER_COMPACTION).max(INTERVAL_MIN);
                 let samples = period.as_nanos() / interval.as_nanos().max(1);
-                (interval, usize::try_from(samples).unwrap_or(usize::MAX), None)
+                let samples_max = usize::try_from(samples).unwrap_or(usize::MAX);
+                Some(Self { interval, samples_max, ..Self::default() })
             }
-            AutoCompaction::Revision(retained_revisions) => {
-                (REVISION_INTERVAL, 0, Some(retained_revisions))
-            }
-        };
-        Some(Self { interval, samples_max, retained_revisions, ..Self::default() })
+            AutoCompaction::Revision(count) => Some(Self {
+                interval: REVISION_INTERVAL,
+                retained_revisions: Some(count),
+                ..Self::default()
+            }),
+        }
     }
 
     /// The revision to compact to, if a compaction is due. Call it once per `self.interval` with the store's current revision.

@@ -60,8 +60,7 @@ pub fn register_and_await_members(
         prefix,
     };
     // The other members may start much later, so this has no timeout. A signal ends the wait with an error.
-    let outcome = stop.run_on_thread(move || block_on(registration.run()))?;
-    let members = outcome?;
+    let members = stop.run_on_thread(move || block_on(registration.run()))??;
     tracing::info!(%members, "discovery joined cluster successfully");
     Ok(members)
 }
