@@ -96,7 +96,9 @@ impl<'a> Search<'a> {
             match outcome {
                 Ok(true) => return true,
                 Ok(false) => {}
-                Err(violation) => _ = self.first_violation.get_or_insert(violation),
+                Err(violation) => {
+                    self.first_violation.get_or_insert(violation);
+                }
             }
         }
         false

@@ -20,7 +20,7 @@ impl ShardTable {
     /// The shared state of one shard for each of `cpus`, and of the [probe shard](Self::probe_shard), which serves only metrics
     /// and health probes, if there is one.
     pub fn new(cpus: &[usize], has_probe_shard: bool) -> Self {
-        let count = cpus.len() + usize::from(has_probe_shard);
+        let count = if has_probe_shard { cpus.len() + 1 } else { cpus.len() };
         Self {
             cpus: cpus.to_vec(),
             placement: Placement::new(cpus.len()),
