@@ -35,7 +35,7 @@ impl<D: Directory> ReadDisk for D {
 
     async fn list(&self) -> io::Result<Vec<DirectoryEntry>> {
         let directory = self.directory().to_owned();
-        self.run(move || list(&directory)).await
+        self.run(move || describe_files(fs::read_dir(directory)?)).await
     }
 
     fn file_path(&self, name: &str) -> Option<PathBuf> {
@@ -60,9 +60,12 @@ impl<D: Directory> ReadDisk for D {
     }
 }
 
-fn list(directory: &Path) -> io::Result<Vec<DirectoryEntry>> {
+/// The name and the size of each of a directory's `entries` that still exists.
+fn describe_files(
+    entries: impl IntoIterator<Item = io::Result<fs::DirEntry>>,
+) -> io::Result<Vec<DirectoryEntry>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(directory)? {
+    for entry in entries {
         let entry = entry?;
         // A checkpoint may rename or delete files meanwhile.
         let Some(metadata) = if_present(entry.metadata())? else { continue };
@@ -89,5 +92,21 @@ impl ReadOnlyDisk {
 impl Directory for ReadOnlyDisk {
     fn directory(&self) -> &Path {
         &self.path
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_disappears_during_a_listing_is_left_out() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("kept"), "data").unwrap();
+        fs::write(directory.path().join("deleted"), "").unwrap();
+        let entries: Vec<_> = fs::read_dir(directory.path()).unwrap().collect();
+        fs::remove_file(directory.path().join("deleted")).unwrap();
+        let files = describe_files(entries).unwrap();
+        assert_eq!(files, [DirectoryEntry { name: "kept".to_owned(), bytes: 4 }]);
     }
 }
