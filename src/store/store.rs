@@ -169,7 +169,8 @@ impl Store {
         self.replay_until(index, term, batch, until).map_err(|damage| self.remember_damage(damage))
     }
 
-    /// Does the work of `apply_until`. Requests that make several revisions are split, so that it can stop at exactly `until`.
+    /// Applies an entry's requests up to revision `until`, and returns whether the store has reached it. Requests that make
+    /// several revisions are split, so that it can stop at exactly `until`.
     fn replay_until(
         &mut self,
         index: Index,

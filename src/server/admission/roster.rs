@@ -87,6 +87,7 @@ impl Roster {
         }
         let state_dir = self.state_dir.clone();
         let write = move || disk_file::write(&state_dir, &record).map(|()| record);
+        // An executor has one thread for blocking work, so writes keep their order even if this future is dropped.
         let written = runtime::spawn_blocking(write).await.map_err(|error| error.to_string())?;
         self.durable_record.replace(written);
         Ok(())

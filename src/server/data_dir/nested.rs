@@ -97,15 +97,16 @@ pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), D
     rename(&state, &to)
 }
 
-/// Creates the links that release 0.2.0 has in place of etcd's paths: `member/wal` to its log, and `member/snap/db` to its
-/// checkpoint.
+/// Sets the links that release 0.2.0 has in place of etcd's paths, after the member's files have moved back to `member/urd`:
+/// `member/wal` to the log, and `member/snap/db` to the checkpoint.
 pub(super) fn link_back(data_dir: &Path) -> Result<(), DataDirError> {
     let default_log = log_dir(data_dir, None);
-    if default_log.symlink_metadata().is_err()
-        && log_move::inner_log_dir(&old_state_dir(data_dir)).is_dir()
-    {
+    let has_log_in_old_place = log_move::inner_log_dir(&old_state_dir(data_dir)).is_dir();
+    // If `member/wal` still exists, the log could not move, and `member/urd/wal` links to it.
+    if has_log_in_old_place && default_log.symlink_metadata().is_err() {
         link(Path::new("urd/wal"), &default_log)?;
     }
+    // Replace this release's link, whose target has moved. A regular file there is not a link of Urd, and stays.
     let database = etcd_paths::database(data_dir);
     if database.is_symlink() {
         link(Path::new("../urd/tree/checkpoint"), &database)?;

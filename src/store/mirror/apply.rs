@@ -360,10 +360,12 @@ impl Migrator<'_> {
         if !request.is_last && checked_revision(request.up_to).is_none() {
             return Err(Rejected::MirrorMismatch.into());
         }
+        // A revision that spans several raft entries is stored in parts until it is whole.
         drop_staged_parts(self.engine, mirror)?;
+        // This also removes the attachments of keys to leases.
         self.remove_all_keys()?;
         if request.is_last {
-            self.engine.remove_range(keys::LEASES_BEGIN, keys::ATTACHED_BEGIN)?;
+            self.engine.remove_range(keys::LEASES_BEGIN, keys::LEASES_END)?;
         }
         mirror.set_phase(Phase::Copying);
         // The copied revision is negative until the series ends, so that no copied change is accepted meanwhile.

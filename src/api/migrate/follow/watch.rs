@@ -206,9 +206,12 @@ impl ChangeCollector {
         for event in response.events {
             self.add_event(event)?;
         }
-        // Several revisions in one response show a lagging watch, from which a compaction may have taken changes.
+        // Several revisions in one response show a lagging watch, which etcd serves from its database. A compaction may have
+        // removed a part of a revision there without ending the watch, so the caller must check for one.
         self.may_lack_changes |= self.revisions_in_response > 1;
+        // The raft entries tell all members the highest revision that etcd has reported.
         self.entries.raise_source_revision(source_revision);
+        // `take_entries` sees from the last response's revision whether the watch still lags.
         self.source_revision = source_revision;
         Ok(())
     }
