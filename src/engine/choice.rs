@@ -151,6 +151,7 @@ fn runs_to_defragment(
 }
 
 /// The positions of an index's oldest run files that are worth merging. `None` if that frees less than about a third of them.
+/// `files` are the index's runs without the newest ones, which are only in memory.
 fn runs_with_garbage(
     data: &EngineReader,
     role: FileRole,
@@ -161,7 +162,7 @@ fn runs_with_garbage(
     let old_runs =
         &files[..files.partition_point(|run| run.footer.oldest_revision < compacted_before)];
     let is_worth_merging = if role == FileRole::Keys {
-        // The index needs an entry for each record that the history keeps. The rest is obsolete.
+        // The index needs an entry for each record that the history keeps. The rest is obsolete, and so lies in `old_runs`.
         3 * total_entries(&index.runs).saturating_sub(data.history.kept_records)
             >= total_entries(old_runs)
     } else {
@@ -169,6 +170,7 @@ fn runs_with_garbage(
         // The runs must be half as large again as the live records, plus 2 KiB.
         2 * total_bytes(old_runs) >= 3 * data.table_bytes + 4096
     };
+    // The estimate may also hold for a single run that was merged after the last compaction. Merging it again would gain nothing.
     if is_worth_merging && can_shrink(old_runs, compacted_before) {
         Some(0..old_runs.len())
     } else {

@@ -26,7 +26,8 @@ pub(super) struct ServedConnection<S> {
 }
 
 impl<S: Service> ServedConnection<S> {
-    /// The error response if `--host-whitelist` forbids a request's host. Over TLS all hosts are allowed.
+    /// The error response if `--host-whitelist` forbids a request's host. Over TLS all hosts are allowed. `self.scope` is the
+    /// set of services at the connection's address: the list guards only addresses with the clients' HTTP API.
     pub(super) fn host_refusal(&self, uri: &Uri, headers: &HeaderMap) -> Option<Response<Bytes>> {
         if self.is_encrypted {
             None

@@ -31,7 +31,7 @@ use super::verifier::check_signature;
 /// cannot be parsed are skipped. A certificate is accepted if it passes the rules of `rustls` or those of Go.
 ///
 /// # Errors
-/// `rustls` supports no version of TLS with its own cipher suites.
+/// If `rustls` supports no version of TLS with its own cipher suites.
 pub fn web_client(authorities: &[Vec<u8>]) -> Result<ClientConfig, Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();

@@ -96,7 +96,9 @@ impl ClientWrites {
         }
     }
 
-    /// Whether a client has written since this process first had a leader.
+    /// Whether a client has written in the first term in which this process had a leader, or in a later one. Writes of earlier
+    /// terms were only replayed from the log. One of that first term counts even if it came before the process began.
+    /// `newest_write` has the last term in which the archiver has seen a client's write.
     fn has_write_since_start(&self) -> bool {
         self.newest_write
             .zip(self.first_term)
