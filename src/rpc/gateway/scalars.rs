@@ -42,7 +42,7 @@ pub(super) fn encode(field: &Field, value: JsonValue<'_>, protobuf: &mut Vec<u8>
             append_number(field, text.parse::<bool>().ok()?.into(), protobuf);
         }
         (kind, Quoted(text) | Bare(text)) => {
-            let number = parse_integer(text.trim()).filter(|number| is_in_range(*number, kind))?;
+            let number = parse_integer(text.trim_ascii()).filter(|number| is_in_range(*number, kind))?;
             append_number(field, number, protobuf);
         }
     }
