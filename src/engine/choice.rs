@@ -158,7 +158,8 @@ fn runs_with_garbage(
     files: &[Arc<Run>],
 ) -> Option<Range<usize>> {
     let (index, compacted_before) = data.index(role);
-    // Only runs with changes before the compacted revision can have obsolete entries.
+    // Only runs with changes before the compacted revision can have obsolete entries. Tables keep no versions, so for them
+    // `compacted_before` is above all revisions, and each run counts as old.
     let old_runs =
         &files[..files.partition_point(|run| run.footer.oldest_revision < compacted_before)];
     let is_worth_merging = if role == FileRole::Keys {
