@@ -197,8 +197,8 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// If this member has lost leadership, stops the lessor, which times the leases, and fails the queued batches with its
-    /// decisions.
+    /// If this member has lost leadership, stops the lessor, which times the leases, and fails the batches that the lessor
+    /// has queued.
     fn demote_lessor_if_deposed(&mut self) {
         if self.leases.demote_if_deposed(&self.world, self.driver.node()) {
             let dropped = self.proposals.take_lessor_batches();

@@ -185,6 +185,7 @@ impl Store {
                 if applier.state.meta.revision >= until {
                     break;
                 }
+                // `apply` pauses when its budget `work` is spent, and resumes from a `RequestProgress`. Here it needs neither.
                 // The outcome is dropped: this is a replay, and the client got its response when the entry was first applied.
                 // Only damage of a file ends the replay.
                 drop(separate_damage(without_pausing(|work| {

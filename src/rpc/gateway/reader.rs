@@ -1,8 +1,8 @@
 //! Converts the JSON of a request to protobuf, one value at a time.
 //!
 //! The decoded request is never in memory: a transaction may have a million operations, which the service counts before it
-//! decodes them. `serde_json` reads only the values that are not messages or lists, since it stops at 128 levels of JSON, and each
-//! level of transactions takes three.
+//! decodes them. `serde_json` reads only the values that are not messages or lists, since it stops at 128 levels of JSON, and
+//! each level of transactions takes three.
 
 use std::borrow::Cow;
 
