@@ -100,11 +100,11 @@ pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), D
 /// Sets the links that release 0.2.0 has in place of etcd's paths, after the member's files have moved back to `member/urd`:
 /// `member/wal` to the log, and `member/snap/db` to the checkpoint.
 pub(super) fn link_back(data_dir: &Path) -> Result<(), DataDirError> {
-    let default_log = log_dir(data_dir, None);
-    let has_log_in_old_place = log_move::inner_log_dir(&old_state_dir(data_dir)).is_dir();
-    // If `member/wal` still exists, the log could not move, and `member/urd/wal` links to it.
-    if has_log_in_old_place && default_log.symlink_metadata().is_err() {
-        link(Path::new("urd/wal"), &default_log)?;
+    let member_wal = log_dir(data_dir, None);
+    let member_urd_wal = log_move::inner_log_dir(&old_state_dir(data_dir));
+    // Create the link only if its path is free, and its target exists. A log that could not move still has that path.
+    if member_wal.symlink_metadata().is_err() && member_urd_wal.is_dir() {
+        link(Path::new("urd/wal"), &member_wal)?;
     }
     // Replace this release's link, whose target has moved. A regular file there is not a link of Urd, and stays.
     let database = etcd_paths::database(data_dir);
