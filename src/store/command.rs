@@ -307,7 +307,7 @@ impl Command {
     }
 
     /// Splits this request into requests that each make one revision at most.
-    pub fn revisions(&self) -> Vec<Cow<'_, Self>> {
+    pub fn split_by_revision(&self) -> Vec<Cow<'_, Self>> {
         match self {
             // Make one request for each expired lease, since each lease's keys are deleted in a separate revision.
             Self::LeaseExpiry(LeaseExpiry { as_of, leases }) => leases

@@ -169,8 +169,9 @@ impl Store {
         self.replay_until(index, term, batch, until).map_err(|damage| self.remember_damage(damage))
     }
 
-    /// Applies an entry's requests up to revision `until`, and returns whether the store has reached it. Requests that make
-    /// several revisions are split, so that it can stop at exactly `until`.
+    /// Applies an entry's requests up to revision `until`, and returns whether the store has reached it. This is for a restore to
+    /// a point in time: the rest of the entry is dropped for good, and the entry counts as applied. An expiry of several leases
+    /// and a migration's copied changes make several revisions, so they are split.
     fn replay_until(
         &mut self,
         index: Index,
@@ -181,7 +182,7 @@ impl Store {
         self.begin_entry(index, term, batch)?;
         let mut applier = self.applier(index, batch);
         for (command, caller) in batch.requests() {
-            for single_revision_request in command.revisions() {
+            for single_revision_request in command.split_by_revision() {
                 if applier.state.meta.revision >= until {
                     break;
                 }

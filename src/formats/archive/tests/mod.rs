@@ -137,7 +137,7 @@ impl Lab {
         for _ in 0..self.rng.usize(..6) {
             let command = self.command();
             builder.append_command(&command);
-            for part in command.revisions() {
+            for part in command.split_by_revision() {
                 let mut one = BatchBuilder::default();
                 one.append_command(&part);
                 let index = self.reference.applied().next();
