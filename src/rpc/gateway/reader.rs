@@ -43,8 +43,11 @@ impl<'a> Reader<'a> {
             return self.skip_value();
         }
         let mut seen_numbers = Vec::new();
-        let mut is_oneof_set = false;
+        let mut oneof_name = None;
         self.read_items(*b"{}", |reader| {
+            if reader.peek() != Some(b'"') {
+                return Err(reader.error("expected a field's name in quotes"));
+            }
             let JsonString(name) = reader.parse_value()?;
             reader.expect(b':')?;
             let field = message.fields.iter().find(|it| it.name == name || it.json_name == name);
@@ -56,12 +59,19 @@ impl<'a> Reader<'a> {
             if reader.is_null() {
                 return reader.skip_value();
             }
-            if field.is_in_oneof && std::mem::replace(&mut is_oneof_set, true) {
-                return Err(reader.field_error(field, "excludes a field before it"));
+            if field.is_in_oneof
+                && let Some(other) = oneof_name.replace(field.name)
+            {
+                return Err(
+                    reader.field_error(field, &format!("cannot be given together with `{other}`"))
+                );
             }
-            match field.is_list {
-                true => reader.read_items(*b"[]", |reader| reader.convert_value(field, depth)),
-                false => reader.convert_value(field, depth),
+            match (field.is_list, reader.peek()) {
+                (false, _) => reader.convert_value(field, depth),
+                (true, Some(b'[')) => {
+                    reader.read_items(*b"[]", |reader| reader.convert_value(field, depth))
+                }
+                (true, _) => Err(reader.field_error(field, "must be a list")),
             }
         })
     }
@@ -91,11 +101,9 @@ impl<'a> Reader<'a> {
             JsonValue::Bare(String::from_utf8_lossy(&self.json[begin..self.position]))
         };
         scalars::encode(field, value, &mut self.protobuf.bytes).ok_or_else(|| {
-            format!(
-                "`{}` at byte {begin} must be {}",
-                field.name,
-                scalars::expected_form(field.kind)
-            )
+            let item = if field.is_list { "the item of " } else { "" };
+            let form = scalars::expected_form(field.kind);
+            format!("{item}`{}` at byte {begin} must be {form}", field.name)
         })
     }
 
@@ -121,7 +129,7 @@ impl<'a> Reader<'a> {
         let mut values =
             serde_json::Deserializer::from_slice(&self.json[self.position..]).into_iter();
         let value = values.next().ok_or_else(|| self.error("EOF while parsing a value"))?;
-        let value = value.map_err(|error| self.error(&format!("{error} of the value")))?;
+        let value = value.map_err(|error| self.syntax_error(&error))?;
         self.position += values.byte_offset();
         Ok(value)
     }
@@ -152,6 +160,13 @@ impl<'a> Reader<'a> {
 
     fn error(&self, what: &str) -> String {
         format!("{what} at byte {}", self.position)
+    }
+
+    /// The text for an `error` in the next JSON value, without the line and the column, which count from that value.
+    fn syntax_error(&self, error: &serde_json::Error) -> String {
+        let text = error.to_string();
+        let cause = text.split(" at line ").next().unwrap_or_default();
+        self.error(&format!("{cause} in the value"))
     }
 
     fn field_error(&self, field: &Field, what: &str) -> String {

@@ -42,7 +42,8 @@ pub(super) fn encode(field: &Field, value: JsonValue<'_>, protobuf: &mut Vec<u8>
             append_number(field, text.parse::<bool>().ok()?.into(), protobuf);
         }
         (kind, Quoted(text) | Bare(text)) => {
-            let number = parse_integer(text.trim_ascii()).filter(|number| is_in_range(*number, kind))?;
+            let number =
+                parse_integer(text.trim_ascii()).filter(|number| is_in_range(*number, kind))?;
             append_number(field, number, protobuf);
         }
     }
@@ -58,7 +59,7 @@ pub(super) fn expected_form(kind: FieldKind) -> &'static str {
         FieldKind::Uint64 => "an unsigned integer of 64 bits",
         FieldKind::String => "a string",
         FieldKind::Bytes => "a string in base64",
-        FieldKind::Enum(_) => "the name or the number of a value",
+        FieldKind::Enum(_) => "a name or a number of its enumeration",
         FieldKind::Message(_) => "an object",
     }
 }

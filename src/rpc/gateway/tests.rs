@@ -126,7 +126,7 @@ fn a_transaction_nests() {
 #[test]
 fn errors_explain_invalid_json() {
     for (json, part) in [
-        ("{", "EOF while parsing a value at byte 1"),
+        ("{", "expected a field's name in quotes at byte 1"),
         ("nonsense", "expected `{` at byte 0"),
         (r#"{"key":"!!"}"#, "`key` at byte 7 must be a string in base64"),
         (r#"{"key":"+_8="}"#, "`key` at byte 7 must be a string in base64"),

@@ -101,16 +101,18 @@ fn random_requests_mean_what_they_mean_to_the_generated_conversion() {
 fn errors_name_their_place() {
     for (json, error) in [
         ("[]", "expected `{` at byte 0"),
-        (r#"{"success":[{},]}"#, "of the value at byte 15"),
+        (r#"{"success":[{},]}"#, "in the value at byte 15"),
         (r#"{"success":[{}"#, "expected `]` at byte 14"),
-        (r#"{"success":[null]}"#, "`success` at byte 12 must be an object"),
+        (r#"{"success":[null]}"#, "the item of `success` at byte 12 must be an object"),
+        (r#"{"success":1}"#, "`success` at byte 11 must be a list"),
+        ("{0:1}", "expected a field's name in quotes at byte 1"),
         (r#"{"success":[],"success":[]}"#, "`success` at byte 24 is given twice"),
         (
             r#"{"success":[{"request_put":{},"request_txn":{}}]}"#,
-            "`request_txn` at byte 44 excludes a field before it",
+            "`request_txn` at byte 44 cannot be given together with `request_put`",
         ),
         (r#"{"compare":[{"key": 5}]}"#, "`key` at byte 20 must be a string in base64"),
-        (r#"{"compare":nothing}"#, "of the value at byte 11"),
+        (r#"{"compare":nothing}"#, "expected ident in the value at byte 11"),
     ] {
         let found = read_txn(json).unwrap_err();
         assert!(found.ends_with(error), "{json}: {found}");
