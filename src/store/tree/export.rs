@@ -73,13 +73,15 @@ impl Export {
         Ok(Some(Bytes::from(chunk)))
     }
 
-    /// Appends a page of the tree to the stream, and queues the pages that it refers to. After the last page, ends the stream.
+    /// Appends a node of the tree to the stream, or else the consecutive overflow pages of a long key or value. Remembers the
+    /// pages that a node refers to. After the last page, ends the stream.
     fn append_page(&mut self, reference: Reference) -> Result<(), Damage> {
         let bytes = self.tree.map.verified_pages(reference.shape, reference.page)?;
         self.exported_pages += (bytes.len() / PAGE_BYTES) as u64;
         self.checksum.update(bytes);
         self.unsent.extend_from_slice(bytes);
         if reference.shape == Shape::Node {
+            // `pending_pages` is a stack, so the first reference must be pushed last.
             self.pending_pages.extend(references(self.tree.map.node(reference.page)).rev());
         }
         // The stream's checksum comes last, and covers all bytes before it.
