@@ -140,7 +140,7 @@ fn finds_a_vote_that_is_lost() {
 
 #[test]
 fn finds_a_repaired_member_that_votes_too_early() {
-    finds(Canary::VoteTooEarly, 4);
+    finds(Canary::VoteTooEarly, 6);
 }
 
 #[test]
