@@ -50,7 +50,7 @@ pub(super) fn encode(field: &Field, value: JsonValue<'_>, protobuf: &mut Vec<u8>
     Some(())
 }
 
-/// What a JSON value of type `kind` must be, for an error's text.
+/// Describes the valid JSON values of type `kind`. Error messages use this text.
 pub(super) fn expected_form(kind: FieldKind) -> &'static str {
     match kind {
         FieldKind::Bool => "true or false",
