@@ -11,10 +11,10 @@ eventually curl -sfm 5 -X PUT http://127.0.0.1:2479/v2/keys/a -d value=1 >/dev/n
 run "$urdctl" --endpoints 127.0.0.1:2479 --keepalive-time 1h --command-timeout 1h lock --ttl 15 alone
 eventually grep -q ^alone/ "$T/m.log" || wrong "no lock: $(last_words)"
 run "$urdctl" --endpoints $both --keepalive-time 1h lock --ttl 15 job
-is_held() { "$urdctl" --command-timeout 30s get --prefix job/ | grep -q job/; }
-eventually is_held || wrong "no lock: $(last_words)"
+# The server has the key before urdctl holds the lock, which takes two more requests.
+eventually grep -q ^job/ "$T/m.log" || wrong "no lock: $(last_words)"
 kill -STOP "$first"
 sleep 17
-is_held || wrong "the lock is lost: $(last_words)"
+"$urdctl" --command-timeout 30s get --prefix job/ | grep -q job/ || wrong "the lock is lost: $(last_words)"
 eventually grep -q "session expired" "$T/m.log" || wrong "the loss of a lock is not reported"
 [ "$(ETCDCTL_API=2 "$urdctl" --endpoints $both --total-timeout 30s get a 2>&1)" = 1 ] || wrong "the v2 read fails"
