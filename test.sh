@@ -215,6 +215,8 @@ else
     if [ $status != 0 ]; then
         printf '\n== FAILED\n'
         grep -hE '^test .* FAILED$|^== .* FAILED|^error' "$test_output" "$scratch/sources" || true
+        # The reasons are far above, among the lines of the tests that passed.
+        sed -n '/^---- .* stdout ----$/,/^failures:$/p' "$test_output" | grep -A 3 ' panicked at ' | cut -c 1-500 || true
         exit $status
     fi
     step ignored check_ignored "$test_output" "$scratch/sources"
