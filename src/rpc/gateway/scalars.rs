@@ -84,6 +84,9 @@ fn parse_integer(text: &str) -> Option<i128> {
     // The number is `digits` times ten to the power of `exponent`.
     let digits: i128 = [whole, fraction].concat().parse().ok()?;
     let exponent = exponent.parse::<i32>().ok()?.checked_sub(fraction.len().try_into().ok()?)?;
+    if digits == 0 {
+        return Some(0);
+    }
     let scale = 10_i128.checked_pow(exponent.unsigned_abs())?;
     match exponent {
         0.. => digits.checked_mul(scale),
@@ -139,6 +142,7 @@ mod tests {
             ("1200e-2", 12),
             ("9007199254740993.0", (1 << 53) + 1),
             ("1.8446744073709551615e19", u64::MAX.into()),
+            ("0e39", 0),
         ] {
             assert_eq!(parse_integer(text), Some(number), "{text}");
         }
