@@ -22,7 +22,7 @@ pub struct EngineSizes {
     pub merge_at_once_bytes: u64,
     /// A step of an incremental merge reads at least this much.
     pub merge_step_bytes: usize,
-    /// Small history segments in memory are joined until they reach this size. From 1 byte to 256 MiB.
+    /// The size of the history's write buffer. Segments in memory are joined until they have half of it. From 1 byte to 256 MiB.
     pub memory_segment_bytes: usize,
     /// Size limit of a history file that is made from several segments. From 1 byte to 256 MiB.
     pub file_segment_bytes: u64,

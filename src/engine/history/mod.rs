@@ -21,6 +21,9 @@ use crate::change::ChangeId;
 use crate::damage::{Checked, unwrap_heap_read};
 use crate::sizes::EngineSizes;
 
+/// So many new segments move together to the long list that snapshots share, because each move copies that list.
+const RECENT_SEGMENTS_MAX: usize = 24;
+
 /// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
 #[derive(Clone, Default)]
 pub(crate) struct DeadRecords {
@@ -91,10 +94,10 @@ impl RecordLocation<'_> {
 
 #[derive(Default)]
 pub(crate) struct History {
-    /// The older segments, which new writes no longer change. Snapshots share this list, which changes rarely.
+    /// The older segments, which new writes no longer change. Snapshots share this list, so each change copies it.
     pub(crate) frozen: Arc<Vec<HistoryPart>>,
-    /// The newest segments. They are small, and are joined as more come.
-    joinable: Vec<HistoryPart>,
+    /// The newest segments. Each snapshot copies this list. Its small segments are joined as more come.
+    recent: Vec<HistoryPart>,
     buffer: RecordBuffer,
     /// The number of records that no compaction has removed. `kept_bytes` is their size in the history and the index.
     pub(crate) kept_records: u64,
@@ -138,7 +141,7 @@ impl History {
         assert!(self.buffer.data.is_empty(), "invariant: pending records are sealed first");
         Self {
             frozen: Arc::clone(&self.frozen),
-            joinable: self.joinable.clone(),
+            recent: self.recent.clone(),
             buffer: RecordBuffer::default(),
             ..*self
         }
@@ -154,7 +157,7 @@ impl History {
     }
 
     pub(crate) fn parts(&self) -> impl DoubleEndedIterator<Item = &HistoryPart> {
-        self.frozen.iter().chain(&self.joinable)
+        self.frozen.iter().chain(&self.recent)
     }
 
     /// The number of segments that are in files.
@@ -183,8 +186,9 @@ impl History {
         // A segment stores revisions as 32-bit distances from its first one, so a revision beyond that needs a new segment.
         let exceeds_revision_span =
             id.revision - self.buffer.slot_table.first_id.revision > REVISION_SPAN_MAX;
-        if exceeds_revision_span || self.buffer.data.len() >= sizes.memory_segment_bytes {
+        if exceeds_revision_span || !self.buffer.has_space_for(change) {
             self.seal_buffer(sizes);
+            self.buffer.allocate(sizes.memory_segment_bytes, change);
         }
         let record_bytes = self.buffer.push(change);
         self.kept_records += 1;
@@ -193,32 +197,21 @@ impl History {
         (record_bytes + SLOT_BYTES) as u64
     }
 
-    /// Moves the buffered records into a new segment in memory. Joins it with the newest segments that are at most about twice as
-    /// large, so that many small writes leave few segments. A segment that has reached its full size is frozen: it is not joined
-    /// again.
+    /// Moves the buffered records into a new segment in memory. A small one is joined with the newest segments, so that many
+    /// small writes leave few segments.
     pub(crate) fn seal_buffer(&mut self, sizes: &EngineSizes) {
         if self.buffer.data.is_empty() {
             return;
         }
-        let full_segment_bytes = sizes.memory_segment_bytes;
-        let mut new_segment_bytes = self.buffer.data.len();
-        let mut first_joined = self.joinable.len();
-        while let Some(part) = first_joined.checked_sub(1).map(|previous| &self.joinable[previous])
-            && new_segment_bytes < full_segment_bytes
-            && part.segment.blob.len() <= 2 * new_segment_bytes + 256
-            && self.buffer.slot_table.last_id.revision - part.first_id.revision <= REVISION_SPAN_MAX
-        {
-            new_segment_bytes += part.segment.blob.len();
-            first_joined -= 1;
-        }
         let last_id = self.buffer.slot_table.last_id;
+        let first_joined = self.first_segment_to_join(sizes);
         // With nothing to join, a buffer that is more than half full becomes the segment without a copy.
-        let body = if first_joined == self.joinable.len()
-            && 2 * new_segment_bytes > self.buffer.data.capacity()
+        let body = if first_joined == self.recent.len()
+            && 2 * self.buffer.data.len() > self.buffer.data.capacity()
         {
-            self.buffer.take_as_segment(full_segment_bytes + full_segment_bytes / 8)
+            self.buffer.take_as_segment()
         } else {
-            let joined = self.joinable[first_joined..].iter().map(|part| part.segment.records());
+            let joined = self.recent[first_joined..].iter().map(|part| part.segment.records());
             unwrap_heap_read(segment::join(
                 &joined.chain([self.buffer.records()]).collect::<Vec<_>>(),
             ))
@@ -228,20 +221,37 @@ impl History {
             segment.last_id, last_id,
             "invariant: a new segment ends with the last change"
         );
-        self.joinable.truncate(first_joined);
-        self.joinable.push(HistoryPart::new(segment));
+        self.recent.truncate(first_joined);
+        self.recent.push(HistoryPart::new(segment));
         self.buffer.data.clear();
-        self.buffer.data.shrink_to(2 * full_segment_bytes);
         self.buffer.slot_table.slots.clear();
-        if new_segment_bytes >= full_segment_bytes {
+        if self.recent.len() >= RECENT_SEGMENTS_MAX {
             self.freeze();
         }
     }
 
+    /// The position of the first recent segment that is to be joined with the buffer. Each is small, and at most about twice as
+    /// large as what follows it, so a record is copied only a few times.
+    fn first_segment_to_join(&self, sizes: &EngineSizes) -> usize {
+        let small_bytes = sizes.memory_segment_bytes / 2;
+        let last_revision = self.buffer.slot_table.last_id.revision;
+        let mut joined_bytes = self.buffer.data.len();
+        let mut first_joined = self.recent.len();
+        while let Some(part) = self.recent[..first_joined].last()
+            && joined_bytes.max(part.segment.blob.len()) < small_bytes
+            && part.segment.blob.len() <= 2 * joined_bytes + 256
+            && last_revision - part.first_id.revision <= REVISION_SPAN_MAX
+        {
+            joined_bytes += part.segment.blob.len();
+            first_joined -= 1;
+        }
+        first_joined
+    }
+
     /// Stops merging the existing in-memory segments with newer ones, so that they stay the same while a background job runs.
     pub(crate) fn freeze(&mut self) {
-        if !self.joinable.is_empty() {
-            Arc::make_mut(&mut self.frozen).append(&mut self.joinable);
+        if !self.recent.is_empty() {
+            Arc::make_mut(&mut self.frozen).append(&mut self.recent);
         }
     }
 
@@ -265,11 +275,11 @@ impl History {
     /// Looks up segment `number`: (records, segment, last change id). The write buffer comes last, with `None` as its segment.
     #[inline]
     fn segment_at(&self, number: usize) -> Option<(Records<'_>, Option<&HistoryPart>, ChangeId)> {
-        // The numbers count the frozen segments, then the joinable ones. For a frozen segment, this wraps and is not used.
-        let joinable_index = number.wrapping_sub(self.frozen.len());
-        match self.frozen.get(number).or_else(|| self.joinable.get(joinable_index)) {
+        // The numbers count the frozen segments, then the recent ones. For a frozen segment, this wraps and is not used.
+        let recent_index = number.wrapping_sub(self.frozen.len());
+        match self.frozen.get(number).or_else(|| self.recent.get(recent_index)) {
             Some(part) => Some((part.segment.records(), Some(part), part.segment.last_id)),
-            None if joinable_index == self.joinable.len() && !self.buffer.data.is_empty() => {
+            None if recent_index == self.recent.len() && !self.buffer.data.is_empty() => {
                 Some((self.buffer.records(), None, self.buffer.slot_table.last_id))
             }
             None => None,
@@ -281,7 +291,7 @@ impl History {
     #[inline]
     fn segment_number_of(&self, id: ChangeId) -> usize {
         let count_begun = |parts: &[HistoryPart]| parts.partition_point(|part| part.first_id <= id);
-        let mut begun_segments = count_begun(&self.frozen) + count_begun(&self.joinable);
+        let mut begun_segments = count_begun(&self.frozen) + count_begun(&self.recent);
         if !self.buffer.data.is_empty() && self.buffer.slot_table.first_id <= id {
             begun_segments += 1;
         }
@@ -387,5 +397,46 @@ impl<'a> HistoryCursor<'a> {
         let (change, _) = records.read_sequentially(self.record_index)?;
         self.record_index += 1;
         Ok(Some(change))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(history: &mut History, revision: u64, value: &[u8]) {
+        let id = ChangeId::first_of(revision);
+        let change =
+            HistoryChange { id, key: b"key", is_live: true, previous: None, metadata: b"", value };
+        history.push(&change, &EngineSizes::PRODUCTION);
+    }
+
+    #[test]
+    fn a_full_buffer_becomes_a_segment_without_a_copy() {
+        for value_bytes in [100, 20_000, 70_000, 300_000] {
+            let mut history = History::default();
+            let value = vec![7; value_bytes];
+            put(&mut history, 1, &value);
+            let address = history.buffer.data.as_ptr();
+            for revision in 2..=2 + 200_000 / value_bytes as u64 {
+                put(&mut history, revision, &value);
+            }
+            let first = history.parts().next().unwrap();
+            assert_eq!(first.segment.blob.raw_bytes().as_ptr(), address, "{value_bytes}");
+        }
+    }
+
+    #[test]
+    fn snapshots_share_the_list_of_most_segments() {
+        let mut history = History::default();
+        let mut copies = 0;
+        for revision in 1..=240 {
+            let snapshot = history.clone_for_readers();
+            put(&mut history, revision, &vec![7; 140_000]);
+            history.seal_buffer(&EngineSizes::PRODUCTION);
+            copies += usize::from(!Arc::ptr_eq(&snapshot.frozen, &history.frozen));
+        }
+        assert_eq!(history.parts().count(), 240);
+        assert_eq!(copies, 240 / RECENT_SEGMENTS_MAX);
     }
 }

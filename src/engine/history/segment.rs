@@ -18,6 +18,9 @@ pub(crate) const REVISION_SPAN_MAX: u64 = u32::MAX as u64;
 /// Approximate size of an index entry without its key.
 pub(super) const INDEX_ENTRY_OVERHEAD_BYTES: u64 = 20;
 
+const CHECKSUM_BYTES: usize = 4;
+/// The most bytes of a record before its key: the checksum and four varints.
+const RECORD_HEAD_BYTES_MAX: usize = CHECKSUM_BYTES + 4 * 10;
 const IS_LIVE: u64 = 1;
 const HAS_PREVIOUS: u64 = 2;
 
@@ -36,13 +39,19 @@ pub struct HistoryChange<'a> {
 }
 
 impl<'a> HistoryChange<'a> {
+    /// The most bytes that the change adds to a segment, with its slot.
+    #[inline]
+    fn segment_bytes_max(&self) -> usize {
+        RECORD_HEAD_BYTES_MAX + self.key.len() + self.metadata.len() + self.value.len() + SLOT_BYTES
+    }
+
     /// Appends the change's record to `out`: a checksum, the length of `metadata` above two bits of flags,
     /// the key's length, the previous version's id, and then the data. The change's own id is not in the record, but in the
     /// segment's table of records.
     fn encode(&self, out: &mut Vec<u8>) {
         let begin = out.len();
         // A placeholder for the checksum, which is filled in below.
-        out.extend_from_slice(&[0; 4]);
+        out.extend_from_slice(&[0; CHECKSUM_BYTES]);
         let flags = u64::from(self.is_live) + u64::from(self.previous.is_some()) * HAS_PREVIOUS;
         put_varint(out, (self.metadata.len() as u64) << 2 | flags);
         put_varint(out, self.key.len() as u64);
@@ -53,7 +62,7 @@ impl<'a> HistoryChange<'a> {
         out.extend_from_slice(self.key);
         out.extend_from_slice(self.metadata);
         out.extend_from_slice(self.value);
-        let (checksum, rest) = out[begin..].split_at_mut(4);
+        let (checksum, rest) = out[begin..].split_at_mut(CHECKSUM_BYTES);
         checksum.copy_from_slice(&record_checksum(self.id, rest).to_le_bytes());
     }
 
@@ -61,10 +70,17 @@ impl<'a> HistoryChange<'a> {
     /// the record.
     #[inline]
     pub(crate) fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
-        let mut input = ByteReader { unread: record };
-        if input.u32()? != record_checksum(id, input.unread) {
+        let (checksum, rest) = record.split_first_chunk()?;
+        if u32::from_le_bytes(*checksum) != record_checksum(id, rest) {
             return None;
         }
+        Self::decode_unverified(id, record)
+    }
+
+    /// Parses the record of the change `id`, and ignores its checksum. `None` if it is malformed.
+    #[inline]
+    fn decode_unverified(id: ChangeId, record: &'a [u8]) -> Option<Self> {
+        let mut input = ByteReader { unread: record.get(CHECKSUM_BYTES..)? };
         let metadata_bytes_and_flags = input.varint()?;
         let key_bytes = input.varint()?;
         let mut previous = None;
@@ -144,17 +160,21 @@ impl<'a> Records<'a> {
         Ok(begin as usize..self.slot(index)?[2] as usize)
     }
 
-    /// Verifies the checksum of record `index`, and returns the decoded change and the record's bytes.
+    /// Returns the decoded change and the bytes of record `index`. Verifies its checksum if the record is in a file.
     #[inline]
     pub(crate) fn read(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
         let id = self.id(index)?;
         let range = self.byte_range(index)?;
         let record = self.data.get(range.clone()).unwrap_or_default();
-        let change = HistoryChange::decode(id, record).map(|change| (change, record));
+        let change = match self.file {
+            Some(_) => HistoryChange::decode(id, record),
+            None => HistoryChange::decode_unverified(id, record),
+        };
+        let change = change.map(|change| (change, record));
         change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
     }
 
-    /// Returns record `index` as (decoded change, verified bytes), and starts read-ahead of the following records.
+    /// Returns record `index` as [`Records::read`] does, and starts read-ahead of the following records.
     #[inline]
     pub(crate) fn read_sequentially(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
         if let Some(file) = self.file {
@@ -344,6 +364,20 @@ pub(crate) struct RecordBuffer {
 }
 
 impl RecordBuffer {
+    /// Whether the buffer can take `change`, and then become a segment, without moving its records to a larger allocation.
+    #[inline]
+    pub(crate) fn has_space_for(&self, change: &HistoryChange<'_>) -> bool {
+        let used_bytes = self.data.len() + self.slot_table.slots.len() * SLOT_BYTES;
+        used_bytes + change.segment_bytes_max() + FOOTER_BYTES <= self.data.capacity()
+    }
+
+    /// Gives the empty buffer space for at least `bytes`, and for a whole number of changes like `change`.
+    pub(crate) fn allocate(&mut self, bytes: usize, change: &HistoryChange<'_>) {
+        debug_assert!(self.data.is_empty(), "invariant: the records are sealed first");
+        let capacity = bytes.next_multiple_of(change.segment_bytes_max()) + FOOTER_BYTES;
+        self.data = Vec::with_capacity(capacity);
+    }
+
     /// Encodes a change into the history's write buffer, and returns the encoded length in bytes.
     #[inline]
     pub(crate) fn push(&mut self, change: &HistoryChange<'_>) -> usize {
@@ -353,9 +387,9 @@ impl RecordBuffer {
         self.data.len() - begin
     }
 
-    /// Turns the buffered records into a segment's bytes without copying them, and allocates a new buffer of `capacity`.
-    pub(crate) fn take_as_segment(&mut self, capacity: usize) -> Vec<u8> {
-        let mut body = std::mem::replace(&mut self.data, Vec::with_capacity(capacity));
+    /// Turns the buffered records into a segment's bytes without copying them. The buffer has no space afterwards.
+    pub(crate) fn take_as_segment(&mut self) -> Vec<u8> {
+        let mut body = std::mem::take(&mut self.data);
         self.slot_table.finish(&mut body);
         body
     }
