@@ -112,8 +112,10 @@ impl PeerFrameReader {
                 return Ok(frame);
             }
             let Self { stream, deframer, .. } = self;
+            let wanted_bytes = deframer.missing_bytes().unwrap_or(RECEIVE_BUFFER_BYTES);
             let receive = poll_fn(|context| {
                 RECEIVE_BUFFER.with_borrow_mut(|buffer| {
+                    let buffer = &mut buffer[..wanted_bytes.min(RECEIVE_BUFFER_BYTES)];
                     let mut stream = stream.borrow_mut();
                     let received = ready!(Pin::new(&mut *stream).poll_read(context, buffer))?;
                     deframer.extend(&buffer[..received]);

@@ -254,6 +254,13 @@ impl Deframer {
         self.received.extend_from_slice(bytes);
     }
 
+    /// The bytes that the next frame lacks, after [`Deframer::next_frame`] has returned `None`. `None` until its head has
+    /// arrived. Further bytes would move the frame to a buffer of twice the size, which its entries then keep.
+    pub(super) fn missing_bytes(&self) -> Option<usize> {
+        let length = self.received.get(..HEAD_BYTES)?.get_u32_le() as usize;
+        Some(HEAD_BYTES + length - self.received.len())
+    }
+
     /// The peer's highest protocol version and its inverse as a check byte, from a HELLO frame's head, for [`Hello::decode`].
     pub(super) fn highest_version_bytes(&self) -> [u8; 2] {
         self.highest_version_bytes
@@ -278,8 +285,13 @@ impl Deframer {
                 return Err(MalformedFrame::Length { found: length, max: body_bytes_max });
             }
             let frame_bytes = HEAD_BYTES + length;
+            if self.received.capacity() < frame_bytes {
+                // `reserve` could double the buffer.
+                let begun =
+                    std::mem::replace(&mut self.received, BytesMut::with_capacity(frame_bytes));
+                self.received.extend_from_slice(&begun);
+            }
             if self.received.len() < frame_bytes {
-                self.received.reserve(frame_bytes - self.received.len());
                 return Ok(None);
             }
             let mut frame = self.received.split_to(frame_bytes).freeze();
@@ -326,6 +338,17 @@ mod tests {
                 [(PeerFrameKind::Message, b"first".to_vec()), (PeerFrameKind::Ping, Vec::new())]
             );
         }
+    }
+
+    #[test]
+    fn a_long_frame_gets_a_buffer_of_its_size() {
+        let wire = framed(PeerFrameKind::Message, &[7; 3000]);
+        let mut deframer = Deframer::default();
+        assert_eq!(deframer.missing_bytes(), None);
+        deframer.extend(&wire[..2000]);
+        assert_eq!(deframer.next_frame(3000), Ok(None));
+        assert_eq!(deframer.missing_bytes(), Some(wire.len() - 2000));
+        assert_eq!(deframer.received.capacity(), wire.len());
     }
 
     #[test]

@@ -488,9 +488,13 @@ impl BatchBuilder {
         self.bytes.put_u32_le(length);
     }
 
-    /// Makes space for `bytes` more bytes of requests.
+    /// Makes space for `bytes` more bytes of requests, and no more: the entry keeps this memory.
     pub fn reserve(&mut self, bytes: usize) {
-        self.bytes.reserve(bytes);
+        let needed_bytes = self.bytes.len() + bytes;
+        if needed_bytes > self.bytes.capacity() {
+            let earlier = std::mem::replace(&mut self.bytes, BytesMut::with_capacity(needed_bytes));
+            self.bytes.put_slice(&earlier);
+        }
     }
 
     /// Appends all requests of another batch.
