@@ -1,32 +1,23 @@
-//! The state of a connection's acknowledgements of pings, which `held_acks` delays.
+//! How long a connection has held back the acknowledgement of a ping. `held_acks` has the reason, and advances this state.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
 
-/// How long an HTTP/2 PING acknowledgement is delayed, so that it can be sent together with a response. The actual delay may be
-/// twice as long.
-pub(super) const ACK_DELAY: Duration = Duration::from_millis(1);
-
-/// The acknowledgements of pings that a connection holds back.
-#[derive(Default)]
-pub(super) struct Acks {
-    /// Since when the connection's oldest unsent HTTP/2 PING acknowledgement is delayed. `None` if there is none.
-    pub(super) held_since: Cell<Option<Instant>>,
-    /// The connection is in [`HeldAcks`](super::held_acks::HeldAcks), whose timer wakes it to send delayed PING acknowledgements.
-    pub(super) is_listed_for_wakeup: Cell<bool>,
+/// The age of a held acknowledgement, in ticks of [`HeldAcks`](super::held_acks::HeldAcks).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AckAge {
+    /// It waits, even if other frames are sent.
+    New,
+    /// It is sent with the next other frame.
+    Due,
+    /// It is sent at once.
+    Overdue,
 }
 
-impl Acks {
-    /// Records that the connection has sent all its frames, including any delayed HTTP/2 PING acknowledgement.
-    pub(super) fn record_sent(&self) {
-        self.held_since.set(None);
-    }
-
-    pub(super) fn are_held(&self) -> bool {
-        self.held_since.get().is_some()
-    }
-
-    pub(super) fn are_overdue(&self, now: Instant) -> bool {
-        self.held_since.get().is_some_and(|since| now.duration_since(since) >= ACK_DELAY)
-    }
+/// The state of the acknowledgement that a connection holds back.
+#[derive(Default)]
+pub(super) struct Acks {
+    /// `None` if the connection holds none.
+    pub(super) age: Cell<Option<AckAge>>,
+    /// Whether the connection is in the list of [`HeldAcks`](super::held_acks::HeldAcks).
+    pub(super) is_listed: Cell<bool>,
 }

@@ -1,58 +1,59 @@
-//! Acknowledgements of pings that wait for a response.
+//! Holds back the acknowledgements of pings that measure the bandwidth.
 //!
-//! gRPC's clients measure the bandwidth with pings, and often send one together with their next request. An acknowledgement
-//! alone costs a system call, and wakes the client twice for one response. So it waits for the response, but only
-//! shortly: the client also measures the round trip.
+//! A gRPC client pings whenever it receives data and has no ping in flight, so it pings after each small response. The ping and
+//! its acknowledgement then cost both sides as many system calls as the call itself. The client only wants to find out whether
+//! its window is too small. So while little data is sent, the acknowledgement waits for up to two ticks, and leaves with a
+//! response if possible. The client sends no further ping meanwhile.
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::Duration;
 
-use urd_runtime::{self as runtime, Timer};
+use urd_runtime as runtime;
 
-use super::acks::ACK_DELAY;
+use super::acks::AckAge;
 use super::control::Control;
 
-/// The connections of a shard that delay PING acknowledgements, to send them with the next response.
+/// The interval at which held acknowledgements age.
+const TICK: Duration = Duration::from_millis(50);
+
+/// The connections of a shard that hold back the acknowledgement of a ping.
 #[derive(Default)]
 pub(super) struct HeldAcks {
     connections: RefCell<Vec<Rc<Control>>>,
 }
 
 impl HeldAcks {
-    /// Delays a connection's PING acknowledgements so that they are sent with its next response, which saves a system call
-    /// and a wake-up of the client. Returns false if they have waited for `ACK_DELAY` and must be sent now: the client also uses
-    /// pings to measure the round trip.
-    pub(super) fn hold(self: &Rc<Self>, control: &Rc<Control>, now: Instant) -> bool {
-        let acks = &control.acks;
-        if acks.are_overdue(now) {
-            return false;
-        }
-        acks.held_since.set(acks.held_since.get().or(Some(now)));
-        // List the connection once. The list's first entry starts the task that wakes each connection when its delay is over.
-        if !acks.is_listed_for_wakeup.replace(true) {
+    /// Lets a connection's held acknowledgement begin to age, unless it does already. Returns its age.
+    pub(super) fn hold(self: &Rc<Self>, control: &Rc<Control>) -> AckAge {
+        let age = control.acks.age.get().unwrap_or(AckAge::New);
+        control.acks.age.set(Some(age));
+        // List the connection once. The list's first entry starts the task that ages them all.
+        if !control.acks.is_listed.replace(true) {
             self.connections.borrow_mut().push(Rc::clone(control));
             if self.connections.borrow().len() == 1 {
-                runtime::spawn_local(Rc::clone(self).wake_overdue()).detach();
+                runtime::spawn_local(Rc::clone(self).age_at_each_tick()).detach();
             }
         }
-        true
+        age
     }
 
-    /// Wakes each connection whose delayed PING acknowledgements have waited for `ACK_DELAY` without a response, so that it sends
-    /// them alone. Ends when no connection delays any.
-    async fn wake_overdue(self: Rc<Self>) {
+    /// Ages the held acknowledgements, and wakes each connection whose acknowledgement is overdue. Ends when none is held.
+    async fn age_at_each_tick(self: Rc<Self>) {
         while !self.connections.borrow().is_empty() {
-            Timer::new(ACK_DELAY).await;
-            let now = Instant::now();
+            runtime::tick(TICK).await;
             self.connections.borrow_mut().retain(|control| {
-                let is_overdue = control.acks.are_overdue(now);
-                if is_overdue {
-                    control.wake();
+                let acks = &control.acks;
+                match acks.age.get() {
+                    Some(AckAge::New) => acks.age.set(Some(AckAge::Due)),
+                    Some(AckAge::Due | AckAge::Overdue) => {
+                        acks.age.set(Some(AckAge::Overdue));
+                        acks.is_listed.set(false);
+                        control.wake();
+                    }
+                    None => acks.is_listed.set(false),
                 }
-                let stays_listed = control.acks.are_held() && !is_overdue;
-                control.acks.is_listed_for_wakeup.set(stays_listed);
-                stays_listed
+                acks.is_listed.get()
             });
         }
     }

@@ -46,7 +46,9 @@ use self::calls::Calls;
 use self::failure::Http2Failure;
 use self::guard::{FloodLimits, Guard};
 use self::head::{Metadata, RequestTarget};
+use self::sender::Sender;
 use self::session::{Session, SessionEvent, Shutdown};
+use super::acks::AckAge;
 use super::connections::{Connections, Expire};
 use super::control::{ConnectionPhase, Control};
 use super::gateway::too_many_requests;
@@ -508,22 +510,31 @@ impl<S: Service> Connection<'_, S> {
         }
         let mut session = self.calls.session();
         session.write_waiting_streams();
-        // Delay lone PING acknowledgements briefly if a response may follow: one send for both saves a system call.
-        let expects_responses = self.requests_in_poll > 0 || self.control.acks.are_held();
-        if expects_responses && session.sender.has_only_ping_acks() {
-            let now = *self.cached_now.get_or_insert_with(Instant::now);
-            if self.connections.held_acks().hold(self.control, now) {
-                return Ok(false);
-            }
-        }
         let sender = &mut session.sender;
+        if sender.holds_ack() && self.is_held_ack_due(sender) {
+            sender.write_held_ack();
+        }
+        if !sender.holds_ack() {
+            self.control.acks.age.set(None);
+        }
         match self.transport.poll_send_all(context, &mut sender.buffer, &mut sender.sent_bytes) {
             Poll::Pending => Ok(false),
             Poll::Ready(Err(_)) => Err(ConnectionEnd::Closed),
             Poll::Ready(Ok(())) => {
-                self.control.acks.record_sent();
                 Ok(!session.waiting_to_send.is_empty() && session.sender.can_write_data())
             }
+        }
+    }
+
+    /// Whether the acknowledgement of a ping, which `sender` holds back, is to be sent now. Lets it age until then.
+    fn is_held_ack_due(&self, sender: &Sender) -> bool {
+        if sender.may_fill_window() {
+            return true;
+        }
+        match self.connections.held_acks().hold(self.control) {
+            AckAge::New => false,
+            AckAge::Due => !sender.buffer.is_empty(),
+            AckAge::Overdue => true,
         }
     }
 }

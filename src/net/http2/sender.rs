@@ -37,6 +37,8 @@ const WITH_INDEXING: (u8, u32) = (0x40, 6);
 const WITHOUT_INDEXING: (u8, u32) = (0x00, 4);
 const INDEXED: (u8, u32) = (0x80, 7);
 const TABLE_SIZE_UPDATE: (u8, u32) = (0x20, 5);
+/// Half of HTTP/2's default window. gRPC's clients widen a window only if a probe finds two thirds of it in use.
+const UNMEASURED_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug)]
 pub(super) struct Sender {
@@ -52,6 +54,10 @@ pub(super) struct Sender {
     last_data_frame: Option<LastDataFrame>,
     /// Whether HEADERS, DATA or WINDOW_UPDATE were written since the client's last ping, so its next may be a bandwidth probe.
     expects_bandwidth_probe: bool,
+    /// The payload of the ping whose acknowledgement is [held back](crate::held_acks).
+    held_ack: Option<[u8; 8]>,
+    /// Bytes of DATA that were written since the last acknowledgement of a ping.
+    data_bytes_since_ack: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -81,6 +87,8 @@ impl Sender {
             hpack_table: HpackTable { bytes_max: TABLE_BYTES_DEFAULT, ..HpackTable::default() },
             last_data_frame: None,
             expects_bandwidth_probe: false,
+            held_ack: None,
+            data_bytes_since_ack: 0,
         }
     }
 
@@ -90,13 +98,30 @@ impl Sender {
         std::mem::take(&mut self.expects_bandwidth_probe)
     }
 
-    /// Whether the buffer has acknowledgements of pings, and nothing else.
-    pub(super) fn has_only_ping_acks(&self) -> bool {
-        // Bytes 3 and 4 of a frame are its type and flags. A ping's payload has 8 bytes.
-        let is_ack = |frame: &[u8]| frame.get(3..5) == Some(&[kind::PING, flag::ACK]);
-        self.sent_bytes == 0
-            && !self.buffer.is_empty()
-            && self.buffer.chunks(HEAD_BYTES + 8).all(is_ack)
+    /// Acknowledges a ping, after any earlier one. Holds the acknowledgement back if a little data has followed the last one.
+    pub(super) fn acknowledge_ping(&mut self, payload: [u8; 8]) {
+        self.write_held_ack();
+        self.held_ack = Some(payload);
+        if self.data_bytes_since_ack == 0 || self.may_fill_window() {
+            self.write_held_ack();
+        }
+    }
+
+    pub(super) fn holds_ack(&self) -> bool {
+        self.held_ack.is_some()
+    }
+
+    /// Whether so much data has followed the last acknowledgement of a ping that the client's next probe may widen its window.
+    pub(super) fn may_fill_window(&self) -> bool {
+        self.data_bytes_since_ack >= UNMEASURED_BYTES_MAX
+    }
+
+    /// Writes the acknowledgement of a ping, if one is held back.
+    pub(super) fn write_held_ack(&mut self) {
+        if let Some(payload) = self.held_ack.take() {
+            self.write_frame(kind::PING, flag::ACK, 0, &payload);
+            self.data_bytes_since_ack = 0;
+        }
     }
 
     pub(super) fn replace_buffer(&mut self, buffer: Vec<u8>) {
@@ -192,6 +217,7 @@ impl Sender {
                 );
                 piece_bytes
             };
+            self.data_bytes_since_ack = self.data_bytes_since_ack.saturating_add(piece_bytes);
             self.connection_window -= piece_bytes as i64;
             *stream_window -= piece_bytes as i64;
             written += piece_bytes;

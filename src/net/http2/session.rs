@@ -529,9 +529,7 @@ impl Session {
         if head.stream != 0 {
             return Err(protocol_error("a ping on a stream"));
         }
-        if payload.len() != 8 {
-            return Err(frame_size_error());
-        }
+        let Ok(payload) = payload.try_into() else { return Err(frame_size_error()) };
         if !head.has(flag::ACK) {
             let may_be_bandwidth_probe = self.sender.take_expects_bandwidth_probe();
             self.guard.check_ping(
@@ -539,7 +537,7 @@ impl Session {
                 !self.streams.is_empty(),
                 may_be_bandwidth_probe,
             )?;
-            self.sender.write_frame(kind::PING, flag::ACK, 0, payload);
+            self.sender.acknowledge_ping(payload);
         } else if payload == PING_SHUTDOWN && self.shutdown == Shutdown::Announced {
             self.shutdown = Shutdown::Final;
             self.sender.write_goaway(self.last_stream_id, ErrorCode::NO_ERROR, "");

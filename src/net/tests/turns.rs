@@ -11,6 +11,7 @@ const HEADERS: u8 = 1;
 const PING: u8 = 6;
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
 
 /// Reads a frame: its type, flags and stream.
 fn read_frame(stream: &mut impl Read) -> (u8, u8, u32) {
@@ -24,20 +25,21 @@ fn read_frame(stream: &mut impl Read) -> (u8, u8, u32) {
     (kind, flags, head.get_u32())
 }
 
-/// Makes `calls` calls, one after the other, each together with a ping.
+/// Makes `calls` calls, one after the other, each together with a ping unless one is in flight.
 fn make_calls(address: SocketAddr, calls: u32, done: &AtomicU32) {
     let mut stream = std::net::TcpStream::connect(address).unwrap();
     stream.set_nodelay(true).unwrap();
     stream.write_all(&preface()).unwrap();
+    let mut is_pinging = false;
     for id in (1..2 * calls).step_by(2) {
-        let ping = raw_frame(PING, 0, 0, &[7; 8]);
+        let ping = if is_pinging { Vec::new() } else { raw_frame(PING, 0, 0, &[7; 8]) };
+        is_pinging = true;
         stream.write_all(&[ping, call(id, PUT, b"message")].concat()).unwrap();
-        let mut is_acknowledged = false;
         loop {
             match read_frame(&mut stream) {
-                (PING, ACK, 0) => is_acknowledged = true,
+                (PING, ACK, 0) => is_pinging = false,
                 (HEADERS, flags, stream) if flags & END_STREAM != 0 => {
-                    assert!(is_acknowledged && stream == id, "call {id}");
+                    assert_eq!(stream, id);
                     break;
                 }
                 _ => {}
@@ -63,12 +65,21 @@ fn a_quick_client_gets_its_responses_and_leaves_time_for_others() {
 }
 
 #[test]
-fn a_ping_is_acknowledged_before_a_slow_response() {
+fn a_held_acknowledgement_is_sent_without_a_response() {
     with_server(Options::default(), async |server| {
-        let mut raw = server.raw().await;
-        let ping = raw_frame(PING, 0, 0, b"12345678");
-        write(&mut raw, &[preface(), ping, call(1, RANGE, b"")].concat()).await;
-        read_until(&mut raw, b"12345678").await;
-        assert_eq!(server.toy.held.borrow().len(), 1);
+        let address = server.address;
+        let client = std::thread::spawn(move || {
+            let mut stream = std::net::TcpStream::connect(address).unwrap();
+            stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            stream.write_all(&preface()).unwrap();
+            for id in [1, 3] {
+                stream.write_all(&call(id, PUT, b"message")).unwrap();
+                while read_frame(&mut stream) != (HEADERS, END_HEADERS | END_STREAM, id) {}
+                stream.write_all(&raw_frame(PING, 0, 0, &[7; 8])).unwrap();
+                assert_eq!(read_frame(&mut stream), (PING, ACK, 0));
+            }
+        });
+        until(|| client.is_finished()).await;
+        client.join().unwrap();
     });
 }

@@ -525,3 +525,19 @@ fn counters_are_right_after_random_frames() {
         );
     }
 }
+
+#[test]
+fn only_a_ping_after_a_little_data_waits_for_its_acknowledgement() {
+    let mut session = session_with_settings();
+    // Writes so many bytes of data, and receives the ping `number`. Returns the numbers of the pings that are acknowledged.
+    let mut ping_after = |data_bytes: usize, number: u8| {
+        session.sender.write_data(1, &mut 65_535, &vec![0; data_bytes]);
+        feed(&mut session, &frame(kind::PING, 0, 0, &[number; 8])).unwrap();
+        let acks = sent(&mut session).into_iter().filter(|frame| frame.0 == kind::PING);
+        acks.map(|frame| frame.3[0]).collect::<Vec<_>>()
+    };
+    assert_eq!(ping_after(100, 1), [0; 0]);
+    assert_eq!(ping_after(100, 2), [1, 2], "a second ping in flight measures no bandwidth");
+    assert_eq!(ping_after(40_000, 3), [3], "the window may be too small");
+    assert_eq!(ping_after(0, 4), [4], "a keepalive ping");
+}
