@@ -24,7 +24,7 @@
 //! - No read at or after the compacted revision depends on how far a job is.
 //! - Changes are appended in the order of their ids. Runs and segments cover intervals of ids that do not overlap.
 //! - A file never changes. It is deleted only after a checkpoint without it is durable.
-//! - A checksum is verified whenever a file's bytes are copied to another file or stream, and at every read of a value in a file.
+//! - A checksum is verified whenever bytes are copied to another file or stream, and at every read of a value.
 //!
 //! A read or a job that meets damaged bytes returns a [`Damage`] with file and offset. A cursor must not be used after that. The
 //! cursors are no iterators, so that no adapter can drop the error. [`StoreSalvage`] builds a damaged directory anew.

@@ -1,9 +1,11 @@
-//! Holds back the acknowledgements of pings that measure the bandwidth.
+//! Holds back the acknowledgement of a ping that follows a little data.
 //!
-//! A gRPC client pings whenever it receives data and has no ping in flight, so it pings after each small response. The ping and
-//! its acknowledgement then cost both sides as many system calls as the call itself. The client only wants to find out whether
-//! its window is too small. So while little data is sent, the acknowledgement waits for up to two ticks, and leaves with a
-//! response if possible. The client sends no further ping meanwhile.
+//! Go's gRPC client pings whenever it receives data and has no ping in flight, so it pings after each small response. The ping
+//! and its acknowledgement then cost both sides as many system calls as the call itself. The client only wants to find out
+//! whether its window is too small. So while little data is sent, the acknowledgement waits for up to two ticks, and leaves with
+//! a response if possible. The client sends no further ping meanwhile.
+//!
+//! The first keepalive ping after a response looks the same, and waits too. Its timeout is much longer.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -24,7 +26,7 @@ pub(super) struct HeldAcks {
 }
 
 impl HeldAcks {
-    /// Lets a connection's held acknowledgement begin to age, unless it does already. Returns its age.
+    /// Records that a connection holds an acknowledgement, which ages from the first such call on. Returns its age.
     pub(super) fn hold(self: &Rc<Self>, control: &Rc<Control>) -> AckAge {
         let age = control.acks.age.get().unwrap_or(AckAge::New);
         control.acks.age.set(Some(age));

@@ -255,7 +255,7 @@ impl Deframer {
     }
 
     /// The bytes that the next frame lacks, after [`Deframer::next_frame`] has returned `None`. `None` until its head has
-    /// arrived. Further bytes would move the frame to a buffer of twice the size, which its entries then keep.
+    /// arrived. Read no more than these: the frame would else move to a buffer of twice the size, which its entries then keep.
     pub(super) fn missing_bytes(&self) -> Option<usize> {
         let length = self.received.get(..HEAD_BYTES)?.get_u32_le() as usize;
         Some(HEAD_BYTES + length - self.received.len())
@@ -286,9 +286,9 @@ impl Deframer {
             }
             let frame_bytes = HEAD_BYTES + length;
             if self.received.capacity() < frame_bytes {
-                // `reserve` could double the buffer.
-                let begun =
-                    std::mem::replace(&mut self.received, BytesMut::with_capacity(frame_bytes));
+                // `reserve` could double the old buffer. `with_capacity` would set a minimum size for all later buffers.
+                let begun = std::mem::take(&mut self.received);
+                self.received.reserve(frame_bytes);
                 self.received.extend_from_slice(&begun);
             }
             if self.received.len() < frame_bytes {
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_frame_gets_a_buffer_of_its_size() {
+    fn each_frame_gets_a_buffer_of_its_size() {
         let wire = framed(PeerFrameKind::Message, &[7; 3000]);
         let mut deframer = Deframer::default();
         assert_eq!(deframer.missing_bytes(), None);
@@ -349,6 +349,10 @@ mod tests {
         assert_eq!(deframer.next_frame(3000), Ok(None));
         assert_eq!(deframer.missing_bytes(), Some(wire.len() - 2000));
         assert_eq!(deframer.received.capacity(), wire.len());
+        deframer.extend(&wire[2000..]);
+        let _kept = deframer.next_frame(3000).unwrap().unwrap();
+        deframer.extend(&wire[..20]);
+        assert_eq!(deframer.received.capacity(), 20);
     }
 
     #[test]

@@ -488,7 +488,7 @@ impl BatchBuilder {
         self.bytes.put_u32_le(length);
     }
 
-    /// Makes space for `bytes` more bytes of requests, and no more: the entry keeps this memory.
+    /// Makes space for `bytes` more bytes of requests. The buffer grows to just that size, because the entry keeps it.
     pub fn reserve(&mut self, bytes: usize) {
         let needed_bytes = self.bytes.len() + bytes;
         if needed_bytes > self.bytes.capacity() {

@@ -21,7 +21,7 @@ use crate::change::ChangeId;
 use crate::damage::{Checked, unwrap_heap_read};
 use crate::sizes::EngineSizes;
 
-/// So many new segments move together to the long list that snapshots share, because each move copies that list.
+/// Number of recent segments at which they are frozen together. Each freezing copies the list of all frozen segments.
 const RECENT_SEGMENTS_MAX: usize = 24;
 
 /// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
@@ -205,10 +205,8 @@ impl History {
         }
         let last_id = self.buffer.slot_table.last_id;
         let first_joined = self.first_segment_to_join(sizes);
-        // With nothing to join, a buffer that is more than half full becomes the segment without a copy.
-        let body = if first_joined == self.recent.len()
-            && 2 * self.buffer.data.len() > self.buffer.data.capacity()
-        {
+        // With nothing to join, a full buffer becomes the segment without a copy.
+        let body = if first_joined == self.recent.len() && self.buffer.is_nearly_full() {
             self.buffer.take_as_segment()
         } else {
             let joined = self.recent[first_joined..].iter().map(|part| part.segment.records());
@@ -230,8 +228,8 @@ impl History {
         }
     }
 
-    /// The position of the first recent segment that is to be joined with the buffer. Each is small, and at most about twice as
-    /// large as what follows it, so a record is copied only a few times.
+    /// The position of the first recent segment that is to be joined with the buffer. A segment is joined if it is small, and at
+    /// most about twice as large as all that follows it. So a record is copied only a few times.
     fn first_segment_to_join(&self, sizes: &EngineSizes) -> usize {
         let small_bytes = sizes.memory_segment_bytes / 2;
         let last_revision = self.buffer.slot_table.last_id.revision;
@@ -424,6 +422,17 @@ mod tests {
             let first = history.parts().next().unwrap();
             assert_eq!(first.segment.blob.raw_bytes().as_ptr(), address, "{value_bytes}");
         }
+    }
+
+    #[test]
+    fn a_segment_does_not_keep_a_half_empty_buffer() {
+        let mut history = History::default();
+        for revision in 1..=70 {
+            put(&mut history, revision, &[7; 1000]);
+        }
+        let address = history.buffer.data.as_ptr();
+        history.seal_buffer(&EngineSizes::PRODUCTION);
+        assert_eq!(history.buffer.data.as_ptr(), address);
     }
 
     #[test]

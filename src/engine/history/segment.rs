@@ -70,17 +70,10 @@ impl<'a> HistoryChange<'a> {
     /// the record.
     #[inline]
     pub(crate) fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
-        let (checksum, rest) = record.split_first_chunk()?;
-        if u32::from_le_bytes(*checksum) != record_checksum(id, rest) {
+        let mut input = ByteReader { unread: record };
+        if input.u32()? != record_checksum(id, input.unread) {
             return None;
         }
-        Self::decode_unverified(id, record)
-    }
-
-    /// Parses the record of the change `id`, and ignores its checksum. `None` if it is malformed.
-    #[inline]
-    fn decode_unverified(id: ChangeId, record: &'a [u8]) -> Option<Self> {
-        let mut input = ByteReader { unread: record.get(CHECKSUM_BYTES..)? };
         let metadata_bytes_and_flags = input.varint()?;
         let key_bytes = input.varint()?;
         let mut previous = None;
@@ -160,21 +153,17 @@ impl<'a> Records<'a> {
         Ok(begin as usize..self.slot(index)?[2] as usize)
     }
 
-    /// Returns the decoded change and the bytes of record `index`. Verifies its checksum if the record is in a file.
+    /// Verifies the checksum of record `index`, and returns the decoded change and the record's bytes.
     #[inline]
     pub(crate) fn read(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
         let id = self.id(index)?;
         let range = self.byte_range(index)?;
         let record = self.data.get(range.clone()).unwrap_or_default();
-        let change = match self.file {
-            Some(_) => HistoryChange::decode(id, record),
-            None => HistoryChange::decode_unverified(id, record),
-        };
-        let change = change.map(|change| (change, record));
+        let change = HistoryChange::decode(id, record).map(|change| (change, record));
         change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
     }
 
-    /// Returns record `index` as [`Records::read`] does, and starts read-ahead of the following records.
+    /// Returns record `index` as (decoded change, verified bytes), and starts read-ahead of the following records.
     #[inline]
     pub(crate) fn read_sequentially(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
         if let Some(file) = self.file {
@@ -367,8 +356,18 @@ impl RecordBuffer {
     /// Whether the buffer can take `change`, and then become a segment, without moving its records to a larger allocation.
     #[inline]
     pub(crate) fn has_space_for(&self, change: &HistoryChange<'_>) -> bool {
-        let used_bytes = self.data.len() + self.slot_table.slots.len() * SLOT_BYTES;
-        used_bytes + change.segment_bytes_max() + FOOTER_BYTES <= self.data.capacity()
+        self.segment_bytes() + change.segment_bytes_max() <= self.data.capacity()
+    }
+
+    /// Whether the buffer would waste at most an eighth of its memory as a segment. Limits on memory count only the records.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.segment_bytes() >= self.data.capacity() / 8 * 7
+    }
+
+    /// The length of the segment that the buffer would become now.
+    #[inline]
+    fn segment_bytes(&self) -> usize {
+        self.data.len() + self.slot_table.slots.len() * SLOT_BYTES + FOOTER_BYTES
     }
 
     /// Gives the empty buffer space for at least `bytes`, and for a whole number of changes like `change`.

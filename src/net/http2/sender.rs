@@ -37,7 +37,8 @@ const WITH_INDEXING: (u8, u32) = (0x40, 6);
 const WITHOUT_INDEXING: (u8, u32) = (0x00, 4);
 const INDEXED: (u8, u32) = (0x80, 7);
 const TABLE_SIZE_UPDATE: (u8, u32) = (0x20, 5);
-/// Half of HTTP/2's default window. gRPC's clients widen a window only if a probe finds two thirds of it in use.
+/// Bytes of data after which the acknowledgement of a ping is no longer held back. This is half of HTTP/2's default window:
+/// with less in use, gRPC's clients do not widen it.
 const UNMEASURED_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug)]

@@ -64,22 +64,55 @@ fn a_quick_client_gets_its_responses_and_leaves_time_for_others() {
     });
 }
 
-#[test]
-fn a_held_acknowledgement_is_sent_without_a_response() {
+/// Runs a blocking client, which gets a connection on which one small call has ended.
+fn after_small_call(client: impl FnOnce(&mut std::net::TcpStream) + Send + 'static) {
     with_server(Options::default(), async |server| {
         let address = server.address;
         let client = std::thread::spawn(move || {
             let mut stream = std::net::TcpStream::connect(address).unwrap();
+            stream.set_nodelay(true).unwrap();
             stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
             stream.write_all(&preface()).unwrap();
-            for id in [1, 3] {
-                stream.write_all(&call(id, PUT, b"message")).unwrap();
-                while read_frame(&mut stream) != (HEADERS, END_HEADERS | END_STREAM, id) {}
-                stream.write_all(&raw_frame(PING, 0, 0, &[7; 8])).unwrap();
-                assert_eq!(read_frame(&mut stream), (PING, ACK, 0));
-            }
+            is_acknowledged_during_call(&mut stream, 1, PUT, b"message");
+            client(&mut stream);
         });
         until(|| client.is_finished()).await;
         client.join().unwrap();
+    });
+}
+
+/// Makes a call. Returns whether the acknowledgement of a ping arrives before its end.
+fn is_acknowledged_during_call(
+    stream: &mut std::net::TcpStream,
+    id: u32,
+    path: &str,
+    message: &[u8],
+) -> bool {
+    stream.write_all(&call(id, path, message)).unwrap();
+    let frames = std::iter::repeat_with(|| read_frame(stream));
+    let before_end = frames.take_while(|frame| *frame != (HEADERS, END_HEADERS | END_STREAM, id));
+    before_end.filter(|frame| *frame == (PING, ACK, 0)).count() > 0
+}
+
+fn ping(stream: &mut std::net::TcpStream) {
+    stream.write_all(&raw_frame(PING, 0, 0, &[7; 8])).unwrap();
+}
+
+#[test]
+fn a_held_acknowledgement_is_sent_without_a_response() {
+    after_small_call(|stream| {
+        let pinged_at = std::time::Instant::now();
+        ping(stream);
+        assert_eq!(read_frame(stream), (PING, ACK, 0));
+        assert!(pinged_at.elapsed() >= Duration::from_millis(40), "it is held");
+    });
+}
+
+#[test]
+fn a_held_acknowledgement_follows_a_large_response() {
+    after_small_call(|stream| {
+        ping(stream);
+        let is_early = is_acknowledged_during_call(stream, 3, TXN, b"40000");
+        assert!(is_early || is_acknowledged_during_call(stream, 5, PUT, b"message"));
     });
 }

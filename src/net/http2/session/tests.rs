@@ -539,5 +539,5 @@ fn only_a_ping_after_a_little_data_waits_for_its_acknowledgement() {
     assert_eq!(ping_after(100, 1), [0; 0]);
     assert_eq!(ping_after(100, 2), [1, 2], "a second ping in flight measures no bandwidth");
     assert_eq!(ping_after(40_000, 3), [3], "the window may be too small");
-    assert_eq!(ping_after(0, 4), [4], "a keepalive ping");
+    assert_eq!(ping_after(0, 4), [4], "no data has followed the last ping");
 }
