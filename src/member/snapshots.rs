@@ -80,11 +80,8 @@ impl<D: Disk> Snapshots<D> {
         let ArrivedSnapshot { message, incoming } = *arrived;
         if !driver.node().wants_snapshot(&message) {
             RarePath::UnwantedSnapshot.mark();
-            // raft will not install this snapshot, but must see the message to respond to the leader. A message with `reject` set
-            // belongs to a repair, not to raft, and is dropped.
-            if !message.reject {
-                driver.step(message)?;
-            }
+            // raft will not install this snapshot, but must see the message to respond to the leader.
+            driver.step(message)?;
             world.spawn(async move {
                 // Delete the unwanted snapshot before its transfer is reported as ended: the next one uses the same file names.
                 incoming.discard().await;

@@ -20,7 +20,7 @@ pub(super) mod writes;
 use std::sync::Arc;
 
 use raft::RawNode;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use urd_base::coverage::RarePath;
 use urd_wal::disk::Disk;
 use urd_wal::{CloseError, CompletedWrite, Log, LogEntries, Recovered};
@@ -231,7 +231,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// # Errors
     /// Where raft-rs would panic: the leader's log contradicts a committed entry, or this member has lost acknowledged entries.
     pub fn step(&mut self, message: Message) -> Result<(), Fatal> {
-        if self.node.has_stopped() {
+        // A snapshot with `reject` set belongs to a repair of damaged files, and not to raft.
+        let is_for_repair = message.get_msg_type() == MessageType::MsgSnapshot && message.reject;
+        if self.node.has_stopped() || is_for_repair {
             return Ok(());
         }
         incoming::check_log_agrees(&message, &self.node)?;

@@ -110,6 +110,23 @@ fn a_snapshot_of_another_history_ends_the_member() {
     );
 }
 
+/// raft-rs would install a snapshot that the driver does not have.
+#[test]
+fn a_snapshot_for_a_repair_is_ignored() {
+    let mut group = led_by_1();
+    let mut announced = message(&mut group, MessageType::MsgSnapshot);
+    announced.reject = true;
+    announced.term += 1;
+    let term = announced.term;
+    let metadata = announced.mut_snapshot().mut_metadata();
+    metadata.index = 1000;
+    metadata.term = term;
+    metadata.mut_conf_state().voters = vec![1, 2, 3];
+    group.driver(1).step(announced).expect("it is dropped");
+    group.work(1);
+    assert!(group.driver(1).node().leads());
+}
+
 /// raft-rs would become leader before its entries are durable.
 #[test]
 fn a_vote_without_a_request_is_ignored() {
