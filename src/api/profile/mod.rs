@@ -252,14 +252,17 @@ mod tests {
 
     use super::*;
 
-    /// Uses 0.3 s of CPU time.
+    /// Uses 0.3 s of CPU time, in stretches of several ticks of the kernel.
+    ///
+    /// The kernel samples at its ticks. A read of the CPU clock ends a time slice that is used up, so on a busy core
+    /// a thread that reads it often may never run at a tick.
     #[inline(never)]
     fn a_busy_function() {
         let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
         let end = used() + Duration::from_millis(300);
         let mut sum = 0_u64;
         while used() < end {
-            (0..10_000).for_each(|number| sum = black_box(sum.wrapping_mul(31) + number));
+            (0..20_000_000).for_each(|number| sum = black_box(sum.wrapping_mul(31) + number));
         }
     }
 
