@@ -64,7 +64,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
       - run: packaging/release --output dist --image "${IMAGE:-localhost/urd}"
       - name: Run the image with Docker's defaults
         run: |

@@ -47,6 +47,12 @@ refused 'no shell for a script' --programs good --etcd script
 refused 'is Urd' --programs good --etcd plain
 [ ! -e out ] || wrong 'a refused release leaves files'
 
+# The training sends no load unless its own servers are ready: another program may have their ports.
+mkdir tools && printf '#!/bin/sh\ntouch "%s/loaded"\n' "$T" > tools/benchmark && chmod +x tools/benchmark
+printf '#!/bin/sh\necho the port is taken >&2\nexit 1\n' > tools/urd && chmod +x tools/urd
+! "$top/packaging/static/train" tools/urd tools > train.log 2>&1 && grep -q 'the port is taken' train.log && [ ! -e loaded ] ||
+    wrong "the training goes on without its servers: $(cat train.log)"
+
 # The host's nsswitch.conf names only a module, which a static binary must not load.
 mkdir good/etc && echo '192.0.2.1 member' > good/etc/hosts && echo 'hosts: module' > good/etc/nsswitch.conf && cp -r good/etc plain
 chroot good /urd resolve member && ! chroot plain /urd resolve member || wrong 'names.c has no effect'
