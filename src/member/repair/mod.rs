@@ -34,7 +34,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use urd_base::coverage::RarePath;
-use urd_engine::{EngineError, Replacements};
+use urd_engine::{Checked, Damage, EngineError, Replacements};
 use urd_wal::disk::Disk;
 
 use self::files::disk_setback;
@@ -76,7 +76,7 @@ pub struct Repair<D> {
     findings: Findings,
     intact_pieces: Rc<Pieces>,
     /// The damaged records that a rebuild of the store needs from peers, or why it cannot be rebuilt. `None` until examined.
-    missing_records: Option<Result<Vec<urd_engine::ChangeId>, String>>,
+    missing_records: Option<Checked<Vec<urd_engine::ChangeId>>>,
     records_from_peers: Replacements,
 }
 
@@ -211,7 +211,7 @@ impl<D: Disk> Repair<D> {
         if self.missing_records.is_none() {
             let salvage = salvage.clone();
             let missing_records = self.files.store.compute(move || salvage.missing()).await;
-            self.missing_records = Some(missing_records.map_err(|damage| damage.to_string()));
+            self.missing_records = Some(missing_records.inspect_err(|it| log_no_rebuild(it)));
         }
         let Some(Ok(missing_records)) = &self.missing_records else { return Ok(()) };
         for id in missing_records {
@@ -237,8 +237,9 @@ impl<D: Disk> Repair<D> {
         {
             Ok(incoming) => self.replace_store(incoming).await,
             Err(EngineError::Damaged(damage)) => {
-                // The store cannot be rebuilt. Later attempts only ask for a snapshot.
-                self.missing_records = Some(Err(damage.to_string()));
+                log_no_rebuild(&damage);
+                // Later attempts only ask for a snapshot.
+                self.missing_records = Some(Err(damage));
                 Ok(())
             }
             Err(failure) => Err(failure.into()),
@@ -253,6 +254,12 @@ impl<D: Disk> Repair<D> {
         self.findings.store = Ok(store.map_err(disk_setback)?.view().stamp());
         Ok(())
     }
+}
+
+fn log_no_rebuild(damage: &Damage) {
+    tracing::warn!(
+        "the store cannot be built anew from its history, and needs a snapshot: {damage}"
+    );
 }
 
 /// Receives the snapshot that `peer` has offered. One for an earlier offer may arrive first, and is skipped unless it fits. If
