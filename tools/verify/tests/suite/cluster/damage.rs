@@ -206,9 +206,16 @@ async fn a_former_leader_waits_for_the_snapshot_of_the_next() {
     write_files(&cluster);
     let hurt = cluster.wait_for_leader().await;
     let others: Vec<_> = cluster.names().into_iter().filter(|name| *name != hurt).collect();
-    cluster.kill(&hurt);
-    // One other member responds, and cannot be elected.
+    // One other member responds, and cannot be elected. The follower is killed first, since two members elect a leader at once.
     cluster.kill(&others[0]);
+    cluster.kill(&hurt);
+    // On a busy machine, the leader may have changed before the kills.
+    let stepping_down = async {
+        while cluster.leader().await.is_some() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(SETTLE_TIMEOUT, stepping_down).await.expect("a lone member steps down");
     std::fs::remove_file(store_files(&cluster.data(&hurt), ".history").remove(0).0)
         .expect("remove");
     cluster.launch_with(&hurt, &["--election-timeout=50000"]);
