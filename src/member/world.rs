@@ -275,8 +275,8 @@ pub trait World: 'static {
     fn measure(&self, measurement: Measurement<'_>);
 }
 
-/// The connection to `member`, if that peer has responded to one of the last three pings. Four pings are sent in an election
-/// timeout.
+/// The connection to `member`, if that peer has responded to a ping within three quarters of an election timeout. At least
+/// three pings are sent in that time.
 pub(super) fn responsive_connection(
     world: &impl World,
     settings: &MemberSettings,

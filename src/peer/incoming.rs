@@ -279,7 +279,7 @@ async fn receive_messages(
         _ => limits::PEER_MESSAGE_BYTES_MAX,
     };
     loop {
-        let (kind, body) = reader.read_frame_within(shared.options.silence_max).await?;
+        let (kind, body) = reader.read_frame_within(shared.options.incoming_silence_max()).await?;
         peer.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
         match kind {
             PeerFrameKind::Message => {
@@ -344,7 +344,8 @@ async fn serve_requests(
             while responses.unwritten_bytes.borrow().len() > limits::PEER_REQUEST_BYTES_MAX {
                 responses.buffer_drained.notified().await;
             }
-            let (kind, body) = reader.read_frame_within(shared.options.silence_max).await?;
+            let (kind, body) =
+                reader.read_frame_within(shared.options.incoming_silence_max()).await?;
             match kind {
                 PeerFrameKind::Ping => {
                     check_ping(&body)?;

@@ -28,6 +28,8 @@ use super::snapshot_reader::{ResumableSnapshot, SnapshotReader};
 
 /// Most messages that are queued for one connection to a peer: far more than raft-rs leaves unacknowledged.
 const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
+/// The longest time between two pings, whatever the election timeout. A peer may have a much shorter one.
+const PING_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// This member's identity, and the limits of its connections.
 #[derive(Clone, Debug)]
@@ -73,13 +75,18 @@ impl TransportOptions {
             leader_priority: PRIORITY_DEFAULT,
             skips_raft_connections: false,
             seed,
-            ping_interval: election_timeout / 4,
+            ping_interval: PING_INTERVAL_MAX.min(election_timeout / 4),
             silence_max: election_timeout * 2,
             stall_max: limits::PEER_STALL_MAX,
             queue_messages_max: PEER_QUEUE_MESSAGES_MAX,
             queue_bytes_max: limits::PEER_QUEUE_BYTES_MAX,
             identity: None,
         }
+    }
+
+    /// `silence_max` for a connection that the peer has made. There the peer's election timeout sets the interval of pings.
+    pub(super) fn incoming_silence_max(&self) -> Duration {
+        self.silence_max.max(2 * PING_INTERVAL_MAX)
     }
 }
 

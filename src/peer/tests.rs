@@ -525,6 +525,21 @@ fn requests_get_responses() {
     });
 }
 
+/// Members have different timeouts while an operator changes them one by one.
+#[test]
+fn members_with_any_election_timeouts_keep_idle_connections() {
+    let all_options = [50, 1000, 10_000, 50_000].map(|milliseconds| {
+        TransportOptions::new(ClusterId(9), MemberId(1), 7, Duration::from_millis(milliseconds))
+    });
+    for dialling in &all_options {
+        assert!(2 * dialling.ping_interval <= dialling.silence_max, "{dialling:?}");
+        for listening in &all_options {
+            let spans_two_pings = 2 * dialling.ping_interval <= listening.incoming_silence_max();
+            assert!(spans_two_pings, "{dialling:?} to {listening:?}");
+        }
+    }
+}
+
 #[test]
 fn a_burst_of_requests_does_not_wait_for_pings() {
     run(async {

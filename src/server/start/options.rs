@@ -122,8 +122,8 @@ pub fn transport_options(
         config.election_timeout,
     );
     let PeerTimeouts { read, write } = config.network.peers;
-    // Peer read and write timeouts must span at least two ping intervals, since an idle connection carries only pings.
-    let at_least_two_pings = |timeout: Duration| timeout.max(2 * defaults.ping_interval);
+    // An idle connection carries only pings, at least four in an election timeout. Read and write timeouts must span two.
+    let at_least_two_pings = |timeout: Duration| timeout.max(config.election_timeout / 2);
     peer::TransportOptions {
         identity: Some(Arc::clone(certificate)),
         leader_priority: config.leader_priority,
