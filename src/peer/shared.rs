@@ -28,7 +28,7 @@ use super::snapshot_reader::{ResumableSnapshot, SnapshotReader};
 
 /// Most messages that are queued for one connection to a peer: far more than raft-rs leaves unacknowledged.
 const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
-/// The longest time between two pings, whatever the election timeout. A peer may have a much shorter one.
+/// The longest time between two pings. A peer's election timeout may be much shorter than this member's.
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// This member's identity, and the limits of its connections.
@@ -48,7 +48,8 @@ pub struct TransportOptions {
     pub seed: u64,
     /// Time between two pings on a connection.
     pub ping_interval: Duration,
-    /// A connection for raft messages or requests is closed if no frame arrives from the peer for this long.
+    /// A connection for raft messages or requests is closed if no frame arrives from the peer for this long. One that the peer
+    /// has made may get longer: see `incoming_silence_max`.
     pub silence_max: Duration,
     /// A connection ends if the peer reads nothing for this long.
     pub stall_max: Duration,
@@ -61,7 +62,7 @@ pub struct TransportOptions {
 }
 
 impl TransportOptions {
-    /// Options with the default limits. A dead connection ends within two election timeouts.
+    /// Options with the default limits. A dead outgoing connection ends within two election timeouts.
     pub fn new(
         cluster: ClusterId,
         member: MemberId,
@@ -84,7 +85,7 @@ impl TransportOptions {
         }
     }
 
-    /// `silence_max` for a connection that the peer has made. There the peer's election timeout sets the interval of pings.
+    /// How long a connection that the peer has made may be silent. It spans two pings, whatever the peer's election timeout is.
     pub(super) fn incoming_silence_max(&self) -> Duration {
         self.silence_max.max(2 * PING_INTERVAL_MAX)
     }

@@ -541,6 +541,30 @@ fn members_with_any_election_timeouts_keep_idle_connections() {
 }
 
 #[test]
+fn a_short_timeout_leaves_a_peer_time_for_its_pings() {
+    run(async {
+        let silence_max = Duration::from_millis(100);
+        let one = Member::new(TransportOptions { silence_max, ..options(9, 1) });
+        one.transport.set_peers(&[Peer { id: MemberId(2), addresses: Vec::new() }]);
+        for purpose in [ConnectionPurpose::Bulk, ConnectionPurpose::Request] {
+            let hello = Hello {
+                supported_versions: SUPPORTED_VERSIONS,
+                cluster: ClusterId(9),
+                from: MemberId(2),
+                to: MemberId(1),
+                purpose,
+            };
+            let begun = Instant::now();
+            let (verdict, _, mut reader, _writer) = greet(&one.address, hello).await;
+            assert_eq!(verdict, PeerFrameKind::Welcome);
+            let end = reader.read_frame_within(PATIENCE).await;
+            assert!(matches!(end, Err(BrokenConnection::Closed)), "{end:?}");
+            assert!(begun.elapsed() >= Duration::from_secs(2), "{purpose:?} is closed early");
+        }
+    });
+}
+
+#[test]
 fn a_burst_of_requests_does_not_wait_for_pings() {
     run(async {
         let member = |id| {

@@ -257,9 +257,7 @@ impl<D: Disk> Repair<D> {
 }
 
 fn log_no_rebuild(damage: &Damage) {
-    tracing::warn!(
-        "the store cannot be built anew from its history, and needs a snapshot: {damage}"
-    );
+    tracing::warn!("the store cannot be rebuilt from its history, and needs a snapshot: {damage}");
 }
 
 /// Receives the snapshot that `peer` has offered. One for an earlier offer may arrive first, and is skipped unless it fits. If

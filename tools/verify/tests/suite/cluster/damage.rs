@@ -209,9 +209,9 @@ async fn a_former_leader_waits_for_the_snapshot_of_the_next() {
     // One other member responds, and cannot be elected. The follower is killed first, since two members elect a leader at once.
     cluster.kill(&others[0]);
     cluster.kill(&hurt);
-    // On a busy machine, the leader may have changed before the kills.
+    // On a busy machine, the remaining member may have become the leader before the kills. Wait until it steps down.
     let stepping_down = async {
-        while cluster.leader().await.is_some() {
+        while cluster.status(&others[1]).await.is_none_or(|status| status.leader != 0) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
