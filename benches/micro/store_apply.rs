@@ -33,7 +33,7 @@ fn entries(puts: u64, batch: u64) -> Vec<Bytes> {
         .map(|_| {
             let mut builder = BatchBuilder::with_capacity(0);
             for _ in 0..batch {
-                builder.append(CommandKind::Put, &put().encode_to_vec());
+                builder.append(CommandKind::Put, &put().encode_to_vec().into());
             }
             builder.finish()
         })

@@ -47,7 +47,7 @@ pub struct Batches<W, R> {
     pending_writes: usize,
     /// Encoded size of the shard's writes without an outcome.
     pending_bytes: usize,
-    /// Size of the last batch that was sent. The next one begins with as much space, so that it is seldom moved.
+    /// [`BatchBuilder::buffered_bytes`] of the last sent batch. The next one begins with as much space, so that it seldom moves.
     last_batch_bytes: usize,
     /// Linearizable reads that are not sent yet. Reads that are sent together share a read index.
     unsent_reads: Vec<R>,
@@ -141,7 +141,7 @@ impl<W, R> Batches<W, R> {
             return None;
         }
         let UnsentBatch { first_write_at, batch, waiters } = self.unsent_batches.pop_front()?;
-        self.last_batch_bytes = batch.byte_len();
+        self.last_batch_bytes = batch.buffered_bytes();
         let key =
             self.sent_batches.insert(SentBatch { sent_at: now, bytes: batch.byte_len(), waiters });
         Some(ShardRequest::Propose { key, since: first_write_at, batch })

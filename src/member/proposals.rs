@@ -77,15 +77,11 @@ impl Proposals {
     /// Dequeues as many batches as fit into one raft entry, and joins them. `None` if the queue is empty.
     fn join(&mut self, bounds: WorkBounds) -> Option<QueuedBatch> {
         let mut joined = self.queue.pop_front()?;
-        let other_bytes = self.queued_bytes();
-        if joined.batch.byte_len() + other_bytes <= bounds.entry_bytes {
-            joined.batch.reserve(other_bytes);
-        }
         while let Some(next) = self.queue.pop_front_if(|next| {
             joined.batch.byte_len() + next.batch.byte_len() <= bounds.entry_bytes
                 && joined.batch.len() + next.batch.len() <= bounds.entry_requests
         }) {
-            joined.batch.join(&next.batch);
+            joined.batch.join(next.batch);
             joined.parts.extend(next.parts);
         }
         Some(joined)

@@ -21,9 +21,8 @@
 //! A member stops at an entry with an unknown kind of request. So a new kind is proposed only once all members know it;
 //! see [`version`](urd_base::version).
 //!
-//! A shard copies a request's bytes once, from the socket's buffer. The batches of several shards are joined without
-//! decoding. Decoded requests share the entry's memory. The bytes come from a peer or the disk, so [`Batch::decode`] trusts
-//! nothing.
+//! The batches of several shards are joined without decoding, and a long request is copied only into the finished entry.
+//! Decoded requests share the entry's memory. The bytes come from a peer or the disk, so [`Batch::decode`] trusts nothing.
 //!
 //! [`compressed`] describes kinds 22 and 23.
 //!
@@ -33,7 +32,7 @@
 
 use std::borrow::Cow;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use thiserror::Error;
 use urd_base::version::{NEWER, SUPPORTED_VERSIONS, Version};
@@ -47,6 +46,7 @@ use urd_proto::txn;
 use super::auth::request::{AuthRequest, Envelope};
 use super::auth::state::Caller;
 use super::history::{Identify, Mark};
+use super::rope::Rope;
 use super::v2::request::{Action as V2Action, Expiry as V2Expiry, V2Request};
 use super::value::StoredValue;
 use super::{compressed, mirror};
@@ -363,7 +363,7 @@ impl Command {
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
     /// The raft entry's data so far: the format version, then the encoded requests.
-    bytes: BytesMut,
+    bytes: Rope,
     request_count: usize,
 }
 
@@ -374,10 +374,10 @@ impl Default for BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// A batch without requests, with space for `bytes` bytes of them.
+    /// A batch without requests, with space for `bytes` bytes of short ones.
     pub fn with_capacity(bytes: usize) -> Self {
-        let mut buffer = BytesMut::with_capacity(ENTRY_HEADER.len() + bytes);
-        buffer.put_slice(&ENTRY_HEADER);
+        let mut buffer = Rope::with_capacity(ENTRY_HEADER.len() + bytes);
+        buffer.tail.put_slice(&ENTRY_HEADER);
         Self { bytes: buffer, request_count: 0 }
     }
 
@@ -388,17 +388,18 @@ impl BatchBuilder {
         batch
     }
 
-    /// Starts a batch with a copy of the data of a raft entry, which has `request_count` requests.
+    /// Starts a batch with the data of a raft entry, which has `request_count` requests.
     pub fn of_entry(entry: &Bytes, request_count: usize) -> Self {
-        Self { bytes: BytesMut::from(&entry[..]), request_count }
+        let mut batch = Self { request_count, ..Self::default() };
+        batch.bytes.append(&entry.slice(ENTRY_HEADER.len()..));
+        batch
     }
 
     /// Appends a request by its protobuf bytes. They must be those of a message that was decoded and validated: every
     /// member stops at an entry that it cannot read.
-    pub fn append(&mut self, kind: CommandKind, message: &[u8]) {
-        self.bytes.reserve(RECORD_HEADER_BYTES + message.len());
+    pub fn append(&mut self, kind: CommandKind, message: &Bytes) {
         self.append_record_header(kind as u8, message.len());
-        self.bytes.put_slice(message);
+        self.bytes.append(message);
         self.request_count += 1;
     }
 
@@ -477,32 +478,21 @@ impl BatchBuilder {
     /// Appends a message with its kind and its length, and does not count it as a request.
     fn append_record(&mut self, kind: u8, message: &impl Message) {
         self.append_record_header(kind, message.encoded_len());
-        message.encode(&mut self.bytes).expect("invariant: a BytesMut grows as needed");
+        message.encode(&mut self.bytes.tail).expect("invariant: a BytesMut grows as needed");
     }
 
     /// Appends the header of a record in the entry: its kind, and the length of its message.
     fn append_record_header(&mut self, kind: u8, message_bytes: usize) {
         let length = u32::try_from(message_bytes)
             .expect("invariant: a request is at most limits::REQUEST_BYTES_MAX");
-        self.bytes.put_u8(kind);
-        self.bytes.put_u32_le(length);
-    }
-
-    /// Makes space for `bytes` more bytes of requests. The buffer grows to just that size, because the entry keeps it.
-    pub fn reserve(&mut self, bytes: usize) {
-        let needed_bytes = self.bytes.len() + bytes;
-        if needed_bytes > self.bytes.capacity() {
-            let earlier = std::mem::replace(&mut self.bytes, BytesMut::with_capacity(needed_bytes));
-            self.bytes.put_slice(&earlier);
-        }
+        self.bytes.tail.put_u8(kind);
+        self.bytes.tail.put_u32_le(length);
     }
 
     /// Appends all requests of another batch.
-    pub fn join(&mut self, other: &Self) {
-        let mut other_records = other.bytes.as_ref();
+    pub fn join(&mut self, other: Self) {
         // Skip the other batch's format version: an entry has only one.
-        other_records.advance(ENTRY_HEADER.len());
-        self.bytes.put_slice(other_records);
+        self.bytes.join(other.bytes, ENTRY_HEADER.len());
         self.request_count += other.request_count;
     }
 
@@ -520,13 +510,15 @@ impl BatchBuilder {
         self.bytes.len()
     }
 
-    /// The data of the raft entry. They are copied if the buffer has more than twice their length, since the limits on the log's
-    /// memory count only lengths.
+    /// The bytes of the short requests after the last long one: the capacity that a similar batch needs.
+    pub fn buffered_bytes(&self) -> usize {
+        self.bytes.tail.len()
+    }
+
+    /// The data of the raft entry. Its buffer has at most twice its length, since the limits on the log's memory count only
+    /// lengths.
     pub fn finish(self) -> Bytes {
-        if self.bytes.capacity() > 2 * self.bytes.len() {
-            return Bytes::copy_from_slice(&self.bytes);
-        }
-        self.bytes.freeze()
+        self.bytes.into_bytes()
     }
 }
 

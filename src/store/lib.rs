@@ -83,6 +83,7 @@ mod outcome;
 mod prefetch;
 mod range_scan;
 mod record;
+mod rope;
 mod scan;
 mod sorted;
 mod state;

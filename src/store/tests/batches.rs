@@ -89,11 +89,11 @@ fn entries_are_decoded_as_encoded() {
 fn batches_of_raw_bytes_are_joined() {
     let mut first = BatchBuilder::default();
     let mut second = BatchBuilder::with_capacity(100);
-    first.append(CommandKind::Put, &put("a", "1").encode_to_vec());
-    second.append(CommandKind::Put, &put("b", "2").encode_to_vec());
-    second.append(CommandKind::DeleteRange, &delete("c", "").encode_to_vec());
-    first.join(&second);
-    first.join(&BatchBuilder::default());
+    first.append(CommandKind::Put, &put("a", "1").encode_to_vec().into());
+    second.append(CommandKind::Put, &put("b", "2").encode_to_vec().into());
+    second.append(CommandKind::DeleteRange, &delete("c", "").encode_to_vec().into());
+    first.join(second);
+    first.join(BatchBuilder::default());
     assert_eq!(first.len(), 3);
     let expected = [
         Command::Put(put("a", "1")),
