@@ -167,13 +167,15 @@ impl EngineReader {
     }
 
     /// Scans about `budget_bytes` more of the history for overwritten or deleted key versions, and adds them to `replaced`.
-    /// Returns true once the scan is complete.
+    /// Returns true once the scan is complete. `visit` gets each scanned change once, in order, and returns what it takes from
+    /// the budget. These are the changes after the last completed compaction, up to the last revision of `replaced`.
     pub fn collect_replaced(
         &self,
         replaced: &mut ReplacedVersions,
         budget_bytes: &mut usize,
+        visit: impl FnMut(&HistoryChange<'_>) -> usize,
     ) -> Checked<bool> {
-        replaced.collect(&self.history, budget_bytes)
+        replaced.collect(&self.history, budget_bytes, visit)
     }
 
     /// The number of changes that no compaction has removed.

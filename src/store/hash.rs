@@ -17,7 +17,7 @@
 use std::ops::ControlFlow;
 
 use bytes::{BufMut, BytesMut};
-use crc32c::{crc32c, crc32c_append};
+use crc32c::{crc32c, crc32c_append, crc32c_combine};
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_engine::{Checked, HistoryChange, ReplacedVersions};
@@ -56,10 +56,55 @@ pub struct HashScan {
     replaced: Option<ReplacedVersions>,
     /// A resumable search for any live key at `revision`: etcd's HashKV treats compacted revisions differently if there is none.
     live_key_search: Walk,
-    hash: u32,
+    /// The changes after the compacted revision that were read to collect `replaced`. Hashing them then spares a second read.
+    later: ChangeHasher,
+    /// The changes from the beginning of the history up to the first that `later` has.
+    earlier: ChangeHasher,
+    /// The change at which `earlier` continues.
     next_change: ChangeId,
+}
+
+/// The CRC-32C of consecutive changes.
+#[derive(Debug, Default)]
+struct ChangeHasher {
+    first_change: Option<ChangeId>,
+    hash: u32,
+    hashed_bytes: usize,
     /// Encoded changes that are not hashed yet. They are gathered because CRC-32C is faster on long inputs.
     unhashed: BytesMut,
+}
+
+impl ChangeHasher {
+    /// Adds the bytes that etcd's HashKV hashes for a change: its key in etcd's bucket (main revision, `_`, sub revision, and `t`
+    /// for a tombstone), and its `KeyValue`. Returns their number.
+    fn add(&mut self, change: &HistoryChange<'_>) -> usize {
+        if self.unhashed.len() >= HASHED_AT_ONCE_BYTES {
+            self.flush();
+        }
+        let id = ChangeId::from(change.id);
+        self.first_change.get_or_insert(id);
+        let len_before = self.unhashed.len();
+        self.unhashed.put_i64(id.main.0);
+        self.unhashed.put_u8(b'_');
+        self.unhashed.put_u64(id.sub.into());
+        if !change.is_live {
+            self.unhashed.put_u8(b't');
+        }
+        ChangeKeyValue(change).encode(&mut self.unhashed);
+        self.unhashed.len() - len_before
+    }
+
+    fn flush(&mut self) {
+        self.hash = crc32c_append(self.hash, &self.unhashed);
+        self.hashed_bytes += self.unhashed.len();
+        self.unhashed.clear();
+    }
+
+    /// Extends the CRC-32C `hash_before` by the changes.
+    fn hash_after(&mut self, hash_before: u32) -> u32 {
+        self.flush();
+        crc32c_combine(hash_before, self.hash, self.hashed_bytes)
+    }
 }
 
 impl View {
@@ -101,8 +146,7 @@ impl HashScan {
         Some(Self::up_to(view, revision, previous_compacted))
     }
 
-    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at `compacted`. Like etcd, it hashes the
-    /// name of the bucket first.
+    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at `compacted`.
     fn up_to(view: View, revision: Revision, compacted: Revision) -> Self {
         Self {
             view,
@@ -114,9 +158,9 @@ impl HashScan {
                 ChangeId::last_of(revision),
                 Direction::Ascending,
             ),
-            hash: crc32c(ETCD_KEY_BUCKET),
+            later: ChangeHasher::default(),
+            earlier: ChangeHasher::default(),
             next_change: ChangeId::first_of(Revision(0)),
-            unhashed: BytesMut::new(),
         }
     }
 
@@ -135,11 +179,9 @@ impl HashScan {
         if !self.hash_slice(budget_bytes)? {
             return Ok(None);
         }
-        Ok(Some(HashKv {
-            hash: self.hash,
-            compact_revision: self.compacted,
-            revision: self.revision,
-        }))
+        let hash = self.earlier.hash_after(crc32c(ETCD_KEY_BUCKET));
+        let hash = self.later.hash_after(hash);
+        Ok(Some(HashKv { hash, compact_revision: self.compacted, revision: self.revision }))
     }
 
     /// Of the key versions up to the compacted revision, HashKV includes only those still current at a reference revision.
@@ -161,15 +203,23 @@ impl HashScan {
 
     /// Hashes changes until `budget_bytes` are spent. True if the hash is complete.
     fn hash_slice(&mut self, mut budget_bytes: usize) -> Checked<bool> {
-        let Self { view, revision, compacted, replaced, hash, next_change, unhashed, .. } = self;
+        let Self { view, revision, compacted, replaced, later, earlier, next_change, .. } = self;
         let reader = view.snapshot();
         let replaced = replaced.as_mut().expect("invariant: the search has ended");
-        // Before any change is hashed, find all overwritten or deleted versions that HashKV skips. That may take several calls.
-        if !reader.collect_replaced(replaced, &mut budget_bytes)? {
+        // Find all overwritten or deleted versions that HashKV skips. That may take several calls. If this scan passes the
+        // compacted revision, it goes on to `revision`, and so it hashes the end of the history.
+        let hash_if_later = |change: &HistoryChange<'_>| {
+            let is_later = ChangeId::from(change.id).main > (*compacted).max(Revision(0));
+            let bytes = if is_later { later.add(change) } else { change.value.len() };
+            // Twice the usual overhead, since each change also causes a look-up.
+            2 * CHANGE_COST_BYTES + bytes
+        };
+        if !reader.collect_replaced(replaced, &mut budget_bytes, hash_if_later)? {
             return Ok(false);
         }
+        let is_earlier = |id: &ChangeId| id.main <= *revision && Some(*id) != later.first_change;
         let mut changes = reader.changes((*next_change).into())?;
-        while let Some(id) = changes.peek()?.map(ChangeId::from).filter(|id| id.main <= *revision) {
+        while let Some(id) = changes.peek()?.map(ChangeId::from).filter(is_earlier) {
             if budget_bytes == 0 {
                 *next_change = id;
                 return Ok(false);
@@ -182,30 +232,11 @@ impl HashScan {
             }
             let change = changes.try_next()?.expect("invariant: it was peeked");
             if id.main > *compacted || change.is_live {
-                let len_before = unhashed.len();
-                encode_change(id, &change, unhashed);
-                budget_bytes = budget_bytes.saturating_sub(unhashed.len() - len_before);
-            }
-            if unhashed.len() >= HASHED_AT_ONCE_BYTES {
-                *hash = crc32c_append(*hash, unhashed);
-                unhashed.clear();
+                budget_bytes = budget_bytes.saturating_sub(earlier.add(&change));
             }
         }
-        *hash = crc32c_append(*hash, &std::mem::take(unhashed));
         Ok(true)
     }
-}
-
-/// Appends the bytes that etcd's HashKV hashes for a change: its key in etcd's bucket (main revision, `_`, sub revision, and `t`
-/// for a tombstone), and its `KeyValue`.
-fn encode_change(id: ChangeId, change: &HistoryChange<'_>, out: &mut BytesMut) {
-    out.put_i64(id.main.0);
-    out.put_u8(b'_');
-    out.put_u64(id.sub.into());
-    if !change.is_live {
-        out.put_u8(b't');
-    }
-    ChangeKeyValue(change).encode(out);
 }
 
 /// Computes a hash of all tables and changes of a view.

@@ -1,13 +1,11 @@
 //! Finds the old versions that later changes have replaced, without the index: each change names the version before it.
 
-use super::{History, HistoryCursor, RecordLocation};
+use super::{History, HistoryChange, HistoryCursor, RecordLocation};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 
 /// Number of old key versions that are looked up in the history together, so that their CPU cache misses overlap.
 const VERSIONS_PER_BATCH: usize = 32;
-/// Bytes that reading a change takes from the caller's budget, in addition to the length of its value.
-const CHANGE_OVERHEAD_BYTES: usize = 128;
 
 /// The set of key versions up to revision `versions_until` that were overwritten or deleted up to revision `changes_until`. It
 /// takes a bit for each record of the history, and is valid for one snapshot only.
@@ -29,7 +27,13 @@ impl ReplacedVersions {
     }
 
     /// Scans `history` for overwritten or deleted key versions until `budget_bytes` are spent. Returns true at the scan's end.
-    pub(crate) fn collect(&mut self, history: &History, budget_bytes: &mut usize) -> Checked<bool> {
+    /// `visit` gets each scanned change, and returns what it takes from the budget.
+    pub(crate) fn collect(
+        &mut self,
+        history: &History,
+        budget_bytes: &mut usize,
+        mut visit: impl FnMut(&HistoryChange<'_>) -> usize,
+    ) -> Checked<bool> {
         let Some(resume_at) = self.resume_at else { return Ok(true) };
         // Skip the compacted revisions: the versions that their changes replaced are already removed.
         let mut changes =
@@ -42,7 +46,7 @@ impl ReplacedVersions {
                 break;
             }
             let change = changes.try_next()?.expect("invariant: it was peeked");
-            *budget_bytes = budget_bytes.saturating_sub(CHANGE_OVERHEAD_BYTES + change.value.len());
+            *budget_bytes = budget_bytes.saturating_sub(visit(&change));
             if let Some(id) = change.previous.filter(|id| id.revision <= self.versions_until) {
                 // The replaced versions are looked up in batches, after this prefetch, so that their CPU cache misses overlap.
                 history.prefetch_slot(id);

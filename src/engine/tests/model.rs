@@ -131,7 +131,7 @@ impl Model {
             pairs.filter(|it| it[1].0.revision <= new).map(|it| it[0].0).collect();
         kept.retain(|id| !expected.contains(id));
         let mut replaced = ReplacedVersions::new(old, new);
-        while !reader.collect_replaced(&mut replaced, &mut 20_000).unwrap() {}
+        while !reader.collect_replaced(&mut replaced, &mut 20_000, |_| 200).unwrap() {}
         let mut changes = reader.changes(ChangeId::default()).unwrap();
         let mut left = Vec::new();
         while changes.peek().unwrap().is_some() {
