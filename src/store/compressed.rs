@@ -4,6 +4,7 @@
 //! as they are. Clients cannot send such requests: they have their own [kinds](super::command::CommandKind).
 
 use bytes::Bytes;
+use memchr::memmem;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
@@ -25,6 +26,11 @@ const SAMPLES: usize = 16;
 /// A value looks random if two of its bytes are equal less often than with so many equally likely symbols. base64 has 64, and
 /// text and Kubernetes' objects act like 30 at most. Without repetitions, 40 shrink to two thirds.
 const RANDOM_SYMBOLS_MIN: usize = 50;
+/// Where [`has_repetitions`] samples a value, in 997ths of its length. The steps are uneven and 997 is prime, so that in a value
+/// of equal records the samples fall on different parts of a record.
+const WORD_PLACES: [usize; 6] = [191, 337, 523, 659, 839, 971];
+/// The length of each sample of [`has_repetitions`].
+const WORD_BYTES: usize = 8;
 
 /// A copy of the put with a compressed value. `None` if that saves too little. The compressed value begins with a byte that names
 /// the compression.
@@ -71,8 +77,8 @@ fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
     let (numerator, denominator) = COMPRESSED_FRACTION_MAX;
     let bytes_max = value.len() / denominator * numerator;
     value.len() >= VALUE_BYTES_MIN
-        // Values that look random get a quick trial first, which usually spares the full compression.
-        && (!looks_random(value) || compression::has_repetitions(value, bytes_max))
+        // Two quick estimates spare encrypted values the compression.
+        && (!looks_random(value) || has_repetitions(value))
         && compression::compress(value, bytes_max, out)
         // Refuse extreme ratios, so that little data on disk cannot expand to a huge response.
         && out.len() - len_before > value.len() / COMPRESSION_RATIO_MAX
@@ -93,6 +99,14 @@ fn looks_random(value: &[u8]) -> bool {
     }
     // Among `n` equally likely symbols, one pair in `n` is equal. The right side is the number of all sampled pairs.
     equal_pairs * RANDOM_SYMBOLS_MIN < sampled * (sampled - 1) / 2
+}
+
+/// Whether any of six sampled words also occurs earlier in `value`. That is likely if repetitions can shrink it by a third.
+fn has_repetitions(value: &[u8]) -> bool {
+    WORD_PLACES.iter().any(|place| {
+        let (earlier, rest) = value.split_at((value.len() - WORD_BYTES) * place / 997);
+        memmem::find(earlier, &rest[..WORD_BYTES]).is_some()
+    })
 }
 
 /// The form in which to store an imported value: compressed into `buffer` if that saves enough, or else unchanged.

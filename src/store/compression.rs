@@ -18,8 +18,6 @@ use super::dictionary::DICTIONARY;
 /// read. Level 1 codes them, which also shrinks values with few repetitions, such as hexadecimal text. `.cargo/config.toml`
 /// leaves the algorithms of higher levels out of the build.
 const LEVELS: [i32; 2] = [-1, 1];
-/// A level that skips quickly over bytes without repetitions.
-const TRIAL_LEVEL: i32 = -3;
 const PARAMETERS_ARE_VALID: &str = "invariant: zstd accepts these constant parameters";
 
 static ENCODERS: LazyLock<[EncoderDictionary<'static>; LEVELS.len()]> =
@@ -30,7 +28,6 @@ static DECODER: LazyLock<DecoderDictionary<'static>> =
 thread_local! {
     static COMPRESSORS: RefCell<[Compressor<'static>; LEVELS.len()]> =
         RefCell::new(ENCODERS.each_ref().map(|encoder| new_compressor(encoder).expect(PARAMETERS_ARE_VALID)));
-    static TRIAL: RefCell<Compressor<'static>> = RefCell::new(Compressor::new(TRIAL_LEVEL).expect(PARAMETERS_ARE_VALID));
     static DECOMPRESSOR: RefCell<Decompressor<'static>> =
         RefCell::new(Decompressor::with_prepared_dictionary(&DECODER).expect(PARAMETERS_ARE_VALID));
 }
@@ -52,12 +49,6 @@ pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> boo
     });
     out.truncate(len_before + written_bytes.unwrap_or(0));
     written_bytes.is_some()
-}
-
-/// Whether `value` shrinks to `bytes_max` without the dictionary. For random bytes, this is much quicker than [`compress`].
-pub(super) fn has_repetitions(value: &[u8], bytes_max: usize) -> bool {
-    let mut out = Vec::with_capacity(bytes_max);
-    TRIAL.with_borrow_mut(|compressor| compressor.compress_to_buffer(value, &mut out).is_ok())
 }
 
 /// A zstd compressor with the built-in dictionary. Its frames declare the value's length. They have no checksum, since entries

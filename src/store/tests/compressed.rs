@@ -43,6 +43,17 @@ fn only_long_and_regular_values_are_compressed() {
     assert!(saves((0..9000).map(|_| random.digit(16) as u8).collect()), "hexadecimal");
     let certificate: Vec<u8> = (0..3000).map(|_| random.alphanumeric() as u8).collect();
     assert!(saves(certificate.repeat(3).into()), "random text that is repeated");
+    for (before, after) in [(0, 2000), (700, 1300), (2000, 0)] {
+        let mut bytes = |count| (0..count).map(|_| random.u8(..)).collect::<Vec<u8>>();
+        let parts = [bytes(before), bytes(2000).repeat(3), bytes(after)];
+        assert!(saves(parts.concat().into()), "random bytes that repeat after {before} others");
+    }
+    for count in 3..=60 {
+        let signature = |_| (0..100).map(|_| random.u8(..)).collect::<Vec<u8>>();
+        let signatures: Vec<_> = (0..count).map(signature).collect();
+        let records = signatures.iter().flat_map(|it| certificate[..1000].iter().chain(it));
+        assert!(saves(records.copied().collect()), "{count} records with a random end");
+    }
     let with_secret = text(7000).into_iter().chain((0..2000).map(|_| random.u8(..)));
     assert!(saves(with_secret.collect()), "an object with a random part");
     assert!(!saves(vec![0; 9000].into()), "a reader would need far more memory than the store");
