@@ -249,6 +249,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.raw.raft.prs().conf().voters().contains(message.from) {
             self.removal.record_commit(Index(message.commit));
         }
+        self.retention.record_heartbeat(&message);
         // Step raft-rs. If the message wins an election, the new leader puts a random number, its mark, into its first entry.
         let stepped = unanswered::step(&mut self.node, message);
         self.write_term_mark();

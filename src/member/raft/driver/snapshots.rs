@@ -20,6 +20,9 @@ use super::{Driver, DriverOutput};
 const WINDOW_BYTES_MAX_ALONE: usize = 1 << 20;
 /// Applied entries kept in memory by the only member of a cluster.
 const WINDOW_ENTRIES_MAX_ALONE: usize = 64;
+/// Entries that all members have may use 1/16 of the window's limits. They are needed only if a member has lost entries: to send
+/// them again, or to notice that a leader's log contradicts them.
+const REPLICATED_DIVISOR: usize = 16;
 
 /// Decides how many applied entries stay in memory.
 pub(super) struct Retention {
@@ -27,11 +30,21 @@ pub(super) struct Retention {
     window_entries_max: usize,
     /// Followers that catch up after a snapshot, each with the log index after which entries must stay in memory for it.
     catching_up: BTreeMap<MemberId, Index>,
+    /// All members have the log up to this index, as far as the leader knows. The leader sends it in each heartbeat's
+    /// `index`. A value that is too high can only cause a snapshot.
+    replicated: Index,
 }
 
 impl Retention {
     pub(super) fn new(window_entries_max: usize) -> Self {
-        Self { window_entries_max, catching_up: BTreeMap::new() }
+        Self { window_entries_max, catching_up: BTreeMap::new(), replicated: Index(0) }
+    }
+
+    /// Learns from a heartbeat how much of the log all members have. Ignores other messages.
+    pub(super) fn record_heartbeat(&mut self, message: &Message) {
+        if message.get_msg_type() == MessageType::MsgHeartbeat {
+            self.replicated = Index(message.index);
+        }
     }
 
     /// Stops keeping extra entries in memory for the followers that have caught up to `published` after their snapshots.
@@ -61,7 +74,10 @@ impl Retention {
         state: &AppliedState,
         output: &mut DriverOutput<P, R>,
     ) {
-        for message in messages {
+        for mut message in messages {
+            if message.get_msg_type() == MessageType::MsgHeartbeat {
+                message.index = self.replicated.0;
+            }
             if message.get_msg_type() != MessageType::MsgSnapshot {
                 output.messages.push(message);
                 continue;
@@ -91,7 +107,16 @@ impl Retention {
         };
         self.forget_caught_up(node.raw.raft.prs(), state.published().applied());
         let last_droppable = self.catching_up.values().copied().fold(applied, Index::min);
+        if node.leads() {
+            let matched = node.raw.raft.prs().iter().map(|(_, progress)| progress.matched);
+            self.replicated = Index(matched.min().unwrap_or(0));
+        }
         let window = node.raw.mut_store();
+        window.shrink(
+            last_droppable.min(self.replicated),
+            self.window_entries_max / REPLICATED_DIVISOR,
+            limits::WINDOW_BYTES_MAX / REPLICATED_DIVISOR,
+        );
         window.shrink(last_droppable, entries_max, bytes_max);
         if window.bytes() > limits::CATCH_UP_BYTES_MAX {
             // Stop keeping entries for followers that catch up too slowly. They will need another snapshot.

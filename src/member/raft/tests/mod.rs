@@ -6,3 +6,4 @@ mod group;
 mod invalid_messages;
 mod scripts;
 mod sole_member;
+mod window;
