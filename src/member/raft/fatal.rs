@@ -59,7 +59,7 @@ pub enum Fatal {
     )]
     Diverged {
         leader: MemberId,
-        /// Index of the first entry that differs between this member's log and the leader's.
+        /// Index of an entry that differs between this member's log and the leader's.
         index: u64,
         /// The commit index of this member.
         committed: u64,

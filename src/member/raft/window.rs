@@ -99,6 +99,11 @@ impl EntryWindow {
         Index(self.base_index)
     }
 
+    /// The term of the entry before the first one in memory.
+    pub(super) fn base_term(&self) -> Term {
+        Term(self.base_term)
+    }
+
     /// Total size of the data of the raft entries that are kept in memory.
     pub(super) fn bytes(&self) -> usize {
         self.bytes

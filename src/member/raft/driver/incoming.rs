@@ -1,7 +1,7 @@
 //! Checks of messages from other members, before raft-rs gets them. Some would make it panic.
 
 use raft::StateRole;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{Entry, Message, MessageType};
 use urd_base::ids::MemberId;
 use urd_wal::disk::Disk;
 
@@ -24,16 +24,11 @@ pub(super) fn check_log_agrees(message: &Message, node: &RaftNode) -> Result<(),
         MessageType::MsgHeartbeat if message.commit > last_index.max(committed) => {
             Err(Fatal::Lost { leader, known: message.commit, last: last_index })
         }
-        MessageType::MsgAppend
-            if log.match_term(message.index, message.log_term)
-                && message.entries.first().is_some_and(|first| first.index <= committed) =>
-        {
-            let conflict_index = log.find_conflict(&message.entries);
-            // 0 means that no entry conflicts.
-            if conflict_index == 0 || conflict_index > committed {
-                return Ok(());
+        MessageType::MsgAppend => {
+            match message.entries.iter().find(|entry| contradicts_committed(entry, node)) {
+                Some(entry) => Err(Fatal::Diverged { leader, index: entry.index, committed }),
+                None => Ok(()),
             }
-            Err(Fatal::Diverged { leader, index: conflict_index, committed })
         }
         MessageType::MsgSnapshot => {
             // Compare the snapshot's term with the log's only if the snapshot is exactly at the commit index. The log may no
@@ -47,6 +42,20 @@ pub(super) fn check_log_agrees(message: &Message, node: &RaftNode) -> Result<(),
         }
         _ => Ok(()),
     }
+}
+
+/// Whether the leader's `entry` has another term than the one that this member has committed at its index.
+fn contradicts_committed(entry: &Entry, node: &RaftNode) -> bool {
+    let log = &node.raw.raft.raft_log;
+    if entry.index > log.committed {
+        return false;
+    }
+    let window = node.raw.store();
+    if entry.index < window.base_index().0 {
+        // This member's entry is no longer in memory, but the terms in a log never decrease.
+        return entry.term > window.base_term().0;
+    }
+    !log.match_term(entry.index, entry.term)
 }
 
 /// Whether `message` must be dropped: no correct member sends it, or raft-rs cannot safely handle it in its current state.

@@ -20,8 +20,7 @@ use super::{Driver, DriverOutput};
 const WINDOW_BYTES_MAX_ALONE: usize = 1 << 20;
 /// Applied entries kept in memory by the only member of a cluster.
 const WINDOW_ENTRIES_MAX_ALONE: usize = 64;
-/// Entries that all members have may use 1/16 of the window's limits. They are needed only if a member has lost entries: to send
-/// them again, or to notice that a leader's log contradicts them.
+/// Entries that all members have may use 1/16 of the window's limits. They are needed only if a member has lost entries.
 const REPLICATED_DIVISOR: usize = 16;
 
 /// Decides how many applied entries stay in memory.

@@ -1,8 +1,10 @@
 //! Which applied entries the members keep in memory.
 
+use raft::eraftpb::{Entry, Message, MessageType};
 use urd_base::ids::MemberId;
 
 use super::group::Group;
+use crate::raft::Fatal;
 
 /// The window's limit. A sixteenth of it is two entries.
 const WINDOW_ENTRIES: usize = 32;
@@ -52,4 +54,32 @@ fn a_follower_keeps_what_a_third_member_lacks_and_sends_it_as_the_next_leader() 
     group.settle();
     group.check_equal();
     assert!(!group.output.contains("snapshot"), "{}", group.output);
+}
+
+/// Members 1 and 2 have started on older copies of their directories, and have elected a leader.
+#[test]
+fn a_leader_that_replaces_a_committed_entry_is_noticed_however_old_that_is() {
+    for later_entries in [0, 1, 2, 3, 2 * WINDOW_ENTRIES] {
+        let mut group = elected_group();
+        put(&mut group, 1);
+        let term = group.driver(3).node().term().0;
+        let replaced = group.driver(3).node().committed().0;
+        put(&mut group, later_entries);
+        let append_with = |entry_term| Message {
+            msg_type: MessageType::MsgAppend,
+            from: 2,
+            to: 3,
+            term: term + 1,
+            index: replaced - 1,
+            log_term: term,
+            entries: vec![Entry { index: replaced, term: entry_term, ..Entry::default() }].into(),
+            ..Message::default()
+        };
+        group.driver(3).step(append_with(term)).expect("the same entry again");
+        let ended = group.driver(3).step(append_with(term + 1));
+        assert!(
+            matches!(ended, Err(Fatal::Diverged { index, .. }) if index == replaced),
+            "{later_entries}: {ended:?}"
+        );
+    }
 }
