@@ -12,7 +12,8 @@
 //! - a tombstone at c itself never counts (versions of etcd differ in keeping it).
 //!
 //! [`StoreHash`] covers the tables and the history, for `Maintenance.Hash`. Like etcd's, it differs between members whose
-//! removal of compacted changes has progressed differently.
+//! removal of compacted changes has progressed differently. It hashes values as they are stored, so it can also differ between
+//! members that different releases have imported.
 
 use std::ops::ControlFlow;
 

@@ -25,7 +25,7 @@ pub struct DriverOptions {
     pub start_id: u64,
     /// Number of ticks until the outcome of a proposal counts as unknown.
     pub request_ticks: u64,
-    /// Number of applied entries to keep in memory for lagging followers. A sole member uses `WINDOW_ENTRIES_MAX_ALONE` instead.
+    /// Number of applied entries to keep in memory while another member lacks them.
     pub window_entries: usize,
     /// Limits of raft-rs' append messages, and of the committed entries that it returns at once.
     pub flow: Flow,
