@@ -462,10 +462,10 @@ impl Content {
 
     /// Copies `data` to `offset` in a file's contents `image`, which grow with zeros if necessary.
     fn write_at(image: &mut Vec<u8>, offset: usize, data: &[u8]) {
-        if image.len() < offset + data.len() {
-            image.resize(offset + data.len(), 0);
-        }
-        image[offset..offset + data.len()].copy_from_slice(data);
+        image.resize(image.len().max(offset), 0);
+        let (overwritten, appended) = data.split_at(data.len().min(image.len() - offset));
+        image[offset..][..overwritten.len()].copy_from_slice(overwritten);
+        image.extend_from_slice(appended);
     }
 
     /// Extends a file's contents with zeros to the length `bytes`.
