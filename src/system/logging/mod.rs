@@ -115,6 +115,8 @@ fn open_output(
 
 /// Applies `level` to Urd's own modules. Libraries log only warnings and errors, since an HTTP/2 library logs every frame.
 fn level_filter(level: Level) -> Targets {
+    // A feature of `log` leaves the libraries' other messages out of the build.
+    const { assert!(matches!(log::STATIC_MAX_LEVEL, log::LevelFilter::Warn)) };
     let level = LevelFilter::from(level);
     Targets::new()
         .with_target("urd", level)
