@@ -1,12 +1,17 @@
 //! The tables of lists and watches.
 
-use std::io;
+use std::time::Duration;
+use std::{io, thread};
 
 use urd_benches::cluster::Cluster;
 use urd_tools::process::proc_number;
 use urd_tools::report::BenchmarkReport;
 
 use crate::setup::{FiguresSetup, MEGABYTE, columns, counter, kind, milliseconds};
+
+/// etcd takes gigabytes of memory for the lists. After its end, a virtual machine may return them to its host, which stalls the
+/// disk repeatedly for about 20 s.
+const SETTLING_TIME: Duration = Duration::from_secs(40);
 
 pub fn fairness(setup: &FiguresSetup) -> io::Result<String> {
     let labels = [
@@ -18,6 +23,7 @@ pub fn fairness(setup: &FiguresSetup) -> io::Result<String> {
         "memory of the server, MB",
     ];
     columns(&setup.both(), labels, |program| {
+        thread::sleep(SETTLING_TIME);
         let server = setup.start(program, 1)?;
         let report = setup.load(&server, &format!("fairness --server-pid={}", pid(&server)?))?;
         let alone = &kind(&report, "put-alone")?.latency;
