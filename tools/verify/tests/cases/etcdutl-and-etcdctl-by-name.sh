@@ -13,7 +13,11 @@ ends() {
 }
 
 serve "${FIRST[@]}" --snapshot-count 1
-ends 0 OK etcdctl put gone "$(head -c 90000 /dev/urandom | base64 -w0)"
+# `gone` is to stay in a file until `etcdutl defrag`. The server rewrites a file if half of it is dead, so a longer value shares it.
+printf '\nput gone %s\nput b %s\n\n\n' "$(openssl rand -hex 30000)" "$(openssl rand -hex 90000)" >puts
+ends 0 SUCCESS etcdctl txn <puts
+# This writes that file before the compaction.
+ends 0 Finished etcdctl defrag
 ends 0 1 etcdctl del gone
 ends 0 OK etcdctl put a 1
 ends 0 compacted etcdctl --physical=true compaction 4
