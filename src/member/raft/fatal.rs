@@ -52,10 +52,12 @@ pub enum Fatal {
         /// Last entry in this member's log.
         last: u64,
     },
-    /// The leader has a different entry at a committed index.
+    /// The leader has a different entry at a committed index. The text begins with etcd's words for a failed initial
+    /// corruption check, since this error may come before that check.
     #[error(
-        "leader {leader} has a different log entry {index}, but entries up to {committed} are committed here: the two members \
-         have logs of different clusters, or a member runs on an older copy of its directory: see docs/histories.md"
+        "found data inconsistency with peers: leader {leader} has a different log entry {index}, but entries up to {committed} \
+         are committed here: the two members have logs of different clusters, or a member runs on an older copy of its \
+         directory: see docs/histories.md"
     )]
     Diverged {
         leader: MemberId,
