@@ -153,10 +153,7 @@ impl View {
         caller: Option<&Caller>,
         command: &Command,
     ) -> Checked<Result<(), Rejected>> {
-        if !self.auth().is_enabled() {
-            return Ok(Ok(()));
-        }
-        separate_damage(permit(self.auth(), self.snapshot(), caller, command))
+        self.check_if_enabled(|| permit(self.auth(), self.snapshot(), caller, command))
     }
 
     /// Checks that `caller` may run a read-only transaction, by this view's roles. `Ok` while authentication is disabled.
@@ -165,12 +162,10 @@ impl View {
         caller: Option<&Caller>,
         request: &TxnRequest,
     ) -> Checked<Result<(), Rejected>> {
-        if !self.auth().is_enabled() {
-            return Ok(Ok(()));
-        }
-        let permitted =
-            separate_damage(Permit::new(self.auth(), self.snapshot(), caller).check_txn(request))?;
-        Ok(permitted.and_then(|()| self.auth().check_revision(caller)))
+        self.check_if_enabled(|| {
+            Permit::new(self.auth(), self.snapshot(), caller).check_txn(request)?;
+            Ok(self.auth().check_revision(caller)?)
+        })
     }
 
     /// Checks that the caller may read all keys attached to a lease, before they are listed. `Ok` while authentication is
@@ -200,11 +195,19 @@ impl View {
         id: LeaseId,
         needed: KeyAccess,
     ) -> Checked<Result<(), Rejected>> {
+        self.check_if_enabled(|| {
+            Permit::new(self.auth(), self.snapshot(), caller).check_lease_keys(id, needed)
+        })
+    }
+
+    /// Runs a `check` of permissions, unless authentication is disabled.
+    fn check_if_enabled(
+        &self,
+        check: impl FnOnce() -> Result<(), RequestFailure>,
+    ) -> Checked<Result<(), Rejected>> {
         if !self.auth().is_enabled() {
             return Ok(Ok(()));
         }
-        separate_damage(
-            Permit::new(self.auth(), self.snapshot(), caller).check_lease_keys(id, needed),
-        )
+        separate_damage(check())
     }
 }

@@ -4,8 +4,6 @@
 //! Overlapping and adjacent ranges are merged, so a request for a range needs one lookup, even if only several permissions
 //! of several roles cover it together.
 
-use std::cmp::Ordering;
-
 use bytes::Bytes;
 use urd_proto::authpb::Permission;
 use urd_proto::authpb::permission::Type;
@@ -13,43 +11,34 @@ use urd_proto::authpb::permission::Type;
 /// The range end that means "all keys from this one on".
 pub(super) const OPEN_END: &[u8] = &[0];
 
-/// The exclusive end of a key range. Empty: the range has no upper bound.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RangeEnd(Bytes);
+/// The end of a key range. Ends are ordered by their keys, with `Unbounded` last.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum RangeEnd {
+    Before(Bytes),
+    Unbounded,
+}
 
 impl RangeEnd {
-    const UNBOUNDED: Self = Self(Bytes::new());
-
     /// Converts etcd's `range_end` to an exclusive end: empty means only `key`, and `\0` means no upper bound.
     fn of(key: &[u8], range_end: &Bytes) -> Self {
         match &range_end[..] {
-            [] => Self([key, &[0]].concat().into()),
-            OPEN_END => Self::UNBOUNDED,
-            _ => Self(range_end.clone()),
+            [] => Self::Before([key, &[0]].concat().into()),
+            OPEN_END => Self::Unbounded,
+            _ => Self::Before(range_end.clone()),
         }
     }
 
-    /// Whether `key` is before this end.
-    fn is_after(&self, key: &[u8]) -> bool {
-        self.0.is_empty() || key < &self.0[..]
+    /// Whether the range has all keys from its start up to, and without, `key`.
+    fn reaches(&self, key: &[u8]) -> bool {
+        self.first_key_after().is_none_or(|end| key <= end)
     }
 
     /// The first key after the range; `None` if the range is open-ended.
     pub(super) fn first_key_after(&self) -> Option<&[u8]> {
-        if self.0.is_empty() { None } else { Some(&self.0[..]) }
-    }
-}
-
-impl Ord for RangeEnd {
-    /// Orders ends by their keys, with the unbounded (empty) end last.
-    fn cmp(&self, other: &Self) -> Ordering {
-        (self.0.is_empty(), &self.0).cmp(&(other.0.is_empty(), &other.0))
-    }
-}
-
-impl PartialOrd for RangeEnd {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
+        match self {
+            Self::Before(key) => Some(key),
+            Self::Unbounded => None,
+        }
     }
 }
 
@@ -64,8 +53,7 @@ impl PermittedRanges {
         let mut merged: Vec<(Bytes, RangeEnd)> = Vec::with_capacity(ranges.len());
         for (start, end) in ranges {
             match merged.last_mut() {
-                // An empty end means no upper bound, and compares greater than all other ends.
-                Some((_, last_end)) if last_end.0.is_empty() || start <= last_end.0 => {
+                Some((_, last_end)) if last_end.reaches(&start) => {
                     if end > *last_end {
                         *last_end = end;
                     }
@@ -80,16 +68,15 @@ impl PermittedRanges {
     pub(super) fn end_of_range_with(&self, key: &[u8]) -> Option<&RangeEnd> {
         let ranges_starting_up_to_key = self.0.partition_point(|(start, _)| &start[..] <= key);
         let (_, end) = self.0.get(ranges_starting_up_to_key.checked_sub(1)?)?;
-        if end.is_after(key) { Some(end) } else { None }
+        if end.first_key_after().is_none_or(|end| key < end) { Some(end) } else { None }
     }
 
     /// Whether these permitted ranges cover a request's whole range. If `range_end` or the range is empty, only `key` is checked.
     pub(super) fn contains(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.end_of_range_with(key).is_some_and(|end| match range_end {
             [] => true,
-            OPEN_END => *end == RangeEnd::UNBOUNDED,
-            // An empty end means that the permitted range has no upper bound.
-            _ => end.0.is_empty() || range_end <= &end.0[..],
+            OPEN_END => *end == RangeEnd::Unbounded,
+            _ => end.reaches(range_end),
         })
     }
 }
