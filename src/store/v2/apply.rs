@@ -5,6 +5,7 @@
 use std::task::{Poll, ready};
 
 use urd_engine::{Checked, Engine};
+use urd_proto::keys::prefix_end;
 
 use super::error::{Error, ErrorCode};
 use super::event::{Action as EventAction, Node, Outcome, V2Event};
@@ -119,7 +120,7 @@ impl V2Progress {
             // Collect a batch of nodes first, since the cursor borrows the engine. Each may also have a record in the table of
             // expirations.
             let mut batch = Vec::new();
-            let mut records = engine.cursor_in(prefix, keys::prefix_end(prefix))?;
+            let mut records = engine.cursor_in(prefix, prefix_end(prefix).into())?;
             while *work > 0
                 && batch.len() < REMOVED_PER_BATCH
                 && let Some((key, value)) = records.try_next()?
@@ -426,7 +427,7 @@ impl NodeWriter<'_> {
 
     fn is_empty_directory(&self, path: &V2Path) -> Checked<bool> {
         let begin = keys::contents_prefix(&keys::node(path.as_str()));
-        Ok(self.engine.cursor_in(&begin, keys::prefix_end(&begin))?.try_next()?.is_none())
+        Ok(self.engine.cursor_in(&begin, prefix_end(&begin).into())?.try_next()?.is_none())
     }
 
     /// Removes a node's record from the table that orders nodes by expiration, if the node has a TTL.

@@ -31,13 +31,12 @@ pub(crate) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
 impl View {
     /// A hash of all v2 data, equal on all members at the same log index. Computing it takes time proportional to their size.
     pub fn v2_hash(&self) -> Checked<u32> {
-        // v2's tables are adjacent: expirations, nodes and events. The loop ends at the record of v2's index and counters, which
+        // v2's tables are adjacent: expirations, nodes and events. The range ends at the record of v2's index and counters, which
         // is hashed first.
-        let mut records = self.snapshot().cursor_at(keys::EXPIRING_PREFIX)?;
+        let mut records =
+            self.snapshot().cursor_in(keys::EXPIRING_PREFIX, V2_NUMBERS_KEY.to_vec())?;
         let mut hash = crc32c::crc32c(&self.v2().encode());
-        while let Some((key, value)) = records.try_next()?
-            && keys::is_decodable(key)
-        {
+        while let Some((key, value)) = records.try_next()? {
             hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value);
         }
         Ok(hash)

@@ -2,6 +2,7 @@
 
 use urd_base::limits::RANGE_SLICE_BYTES;
 use urd_engine::{Checked, EngineReader};
+use urd_proto::keys::prefix_end;
 
 use super::error::{Error, ErrorCode};
 use super::event::{Action, Node, V2Event};
@@ -40,7 +41,7 @@ pub(super) fn find(
 /// The expiration (Unix nanoseconds), created index and path of the v2 node that expires first. `None` if no node has a TTL.
 pub(super) fn first_expiring(reader: &EngineReader) -> Checked<Option<(i64, u64, String)>> {
     let mut records =
-        reader.cursor_in(keys::EXPIRING_PREFIX, keys::prefix_end(keys::EXPIRING_PREFIX))?;
+        reader.cursor_in(keys::EXPIRING_PREFIX, prefix_end(keys::EXPIRING_PREFIX).into())?;
     Ok(records.try_next()?.and_then(|(key, _)| keys::parse_expiring_key(key)))
 }
 

@@ -113,17 +113,3 @@ pub(super) fn history(index: u64) -> [u8; 9] {
 pub(super) fn parse_history_key(key: &[u8]) -> Option<u64> {
     parse_number(V2_HISTORY, key)
 }
-
-/// Whether a key of v2's tables can be decoded.
-pub(crate) fn is_decodable(key: &[u8]) -> bool {
-    parse_node_path(key).is_some()
-        || parse_history_key(key).is_some()
-        || parse_expiring_key(key).is_some()
-}
-
-/// The first key after all that begin with `prefix`. The last byte of `prefix` must not be `FF`.
-pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let mut end = prefix.to_vec();
-    *end.last_mut().expect("invariant: a key has its table") += 1;
-    end
-}

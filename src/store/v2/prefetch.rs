@@ -8,24 +8,24 @@ use super::record::Record;
 use super::request::{Action, Expiry, V2Request};
 use crate::table_scan::TableScan;
 use crate::view::View;
+use crate::work::spend;
 
 /// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
 /// Prefetches the pages that applying `request` would read. Stops after about `budget_bytes` of records.
 pub(crate) fn prefetch(view: &View, request: &V2Request, budget_bytes: usize) -> Checked<()> {
-    Prefetch { view, budget_bytes, spent_bytes: 0 }.prefetch_request(request)
+    Prefetch { view, budget_bytes }.prefetch_request(request)
 }
 
 /// Prefetches the pages that the removal of expired v2 nodes would read. Stops after about `budget_bytes` of records.
 pub(crate) fn prefetch_expiry(view: &View, request: &Expiry, budget_bytes: usize) -> Checked<()> {
-    Prefetch { view, budget_bytes, spent_bytes: 0 }.prefetch_expired(request)
+    Prefetch { view, budget_bytes }.prefetch_expired(request)
 }
 
 struct Prefetch<'a> {
     view: &'a View,
     budget_bytes: usize,
-    spent_bytes: usize,
 }
 
 impl Prefetch<'_> {
@@ -60,7 +60,7 @@ impl Prefetch<'_> {
             TableScan::new(self.view.snapshot(), keys::EXPIRING_PREFIX, keys::parse_expiring_key)?;
         for expired_nodes in 0.. {
             let Some(((expiration, _, path), _)) = records.try_next()? else { break };
-            if self.spent_bytes >= self.budget_bytes
+            if self.budget_bytes == 0
                 || expired_nodes >= request.nodes_max
                 || expiration > request.cutoff
             {
@@ -78,10 +78,10 @@ impl Prefetch<'_> {
         while let Some((record_key, value)) = records.try_next()? {
             let is_requested_node = record_key == key;
             let is_in_contents = || with_contents && keys::is_within(record_key, key);
-            if self.spent_bytes >= self.budget_bytes || !is_requested_node && !is_in_contents() {
+            if self.budget_bytes == 0 || !is_requested_node && !is_in_contents() {
                 break;
             }
-            self.spent_bytes += LOOKUP_COST_BYTES + value.len();
+            spend(&mut self.budget_bytes, LOOKUP_COST_BYTES + value.len());
             if let Some(record) = Record::read(value) {
                 // The node will also be removed from the table of expirations.
                 if let Some(expiring) = record.expiring_key(record_key) {
@@ -106,7 +106,7 @@ impl Prefetch<'_> {
 
     /// Prefetches the pages of the table record at `key` by looking it up, whether it exists or not.
     fn prefetch_record(&mut self, key: &[u8]) -> Checked<()> {
-        self.spent_bytes += LOOKUP_COST_BYTES;
+        spend(&mut self.budget_bytes, LOOKUP_COST_BYTES);
         black_box(self.view.snapshot().get(key)?);
         Ok(())
     }
