@@ -8,14 +8,15 @@ use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use urd_engine::Checked;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 
 use super::change_id::ChangeId;
 use super::draft::{DeferredRead, OPERATION_BYTES, ResponseDraft};
-use super::encoding::{KVS_TAG, KeyValueFields, KeyValueShape};
+use super::encoding::{
+    KVS_TAG, KeyValueFields, KeyValueShape, delimited_field_bytes, encode_tagged,
+};
 use super::range_scan::RangeScan;
 use super::record::{LiveKeyValue, LoadedKeyValue};
 use super::scan::{RangeSink, Scan, ScanEnd, ScanMeasure};
@@ -24,8 +25,8 @@ use super::work::{self, spend};
 
 /// Scan budget for one part of a large response. It bounds the time spent on records that are skipped.
 const PART_WORK_BYTES: usize = 512 * 1024;
-/// Field number of `TxnResponse.responses`.
-const RESPONSES_FIELD: u32 = 3;
+/// Tag of `TxnResponse.responses`: field 3, length-delimited.
+const RESPONSES_TAG: u8 = 3 << 3 | 2;
 /// Tags of `PutResponse.prev_kv` and `DeleteRangeResponse.prev_kvs`: fields 2 and 3, length-delimited.
 const PREV_KV_TAG: u8 = 2 << 3 | 2;
 const PREV_KVS_TAG: u8 = 3 << 3 | 2;
@@ -199,33 +200,29 @@ impl MessageBuilder {
 
     /// Adds an element of `TxnResponse.responses`. The protobuf tags and lengths before it are filled in once its size is known.
     fn add_to_txn(&mut self, response: Option<Operation>) {
+        let Some(response) = response else {
+            return self.message.push_bytes(Bytes::from_static(&[RESPONSES_TAG, 0]));
+        };
+        // The tag of the response in the oneof of `ResponseOp`: its field number, length-delimited.
+        let response_tag = match &response {
+            Operation::ResponseRange(_) => 1 << 3 | 2,
+            Operation::ResponsePut(_) => 2 << 3 | 2,
+            Operation::ResponseDeleteRange(_) => 3 << 3 | 2,
+            Operation::ResponseTxn(_) => 4 << 3 | 2,
+        };
         let prefix_index = self.message.pieces.len();
         let len_before = self.message.left_bytes;
         // A placeholder for the prefix. While the message is built, `left_bytes` is its length so far.
         self.message.push_bytes(Bytes::new());
+        self.add_response(response);
+        let response_bytes = self.message.left_bytes - len_before;
         let mut prefix = BytesMut::new();
-        encode_key(RESPONSES_FIELD, WireType::LengthDelimited, &mut prefix);
-        if let Some(response) = response {
-            // The field number of the response in the oneof of `ResponseOp`.
-            let field_number = match &response {
-                Operation::ResponseRange(_) => 1,
-                Operation::ResponsePut(_) => 2,
-                Operation::ResponseDeleteRange(_) => 3,
-                Operation::ResponseTxn(_) => 4,
-            };
-            self.add_response(response);
-            let response_bytes = self.message.left_bytes - len_before;
-            // The length of the `ResponseOp`, and then the tag and the length of its only field.
-            encode_varint(
-                (key_len(field_number) + encoded_len_varint(response_bytes)) as u64
-                    + response_bytes,
-                &mut prefix,
-            );
-            encode_key(field_number, WireType::LengthDelimited, &mut prefix);
-            encode_varint(response_bytes, &mut prefix);
-        } else {
-            encode_varint(0, &mut prefix);
-        }
+        encode_tagged(
+            RESPONSES_TAG,
+            delimited_field_bytes(response_bytes as usize) as u64,
+            &mut prefix,
+        );
+        encode_tagged(response_tag, response_bytes, &mut prefix);
         self.message.left_bytes += prefix.len() as u64;
         self.message.pieces[prefix_index] = Piece::Bytes(prefix.freeze());
     }

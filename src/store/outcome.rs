@@ -8,8 +8,10 @@ use urd_proto::etcdserverpb::{
     LeaseRevokeResponse, MemberAddResponse, MemberPromoteResponse, MemberRemoveResponse,
     MemberUpdateResponse, PutResponse, TxnResponse,
 };
+use urd_proto::mvccpb::KeyValue;
 
 use super::draft::{Drafting, ResponseDraft};
+use super::scan::ScanEnd;
 use super::view::View;
 use super::work::{self, spend};
 use super::{auth, v2};
@@ -89,34 +91,43 @@ impl ResponseDraft {
                 return Ok(Err(self));
             };
             spend(&mut work, work::OPERATION_COST);
-            read_results.push((read.operation_index, kvs, end));
+            read_results.push(ReadResult { operation_index: read.operation_index, kvs, end });
         }
-        // All reads were within the budget. Move each result into the response of its operation.
-        let mut read_results = read_results.into_iter().peekable();
-        let mut operation_index = 0;
-        for_each_operation(&mut self.response, &mut |response| {
-            if let Some((_, mut kvs, end)) =
-                read_results.next_if(|(read_index, ..)| *read_index == operation_index)
-            {
-                match response {
-                    Operation::ResponseRange(range) => {
-                        range.kvs = kvs;
-                        range.more = end.more;
-                        range.count = end.count;
-                    }
-                    Operation::ResponsePut(put) => put.prev_kv = kvs.pop(),
-                    Operation::ResponseDeleteRange(delete) => delete.prev_kvs = kvs,
-                    Operation::ResponseTxn(_) => unreachable!("invariant: it has no key-values"),
-                }
-            }
-            operation_index += 1;
-        });
-        debug_assert!(
-            read_results.next().is_none(),
-            "invariant: each read belongs to an operation"
-        );
+        fill_in(&mut self.response, read_results);
         Ok(Ok(final_response(self.response)))
     }
+}
+
+/// The key-values for the response of one range, put or deletion.
+struct ReadResult {
+    /// Counts the request's ranges, puts and deletions from 0, nested ones included.
+    operation_index: usize,
+    kvs: Vec<KeyValue>,
+    end: ScanEnd,
+}
+
+/// Moves each of the `read_results`, which are in the order of the operations, into the response of its operation.
+fn fill_in(response: &mut Operation, read_results: Vec<ReadResult>) {
+    let mut read_results = read_results.into_iter().peekable();
+    let mut operation_index = 0;
+    for_each_operation(response, &mut |response| {
+        if let Some(ReadResult { mut kvs, end, .. }) =
+            read_results.next_if(|read| read.operation_index == operation_index)
+        {
+            match response {
+                Operation::ResponseRange(range) => {
+                    range.kvs = kvs;
+                    range.more = end.more;
+                    range.count = end.count;
+                }
+                Operation::ResponsePut(put) => put.prev_kv = kvs.pop(),
+                Operation::ResponseDeleteRange(delete) => delete.prev_kvs = kvs,
+                Operation::ResponseTxn(_) => unreachable!("invariant: it has no key-values"),
+            }
+        }
+        operation_index += 1;
+    });
+    debug_assert!(read_results.next().is_none(), "invariant: each read belongs to an operation");
 }
 
 /// Calls `visit` with the response of each range, put and deletion, in order.
