@@ -393,31 +393,10 @@ impl IncomingTree {
                 self.complete_node()?;
                 continue;
             }
-            let key = open_node.node.key(open_node.cell_index);
-            if !open_node.is_key_checked {
-                let is_first_of_branch =
-                    open_node.node.kind() == Kind::Branch && open_node.cell_index == 0;
-                match key {
-                    _ if is_first_of_branch => {
-                        let is_empty = key == CellKey::EMPTY;
-                        ensure!(is_empty, open_node.page, "an empty first separator", key.len());
-                    }
-                    CellKey::Inline(key) => {
-                        let key_bytes_max = open_node.inline_key_bytes_max();
-                        let len = key.len();
-                        ensure!(
-                            len <= key_bytes_max,
-                            open_node.page,
-                            format!("a key up to {key_bytes_max}"),
-                            len
-                        );
-                        self.key_order.check_next(open_node, key)?;
-                    }
-                    CellKey::Overflow { overflow, .. } => {
-                        return check_overflow_len(open_node.page, ExpectedPage::Key(overflow));
-                    }
-                }
-                open_node.is_key_checked = true;
+            if !open_node.is_key_checked
+                && let Some(overflow) = self.key_order.check_cell(open_node)?
+            {
+                return check_overflow_len(open_node.page, ExpectedPage::Key(overflow));
             }
             if open_node.node.kind() == Kind::Branch {
                 return Ok(Some(ExpectedPage::Node(open_node.node.child(open_node.cell_index))));
@@ -479,6 +458,34 @@ struct KeyOrder {
 }
 
 impl KeyOrder {
+    /// Checks the length and the order of the key in the current cell of `open_node`, and marks it as checked. A long key cannot
+    /// be checked yet: then this returns the overflow pages that must arrive first.
+    fn check_cell(&mut self, open_node: &mut OpenNode) -> Result<Option<OverflowRef>, Damage> {
+        match open_node.node.key(open_node.cell_index) {
+            key if open_node.node.kind() == Kind::Branch && open_node.cell_index == 0 => {
+                ensure!(
+                    key == CellKey::EMPTY,
+                    open_node.page,
+                    "an empty first separator",
+                    key.len()
+                );
+            }
+            CellKey::Inline(key) => {
+                let key_bytes_max = open_node.inline_key_bytes_max();
+                ensure!(
+                    key.len() <= key_bytes_max,
+                    open_node.page,
+                    format!("a key up to {key_bytes_max}"),
+                    key.len()
+                );
+                self.check_next(open_node, key)?;
+            }
+            CellKey::Overflow { overflow, .. } => return Ok(Some(overflow)),
+        }
+        open_node.is_key_checked = true;
+        Ok(None)
+    }
+
     /// Checks that `key` sorts after the snapshot's previous key. Only a leaf key may equal the branch separator before it.
     fn check_next(&mut self, open_node: &OpenNode, key: &[u8]) -> Result<(), Damage> {
         let kind = open_node.node.kind();

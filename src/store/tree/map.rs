@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use bytes::Bytes;
 use memmap2::Mmap;
 use urd_base::numbers::{u32_at, u64_at};
 
@@ -24,11 +25,6 @@ pub(super) enum Shape {
     Overflow,
 }
 
-enum Bytes {
-    Mapped(Mmap),
-    Loaded(Vec<u8>),
-}
-
 pub(super) struct Map {
     bytes: Bytes,
     /// The name of the mapped file, for error messages.
@@ -44,12 +40,12 @@ impl Map {
         // SAFETY: the bytes must not change, and the file must not shrink. This process never writes to a tree's file once it is
         // complete, and the data directory is locked. The bytes are read as `u8`, which has no invalid values.
         let mapped = unsafe { Mmap::map(&File::open(path)?) }?;
-        Ok(Map { bytes: Bytes::Mapped(mapped), name, version_max: u64::MAX })
+        Ok(Map { bytes: Bytes::from_owner(mapped), name, version_max: u64::MAX })
     }
 
     /// Wraps the contents of a tree file that was read into memory instead of being mapped.
     pub(super) fn loaded(name: String, bytes: Vec<u8>) -> Map {
-        Map { bytes: Bytes::Loaded(bytes), name, version_max: u64::MAX }
+        Map { bytes: bytes.into(), name, version_max: u64::MAX }
     }
 
     pub(super) fn with_versions_up_to(self, version_max: u64) -> Map {
@@ -60,16 +56,9 @@ impl Map {
         &self.name
     }
 
-    fn file_bytes(&self) -> &[u8] {
-        match &self.bytes {
-            Bytes::Mapped(mapped) => mapped,
-            Bytes::Loaded(bytes) => bytes,
-        }
-    }
-
     /// The id after the file's last complete page, which is also its number of pages.
     pub(super) fn end(&self) -> PageId {
-        PageId(PAGES_MAX.min((self.file_bytes().len() / PAGE_BYTES) as u64))
+        PageId(PAGES_MAX.min((self.bytes.len() / PAGE_BYTES) as u64))
     }
 
     /// The B+tree's leaf or branch in page `id`. The caller must have verified that page.
@@ -139,7 +128,7 @@ impl Map {
     }
 
     fn pages(&self, id: PageId, pages: usize) -> &[u8] {
-        &self.file_bytes()[id.0 as usize * PAGE_BYTES..][..pages * PAGE_BYTES]
+        &self.bytes[id.0 as usize * PAGE_BYTES..][..pages * PAGE_BYTES]
     }
 }
 

@@ -13,7 +13,7 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::Revision;
-use urd_engine::{Checked, Damage, Engine, EngineError};
+use urd_engine::{Checked, Damage, Engine, EngineError, EngineReader};
 
 use super::build::{Build, Piece};
 use super::file::Format;
@@ -75,6 +75,26 @@ enum KeyVersion<'a> {
     Deletion,
     /// An interrupted compaction would have removed the change, so the conversion skips it.
     Compacted,
+}
+
+impl KeyVersion<'_> {
+    /// Appends this version of `user_key` to `engine`, unless it is compacted. `metadata_buffer` is scratch space.
+    fn append_to(
+        &self,
+        engine: &mut Engine,
+        change_id: ChangeId,
+        user_key: &[u8],
+        metadata_buffer: &mut Vec<u8>,
+    ) -> Checked<()> {
+        let record = match self {
+            Self::Put(record) => Some(record),
+            Self::Deletion => None,
+            Self::Compacted => return Ok(()),
+        };
+        let (insertion_point, _) = engine.look_up_for_write(user_key)?;
+        append(engine, insertion_point, change_id, user_key, record, metadata_buffer);
+        Ok(())
+    }
 }
 
 /// The record of a key's version is missing or invalid.
@@ -153,23 +173,9 @@ impl TreeConverter {
             // (`KV_TABLE`).
             if key.first() == Some(&REV_TABLE) {
                 let (change_id, user_key) = decode_rev_record(key, value).ok_or_else(invalid)?;
-                let mut append_change = |record: Option<&KeyRecord<'_>>| {
-                    let (insertion_point, _) = engine.look_up_for_write(user_key)?;
-                    append(
-                        engine,
-                        insertion_point,
-                        change_id,
-                        user_key,
-                        record,
-                        &mut metadata_buffer,
-                    );
-                    Checked::Ok(())
-                };
-                match self.read_version(change_id, user_key).map_err(|Unreadable| invalid())? {
-                    KeyVersion::Put(record) => append_change(Some(&record))?,
-                    KeyVersion::Deletion => append_change(None)?,
-                    KeyVersion::Compacted => {}
-                }
+                let version =
+                    self.read_version(change_id, user_key).map_err(|Unreadable| invalid())?;
+                version.append_to(engine, change_id, user_key, &mut metadata_buffer)?;
                 // For the progress, also count the change's record in `KV_TABLE`.
                 self.records_read += 1;
             } else if is_valid_record(key, value) {
@@ -247,13 +253,27 @@ pub(super) fn build_tree<E: From<Box<Damage>>>(
         if build.ready_bytes() >= 1 << 20 { write(build.take_pages()) } else { Ok(()) }
     };
     let mut records_before_rev = reader.cursor_in(&[], vec![REV_TABLE])?;
-    let mut record = Vec::new();
     while let Some((key, value)) = records_before_rev.try_next()? {
         add(key, value, false)?;
     }
-    // The B+tree needs the tombstones at the compacted revision. Take them from the history: the index may have dropped them.
+    let tombstones = add_changes_by_revision(view, &mut add)?;
+    let mut cursor = reader.cursor_at(&[REV_TABLE])?;
+    while let Some((key, value)) = cursor.try_next()? {
+        add(key, value, false)?;
+    }
+    add_versions_by_key(reader, tombstones, &mut add)?;
+    build.finish(view.stamp(), Format::of(view)).into_iter().try_for_each(write)
+}
+
+/// Calls `add` with the key and the value of each record of `REV_TABLE`, and false: none counts as a live key. Returns the keys
+/// in `KV_TABLE` of the tombstones at the compacted revision. The B+tree needs them, but the index may have dropped them.
+fn add_changes_by_revision<E: From<Box<Damage>>>(
+    view: &View,
+    add: &mut impl FnMut(&[u8], &[u8], bool) -> Result<(), E>,
+) -> Result<Vec<Vec<u8>>, E> {
+    let mut record = Vec::new();
     let mut tombstones = Vec::new();
-    let mut cursor = reader.changes(Default::default())?;
+    let mut cursor = view.snapshot().changes(Default::default())?;
     while let Some(change) = cursor.try_next()? {
         let id = ChangeId::from(change.id);
         record.clear();
@@ -272,10 +292,17 @@ pub(super) fn build_tree<E: From<Box<Damage>>>(
             tombstones.push(kv_key(change.key, id));
         }
     }
-    let mut cursor = reader.cursor_at(&[REV_TABLE])?;
-    while let Some((key, value)) = cursor.try_next()? {
-        add(key, value, false)?;
-    }
+    Ok(tombstones)
+}
+
+/// Calls `add` with the key and the value of each record of `KV_TABLE`, and whether it is the newest version of a live key.
+/// `tombstones` has the keys of further records, for deletions that only the history has.
+fn add_versions_by_key<E: From<Box<Damage>>>(
+    reader: &EngineReader,
+    mut tombstones: Vec<Vec<u8>>,
+    add: &mut impl FnMut(&[u8], &[u8], bool) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut record = Vec::new();
     // Sort in descending order, so that popping merges the tombstones into the versions in key order.
     tombstones.sort_unstable_by(|one, other| other.cmp(one));
     let mut last_key = None;
@@ -290,7 +317,7 @@ pub(super) fn build_tree<E: From<Box<Damage>>>(
             add(&key, TOMBSTONE, false)?;
             continue;
         };
-        // Read this key version from the history, not the index: this function has already verified the history's copy.
+        // Read this key version from the history, not the index: the history's copy was verified for `REV_TABLE`.
         let version = LoadedKeyValue::read_existing(reader, live.id)?.record;
         version.encode_metadata(live.id, &mut record);
         record.extend_from_slice(version.value.stored_bytes());
@@ -299,5 +326,5 @@ pub(super) fn build_tree<E: From<Box<Damage>>>(
     for key in tombstones.iter().rev() {
         add(key, TOMBSTONE, false)?;
     }
-    build.finish(view.stamp(), Format::of(view)).into_iter().try_for_each(write)
+    Ok(())
 }
