@@ -265,8 +265,7 @@ impl Series {
     }
 
     /// The files that restore `target`: a base snapshot, and the logs after it. If the series ends before `newest_at_shutdown`,
-    /// the file that the member recorded when it stopped, files were lost. A file's `number` is its branch of history in releases
-    /// up to 0.2.0, and otherwise 0.
+    /// the file that the member recorded when it stopped, files were lost.
     pub fn plan(
         &self,
         target: RestoreTarget,
@@ -274,41 +273,17 @@ impl Series {
     ) -> Result<(ArchiveFile, Vec<ArchiveFile>), NotArchived> {
         let spans = self.spans();
         let Some(newest_span) = spans.last() else { return Err(NotArchived::Nothing) };
-        // Look for a file that ends after the newest restorable entry: it proves that the archive has a gap.
-        let restorable_end = newest_span.end();
-        let is_after_restorable = |file: &ArchiveFile| {
-            (file.number, file.end.index) > (newest_span.oldest_base().number, restorable_end.index)
-        };
-        let file_after_gap = [*self.newest()]
-            .into_iter()
-            .chain(newest_at_shutdown)
-            .filter(is_after_restorable)
-            .max_by_key(sort_key);
-        let completeness = match file_after_gap {
-            Some(newest) => {
-                Err(NotArchived::Incomplete { reached: restorable_end, newest: Box::new(newest) })
-            }
-            None => Ok(()),
-        };
+        let completeness = self.check_complete(newest_span, newest_at_shutdown);
         match target {
             RestoreTarget::Newest => completeness.map(|()| newest_span.files_from(|_| true)),
             RestoreTarget::Revision(revision) => {
-                let bounds = |span: &RestorableSpan| (span.begin().revision, span.end().revision);
-                let branch_number = self.branch_number_at(revision);
-                let has_target = |span: &&RestorableSpan| {
-                    Some(span.oldest_base().number) == branch_number
-                        && (bounds(span).0..=bounds(span).1).contains(&revision)
-                };
-                let span = spans.iter().rfind(has_target).ok_or_else(|| NotArchived::Revision {
-                    revision,
-                    spans: spans.iter().map(bounds).collect(),
-                })?;
+                let span = self.span_with_revision(&spans, revision)?;
                 // Prefer a base snapshot from before `revision`. A compaction does not raise the revision, so a snapshot at
                 // `revision` may lack history that the store still had when it reached `revision`.
                 Ok(span.files_from(|base| base.revision < revision))
             }
             RestoreTarget::Time(time) => {
-                if time > restorable_end.time {
+                if time > newest_span.end().time {
                     completeness?;
                 }
                 // A time after the end of the newest range gets its last state. A time in a gap between two ranges is an error.
@@ -322,6 +297,41 @@ impl Series {
                 Ok(span.files_from(|base| base.time <= time))
             }
         }
+    }
+
+    /// Fails if a known file ends after `newest_span`, the last range that can be restored: that proves a gap in the archive.
+    /// `newest_at_shutdown` is the file that the member recorded when it stopped.
+    fn check_complete(
+        &self,
+        newest_span: &RestorableSpan,
+        newest_at_shutdown: Option<ArchiveFile>,
+    ) -> Result<(), NotArchived> {
+        let reached = newest_span.end();
+        let listed = *self.newest();
+        let newest = newest_at_shutdown
+            .map_or(listed, |recorded| std::cmp::max_by_key(listed, recorded, sort_key));
+        // A file's `number` is its branch of history in releases up to 0.2.0, and otherwise 0.
+        if (newest.number, newest.end.index) > (newest_span.oldest_base().number, reached.index) {
+            return Err(NotArchived::Incomplete { reached, newest: Box::new(newest) });
+        }
+        Ok(())
+    }
+
+    /// The newest of this series' restorable `spans` that has `revision`, within the newest branch of history that has it.
+    fn span_with_revision<'a>(
+        &self,
+        spans: &'a [RestorableSpan],
+        revision: Revision,
+    ) -> Result<&'a RestorableSpan, NotArchived> {
+        let branch_number = self.branch_number_at(revision);
+        let has_target = |span: &&RestorableSpan| {
+            Some(span.oldest_base().number) == branch_number
+                && (span.begin().revision..=span.end().revision).contains(&revision)
+        };
+        spans.iter().rfind(has_target).ok_or_else(|| NotArchived::Revision {
+            revision,
+            spans: spans.iter().map(|span| (span.begin().revision, span.end().revision)).collect(),
+        })
     }
 
     /// The highest `ArchiveFile::number`, a branch of history in releases up to 0.2.0, whose files span `revision`, even if some

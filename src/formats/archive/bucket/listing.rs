@@ -63,7 +63,8 @@ impl BucketListing {
             name,
             object_bytes: bytes,
             offset: 0,
-            block: (0, Vec::new()),
+            block_start: 0,
+            block: Vec::new(),
         };
         if !is_encrypted {
             return Ok((url, Box::new(object)));
@@ -97,8 +98,10 @@ struct ObjectReader {
     name: String,
     object_bytes: u64,
     offset: u64,
-    /// The most recently downloaded range of the object: its offset and its bytes.
-    block: (u64, Vec<u8>),
+    /// The offset of `block` in the object.
+    block_start: u64,
+    /// The most recently downloaded range of the object.
+    block: Vec<u8>,
 }
 
 impl Read for ObjectReader {
@@ -108,19 +111,15 @@ impl Read for ObjectReader {
             return Ok(0);
         }
         let block_start = self.offset / BLOCK_BYTES * BLOCK_BYTES;
-        // `block` is the cached block: its offset in the object, and its bytes.
-        if self.block.0 != block_start || self.block.1.is_empty() {
+        if self.block_start != block_start || self.block.is_empty() {
             let block = self
                 .client
                 .get(&self.name, block_start..self.object_bytes.min(block_start + BLOCK_BYTES));
-            self.block = (block_start, block.map_err(Error::into_source)?);
+            self.block = block.map_err(Error::into_source)?;
+            self.block_start = block_start;
         }
-        let read_bytes = self
-            .block
-            .1
-            .get((self.offset - block_start) as usize..)
-            .unwrap_or_default()
-            .read(out)?;
+        let read_bytes =
+            self.block.get((self.offset - block_start) as usize..).unwrap_or_default().read(out)?;
         self.offset += read_bytes as u64;
         Ok(read_bytes)
     }

@@ -45,11 +45,22 @@ impl Uploader {
         if !has_gap && !wants_base && self.is_restorable_with_current_keys(&newest) {
             return Ok(());
         }
+        self.begin_base_after(input, &newest, has_gap)
+    }
+
+    /// Begins a base (a snapshot) of the member's view as the file after `newest`, in the same series. `has_gap`: the archive
+    /// lacks entries between the two.
+    fn begin_base_after(
+        &mut self,
+        input: &UploaderInput,
+        newest: &ArchiveFile,
+        has_gap: bool,
+    ) -> Result<(), Error> {
         let mut base = self.describe_base(input, newest.series);
         // A restore takes the later one of two bases that end with the same entry.
         base.end.time = base.end.time.max(UtcTime(newest.end.time.0 + 1));
         // The name also has the series' rank as the default of a restore (standing), and where the series comes from (descent).
-        base.standing = standing::of_base(&newest, &input.view, &self.client_writes)?;
+        base.standing = standing::of_base(newest, &input.view, &self.client_writes)?;
         let series = self.inventory.catalogue.get(newest.series);
         base.descent = match series.and_then(|series| series.descent()) {
             Some(descent) => descent,
