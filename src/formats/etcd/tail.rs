@@ -4,8 +4,6 @@
 //! requests changes data. Names of members and remaining TTLs of leases are left out: etcd publishes the names again, and a
 //! lease without a checkpoint gets its whole TTL.
 
-use std::borrow::Cow;
-
 use urd_base::ids::{Index, Term};
 use urd_proto::etcdserverpb::LeaseRevokeRequest;
 use urd_store::auth::{AuthRequest, Caller};
@@ -26,31 +24,18 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Checke
     let revision_before = store.revision();
     let outcomes = store.apply(Index(index), Term(term), batch)?;
     let has_changed_keys = store.revision() != revision_before;
-    let accepted = batch.commands().iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
-    let accepted = accepted.map(|(command, _)| match command.decompressed() {
-        Some(plain) => Cow::Owned(plain),
-        None => Cow::Borrowed(command),
-    });
-    // Keep the requests that change data. etcd publishes the names of members again, and a lease without a checkpoint gets its
-    // whole TTL. An expiry becomes a revocation below.
-    let writes = accepted.filter(|command| match &**command {
-        Command::DeleteRange(_) | Command::Txn(_) => has_changed_keys,
-        Command::LeaseExpiry(_)
-        | Command::LeaseCheckpoints(_)
-        | Command::MemberPublish(_)
-        | Command::ClusterVersion(_)
-        | Command::Identify(_)
-        | Command::Downgrade(_)
-        | Command::Auth(AuthRequest::Authenticate(_)) => false,
-        _ => true,
-    });
-    let expiries = store.lease_changes().iter().filter_map(|change| match change {
-        LeaseChange::Revoked { id, expired: true } => {
-            Some(Cow::Owned(Command::LeaseRevoke(LeaseRevokeRequest { id: id.0 })))
+    let mut writes = Vec::new();
+    for (command, outcome) in batch.commands().iter().zip(&outcomes) {
+        if outcome.is_ok() && is_needed_in_etcd(command, has_changed_keys) {
+            writes.push(command.decompressed().unwrap_or_else(|| command.clone()));
         }
-        _ => None,
-    });
-    let writes: Vec<Cow<'_, Command>> = writes.chain(expiries).collect();
+    }
+    // etcd's log has a revocation for each expired lease.
+    for change in store.lease_changes() {
+        if let LeaseChange::Revoked { id, expired: true } = change {
+            writes.push(Command::LeaseRevoke(LeaseRevokeRequest { id: id.0 }));
+        }
+    }
     // An entry that came from etcd's log and changes the members or the cluster version (`v2_changes`) is not translated.
     if batch.etcd_marker().is_some_and(|marker| marker.v2_changes > 0) {
         return Ok(None);
@@ -71,6 +56,22 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Checke
         _ => return Ok(None),
     };
     Ok(Some(Entry { kind: Entry::REQUEST, term, index, data: data.into() }))
+}
+
+/// Whether etcd must repeat a request that the store has accepted. `has_changed_keys`: its entry has made a revision. etcd
+/// publishes the names of members again, and a lease without a checkpoint gets its whole TTL. An expiry becomes revocations.
+fn is_needed_in_etcd(command: &Command, has_changed_keys: bool) -> bool {
+    match command {
+        Command::DeleteRange(_) | Command::Txn(_) | Command::CompressedTxn(_) => has_changed_keys,
+        Command::LeaseExpiry(_)
+        | Command::LeaseCheckpoints(_)
+        | Command::MemberPublish(_)
+        | Command::ClusterVersion(_)
+        | Command::Identify(_)
+        | Command::Downgrade(_)
+        | Command::Auth(AuthRequest::Authenticate(_)) => false,
+        _ => true,
+    }
 }
 
 #[cfg(test)]

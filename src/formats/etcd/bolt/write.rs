@@ -251,12 +251,8 @@ impl<'a> LeafPage<'a> {
             key.len() as u32,
             value_bytes as u32,
         ];
-        let element =
-            self.out.get_mut(self.next_element_offset..self.next_element_offset + ELEMENT_BYTES);
-        let element = element.expect("invariant: the heads were written first");
-        for (field_bytes, field) in element.chunks_exact_mut(4).zip(fields) {
-            field_bytes.copy_from_slice(&field.to_le_bytes());
-        }
+        self.out[self.next_element_offset..][..ELEMENT_BYTES]
+            .copy_from_slice(fields.map(u32::to_le_bytes).as_flattened());
         self.next_element_offset += ELEMENT_BYTES;
         self.unwritten_entries -= 1;
     }

@@ -196,29 +196,10 @@ impl Internal {
             let checkpoints = request.checkpoints;
             Command::LeaseCheckpoints(LeaseCheckpoints { as_of: 0, checkpoints })
         }));
-        let password_request = match (self.user_add, self.user_change_password) {
-            (Some(mut request), _) => {
-                let no_password = request.options.is_some_and(|options| options.no_password);
-                if !no_password {
-                    hashing.replace_password_by_hash(
-                        &mut request.hashed_password,
-                        &mut request.password,
-                        &request.name,
-                    )?;
-                }
-                Some(AuthRequest::UserAdd(request))
-            }
-            (None, Some(mut request)) => {
-                hashing.replace_password_by_hash(
-                    &mut request.hashed_password,
-                    &mut request.password,
-                    &request.name,
-                )?;
-                Some(AuthRequest::UserChangePassword(request))
-            }
-            (None, None) => None,
-        };
-        let auth_request = password_request
+        let auth_request = self
+            .user_add
+            .map(AuthRequest::UserAdd)
+            .or(self.user_change_password.map(AuthRequest::UserChangePassword))
             .or(self.auth_enable.map(AuthRequest::Enable))
             .or(self.auth_disable.map(AuthRequest::Disable))
             .or(self.user_delete.map(AuthRequest::UserDelete))
@@ -228,6 +209,8 @@ impl Internal {
             .or(self.role_delete.map(AuthRequest::RoleDelete))
             .or(self.role_grant_permission.map(AuthRequest::RoleGrantPermission))
             .or(self.role_revoke_permission.map(AuthRequest::RoleRevokePermission));
+        let auth_request =
+            auth_request.map(|request| hashing.hash_password_of(request)).transpose()?;
         Ok(key_command
             .or(lease_command)
             .or(self.alarm.map(Command::Alarm))
@@ -244,6 +227,23 @@ pub struct Hashing<'a> {
 }
 
 impl Hashing<'_> {
+    /// The request with a hash in place of its plain password, if it sets one.
+    fn hash_password_of(&self, mut request: AuthRequest) -> Result<AuthRequest, String> {
+        match &mut request {
+            AuthRequest::UserAdd(add) if add.options.is_some_and(|it| it.no_password) => {}
+            AuthRequest::UserAdd(AuthUserAddRequest {
+                name, password, hashed_password, ..
+            })
+            | AuthRequest::UserChangePassword(AuthUserChangePasswordRequest {
+                name,
+                password,
+                hashed_password,
+            }) => self.replace_password_by_hash(hashed_password, password, name)?,
+            _ => {}
+        }
+        Ok(request)
+    }
+
     /// Clears the plain `password` of a request in etcd's log, and leaves the user's bcrypt hash in `hashed`. etcd up to 3.4 logs
     /// plain passwords, and hashes even an empty one. Later releases log hashes, and an empty hash locks the user out.
     fn replace_password_by_hash(
