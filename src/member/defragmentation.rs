@@ -26,8 +26,9 @@ pub enum DefragmentationStatus {
 pub struct DefragmentationRequests {
     last_requested: AtomicU64,
     last_ended: AtomicU64,
-    /// Sequence number of the last defragmentation request that failed because the disk was full.
-    last_failed: AtomicU64,
+    /// Sequence number of the newest request that a successful defragmentation has served. That defragmentation began after all
+    /// earlier requests, so it has served those too.
+    last_succeeded: AtomicU64,
 }
 
 impl DefragmentationRequests {
@@ -40,7 +41,7 @@ impl DefragmentationRequests {
     pub fn status(&self, request_number: u64) -> DefragmentationStatus {
         if self.last_ended.load(SeqCst) < request_number {
             DefragmentationStatus::Running
-        } else if self.last_failed.load(SeqCst) < request_number {
+        } else if self.last_succeeded.load(SeqCst) >= request_number {
             DefragmentationStatus::Done
         } else {
             DefragmentationStatus::DiskFull
@@ -55,9 +56,9 @@ impl DefragmentationRequests {
 
     /// Publishes `status` to the shards as the outcome of all defragmentation requests up to sequence number `number`.
     fn end_up_to(&self, number: u64, status: DefragmentationStatus) {
-        // Store the failure first: a shard that sees the request as ended must not take it for a success.
-        if status == DefragmentationStatus::DiskFull {
-            self.last_failed.store(number, SeqCst);
+        // Store the success first: a shard that sees the request as ended must not take it for a failure.
+        if status == DefragmentationStatus::Done {
+            self.last_succeeded.store(number, SeqCst);
         }
         self.last_ended.store(number, SeqCst);
     }
@@ -114,5 +115,22 @@ impl Defragmentation {
         if let Some((request_number, status)) = self.unreported_end.take() {
             self.requests.end_up_to(request_number, status);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_finished_defragmentation_stays_done_after_a_later_one_fails() {
+        let requests = DefragmentationRequests::default();
+        let first = requests.ask();
+        let second = requests.ask();
+        requests.end_up_to(first, DefragmentationStatus::Done);
+        assert_eq!(requests.status(second), DefragmentationStatus::Running);
+        requests.end_up_to(second, DefragmentationStatus::DiskFull);
+        assert_eq!(requests.status(first), DefragmentationStatus::Done);
+        assert_eq!(requests.status(second), DefragmentationStatus::DiskFull);
     }
 }
