@@ -113,7 +113,7 @@ use crate::peer_request::PeerResponse;
 use crate::peers::PeerEvents;
 use crate::prefetch::{Prefetch, Prefetched};
 use crate::proposals::Proposals;
-use crate::reads::{Reads, end_read};
+use crate::reads::{Reads, fail_overdue_read};
 use crate::snapshots::Snapshots;
 use crate::stopping::Stopping;
 use crate::timings::Timings;
@@ -278,8 +278,7 @@ impl<W: World> Member<W> {
         let overdue_reads = self.reads.take_overdue(now, timeout);
         self.world.measure(Measurement::ReadsFailed(overdue_reads.len()));
         for reader in overdue_reads {
-            let outcome = Err(Unavailable::TimedOut);
-            end_read(&self.world, &self.driver, &mut self.leases, reader, outcome);
+            fail_overdue_read(&self.world, reader, self.driver.node().leader().is_some());
         }
         let overdue_writes = self.proposals.take_overdue(now, timeout);
         self.fail_batches(overdue_writes, Unavailable::TimedOut);

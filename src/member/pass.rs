@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use raft::eraftpb::{Message, MessageType};
 use urd_base::error::Unavailable;
-use urd_store::Checked;
+use urd_store::{Checked, CommandOutcome};
 
 use crate::Member;
 use crate::applied::PassResults;
 use crate::failure::MemberFailure;
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::published::Published;
-use crate::reads::end_read;
+use crate::reads::serve_read;
 use crate::slow::SlowEntry;
 use crate::stages::EntryStages;
 use crate::waiters::{BatchOwner, Proposal, ProposalPart, ReadPurpose};
@@ -372,56 +372,57 @@ impl<W: World> Member<W> {
         if !results.auth_changes.is_empty() {
             self.world.update_tokens(results.auth_changes);
         }
-        for (Proposal { parts, origin }, outcomes) in results.outcomes {
-            let stages = origin.as_ref().map(|origin| {
-                let is_alone = self.driver.node().is_alone();
-                EntryStages::of(
-                    origin,
-                    published_at,
-                    apply_time,
-                    &self.timings.write_times,
-                    is_alone,
-                )
-            });
-            if let Some(stages) = stages {
-                self.world.measure(Measurement::Stages { stages, requests: outcomes.len() });
-            }
-            // If the entry was slow, its requests are kept, so that the shards can log warnings about them.
-            let slow_entry = origin
-                .zip(stages)
-                .and_then(|(it, stages)| SlowEntry::of(it, stages, self.settings.slow_request));
-            // The entry has joined several batches. The owner of each gets its part of the outcomes.
-            let mut first_position = 0;
-            let mut outcomes = outcomes.into_iter();
-            for ProposalPart { owner, request_count } in parts {
-                let outcomes = outcomes.by_ref().take(request_count).collect();
-                let slow_entry = slow_entry.as_ref().map(|it| it.starting_at(first_position));
-                first_position += request_count;
-                match owner {
-                    BatchOwner::Shard { shard, key } => {
-                        let view = self.driver.published().clone();
-                        let response = ShardResponse::Applied {
-                            key,
-                            outcomes,
-                            view,
-                            stages,
-                            slow: slow_entry,
-                        };
-                        self.world.respond(shard, response);
-                    }
-                    BatchOwner::Lessor(term) => self.leases.proposal_applied(term),
-                    BatchOwner::V2Expiry => self.v2_expiry.applied(),
-                    BatchOwner::Quota => self.upkeep.quota.end_disarm_attempt(self.world.now()),
-                    // Nobody waits for the automatic promotion of a learner.
-                    BatchOwner::Promotion => {}
-                }
-            }
+        for (proposal, outcomes) in results.outcomes {
+            self.respond_to_applied(proposal, outcomes, published_at, apply_time);
         }
         for (unavailable, proposal) in results.unknown_outcomes {
             self.fail_batches(proposal.parts, unavailable);
         }
         for reader in results.released_reads {
-            end_read(&self.world, &self.driver, &mut self.leases, reader, Ok(()));
+            serve_read(&self.world, &mut self.leases, reader);
+        }
+    }
+
+    /// Measures the stages of an entry that this member has proposed and published, and gives each submitter its `outcomes`.
+    fn respond_to_applied(
+        &mut self,
+        proposal: Proposal,
+        outcomes: Vec<CommandOutcome>,
+        published_at: Instant,
+        apply_time: Duration,
+    ) {
+        let Proposal { parts, origin } = proposal;
+        let stages = origin.as_ref().map(|origin| {
+            let is_alone = self.driver.node().is_alone();
+            EntryStages::of(origin, published_at, apply_time, &self.timings.write_times, is_alone)
+        });
+        if let Some(stages) = stages {
+            self.world.measure(Measurement::Stages { stages, requests: outcomes.len() });
+        }
+        // If the entry was slow, its requests are kept, so that the shards can log warnings about them.
+        let slow_entry = origin
+            .zip(stages)
+            .and_then(|(it, stages)| SlowEntry::of(it, stages, self.settings.slow_request));
+        // The entry has joined several batches. The owner of each gets its part of the outcomes.
+        let mut first_position = 0;
+        let mut outcomes = outcomes.into_iter();
+        for ProposalPart { owner, request_count } in parts {
+            let outcomes = outcomes.by_ref().take(request_count).collect();
+            let slow_entry = slow_entry.as_ref().map(|it| it.starting_at(first_position));
+            first_position += request_count;
+            match owner {
+                BatchOwner::Shard { shard, key } => {
+                    let view = self.driver.published().clone();
+                    let response =
+                        ShardResponse::Applied { key, outcomes, view, stages, slow: slow_entry };
+                    self.world.respond(shard, response);
+                }
+                BatchOwner::Lessor(term) => self.leases.proposal_applied(term),
+                BatchOwner::V2Expiry => self.v2_expiry.applied(),
+                BatchOwner::Quota => self.upkeep.quota.end_disarm_attempt(self.world.now()),
+                // Nobody waits for the automatic promotion of a learner.
+                BatchOwner::Promotion => {}
+            }
         }
     }
 

@@ -121,41 +121,44 @@ impl Reads {
     }
 }
 
-/// Continues a read or a lease request once its read index is applied, or fails it with the error in `outcome`.
-pub(super) fn end_read(
-    world: &impl World,
-    driver: &MemberDriver<impl Disk>,
-    leases: &mut LeaseService,
-    reader: ReadWaiter,
-    outcome: Result<(), Unavailable>,
-) {
+/// Continues a read or a lease request once its read index is applied.
+pub(super) fn serve_read(world: &impl World, leases: &mut LeaseService, reader: ReadWaiter) {
     let now = world.now();
-    match (reader.purpose, outcome) {
-        (ReadPurpose::Reads { shard, key }, outcome) => {
-            world.respond(shard, ShardResponse::Readable { key, outcome });
+    match reader.purpose {
+        ReadPurpose::Reads { shard, key } => {
+            world.respond(shard, ShardResponse::Readable { key, outcome: Ok(()) });
         }
-        (ReadPurpose::Leases { shard, requests }, Ok(())) => {
+        ReadPurpose::Leases { shard, requests } => {
             for (key, request) in requests {
                 leases.lessor.handle_request(now, LeaseRequester::Shard { shard, key }, request);
             }
         }
-        (ReadPurpose::Leases { shard, requests }, Err(unavailable)) => {
-            // Without a leader, a timeout becomes `NoLeader`: clients with "require leader" give up their leases only on that
-            // error.
-            let error = match unavailable {
-                Unavailable::TimedOut => timeout_error(driver.node().leader().is_some()),
-                other => other,
-            };
+        // The lessor would never respond to an empty list.
+        ReadPurpose::PeerLeases { ticket, requests } if requests.is_empty() => {
+            world.respond_to_peer(ticket, PeerResponse::Leases(Vec::new()));
+        }
+        ReadPurpose::PeerLeases { ticket, requests } => {
+            leases.handle_peer_requests(now, ticket, requests);
+        }
+    }
+}
+
+/// Fails a read or a lease request that has got no read index in time.
+pub(super) fn fail_overdue_read(world: &impl World, reader: ReadWaiter, has_leader: bool) {
+    match reader.purpose {
+        ReadPurpose::Reads { shard, key } => {
+            world.respond(
+                shard,
+                ShardResponse::Readable { key, outcome: Err(Unavailable::TimedOut) },
+            );
+        }
+        ReadPurpose::Leases { shard, requests } => {
+            let error = timeout_error(has_leader);
             let responses = requests.into_iter().map(|(key, _)| (key, Err(error))).collect();
             world.respond(shard, ShardResponse::Leases(responses));
         }
-        (ReadPurpose::PeerLeases { ticket, requests }, Ok(())) if !requests.is_empty() => {
-            leases.handle_peer_requests(now, ticket, requests);
-        }
-        // The read index has failed, or the peer has sent an empty list, which gets an empty response.
-        (ReadPurpose::PeerLeases { ticket, requests }, outcome) => {
-            let unavailable = outcome.err().unwrap_or(Unavailable::NoLeader);
-            refuse_peer_leases(world, ticket, requests.len(), unavailable);
+        ReadPurpose::PeerLeases { ticket, requests } => {
+            refuse_peer_leases(world, ticket, requests.len(), Unavailable::TimedOut);
         }
     }
 }

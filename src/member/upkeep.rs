@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use urd_base::coverage::RarePath;
 use urd_base::limits;
-use urd_engine::{AllowedJobs, JobKind, JobResult};
-use urd_store::{EngineStatistics, storage};
+use urd_engine::{AllowedJobs, EngineJob, JobKind, JobResult};
+use urd_store::{EngineStatistics, View, storage};
 use urd_wal::disk::Disk;
 
 use crate::checkpoints::Checkpoints;
@@ -86,36 +86,43 @@ impl<D: Disk> Upkeep<D> {
                 compact_until: allowed_compaction.map(|revision| revision.0.cast_unsigned()),
                 merges: !is_at_last_checkpoint && self.may_merge(now, &sizes),
             };
-            let Some(job) = driver.next_job(allowed) else {
-                let waits_for_watchers = pending_compaction != allowed_compaction;
-                RarePath::CompactionWaitsForWatchers.mark_if(waits_for_watchers);
-                return if waits_for_watchers {
-                    Some(now + WATCHERS_RECHECK_INTERVAL)
-                } else {
-                    None
-                };
-            };
-            let disk = self.disk.clone();
-            match job.kind() {
-                JobKind::Checkpoint => {
-                    self.wants_checkpoint = false;
-                    self.checkpoints.begin(now);
-                    let directory_prepared = world.prepare_checkpoint(driver.published());
-                    world.spawn(async move {
-                        directory_prepared.await;
-                        let result = Box::new(job.run(&disk).await);
-                        // The reserve is a file that holds disk space for the next checkpoint.
-                        let has_reserve = reserve::adjust(&disk, &result, sizes.bytes_in_use).await;
-                        MemberEvent::CheckpointDone { done: result, has_reserve }
-                    });
-                    continue;
-                }
-                // For the metrics, keep the start times of the compaction's first job and of its latest one (`.1`).
-                JobKind::Compaction => self.compaction_job_starts.get_or_insert((now, now)).1 = now,
-                JobKind::Merge | JobKind::Rewrite => {}
-            }
-            world.spawn(async move { MemberEvent::JobDone(Box::new(job.run(&disk).await)) });
+            let Some(job) = driver.next_job(allowed) else { break };
+            self.spawn_job(now, world, job, driver.published(), sizes.bytes_in_use);
         }
+        let waits_for_watchers = pending_compaction != allowed_compaction;
+        RarePath::CompactionWaitsForWatchers.mark_if(waits_for_watchers);
+        if waits_for_watchers { Some(now + WATCHERS_RECHECK_INTERVAL) } else { None }
+    }
+
+    /// Records the start of an engine's `job`, and runs it in the background. `view` and `bytes_in_use` are the store's now.
+    fn spawn_job(
+        &mut self,
+        now: Instant,
+        world: &impl World<Disk = D>,
+        job: EngineJob,
+        view: &View,
+        bytes_in_use: u64,
+    ) {
+        let disk = self.disk.clone();
+        match job.kind() {
+            JobKind::Checkpoint => {
+                self.wants_checkpoint = false;
+                self.checkpoints.begin(now);
+                let directory_prepared = world.prepare_checkpoint(view);
+                world.spawn(async move {
+                    directory_prepared.await;
+                    let result = Box::new(job.run(&disk).await);
+                    // The reserve is a file that holds disk space for the next checkpoint.
+                    let has_reserve = reserve::adjust(&disk, &result, bytes_in_use).await;
+                    MemberEvent::CheckpointDone { done: result, has_reserve }
+                });
+                return;
+            }
+            // For the metrics, keep the start times of the compaction's first job and of its latest one (`.1`).
+            JobKind::Compaction => self.compaction_job_starts.get_or_insert((now, now)).1 = now,
+            JobKind::Merge | JobKind::Rewrite => {}
+        }
+        world.spawn(async move { MemberEvent::JobDone(Box::new(job.run(&disk).await)) });
     }
 
     /// Whether to begin a checkpoint: a stopping member has requested one, or the schedule calls for one.

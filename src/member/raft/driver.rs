@@ -285,9 +285,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Makes this removed member leave the raft group without waiting until others know of the removal. Returns messages to send.
     pub(crate) fn leave_now(&mut self) -> Vec<Message> {
-        let mut output = DriverOutput::<P, R>::default();
+        let mut output = DriverOutput::default();
         if self.node.is_leaving() {
-            self.retention.route_messages(self.node.leave(), &self.state, &mut output);
+            self.stop_raft(&mut output);
         }
         output.messages
     }
@@ -395,14 +395,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.retention.route_messages(messages, &self.state, output);
         self.apply_queue.extend(ready.take_committed_entries(), applied);
         for state in ready.take_read_states() {
-            let index = Index(state.index);
-            // If the read index is below the commit index with which this member started, the leader lacks committed entries.
-            if self.reads.is_below_commit_at_start(&state.request_ctx, index) {
-                let leader = self.node.leader().unwrap_or_default();
-                let index = state.index + 1;
-                return Err(Fatal::Diverged { leader, index, committed: committed.0 });
-            }
-            self.reads.confirm(&state.request_ctx, index);
+            self.confirm_read_index(&state)?;
         }
         let ready_number = ready.number();
         let persisted_messages = ready.take_persisted_messages();
@@ -425,6 +418,23 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         for message in held_messages {
             self.writer.hold(barriers.awaited_write(&message).unwrap_or(newest_write), message);
         }
+        Ok(())
+    }
+
+    /// Gives the waiting reads the read index that a quorum has confirmed.
+    ///
+    /// # Errors
+    /// The index is below the commit index with which this member started, so the leader lacks committed entries.
+    fn confirm_read_index(&mut self, state: &raft::ReadState) -> Result<(), Fatal> {
+        let index = Index(state.index);
+        if self.reads.is_below_commit_at_start(&state.request_ctx, index) {
+            return Err(Fatal::Diverged {
+                leader: self.node.leader().unwrap_or_default(),
+                index: state.index + 1,
+                committed: self.node.committed().0,
+            });
+        }
+        self.reads.confirm(&state.request_ctx, index);
         Ok(())
     }
 

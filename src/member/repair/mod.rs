@@ -123,24 +123,31 @@ impl<D: Disk> Repair<D> {
             _ => return Err(Setback::Lacks(self.findings.describe_missing_data())),
         };
         if let Some(tail) = self.findings.log.tail_to_rewrite(store_end) {
-            // A crash while the log is rewritten leaves it incomplete. This marker file makes the next start fetch a snapshot.
-            Marker::Replace.set(&self.files.store).await?;
-            urd_wal::salvage::remove(&self.files.log).await.map_err(disk_setback)?;
-            // Remove the stored position of the log's end, so that the rewritten log is not taken for a truncated one.
-            services.forget_log_end().map_err(Setback::Disk)?;
-            let log_directory = self.files.log.clone();
-            let options = self.files.log_options;
-            super::raft::entry::write_log(
-                log_directory,
-                options,
-                Index(tail.base_index),
-                &tail.hard_state,
-                &tail.payloads(),
-            )
-            .await
-            .map_err(Setback::Disk)?;
+            self.rewrite_log(services, &tail).await?;
         }
         Ok(Marker::clear(&self.files.store).await?)
+    }
+
+    /// Replaces the damaged log by one with the entries and the hard state of `tail`. The caller clears the marker afterwards.
+    async fn rewrite_log(
+        &self,
+        services: &impl RepairServices,
+        tail: &log::Tail,
+    ) -> Result<(), Setback> {
+        // A crash while the log is rewritten leaves it incomplete. This marker file makes the next start fetch a snapshot.
+        Marker::Replace.set(&self.files.store).await?;
+        urd_wal::salvage::remove(&self.files.log).await.map_err(disk_setback)?;
+        // Remove the stored position of the log's end, so that the rewritten log is not taken for a truncated one.
+        services.forget_log_end().map_err(Setback::Disk)?;
+        super::raft::entry::write_log(
+            self.files.log.clone(),
+            self.files.log_options,
+            Index(tail.base_index),
+            &tail.hard_state,
+            &tail.payloads(),
+        )
+        .await
+        .map_err(Setback::Disk)
     }
 
     fn needs_snapshot(&self) -> bool {
