@@ -10,6 +10,7 @@ use urd_base::limits;
 use urd_base::version::VersionRange;
 use urd_client::tls::TlsIdentity;
 use urd_member::admission::Card;
+use urd_member::condition::Condition;
 use urd_runtime::{self as runtime, next_tick, sleep, tick};
 
 use super::address::PeerAddress;
@@ -112,12 +113,12 @@ async fn handshake(
 impl RemotePeer {
     /// Starts a task for each connection to the peer: one for requests and, except during a repair, two for raft messages.
     pub(super) fn start(self: &Rc<Self>, shared: &Rc<TransportState>) {
-        let purposes =
-            [ConnectionPurpose::Control, ConnectionPurpose::Bulk, ConnectionPurpose::Request]
-                .into_iter();
-        for purpose in purposes.filter(|it| {
-            *it == ConnectionPurpose::Request || !shared.options.skips_raft_connections
-        }) {
+        let purposes: &[_] = if shared.options.skips_raft_connections {
+            &[ConnectionPurpose::Request]
+        } else {
+            &[ConnectionPurpose::Control, ConnectionPurpose::Bulk, ConnectionPurpose::Request]
+        };
+        for &purpose in purposes {
             let peer = Rc::clone(self);
             let shared = Rc::clone(shared);
             runtime::spawn_local(async move { peer.stay_connected(&shared, purpose).await })
@@ -353,20 +354,8 @@ impl RemotePeer {
             );
             self.check_handshake(shared)?;
             out.clear();
-            // The peer gets this member's card (its log and known disks) and its condition (its health) when they change, unless
-            // its release knows neither.
-            if purpose == ConnectionPurpose::Control
-                && self.cards.is_own_card_unsent.take()
-                && self.supports_cards()
-            {
-                frame::put(&mut out, PeerFrameKind::Card, |out| out.extend(shared.encode_card()));
-            }
-            if purpose == ConnectionPurpose::Control
-                && let Some(condition) = shared.condition.get()
-                && sent_condition.replace(condition) != Some(condition)
-                && self.supports_cards()
-            {
-                frame::put(&mut out, PeerFrameKind::Condition, |out| condition.encode(out));
+            if purpose == ConnectionPurpose::Control {
+                self.put_changed_reports(shared, &mut sent_condition, &mut out);
             }
             while out.len() < PEER_WRITE_BATCH_BYTES
                 && let Some(message) = queue.pop()
@@ -406,6 +395,25 @@ impl RemotePeer {
             if out.capacity() > 4 * PEER_WRITE_BATCH_BYTES {
                 out = Vec::new();
             }
+        }
+    }
+
+    /// Appends this member's card (its log and known disks) and its condition (its health), each if it has changed, unless the
+    /// peer's release knows neither. `sent_condition` is the last one that this connection has carried.
+    fn put_changed_reports(
+        &self,
+        shared: &TransportState,
+        sent_condition: &mut Option<Condition>,
+        out: &mut Vec<u8>,
+    ) {
+        if self.cards.is_own_card_unsent.take() && self.supports_cards() {
+            frame::put(out, PeerFrameKind::Card, |out| out.extend(shared.encode_card()));
+        }
+        if let Some(condition) = shared.condition.get()
+            && sent_condition.replace(condition) != Some(condition)
+            && self.supports_cards()
+        {
+            frame::put(out, PeerFrameKind::Condition, |out| condition.encode(out));
         }
     }
 

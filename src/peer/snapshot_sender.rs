@@ -75,27 +75,38 @@ impl SnapshotSender<'_> {
             if !self.peer.can_resume_snapshot() {
                 return Err(broken.into());
             }
-            let to = self.peer.id;
-            let chunks = self.acknowledged_chunks;
-            tracing::info!(%to, chunks, "a snapshot broke off, connecting again to continue it: {broken}");
-            let resume_deadline =
+            tracing::info!(
+                to = %self.peer.id,
+                chunks = self.acknowledged_chunks,
+                "a snapshot broke off, connecting again to continue it: {broken}"
+            );
+            let deadline =
                 *resume_deadline.get_or_insert(Instant::now() + limits::PEER_SNAPSHOT_RESUME_MAX);
-            loop {
-                if Instant::now() >= resume_deadline {
-                    return Err(resume_timeout_error(&broken));
-                }
-                if self.peer.is_removed.get() || self.shared.is_stopping.get() {
-                    return Err(broken.into());
-                }
-                runtime::sleep(backoff).await;
-                backoff = (2 * backoff).min(limits::PEER_RETRY_MAX);
-                match self.resume().await {
-                    Ok(()) => break,
-                    Err(ConnectionEnd::Broken(_)) => {}
-                    Err(refused) => return Err(refused.into()),
-                }
+            self.resume_before(deadline, &mut backoff, broken).await?;
+        }
+    }
+
+    /// Tries to resume the transfer after the error `broken`. Each attempt follows a pause of `backoff`, which it doubles. Gives
+    /// up at `deadline`, if the peer refuses or was removed, or if this member stops.
+    async fn resume_before(
+        &mut self,
+        deadline: Instant,
+        backoff: &mut Duration,
+        broken: BrokenConnection,
+    ) -> Result<(), SnapshotError> {
+        while Instant::now() < deadline {
+            if self.peer.is_removed.get() || self.shared.is_stopping.get() {
+                return Err(broken.into());
+            }
+            runtime::sleep(*backoff).await;
+            *backoff = (2 * *backoff).min(limits::PEER_RETRY_MAX);
+            match self.resume().await {
+                Ok(()) => return Ok(()),
+                Err(ConnectionEnd::Broken(_)) => {}
+                Err(refused) => return Err(refused.into()),
             }
         }
+        Err(resume_timeout_error(&broken))
     }
 
     /// Connects again, and asks the receiver to continue this transfer after the chunks that it has acknowledged.

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
 use tokio::sync::mpsc;
 use urd_base::limits;
 
@@ -25,56 +26,57 @@ pub(crate) async fn accept_snapshot(
     reader.body_bytes_max = PEER_SNAPSHOT_HEADER_BYTES_MAX;
     let (kind, body) = reader.read_frame_within(limits::PEER_HANDSHAKE_TIMEOUT).await?;
     reader.body_bytes_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
+    let mut connection = SnapshotConnection { reader, writer, next_chunk_index: 0 };
     match (kind, body.split_first_chunk()) {
-        (PeerFrameKind::Header, _) => {
-            let (connection_sender, new_connections) = mpsc::channel(1);
-            // Remember this transfer, so that it can be resumed. Replacing the former one closes its channel, which aborts it.
-            shared.resumable_snapshot.newest.replace(Some((
-                peer.id,
-                body.clone(),
-                connection_sender,
-            )));
-            let traffic = Rc::clone(&peer.traffic);
-            let transfer =
-                CountedTransfer::begin(&traffic, |traffic| &mut traffic.snapshots_received);
-            let connection = SnapshotConnection { reader, writer, next_chunk_index: 0 };
-            let reader = SnapshotReader {
-                connection,
-                new_connections,
-                can_resume_snapshot: peer.can_resume_snapshot(),
-                traffic,
-                transfer,
-                chunks_received: 0,
-                owes_ack: false,
-                is_complete: false,
-            };
-            shared.handler.snapshot(peer.id, body, reader);
-        }
+        (PeerFrameKind::Header, _) => begin_transfer(shared, peer, body, connection),
         (PeerFrameKind::Resume, Some((acknowledged_chunks, header))) => {
-            let connection = SnapshotConnection {
-                reader,
-                writer,
-                next_chunk_index: u64::from_le_bytes(*acknowledged_chunks),
-            };
-            // The connection goes to the reader of the newest transfer, if that has the same sender and header, and still runs.
-            let newest = shared.resumable_snapshot.newest.borrow().clone();
-            let refused_connection = match newest
-                .filter(|(from, known_header, _)| *from == peer.id && known_header == header)
-            {
-                Some((_, _, connection_sender)) => connection_sender
-                    .send(connection)
-                    .await
-                    .err()
-                    .map(|mpsc::error::SendError(unsent)| unsent),
-                None => Some(connection),
-            };
-            if let Some(connection) = refused_connection {
-                connection
-                    .close_with_outcome(&Err("it has no transfer to continue".to_owned()))
-                    .await?;
-            }
+            connection.next_chunk_index = u64::from_le_bytes(*acknowledged_chunks);
+            resume_transfer(shared, peer, header, connection).await?;
         }
         _ => return Err(MalformedFrame::Body("a snapshot without a header").into()),
     }
     Ok(())
+}
+
+/// Gives the handler a reader of the snapshot that `header` announces, and aborts the transfer under way, if any.
+fn begin_transfer(
+    shared: &TransportState,
+    peer: &RemotePeer,
+    header: Bytes,
+    connection: SnapshotConnection,
+) {
+    let (connection_sender, new_connections) = mpsc::channel(1);
+    // Remember this transfer, so that it can be resumed. Replacing the former one closes its channel, which aborts it.
+    shared.resumable_snapshot.newest.replace(Some((peer.id, header.clone(), connection_sender)));
+    let reader = SnapshotReader {
+        connection,
+        new_connections,
+        can_resume_snapshot: peer.can_resume_snapshot(),
+        traffic: Rc::clone(&peer.traffic),
+        transfer: CountedTransfer::begin(&peer.traffic, |traffic| &mut traffic.snapshots_received),
+        chunks_received: 0,
+        owes_ack: false,
+        is_complete: false,
+    };
+    shared.handler.snapshot(peer.id, header, reader);
+}
+
+/// Passes `connection` to the reader of the newest snapshot, if that has the same sender and `header`, and still runs. Otherwise
+/// rejects the transfer.
+async fn resume_transfer(
+    shared: &TransportState,
+    peer: &RemotePeer,
+    header: &[u8],
+    connection: SnapshotConnection,
+) -> Result<(), BrokenConnection> {
+    let newest = shared.resumable_snapshot.newest.borrow().clone();
+    if let Some((from, known_header, connection_sender)) = newest
+        && from == peer.id
+        && known_header == header
+        && let Ok(permit) = connection_sender.reserve().await
+    {
+        permit.send(connection);
+        return Ok(());
+    }
+    connection.close_with_outcome(&Err("it has no transfer to continue".to_owned())).await
 }
