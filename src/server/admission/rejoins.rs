@@ -117,8 +117,7 @@ impl Rejoins {
             let message = request.encode_to_vec().into();
             response_to(|reply| self.shard.propose(CommandKind::Identify, &message, reply)).await
         } else {
-            let mut batch = BatchBuilder::default();
-            batch.append_command(command);
+            let batch = BatchBuilder::of_command(command);
             response_to(|reply| self.shard.reconfigure(batch.finish(), reply)).await
         };
         response.map(drop).map_err(|status| status.message.to_string())

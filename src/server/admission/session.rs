@@ -209,15 +209,7 @@ impl Session {
                 }
                 NewcomerStep::Rejoin { peers, request } => {
                     service.persist_record()?;
-                    if let Err(reasons) = self.request_rejoin(&peers, &request).await {
-                        let text = format!(
-                            "--auto-rejoin cannot replace the former member yet: {reasons}. That needs a leader. If a \
-                             majority is lost for good, start a member that has data with --force-new-cluster"
-                        );
-                        if warnings.admit(&text) {
-                            tracing::warn!("{text}");
-                        }
-                    }
+                    self.request_rejoin(&peers, &request, &mut warnings).await;
                 }
                 NewcomerStep::Wait(wait) => self.warn_of_wait(&wait, &mut warnings),
                 NewcomerStep::Admitted(admitted) => {
@@ -252,13 +244,14 @@ impl Session {
         }
     }
 
-    /// Sends `request` to one peer after another, until one grants it, which only the leader can. If none does, returns their
+    /// Sends `request` to one peer after another, until one grants it, which only the leader can. If none does, warns with their
     /// reasons. `peers` has the URLs of each peer.
     async fn request_rejoin(
         &self,
         peers: &[Vec<String>],
         request: &RejoinRequest,
-    ) -> Result<(), String> {
+        warnings: &mut WaitWarnings,
+    ) {
         let mut reasons = Vec::new();
         for urls in peers {
             match wire::send(
@@ -269,11 +262,18 @@ impl Session {
             )
             .await
             {
-                Ok(_) => return Ok(()),
+                Ok(_) => return,
                 Err(reason) => reasons.push(format!("{}: {reason}", urls.join(","))),
             }
         }
-        Err(reasons.join("; "))
+        let text = format!(
+            "--auto-rejoin cannot replace the former member yet: {}. That needs a leader. If a majority is lost for good, start \
+             a member that has data with --force-new-cluster",
+            reasons.join("; ")
+        );
+        if warnings.admit(&text) {
+            tracing::warn!("{text}");
+        }
     }
 
     fn find_own_id(&self, running: &RunningMember) -> Result<MemberId, RunError> {

@@ -76,10 +76,23 @@ pub async fn run(
     comparer: &Comparer,
     startup_view: View,
 ) -> Result<(), RunError> {
+    match compare_until_conclusive(shard, comparer, startup_view).await {
+        Some(tally) => judge(comparer.own_id, tally),
+        None => Ok(()),
+    }
+}
+
+/// Repeats the comparison with the peers until a majority or all members have taken part, or the attempts are used up. Restarts
+/// the process if most voters agree on other data. `None` if the check is skipped.
+async fn compare_until_conclusive(
+    shard: &Rc<Shard>,
+    comparer: &Comparer,
+    startup_view: View,
+) -> Option<Tally> {
     // A store that was empty at startup (revision 1) has nothing to compare. Its hash is checked after catching up instead.
     let mut startup_view = Some(startup_view).filter(|view| view.revision().0 > 1);
     let mut attempt = 1;
-    let Tally { revision, agreeing_count, differing_members } = loop {
+    loop {
         let view = match &startup_view {
             Some(view) => {
                 await_majority(shard, &comparer.transport, view).await;
@@ -90,7 +103,7 @@ pub async fn run(
         let member_count = view.members().len();
         // Skip the check without peers, and during a migration from etcd, in which data change without a new revision.
         if member_count == 1 || view.migration_record().is_some() {
-            return Ok(());
+            return None;
         }
         let tally = compare_with_peers(comparer, &view).await;
         let compared_count = tally.agreeing_count + tally.differing_members.len();
@@ -104,7 +117,7 @@ pub async fn run(
             {
                 shard.host().shared.restarter.restart_now(RepairCause::Differs, divergence::REASON);
             }
-            break tally;
+            return Some(tally);
         }
         // Too few peers could be compared at the start's revision. Begin again once this member has caught up.
         if tally.differing_members.is_empty() && startup_view.take().is_some() {
@@ -112,16 +125,21 @@ pub async fn run(
             continue;
         }
         if attempt == ATTEMPTS_MAX {
-            break tally;
+            return Some(tally);
         }
         attempt += 1;
         sleep(shard.host().shared.limits.election_timeout).await;
-    };
+    }
+}
+
+/// Logs the result of the initial corruption check, or returns the error with which the member `own_id` exits.
+fn judge(own_id: MemberId, tally: Tally) -> Result<(), RunError> {
+    let Tally { revision, agreeing_count, differing_members } = tally;
     let differing_ids =
         differing_members.iter().map(MemberId::to_string).collect::<Vec<_>>().join(", ");
     // Exit unless more members agree with this one, itself included, than differ from it.
     if differing_members.len() >= agreeing_count {
-        return Err(RunError::OtherData { own: comparer.own_id, members: differing_ids, revision });
+        return Err(RunError::OtherData { own: own_id, members: differing_ids, revision });
     }
     let Revision(revision) = revision;
     if !differing_members.is_empty() {

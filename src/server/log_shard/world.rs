@@ -86,6 +86,32 @@ struct RecordedSummary {
     newest_mark: Option<Mark>,
 }
 
+impl LastPublished {
+    fn of(published: &Published, shared: &MemberShared) -> Self {
+        let view = &published.view;
+        // The id of the raft log, the members' disks, and the random mark with which each leader has begun its term.
+        let recorded = view.members().recorded();
+        Self {
+            recorded: RecordedSummary {
+                has_log_id: recorded.log.is_some(),
+                disks: recorded.disks.len(),
+                newest_mark: recorded.marks.last().copied(),
+            },
+            logged_mark: published.unapplied_marks.last().or(recorded.marks.last()).copied(),
+            sheds_clients: published.sheds_clients,
+            leader: published.leader,
+            revision: view.revision(),
+            compacted: view.compacted(),
+            v2_index: view.v2_index(),
+            is_v2_open: v2::is_open_to_guests(&shared.limits, view),
+            auth: AuthSummary {
+                is_enabled: view.auth().is_enabled(),
+                revision: view.auth().revision(),
+            },
+        }
+    }
+}
+
 impl World for ServerWorld {
     type Disk = runtime::Disk;
 
@@ -157,26 +183,7 @@ impl World for ServerWorld {
     fn publish(&self, published: Published) {
         let shared = &self.shared;
         let view = &published.view;
-        // The id of the raft log, the members' disks, and the random mark with which each leader has begun its term.
-        let recorded = view.members().recorded();
-        let current = LastPublished {
-            recorded: RecordedSummary {
-                has_log_id: recorded.log.is_some(),
-                disks: recorded.disks.len(),
-                newest_mark: recorded.marks.last().copied(),
-            },
-            logged_mark: published.unapplied_marks.last().or(recorded.marks.last()).copied(),
-            sheds_clients: published.sheds_clients,
-            leader: published.leader,
-            revision: view.revision(),
-            compacted: view.compacted(),
-            v2_index: view.v2_index(),
-            is_v2_open: v2::is_open_to_guests(&shared.limits, view),
-            auth: AuthSummary {
-                is_enabled: view.auth().is_enabled(),
-                revision: view.auth().revision(),
-            },
-        };
+        let current = LastPublished::of(&published, shared);
         let previous = self.last_published.replace(current);
         if current.leader != previous.leader {
             if current.leader.is_some() {
@@ -185,9 +192,9 @@ impl World for ServerWorld {
             log_leader(&published, shared.identity.member);
         }
         if current.recorded != previous.recorded {
-            self.roster.adopt_ids(recorded);
+            self.roster.adopt_ids(view.members().recorded());
         }
-        // Peers compare those ids and marks with their own, so send them this member's changed summary, its card.
+        // Peers compare the ids of log and disks, and the marks of terms, with their own. This member's card has them.
         if current.recorded != previous.recorded || current.logged_mark != previous.logged_mark {
             self.transport.show_card();
         }

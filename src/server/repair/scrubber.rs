@@ -129,8 +129,7 @@ impl Scrubber {
         Some(KnownMembers::new(&self.identity, members.iter()))
     }
 
-    /// Reads all files to find damage, in each scrub interval after `last_scrub` and on request. If they are intact, also
-    /// compares the data with those of the other members.
+    /// Reads all files to find damage, in each scrub interval after `last_scrub` and on request.
     async fn scrub_when_due(&self, mut last_scrub: SystemTime) {
         let scrubs = &self.shard.state().scrubs;
         let interval = self.config.scrub_interval;
@@ -139,36 +138,42 @@ impl Scrubber {
             // A last scrub in the future means a wrong clock, so a scrub is due.
             let is_due = !interval.is_zero() && !last_scrub.elapsed().is_ok_and(|it| it < interval);
             // This also begins a scrub that a client has requested.
-            let Some(scrub_number) = scrubs.begin(is_due && !self.shard.is_starting()) else {
-                continue;
-            };
-            tracing::info!("scrubbing the files");
-            let mut read_bytes = 0;
-            let mut outcome = self.scrub_store(&mut read_bytes).await;
-            if outcome.is_ok() {
-                outcome = self.scrub_log(&mut read_bytes).await;
+            if let Some(scrub_number) = scrubs.begin(is_due && !self.shard.is_starting()) {
+                last_scrub = self.scrub(scrub_number).await;
             }
-            match outcome {
-                Err(damage) => self.restarter().record_damage(RepairCause::Damaged, &damage),
-                Ok(()) => {
-                    self.compare_data().await;
-                    self.record_clean_scrub().await;
-                }
-            }
-            let damage = self.restarter().first_damage();
-            last_scrub = SystemTime::now();
-            if damage.is_none() {
-                tracing::info!(bytes = read_bytes, "the scrub has found no damage");
-            }
-            scrubs.update(|it| {
-                if damage.is_none() {
-                    it.scrubbed = unix_seconds(last_scrub);
-                }
-                it.ended = scrub_number;
-                it.bytes = read_bytes;
-                it.damage = damage;
-            });
         }
+    }
+
+    /// Reads all files to find damage. If they are intact, also compares the data with those of the other members. Publishes the
+    /// result under `scrub_number`, and returns the time of the end.
+    async fn scrub(&self, scrub_number: u64) -> SystemTime {
+        tracing::info!("scrubbing the files");
+        let mut read_bytes = 0;
+        let mut outcome = self.scrub_store(&mut read_bytes).await;
+        if outcome.is_ok() {
+            outcome = self.scrub_log(&mut read_bytes).await;
+        }
+        match outcome {
+            Err(damage) => self.restarter().record_damage(RepairCause::Damaged, &damage),
+            Ok(()) => {
+                self.compare_data().await;
+                self.record_clean_scrub().await;
+            }
+        }
+        let damage = self.restarter().first_damage();
+        let ended_at = SystemTime::now();
+        if damage.is_none() {
+            tracing::info!(bytes = read_bytes, "the scrub has found no damage");
+        }
+        self.shard.state().scrubs.update(|it| {
+            if damage.is_none() {
+                it.scrubbed = unix_seconds(ended_at);
+            }
+            it.ended = scrub_number;
+            it.bytes = read_bytes;
+            it.damage = damage;
+        });
+        ended_at
     }
 
     /// Verifies each file of the store, and adds the bytes read to `read_bytes`. The error describes the first damage.

@@ -204,24 +204,7 @@ impl Session {
             retry_pause: Cell::new(RETRY_PAUSE_MIN),
         };
         repair_peers.set_members(&self.members);
-        let mut warnings = Throttle::starting_at(started_at + WARNING_DELAY, WARNING_INTERVAL);
-        let ended = loop {
-            let setback = match repair.attempt(&repair_peers).await {
-                Ok(()) => break Ok(None),
-                Err(_) if repair_peers.service.is_removed.get() => {
-                    break Ok(Some(MemberEnd::Removed));
-                }
-                Err(setback) if repair_peers.peers().is_empty() => {
-                    break Err(self.unrepairable_error(setback, repair.damage()));
-                }
-                Err(setback) => setback,
-            };
-            if warnings.admit() {
-                tracing::error!("the repair waits: {setback}. See docs/repair.md if that lasts");
-            }
-            runtime::sleep(repair_peers.retry_pause.get()).await;
-            repair_peers.update_members().await;
-        };
+        let ended = self.repeat_attempts(&mut repair, &repair_peers, started_at).await;
         if let (Ok(None), Some(damage)) = (&ended, damage) {
             tracing::info!(took = ?started_at.elapsed(), "repaired the files");
             // The scrubber reports the time of this file as that of the last repair.
@@ -229,6 +212,31 @@ impl Session {
         }
         peer_port::stop_accepting(accept_tasks).await;
         ended
+    }
+
+    /// Attempts the `repair` until it succeeds (`None`), or the cluster has removed this member. Without peers, the first failed
+    /// attempt is an error.
+    async fn repeat_attempts(
+        &self,
+        repair: &mut Repair<runtime::Disk>,
+        repair_peers: &RepairPeers,
+        started_at: Instant,
+    ) -> Result<Option<MemberEnd>, RunError> {
+        let mut warnings = Throttle::starting_at(started_at + WARNING_DELAY, WARNING_INTERVAL);
+        while let Err(setback) = repair.attempt(repair_peers).await {
+            if repair_peers.service.is_removed.get() {
+                return Ok(Some(MemberEnd::Removed));
+            }
+            if repair_peers.peers().is_empty() {
+                return Err(self.unrepairable_error(setback, repair.damage()));
+            }
+            if warnings.admit() {
+                tracing::error!("the repair waits: {setback}. See docs/repair.md if that lasts");
+            }
+            runtime::sleep(repair_peers.retry_pause.get()).await;
+            repair_peers.update_members().await;
+        }
+        Ok(None)
     }
 
     /// The ids of the log and of the members' disks, for the handshakes with peers. Empty if the directory has no record of them.

@@ -88,10 +88,20 @@ pub(super) fn run_with(
         Ok(MemberEnd::Stopped) | Err(RunError::Stopped) => restarter.restart_if_needed(None),
         Err(error) => restarter.restart_if_needed(Some(error)),
     }
+    conclude(&config, stop, &manager, ended)
+}
+
+/// Logs how the member has `ended`, prepares its directory for the next start, and returns the result of the process.
+fn conclude(
+    config: &Config,
+    stop: &Stop,
+    manager: &ServiceManager,
+    ended: Result<MemberEnd, RunError>,
+) -> Result<(), RunError> {
     match ended {
         // `--survivor-file` has stopped this member. Exit with an error, so that its supervisor starts it again.
         Ok(MemberEnd::Stopped)
-            if !stop.is_signalled() && survivor::must_force_new_cluster(&config) =>
+            if !stop.is_signalled() && survivor::must_force_new_cluster(config) =>
         {
             return Err(RunError::Survivor);
         }
@@ -114,11 +124,11 @@ pub(super) fn run_with(
             tracing::info!("stopped during the start");
         }
         // The cluster runs without this member. Disarm `--survivor-file`, so that the next start is a normal one.
-        Err(RunError::MajorityRuns) if survivor::must_force_new_cluster(&config) => {
-            survivor::mark_name_used(&config);
+        Err(RunError::MajorityRuns) if survivor::must_force_new_cluster(config) => {
+            survivor::mark_name_used(config);
             return Err(RunError::MajorityRuns);
         }
-        Err(error) => return Err(contents::explain_incomplete_copy(&config, error)),
+        Err(error) => return Err(contents::explain_incomplete_copy(config, error)),
     }
     Ok(())
 }

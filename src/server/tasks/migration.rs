@@ -62,45 +62,44 @@ pub fn begin(shard: &Rc<Shard>, view: &View, state_dir: &Path) -> Result<(), Run
 /// flag is missing during a migration, or is left after it.
 fn check_and_mark(migration: &Migration, view: &View, state_dir: &Path) -> Result<(), RunError> {
     migration.update_progress(view);
-    let marker_file = state_dir.join(MIGRATED);
-    // The mirror is the store's record of a migration in progress.
-    let Some(mirror) = view.migration_record() else {
-        // A finished migration may still keep etcd's leases from expiring.
-        if view.lease_hold().is_some() {
-            warn_of_held_leases(migration, view)?;
-            return Ok(());
+    if let Some(mirror) = view.migration_record() {
+        match (mirror.phase(), migration.client()) {
+            (Phase::Aborted, _) => tracing::warn!(
+                "the migration from etcd was aborted, so this cluster takes no requests: start another one with empty \
+                 data directories"
+            ),
+            (_, None) => tracing::warn!(
+                "this cluster follows an etcd, and this member lacks --migrate-from: it can neither copy changes nor pass \
+                 writes on"
+            ),
+            (phase, Some(_)) => {
+                tracing::info!(revision = mirror.revision, ?phase, "continuing the migration");
+            }
         }
-        if migration.client().is_none() {
-            return Ok(());
-        }
-        if is_empty(view) {
-            // A migration begins: create the marker file `migrated`. Without it, later starts refuse `--migrate-from`.
-            let synced = fs::File::create(&marker_file)
-                .and_then(|file| file.sync_all())
-                .and_then(|()| sync_path(state_dir));
-            return synced.map_err(|source| RunError::Mark { path: marker_file, source });
-        }
-        if !marker_file.exists() {
-            return Err(RunError::NotEmpty { revision: view.revision() });
-        }
-        tracing::warn!(
-            "--migrate-from has no effect any more: the migration is finished, and the flag can be removed"
-        );
-        return Ok(());
-    };
-    match (mirror.phase(), migration.client()) {
-        (Phase::Aborted, _) => tracing::warn!(
-            "the migration from etcd was aborted, so this cluster takes no requests: start another one with empty \
-             data directories"
-        ),
-        (_, None) => tracing::warn!(
-            "this cluster follows an etcd, and this member lacks --migrate-from: it can neither copy changes nor pass \
-             writes on"
-        ),
-        (phase, Some(_)) => {
-            tracing::info!(revision = mirror.revision, ?phase, "continuing the migration");
-        }
+    } else if view.lease_hold().is_some() {
+        warn_of_held_leases(migration, view)?;
+    } else if migration.client().is_some() {
+        check_or_create_marker(view, state_dir)?;
     }
+    Ok(())
+}
+
+/// For `--migrate-from` without a migration in progress: an empty member gets the marker file, and one with data must have it.
+fn check_or_create_marker(view: &View, state_dir: &Path) -> Result<(), RunError> {
+    let marker_file = state_dir.join(MIGRATED);
+    if is_empty(view) {
+        // A migration begins: create the marker file `migrated`. Without it, later starts refuse `--migrate-from`.
+        let synced = fs::File::create(&marker_file)
+            .and_then(|file| file.sync_all())
+            .and_then(|()| sync_path(state_dir));
+        return synced.map_err(|source| RunError::Mark { path: marker_file, source });
+    }
+    if !marker_file.exists() {
+        return Err(RunError::NotEmpty { revision: view.revision() });
+    }
+    tracing::warn!(
+        "--migrate-from has no effect any more: the migration is finished, and the flag can be removed"
+    );
     Ok(())
 }
 
