@@ -2,7 +2,7 @@
 //!
 //! These forms are accepted, as in etcd:
 //!
-//! - base64 in either alphabet, with or without padding and line ends;
+//! - base64 in either alphabet, with complete padding or none, and with or without line ends;
 //! - integers as numbers or strings, also with a fraction or an exponent (`5.0`, `"1e3"`);
 //! - values of enumerations as names or numbers. An unknown name means the default.
 
@@ -64,13 +64,20 @@ pub(super) fn expected_form(kind: FieldKind) -> &'static str {
     }
 }
 
+/// Decodes base64 in either alphabet. `None` if it is invalid, or has only a part of its padding.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    if let Ok(bytes) = STANDARD.decode(text) {
+    let decode = |engine: &GeneralPurpose, text: &str| {
+        if text.ends_with('=') && !text.len().is_multiple_of(4) {
+            return None;
+        }
+        engine.decode(text).ok()
+    };
+    if let Some(bytes) = decode(&STANDARD, text) {
         return Some(bytes);
     }
     // MIME's encoders write line ends.
     let text = text.replace(['\r', '\n'], "");
-    STANDARD.decode(&text).or_else(|_| URL_SAFE.decode(&text)).ok()
+    decode(&STANDARD, &text).or_else(|| decode(&URL_SAFE, &text))
 }
 
 /// The exact value of a decimal number such as `-7`, `5.0` or `1.5e3`. `None` unless it is an integer.
@@ -151,6 +158,16 @@ mod tests {
             ["", "-", "1.5", "15e-1", ".-5e2", "1e", "1e99", "0.1e-2147483648", "0x10", &long]
         {
             assert_eq!(parse_integer(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn base64_has_complete_padding_or_none() {
+        for text in ["YQ", "YQ==", "YQ\n", "YQ=\r\n=\r\n"] {
+            assert_eq!(decode_base64(text), Some(b"a".to_vec()), "{text:?}");
+        }
+        for text in ["YQ=", "YQ=\n", "Y\nQ=", "-w=", "YQ===", "YWI=="] {
+            assert_eq!(decode_base64(text), None, "{text:?}");
         }
     }
 }
