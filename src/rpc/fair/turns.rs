@@ -29,28 +29,10 @@ pub struct Credit {
 #[derive(Default)]
 pub struct Turns {
     memory: Arc<MemoryBudget>,
-    waiting_reads: RefCell<Rounds<WaitingRead>>,
+    /// For each queued read, the channel that grants its turn.
+    waiting_reads: RefCell<Rounds<oneshot::Sender<()>>>,
     /// Wakes the task that grants turns to large reads. It sleeps while none is queued.
     read_queued: Signal,
-}
-
-struct WaitingRead {
-    /// Wakes the waiting task. `None` once its turn is granted.
-    grant: Option<oneshot::Sender<()>>,
-    memory: Arc<MemoryBudget>,
-}
-
-impl WaitingRead {
-    /// Gives the waiting task its turn. False if the task has ended.
-    fn grant(mut self) -> bool {
-        self.grant.take().is_some_and(|grant| grant.send(()).is_ok())
-    }
-}
-
-impl Drop for WaitingRead {
-    fn drop(&mut self) {
-        self.memory.remove_waiting();
-    }
 }
 
 impl Turns {
@@ -77,10 +59,8 @@ impl Turns {
     /// Waits until the scheduler lets this task do the next step of its large read.
     pub async fn wait_for_turn(&self, share: &Share) {
         let (grant, granted) = oneshot::channel();
-        // Count the read as waiting, until its `WaitingRead` is dropped.
         self.memory.add_waiting();
-        let waiting = WaitingRead { grant: Some(grant), memory: Arc::clone(&self.memory) };
-        self.waiting_reads.borrow_mut().push(share, waiting);
+        self.waiting_reads.borrow_mut().push(share, grant);
         // Wake the task that grants the turns.
         self.read_queued.set();
         // Waiting for a turn fails only when the shard ends, so the error is ignored.
@@ -108,9 +88,10 @@ impl Turns {
     pub fn grant(&self) -> bool {
         while !self.memory.is_exhausted() {
             let next = self.waiting_reads.borrow_mut().pop();
-            let Some(waiting) = next else { return false };
+            let Some(grant) = next else { return false };
+            self.memory.remove_waiting();
             // A read whose task has ended does not use up the turn.
-            if waiting.grant() {
+            if grant.send(()).is_ok() {
                 return true;
             }
         }
