@@ -1,18 +1,19 @@
-//! Forwards streaming calls one to one: each gets its own stream to the cluster.
+//! Forwards calls with one request and a stream of responses. Each gets its own stream to the cluster.
 
 use std::future::poll_fn;
-use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use urd_base::error::Unavailable;
-use urd_client::{Metadata, Raw, RequestSender, ResponseReceiver};
-use urd_rpc::{Method, ReplyStream, Status};
+use futures_lite::future::or;
+use urd_api::node::until_stopped;
+use urd_base::race::after;
+use urd_client::{Metadata, Raw};
+use urd_rpc::{Cancelled, Method, ReplyStream, Status};
 
 use super::proxy::{Proxy, encode_for_client};
 
-/// Forwards a client's streaming call to the cluster. `message` is the request, if the call does not stream its requests.
+/// Forwards the request `message` to the cluster, and the responses to the client, until either ends the call or the proxy
+/// shuts down.
 pub(super) async fn forward_stream(
     proxy: Rc<Proxy>,
     method: Method,
@@ -20,74 +21,40 @@ pub(super) async fn forward_stream(
     message: Bytes,
     mut stream: Box<dyn ReplyStream>,
 ) {
-    let message = match proxy.prepare_request(method, message) {
-        Ok(message) => message,
-        Err(status) => return stream.finish(status),
+    assert!(!method.streams_requests(), "invariant: the proxy serves request streams itself");
+    let forwarding = async {
+        match forward(&proxy, method, metadata, message, &mut *stream).await {
+            Ok(()) => Some(Status::OK),
+            Err(end) => end,
+        }
     };
-    let (requests, responses) = proxy.client.pass_stream(method.path(), metadata);
-    let mut forwarded = ForwardedStream { responses, requests: Some(requests) };
-    // Send the only request. Dropping the sender then closes the sending side of the stream to the cluster.
-    if !method.streams_requests()
-        && let Some(requests) = forwarded.requests.take()
-    {
-        requests.send(Raw(message));
-    }
-    let mut shutdown = pin!(proxy.wait_for_shutdown());
-    while poll_fn(|context| stream.poll_ready(context)).await.is_ok() {
-        let event = poll_fn(|context| match shutdown.as_mut().poll(context) {
-            Poll::Ready(()) => Poll::Ready(StreamEvent::End(Unavailable::Stopped.into())),
-            Poll::Pending => forwarded.poll(&mut *stream, context),
-        });
-        match event.await {
-            StreamEvent::Response(response) => {
-                let checked = proxy.check_response_size(&response);
-                match checked
-                    .and_then(|()| proxy.settings.namespace.strip_response(method, response))
-                {
-                    Ok(response) => stream.send(encode_for_client(&response)),
-                    Err(status) => return stream.finish(status),
-                }
-            }
-            StreamEvent::End(status) => return stream.finish(status),
-            StreamEvent::Cancelled => return,
-        }
+    if let Some(status) = until_stopped(proxy.wait_for_shutdown(), forwarding).await {
+        stream.finish(status);
     }
 }
 
-enum StreamEvent {
-    Response(Bytes),
-    End(Status),
-    Cancelled,
-}
-
-struct ForwardedStream {
-    responses: ResponseReceiver<Raw>,
-    /// Sends the client's requests to the cluster. `None` once the client has sent its last request.
-    requests: Option<RequestSender<Raw>>,
-}
-
-impl ForwardedStream {
-    /// Forwards the client's requests to the cluster. Ready with the cluster's next response, or when the stream ends.
-    fn poll(
-        &mut self,
-        stream: &mut dyn ReplyStream,
-        context: &mut Context<'_>,
-    ) -> Poll<StreamEvent> {
-        while let Some(requests) = &self.requests {
-            match stream.poll_request(context) {
-                Poll::Ready(Some(Ok(message))) => requests.send(Raw(message)),
-                Poll::Ready(Some(Err(status))) => return Poll::Ready(StreamEvent::End(status)),
-                Poll::Ready(None) => self.requests = None,
-                Poll::Pending => break,
-            }
-        }
-        if stream.poll_cancelled(context).is_ready() {
-            return Poll::Ready(StreamEvent::Cancelled);
-        }
-        self.responses.poll_next(context).map(|response| match response {
-            Some(Ok(Raw(response))) => StreamEvent::Response(response),
-            Some(Err(status)) => StreamEvent::End(Status::from(status)),
-            None => StreamEvent::End(Status::OK),
-        })
+/// Sends a request to the cluster, and all its responses to `stream`. The error is `None` if the client has gone.
+async fn forward(
+    proxy: &Proxy,
+    method: Method,
+    metadata: Metadata,
+    message: Bytes,
+    stream: &mut dyn ReplyStream,
+) -> Result<(), Option<Status>> {
+    let message = proxy.prepare_request(method, message)?;
+    let (requests, mut responses) = proxy.client.pass_stream(method.path(), metadata);
+    requests.send(Raw(message));
+    // Close the sending side of the stream to the cluster.
+    drop(requests);
+    loop {
+        poll_fn(|context| stream.poll_ready(context)).await.map_err(|Cancelled| None)?;
+        let client_gone = after(poll_fn(|context| stream.poll_cancelled(context)), Err(None));
+        let Some(response) = or(client_gone, async { Ok(responses.next().await) }).await? else {
+            return Ok(());
+        };
+        let Raw(response) = response.map_err(Status::from)?;
+        proxy.check_response_size(&response)?;
+        let response = proxy.settings.namespace.strip_response(method, response)?;
+        stream.send(encode_for_client(&response));
     }
 }
