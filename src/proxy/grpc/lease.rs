@@ -15,12 +15,15 @@ use urd_api::node::until_stopped;
 use urd_api::v3::requests::decode;
 use urd_base::error::Unavailable;
 use urd_base::ids::LeaseId;
-use urd_client::{Metadata, Raw, ResponseReceiver};
+use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use urd_rpc::status::fixed;
 use urd_rpc::{Code, Method, ReplyStream, Status};
 use urd_runtime as runtime;
 
-use super::proxy::{Proxy, Renewal, RenewalResult, encode_for_client, is_transient};
+use super::proxy::{
+    Proxy, Renewal, RenewalResult, decode_response, encode_for_client, is_transient,
+};
 
 /// Most keep-alive requests of one client's stream that wait for a response.
 const PENDING_RENEWALS_MAX: usize = 1024;
@@ -28,6 +31,7 @@ const PENDING_RENEWALS_MAX: usize = 1024;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// How long keep-alive requests wait for an unavailable cluster before they fail.
 const OUTAGE_MAX: Duration = Duration::from_secs(5);
+const STREAM_ENDED: Status = fixed(Code::Unavailable, "the cluster has ended the stream");
 
 /// Serves a client's `LeaseKeepAlive` stream until it ends or the proxy shuts down. All clients with the same auth token
 /// share one stream to the cluster.
@@ -118,58 +122,81 @@ impl KeepAliveClient {
 }
 
 /// Forwards the lease renewals of all clients with `token` to the cluster on one keep-alive stream, until no client needs it.
+/// Opens the stream again if it breaks.
 async fn forward_renewals(
     proxy: Rc<Proxy>,
     token: Option<Bytes>,
-    mut renewals: mpsc::UnboundedReceiver<Renewal>,
+    renewals: mpsc::UnboundedReceiver<Renewal>,
 ) {
-    let mut waiters_by_lease: BTreeMap<LeaseId, Vec<oneshot::Sender<RenewalResult>>> =
-        BTreeMap::new();
-    let mut broken_since = None;
-    loop {
-        let metadata = Metadata { token: token.clone(), needs_leader: false };
-        let path = Method::LeaseKeepAlive.path();
-        let (requests, mut responses) = proxy.client.pass_stream(path, metadata);
+    let mut shared =
+        SharedRenewals { renewals, waiters_by_lease: BTreeMap::new(), broken_since: None };
+    while let Err(status) = shared.run_stream(&proxy, token.clone()).await {
+        shared.handle_broken_stream(status);
+        runtime::sleep(RECONNECT_PAUSE).await;
+    }
+    let mut senders = proxy.renewal_senders.borrow_mut();
+    // A new client with this token may have started another task meanwhile.
+    if senders.get(&token).is_some_and(|sender| sender.strong_count() == 0) {
+        senders.remove(&token);
+    }
+}
+
+/// The lease renewals of all clients with the same token.
+struct SharedRenewals {
+    renewals: mpsc::UnboundedReceiver<Renewal>,
+    waiters_by_lease: BTreeMap<LeaseId, Vec<oneshot::Sender<RenewalResult>>>,
+    /// The beginning of the cluster's outage. `None` after a response.
+    broken_since: Option<Instant>,
+}
+
+impl SharedRenewals {
+    /// Renews leases over one new stream to the cluster, until the last client has gone. Fails when the stream breaks.
+    async fn run_stream(&mut self, proxy: &Proxy, token: Option<Bytes>) -> Result<(), Status> {
+        let metadata = Metadata { token, needs_leader: false };
+        let (requests, mut responses) =
+            proxy.client.pass_stream(Method::LeaseKeepAlive.path(), metadata);
         let renew = |lease: &LeaseId| {
             requests.send(Raw(LeaseKeepAliveRequest { id: lease.0 }.encode_to_vec().into()));
         };
         // Resend the keep-alives that a broken stream has left unanswered. To renew a lease twice does no harm.
-        waiters_by_lease.keys().for_each(renew);
-        let end = loop {
-            match poll_fn(|context| poll_cluster(&mut renewals, &mut responses, context)).await {
-                UpstreamEvent::Request(Renewal { lease, reply }) => {
-                    if !waiters_by_lease.contains_key(&lease) {
-                        renew(&lease);
-                    }
-                    waiters_by_lease.entry(lease).or_default().push(reply);
+        self.waiters_by_lease.keys().for_each(renew);
+        loop {
+            let renewal = tokio::select! {
+                biased;
+                renewal = self.renewals.recv() => renewal,
+                response = responses.next() => {
+                    self.deliver(response.ok_or(STREAM_ENDED)??)?;
+                    continue;
                 }
-                UpstreamEvent::Response(lease, response) => {
-                    broken_since = None;
-                    reply_to_all(
-                        waiters_by_lease.remove(&lease).unwrap_or_default(),
-                        &Ok(response),
-                    );
-                }
-                UpstreamEvent::End(status) => break status,
-                UpstreamEvent::Unused => {
-                    let mut senders = proxy.renewal_senders.borrow_mut();
-                    // A new client with this token may have started another task meanwhile.
-                    if senders.get(&token).is_some_and(|sender| sender.strong_count() == 0) {
-                        senders.remove(&token);
-                    }
-                    return;
-                }
+            };
+            let Some(Renewal { lease, reply }) = renewal else { return Ok(()) };
+            if !self.waiters_by_lease.contains_key(&lease) {
+                renew(&lease);
             }
-        };
-        // The stream to the cluster has broken. Waiting renewals fail after a permanent error, or an outage of `OUTAGE_MAX`.
-        if waiters_by_lease.is_empty() {
-            broken_since = None;
+            self.waiters_by_lease.entry(lease).or_default().push(reply);
         }
-        let since = *broken_since.get_or_insert_with(Instant::now);
-        if !is_transient(&end) || since.elapsed() > OUTAGE_MAX {
-            reply_to_all(std::mem::take(&mut waiters_by_lease).into_values().flatten(), &Err(end));
+    }
+
+    /// Passes a keep-alive response of the cluster to the clients that wait for its lease. Fails if it is malformed.
+    fn deliver(&mut self, Raw(response): Raw) -> Result<(), Status> {
+        let LeaseKeepAliveResponse { id, .. } = decode_response(response.clone())?;
+        self.broken_since = None;
+        reply_to_all(self.waiters_by_lease.remove(&LeaseId(id)).unwrap_or_default(), &Ok(response));
+        Ok(())
+    }
+
+    /// Fails the waiting renewals if the stream has ended with a permanent error, or after an outage of `OUTAGE_MAX`.
+    fn handle_broken_stream(&mut self, status: Status) {
+        if self.waiters_by_lease.is_empty() {
+            self.broken_since = None;
         }
-        runtime::sleep(RECONNECT_PAUSE).await;
+        let since = *self.broken_since.get_or_insert_with(Instant::now);
+        if !is_transient(&status) || since.elapsed() > OUTAGE_MAX {
+            reply_to_all(
+                std::mem::take(&mut self.waiters_by_lease).into_values().flatten(),
+                &Err(status),
+            );
+        }
     }
 }
 
@@ -182,34 +209,4 @@ fn reply_to_all(
         // Ignore a failed send: the client that waited for this keep-alive response has disconnected.
         reply.send(result.clone()).ok();
     }
-}
-
-enum UpstreamEvent {
-    Request(Renewal),
-    Response(LeaseId, Bytes),
-    End(Status),
-    /// No client needs the shared keep-alive stream to the cluster any more.
-    Unused,
-}
-
-/// The next event of a shared keep-alive stream: a client's renewal, the cluster's response, or the stream's end. `Unused`:
-/// the last client has gone.
-fn poll_cluster(
-    renewals: &mut mpsc::UnboundedReceiver<Renewal>,
-    responses: &mut ResponseReceiver<Raw>,
-    context: &mut Context<'_>,
-) -> Poll<UpstreamEvent> {
-    if let Poll::Ready(renewal) = renewals.poll_recv(context) {
-        return Poll::Ready(renewal.map_or(UpstreamEvent::Unused, UpstreamEvent::Request));
-    }
-    responses.poll_next(context).map(|response| match response {
-        Some(Ok(Raw(message))) => match LeaseKeepAliveResponse::decode(message.clone()) {
-            Ok(response) => UpstreamEvent::Response(LeaseId(response.id), message),
-            Err(error) => UpstreamEvent::End(Status::new(Code::Internal, error.to_string())),
-        },
-        Some(Err(status)) => UpstreamEvent::End(Status::from(status)),
-        None => {
-            UpstreamEvent::End(Status::new(Code::Unavailable, "the cluster has ended the stream"))
-        }
-    })
 }

@@ -79,45 +79,60 @@ impl Proxy {
         }
     }
 
-    /// Handles a unary call: from the cache, or by a request to the cluster.
+    /// Handles a unary call, and returns its response: from the cache, or by a request to the cluster.
     pub(super) async fn respond(
         &self,
         method: Method,
         metadata: Metadata,
         message: Bytes,
-    ) -> Result<Encoded, Status> {
-        // With `--experimental-serializable-ordering`, a read must not return an older revision, so it bypasses the cache.
-        let is_ordered_read = self.settings.is_read_order_enforced && method == Method::Range;
-        let lookup = match method {
-            Method::Range if !is_ordered_read => {
-                self.cache.borrow_mut().find(&metadata.token, &message)
+    ) -> Result<Bytes, Status> {
+        match method {
+            Method::Range if self.settings.is_read_order_enforced => {
+                self.read_in_order(metadata, message).await
             }
-            _ => None,
-        };
-        let miss = match lookup {
-            Some(Ok(response)) => return Ok(encode_for_client(&response)),
-            Some(Err(miss)) => Some(miss),
-            None => None,
-        };
-        // A drop guard invalidates the cache, because a write may take effect even if the caller cancels it.
-        let _invalidate_on_drop =
-            InvalidateOnDrop { cache: &self.cache, method, message: message.clone() };
+            Method::Range => self.read_through_cache(metadata, message).await,
+            Method::Authenticate => {
+                let response = self.forward(method, metadata, message.clone()).await?;
+                // Remember the new token's user, so that all clients of this user can share watches.
+                self.users.borrow_mut().record_login(&message, &response);
+                Ok(response)
+            }
+            _ => {
+                // A drop guard invalidates the cache, because a write may take effect even if the caller cancels it.
+                let _invalidate_on_drop =
+                    InvalidateOnDrop { cache: &self.cache, method, message: message.clone() };
+                self.forward(method, metadata, message).await
+            }
+        }
+    }
+
+    /// Serves a `Range` from the cache, or else from the cluster. Only serializable reads are cached.
+    async fn read_through_cache(
+        &self,
+        metadata: Metadata,
+        message: Bytes,
+    ) -> Result<Bytes, Status> {
+        let lookup = self.cache.borrow_mut().find(&metadata.token, &message);
+        match lookup {
+            Some(Ok(response)) => Ok(response),
+            Some(Err(miss)) => {
+                let response = self.forward(Method::Range, metadata, message).await?;
+                self.cache.borrow_mut().insert_unless_stale(miss, &response);
+                Ok(response)
+            }
+            None => self.forward(Method::Range, metadata, message).await,
+        }
+    }
+
+    /// Serves a `Range` with `--experimental-serializable-ordering`, without the cache. If a lagging member returns an older
+    /// revision than the proxy has seen, the read is repeated as a linearizable one.
+    async fn read_in_order(&self, metadata: Metadata, message: Bytes) -> Result<Bytes, Status> {
         let newest_seen = self.hub.borrow().revision();
-        let mut response = self.forward(method, metadata.clone(), message.clone()).await?;
-        if is_ordered_read
-            && header_revision(&response).is_some_and(|revision| revision < newest_seen)
-        {
-            // A lagging member has returned an older revision than the proxy has already seen. Repeat the read as linearizable.
-            response = self.forward(method, metadata, linearizable(&message)).await?;
+        let response = self.forward(Method::Range, metadata.clone(), message.clone()).await?;
+        if header_revision(&response).is_some_and(|revision| revision < newest_seen) {
+            return self.forward(Method::Range, metadata, linearizable(&message)).await;
         }
-        if method == Method::Authenticate {
-            // Remember the new token's user, so that all clients of this user can share watches.
-            self.users.borrow_mut().record_login(&message, &response);
-        }
-        if let Some(miss) = miss {
-            self.cache.borrow_mut().insert_unless_stale(miss, &response);
-        }
-        Ok(encode_for_client(&response))
+        Ok(response)
     }
 
     /// Forwards a unary request to the cluster, within `--namespace` and the size limits. Records the response's revision, so
@@ -182,6 +197,11 @@ fn header_revision(response: &Bytes) -> Option<Revision> {
 fn linearizable(message: &Bytes) -> Bytes {
     let request = RangeRequest::decode(message.clone()).unwrap_or_default();
     RangeRequest { serializable: false, ..request }.encode_to_vec().into()
+}
+
+/// Decodes a response of the cluster.
+pub(super) fn decode_response<R: Message + Default>(message: Bytes) -> Result<R, Status> {
+    R::decode(message).map_err(|error| Status::new(Code::Internal, error.to_string()))
 }
 
 /// Copies a response of the cluster for a client.

@@ -13,10 +13,10 @@ use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, Member, PutRequest, PutResponse, RangeRequest,
     RangeResponse,
 };
-use urd_rpc::{Code, Method, Status};
+use urd_rpc::{Method, Status};
 use urd_runtime as runtime;
 
-use super::proxy::Proxy;
+use super::proxy::{Proxy, decode_response};
 use super::settings::Resolver;
 
 /// Pause before the proxy tries again to register its address under `--resolver-prefix`.
@@ -95,8 +95,7 @@ async fn call_cluster<R: Message + Default>(
     request: &impl Message,
 ) -> Result<R, Status> {
     let request = request.encode_to_vec().into();
-    let response = proxy.forward(method, Metadata::default(), request).await?;
-    R::decode(response).map_err(|error| Status::new(Code::Internal, error.to_string()))
+    decode_response(proxy.forward(method, Metadata::default(), request).await?)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use urd_rpc::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gatewa
 use urd_runtime as runtime;
 
 use super::lease::keep_alive;
-use super::proxy::Proxy;
+use super::proxy::{Proxy, encode_for_client};
 use super::{pages, passing, registration, watch as watching};
 
 impl Proxy {
@@ -46,7 +46,7 @@ impl Proxy {
                 Method::MemberList if !self.settings.advertised_address.is_empty() => {
                     self.member_list().await
                 }
-                _ => self.respond(method, metadata, message).await,
+                _ => Ok(encode_for_client(&self.respond(method, metadata, message).await?)),
             }
         };
         // If the client cancels, dropping `responding` cancels the request at the cluster.

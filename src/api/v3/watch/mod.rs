@@ -19,6 +19,7 @@ mod tests;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
@@ -214,9 +215,12 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
 }
 
 /// Polls the future in `pending`, if any, and removes it once it is ready. True if no future is left.
-fn poll_done(pending: &mut Option<BoxedLocal<()>>, context: &mut Context<'_>) -> bool {
+pub fn poll_done(
+    pending: &mut Option<impl Future<Output = ()> + Unpin>,
+    context: &mut Context<'_>,
+) -> bool {
     if let Some(future) = pending
-        && future.as_mut().poll(context).is_ready()
+        && Pin::new(future).poll(context).is_ready()
     {
         *pending = None;
     }

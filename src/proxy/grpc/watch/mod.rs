@@ -16,16 +16,16 @@ use bytes::Bytes;
 use prost::Message;
 use urd_api::node::until_stopped;
 use urd_api::v3::requests::decode;
-use urd_api::v3::watch::{send, watched_keys};
+use urd_api::v3::watch::{poll_done, send, watched_keys};
 use urd_base::error::Unavailable;
-use urd_client::{Metadata, Raw, ResponseReceiver};
+use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use urd_rpc::{Code, Method, ReplyStream, Status};
 use urd_runtime as runtime;
 
 use self::hub::ProxyWatchHub;
-use super::proxy::{Proxy, is_transient};
+use super::proxy::{Proxy, decode_response, is_transient};
 use super::users::WatchIdentity;
 
 /// Most requests that one poll of a client's watch stream handles.
@@ -73,14 +73,27 @@ struct RequestReader<'a> {
 }
 
 impl RequestReader<'_> {
-    /// Polls the create request in progress. Returns false while its permission check runs.
-    fn poll_pending_create(&mut self, context: &mut Context<'_>) -> bool {
-        if let Some(pending_create) = &mut self.pending_create
-            && pending_create.as_mut().poll(context).is_ready()
-        {
-            self.pending_create = None;
+    /// Handles a bounded number of the client's requests. Returns true if it stopped at a limit, so that more may be waiting.
+    fn take_requests(
+        &mut self,
+        stream: &mut dyn ReplyStream,
+        context: &mut Context<'_>,
+    ) -> Result<bool, Status> {
+        let Client { proxy, stream_key, .. } = *self.client;
+        let mut requests_read = 0;
+        while poll_done(&mut self.pending_create, context) && !self.has_sent_last_request {
+            // Limit the requests of one poll, and read none while the client leaves too many responses unread.
+            if requests_read >= REQUESTS_PER_POLL_MAX || proxy.hub.borrow().is_full(stream_key) {
+                return Ok(true);
+            }
+            requests_read += 1;
+            match stream.poll_request(context) {
+                Poll::Ready(Some(message)) => self.handle_request(message?)?,
+                Poll::Ready(None) => self.has_sent_last_request = true,
+                Poll::Pending => break,
+            }
         }
-        self.pending_create.is_none()
+        Ok(false)
     }
 
     /// Handles one request of a client's watch stream. A create request stays in `pending_create` while its permission is
@@ -131,25 +144,10 @@ fn poll_client_stream(
     context: &mut Context<'_>,
 ) -> Poll<Option<Status>> {
     let Client { proxy, stream_key, .. } = *requests.client;
-    let mut requests_read = 0;
-    let mut has_stopped_early = false;
-    while requests.poll_pending_create(context) && !requests.has_sent_last_request {
-        // Limit the requests of one poll, and read none while the client leaves too many responses unread.
-        if requests_read >= REQUESTS_PER_POLL_MAX || proxy.hub.borrow().is_full(stream_key) {
-            has_stopped_early = true;
-            break;
-        }
-        requests_read += 1;
-        match stream.poll_request(context) {
-            Poll::Ready(Some(message)) => {
-                if let Err(status) = message.and_then(|it| requests.handle_request(it)) {
-                    return Poll::Ready(Some(status));
-                }
-            }
-            Poll::Ready(None) => requests.has_sent_last_request = true,
-            Poll::Pending => break,
-        }
-    }
+    let has_stopped_early = match requests.take_requests(stream, context) {
+        Ok(has_stopped_early) => has_stopped_early,
+        Err(status) => return Poll::Ready(Some(status)),
+    };
     if requests.has_sent_last_request && stream.poll_cancelled(context).is_ready() {
         return Poll::Ready(None);
     }
@@ -202,53 +200,64 @@ async fn check_read_permission(
     Ok(())
 }
 
-/// Keeps a stream to the cluster for the watches of one user: sends the requests that the hub of all watches queues, passes the
-/// responses to the hub, and reconnects if the stream breaks. Ends when no client needs it.
+/// Keeps a stream to the cluster for the watches of one user, and opens it again if it breaks. Ends when no client needs it.
 async fn run_upstream(proxy: Rc<Proxy>, upstream_key: usize, identity: WatchIdentity) {
     let mut broken_since = None;
-    loop {
-        if !poll_fn(|context| proxy.hub.borrow_mut().poll_has_request(upstream_key, context)).await
-        {
-            return;
-        }
-        let token = proxy.users.borrow().token(&identity);
-        // Require a leader, so that a member without one ends the stream and the proxy can try another member.
-        let metadata = Metadata { token: token.clone(), needs_leader: true };
-        let (requests, mut responses) = proxy.client.pass_stream(Method::Watch.path(), metadata);
-        let end = loop {
-            while let Some(request) = proxy.hub.borrow_mut().next_request(upstream_key) {
-                requests.send(Raw(request.encode_to_vec().into()));
-            }
-            let event =
-                poll_fn(|context| poll_upstream(&proxy, upstream_key, &mut responses, context));
-            match event.await {
-                UpstreamEvent::Request => {}
-                // If the cluster rejects the stream's token and the user has a newer one, reconnect with the newer token.
-                UpstreamEvent::Response(response)
-                    if is_stale_token_refusal(&response)
-                        && proxy.users.borrow().token(&identity) != token =>
-                {
-                    break Status::new(Code::Unavailable, response.cancel_reason);
-                }
-                UpstreamEvent::Response(response) => {
-                    broken_since = None;
-                    let mut hub = proxy.hub.borrow_mut();
-                    if is_stale_token_refusal(&response) && hub.is_resuming_feed(upstream_key) {
-                        // The cluster refuses the auth token that the proxy took from a client. End the clients' watch streams,
-                        // so that they reconnect with new tokens.
-                        let end = Status::new(Code::Unavailable, response.cancel_reason.clone());
-                        hub.end_streams(upstream_key, false, &end);
-                    }
-                    hub.handle_response(upstream_key, response);
-                }
-                UpstreamEvent::End(status) => break status,
-                UpstreamEvent::Unused => return,
-            }
-        };
+    while wait_for_request(&proxy, upstream_key).await
+        && let Err(end) =
+            run_upstream_once(&proxy, upstream_key, &identity, &mut broken_since).await
+    {
         tracing::debug!(reason = %end.message, "the stream of watches to the cluster has broken");
         let since = *broken_since.get_or_insert_with(Instant::now);
         handle_broken_upstream(&mut proxy.hub.borrow_mut(), upstream_key, &end, since);
         runtime::sleep(RECONNECT_PAUSE).await;
+    }
+}
+
+/// Waits until the hub of all watches has a request for a stream to the cluster. False if no client needs that stream any more.
+async fn wait_for_request(proxy: &Proxy, upstream_key: usize) -> bool {
+    poll_fn(|context| proxy.hub.borrow_mut().poll_has_request(upstream_key, context)).await
+}
+
+/// Opens one watch stream to the cluster, sends the hub's requests, and passes the responses to the hub, until no client needs
+/// the stream. The error is the status with which it has broken. A response clears `broken_since`, the beginning of an outage.
+async fn run_upstream_once(
+    proxy: &Proxy,
+    upstream_key: usize,
+    identity: &WatchIdentity,
+    broken_since: &mut Option<Instant>,
+) -> Result<(), Status> {
+    let token = proxy.users.borrow().token(identity);
+    // Require a leader, so that a member without one ends the stream and the proxy can try another member.
+    let metadata = Metadata { token: token.clone(), needs_leader: true };
+    let (requests, mut responses) = proxy.client.pass_stream(Method::Watch.path(), metadata);
+    loop {
+        while let Some(request) = proxy.hub.borrow_mut().next_request(upstream_key) {
+            requests.send(Raw(request.encode_to_vec().into()));
+        }
+        let Raw(message) = tokio::select! {
+            biased;
+            is_needed = wait_for_request(proxy, upstream_key) => match is_needed {
+                true => continue,
+                false => return Ok(()),
+            },
+            response = responses.next() => response.ok_or(Status::OK)??,
+        };
+        let response: WatchResponse = decode_response(message)?;
+        let mut hub = proxy.hub.borrow_mut();
+        if is_stale_token_refusal(&response) {
+            let end = Status::new(Code::Unavailable, response.cancel_reason.clone());
+            // If the user has a newer token, reconnect with that one.
+            if proxy.users.borrow().token(identity) != token {
+                return Err(end);
+            }
+            // End the clients' watch streams, so that they reconnect with new tokens.
+            if hub.is_resuming_feed(upstream_key) {
+                hub.end_streams(upstream_key, false, &end);
+            }
+        }
+        *broken_since = None;
+        hub.handle_response(upstream_key, response);
     }
 }
 
@@ -273,36 +282,4 @@ fn is_stale_token_refusal(response: &WatchResponse) -> bool {
     let reasons = ["invalid auth token", "revision of auth store is old"];
     let is_refused = response.created && response.canceled;
     is_refused && reasons.iter().any(|reason| response.cancel_reason.contains(reason))
-}
-
-enum UpstreamEvent {
-    /// A watch request is ready to be sent to the cluster.
-    Request,
-    Response(WatchResponse),
-    End(Status),
-    /// No client needs the proxy's watch stream to the cluster any more.
-    Unused,
-}
-
-/// The next event of one of the proxy's watch streams to the cluster: a request to send, a response, or the stream's end.
-/// `Unused`: its last client has gone.
-fn poll_upstream(
-    proxy: &Proxy,
-    upstream_key: usize,
-    responses: &mut ResponseReceiver<Raw>,
-    context: &mut Context<'_>,
-) -> Poll<UpstreamEvent> {
-    match proxy.hub.borrow_mut().poll_has_request(upstream_key, context) {
-        Poll::Ready(true) => return Poll::Ready(UpstreamEvent::Request),
-        Poll::Ready(false) => return Poll::Ready(UpstreamEvent::Unused),
-        Poll::Pending => {}
-    }
-    responses.poll_next(context).map(|response| match response {
-        Some(Ok(Raw(message))) => match WatchResponse::decode(message) {
-            Ok(response) => UpstreamEvent::Response(response),
-            Err(error) => UpstreamEvent::End(Status::new(Code::Internal, error.to_string())),
-        },
-        Some(Err(status)) => UpstreamEvent::End(Status::from(status)),
-        None => UpstreamEvent::End(Status::OK),
-    })
 }
