@@ -55,17 +55,11 @@ impl<T> Deadlines<T> {
             return Vec::new();
         }
         let mut entries = self.entries.borrow_mut();
-        let mut expired_keys = Vec::new();
-        let mut earliest: Option<Instant> = None;
-        for (key, (deadline, _)) in entries.iter() {
-            if *deadline <= now {
-                expired_keys.push(key);
-            } else {
-                earliest = Some(earliest.map_or(*deadline, |earliest| earliest.min(*deadline)));
-            }
-        }
-        self.earliest.set(earliest);
-        expired_keys.into_iter().map(|key| entries.remove(key).1).collect()
+        let overdue = entries.iter().filter(|(_, (deadline, _))| *deadline <= now);
+        let expired_keys: Vec<usize> = overdue.map(|(key, _)| key).collect();
+        let expired = expired_keys.into_iter().map(|key| entries.remove(key).1).collect();
+        self.earliest.set(entries.iter().map(|(_, (deadline, _))| *deadline).min());
+        expired
     }
 }
 

@@ -277,10 +277,7 @@ impl<S: Service> Connection<'_, S> {
             SessionEvent::RequestComplete(slot) => self.start_or_queue(slot),
             SessionEvent::Refused(slot, status) => self.refuse_arriving_body(slot, &status),
             SessionEvent::Reset(slot) => {
-                // If the service has the call, the slot stays taken until the service drops it.
-                let is_in_service = (self.calls.session().streams.get(slot))
-                    .is_none_or(|stream| stream.call.is_in_service);
-                if !is_in_service {
+                if self.calls.session().awaits_service(slot) {
                     self.waiting_requests.retain(|(waiting_slot, _)| *waiting_slot != slot);
                     self.calls.release(slot);
                 }
@@ -464,8 +461,7 @@ impl<S: Service> Connection<'_, S> {
         if self.calls.session().bounds.allowance.is_reduced {
             self.connections.options().memory.count_refused();
         }
-        let target = (self.calls.session().streams.get_mut(slot))
-            .and_then(|stream| stream.request.target.take());
+        let target = self.calls.session().take_target(slot);
         if let Some(target) = target {
             self.refuse_body(slot, &target, status);
         }

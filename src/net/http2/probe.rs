@@ -91,7 +91,7 @@ impl Probe {
         while !bytes.is_empty() {
             match self.session.receive(&mut bytes) {
                 Ok(None) => {}
-                Ok(Some(event)) => self.on_event(event, &mut effects),
+                Ok(Some(event)) => effects.extend(self.on_event(event)),
                 Err(failure) => {
                     self.session.close();
                     self.session.write_failure_goaway(failure);
@@ -105,28 +105,22 @@ impl Probe {
         Ok(effects)
     }
 
-    /// Handles an event of the session as a real connection does, and records its `effects` for the fuzzer.
-    fn on_event(&mut self, event: SessionEvent, effects: &mut Vec<Effect>) {
+    /// Handles an event of the session as a real connection does, and returns its effect for the fuzzer, if any.
+    fn on_event(&mut self, event: SessionEvent) -> Option<Effect> {
         match event {
             SessionEvent::Opened { slot, timeout, is_complete } => {
-                self.on_request_head(slot, timeout, is_complete, effects)
+                self.on_request_head(slot, timeout, is_complete)
             }
-            SessionEvent::RequestComplete(slot) => self.on_complete_request(slot, effects),
+            SessionEvent::RequestComplete(slot) => self.on_complete_request(slot),
             SessionEvent::Refused(slot, status) => {
-                let target = (self.session.streams.get_mut(slot))
-                    .and_then(|stream| stream.request.target.take());
-                if let Some(target) = target {
-                    self.refuse(slot, &target, &status, effects);
-                }
+                let target = self.session.take_target(slot)?;
+                Some(self.refuse_body(slot, &target, &status))
             }
             SessionEvent::Reset(slot) => {
-                // If the fuzzer has the call, the slot stays taken until the fuzzer responds.
-                let is_in_service =
-                    self.session.streams.get(slot).is_none_or(|stream| stream.call.is_in_service);
-                if !is_in_service {
+                if self.session.awaits_service(slot) {
                     self.session.release(slot);
                 }
-                effects.push(Effect::Reset);
+                Some(Effect::Reset)
             }
         }
     }
@@ -138,76 +132,65 @@ impl Probe {
         slot: usize,
         timeout: Option<Duration>,
         is_complete: bool,
-        effects: &mut Vec<Effect>,
-    ) {
+    ) -> Option<Effect> {
         match self.session.take_early_target(slot, true) {
             Some(RequestTarget::Refused(http_status, status)) => {
-                self.session.respond_status(slot, http_status, &status);
-                self.session.release(slot);
-                effects.push(Effect::Refused(status.code));
+                Some(self.refuse(slot, http_status, &status))
             }
             Some(RequestTarget::Unsupported) => {
                 self.respond_http(slot, 20);
-                effects.push(Effect::Refused(Code::Unimplemented));
+                Some(Effect::Refused(Code::Unimplemented))
             }
             // A request whose body is a stream goes to the fuzzer at once. Others wait for their whole body (`None`).
             Some(RequestTarget::Call(method, _)) => {
-                self.mark_in_service(slot);
-                effects.push(Effect::Stream(slot, method));
+                Some(self.start(slot, Effect::Stream(slot, method)))
             }
-            Some(RequestTarget::Http(_)) => {
-                self.mark_in_service(slot);
-                effects.push(Effect::Http(slot));
-            }
+            Some(RequestTarget::Http(_)) => Some(self.start(slot, Effect::Http(slot))),
             None if timeout == Some(Duration::ZERO) => {
                 self.expire(slot);
-                effects.push(Effect::Refused(Code::DeadlineExceeded));
+                Some(Effect::Refused(Code::DeadlineExceeded))
             }
-            None if is_complete => self.on_complete_request(slot, effects),
-            None => {}
+            None if is_complete => self.on_complete_request(slot),
+            None => None,
         }
     }
 
     /// Reports a completely received request to the fuzzer, which acts as the service, or refuses its invalid body.
-    fn on_complete_request(&mut self, slot: usize, effects: &mut Vec<Effect>) {
-        let Some((target, body, _)) = self.session.take_request(slot) else { return };
+    fn on_complete_request(&mut self, slot: usize) -> Option<Effect> {
+        let (target, body, _) = self.session.take_request(slot)?;
         match (target, body) {
             (RequestTarget::Call(method, _), Ok(message)) => {
-                self.mark_in_service(slot);
-                effects.push(Effect::Call(slot, method, message));
+                Some(self.start(slot, Effect::Call(slot, method, message)))
             }
-            (RequestTarget::Http(_), Ok(_)) => {
-                self.mark_in_service(slot);
-                effects.push(Effect::Http(slot));
-            }
-            (target, Err(status)) => self.refuse(slot, &target, &status, effects),
+            (RequestTarget::Http(_), Ok(_)) => Some(self.start(slot, Effect::Http(slot))),
+            (target, Err(status)) => Some(self.refuse_body(slot, &target, &status)),
             // `on_request_head` has already answered these requests.
-            (RequestTarget::Refused(..) | RequestTarget::Unsupported, Ok(_)) => {}
+            (RequestTarget::Refused(..) | RequestTarget::Unsupported, Ok(_)) => None,
         }
     }
 
-    /// Records that the fuzzer, which acts as the service, has the request. Its slot stays taken until the fuzzer responds.
-    fn mark_in_service(&mut self, slot: usize) {
+    /// Passes a request to the fuzzer, which acts as the service. Its slot stays taken until the fuzzer responds.
+    fn start(&mut self, slot: usize, effect: Effect) -> Effect {
         if let Some(stream) = self.session.streams.get_mut(slot) {
             stream.call.is_in_service = true;
         }
+        effect
     }
 
     /// Refuses a request whose body is invalid or too large. For plain HTTP, 30 arbitrary bytes replace the error text.
-    fn refuse(
-        &mut self,
-        slot: usize,
-        target: &RequestTarget,
-        status: &Status,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn refuse_body(&mut self, slot: usize, target: &RequestTarget, status: &Status) -> Effect {
         if matches!(target, RequestTarget::Http(_)) {
             self.respond_http(slot, 30);
-        } else {
-            self.session.respond_status(slot, StatusCode::OK, status);
-            self.session.release(slot);
+            return Effect::Refused(status.code);
         }
-        effects.push(Effect::Refused(status.code));
+        self.refuse(slot, StatusCode::OK, status)
+    }
+
+    /// Ends a gRPC call with `status`, and frees its slot.
+    fn refuse(&mut self, slot: usize, http_status: StatusCode, status: &Status) -> Effect {
+        self.session.respond_status(slot, http_status, status);
+        self.session.release(slot);
+        Effect::Refused(status.code)
     }
 
     /// Responds to a call with a message of `bytes` bytes, and drops the call.
@@ -219,9 +202,7 @@ impl Probe {
 
     /// Responds to a call with an error, and drops the call.
     pub fn fail(&mut self, slot: usize, text: &str) {
-        let status = Status::new(Code::InvalidArgument, text.to_owned());
-        self.session.respond_status(slot, StatusCode::OK, &status);
-        self.session.release(slot);
+        self.refuse(slot, StatusCode::OK, &Status::new(Code::InvalidArgument, text.to_owned()));
     }
 
     /// Responds to a non-gRPC request with a body of `bytes` bytes.
@@ -259,11 +240,8 @@ impl Probe {
 
     /// Ends a call as if its deadline had passed.
     pub fn expire(&mut self, slot: usize) {
-        let Some(stream) = self.session.streams.get(slot) else { return };
-        let is_in_service = stream.call.is_in_service;
         self.session.expire(slot, &DEADLINE_EXCEEDED);
-        // If the fuzzer has the call, the slot stays taken until the fuzzer responds.
-        if !is_in_service {
+        if self.session.awaits_service(slot) {
             self.session.release(slot);
         }
     }

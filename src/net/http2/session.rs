@@ -208,8 +208,8 @@ impl Session {
         Ok(self.open_streams.get(&stream_id).copied())
     }
 
-    /// Handles a DATA frame: checks the flow-control windows and the declared `content-length`, and buffers the bytes. They go
-    /// to `streamed_body` if the call streams its requests, else to `body`. A frame for a closed stream is skipped.
+    /// Handles a DATA frame: checks the connection's flow-control window, and passes the bytes to their request. A frame for a
+    /// closed stream is skipped.
     fn handle_data(
         &mut self,
         head: FrameHead,
@@ -228,19 +228,30 @@ impl Session {
         if chunk.is_empty() && !ends_stream {
             self.guard.count_idle_frame()?;
         }
-        let Some(slot) = open_slot else { return Ok(None) };
-        let Some(stream) = self.streams.get_mut(slot) else { return Ok(None) };
+        Ok(open_slot.and_then(|slot| self.receive_body(slot, chunk, frame_bytes, ends_stream)))
+    }
+
+    /// Buffers a `chunk` of a request's body: in `streamed_body` if the call streams its requests, else in `body`. Checks the
+    /// stream's window against `frame_bytes`, which includes padding, and the declared `content-length` and the memory limits.
+    fn receive_body(
+        &mut self,
+        slot: usize,
+        chunk: &[u8],
+        frame_bytes: u32,
+        ends_stream: bool,
+    ) -> Option<SessionEvent> {
+        let stream = self.streams.get_mut(slot)?;
         let request = &mut stream.request;
         if request.ended {
-            return Ok(self.reset(slot, ErrorCode::STREAM_CLOSED));
+            return self.reset(slot, ErrorCode::STREAM_CLOSED);
         }
         if !request.receive_window.consume(frame_bytes) {
-            return Ok(self.reset(slot, ErrorCode::FLOW_CONTROL_ERROR));
+            return self.reset(slot, ErrorCode::FLOW_CONTROL_ERROR);
         }
         if let Some(missing_bytes) = &mut request.missing_content_bytes {
             match missing_bytes.checked_sub(chunk.len() as u64) {
                 Some(rest) => *missing_bytes = rest,
-                None => return Ok(self.reset(slot, ErrorCode::PROTOCOL_ERROR)),
+                None => return self.reset(slot, ErrorCode::PROTOCOL_ERROR),
             }
         }
         let buffered_before = request.buffered_bytes();
@@ -253,13 +264,13 @@ impl Session {
         // The connection's count of buffered body bytes may also shrink here, because a refused request drops its body.
         self.bodies_bytes = self.bodies_bytes + request.buffered_bytes() - buffered_before;
         if let Err(status) = pushed {
-            return Ok(Some(SessionEvent::Refused(slot, status)));
+            return Some(SessionEvent::Refused(slot, status));
         }
         // `is_reduced`: the limit is lower than usual because of memory pressure.
         let Allowance { bodies_bytes_max: bytes_max, is_reduced, .. } = self.bounds.allowance;
         if self.bodies_bytes > bytes_max && request.streamed_body.is_some() {
             // Too many request bytes are buffered. A streaming call has already begun and cannot be refused, so reset its stream.
-            return Ok(self.reset(slot, ErrorCode::ENHANCE_YOUR_CALM));
+            return self.reset(slot, ErrorCode::ENHANCE_YOUR_CALM);
         }
         if self.bodies_bytes > bytes_max {
             let text = "too many incomplete requests on one connection";
@@ -267,18 +278,18 @@ impl Session {
                 true => Unavailable::TooManyRequests.into(),
                 false => Status::new(Code::ResourceExhausted, text),
             };
-            return Ok(Some(SessionEvent::Refused(slot, status)));
+            return Some(SessionEvent::Refused(slot, status));
         }
         if request.streamed_body.is_some() {
             stream.wake();
         }
         if ends_stream {
-            return Ok(self.end_request(slot));
+            return self.end_request(slot);
         }
         if let Some(increment) = stream.request.receive_window.refill() {
-            self.sender.write_window_update(head.stream, increment);
+            self.sender.write_window_update(stream.id, increment);
         }
-        Ok(None)
+        None
     }
 
     /// Handles the end of a request. Resets the stream if the body is shorter than `content-length` has announced. There is no
@@ -597,6 +608,17 @@ impl Session {
             RequestTarget::Http(_) => streamed_body.is_some(),
             RequestTarget::Refused(..) | RequestTarget::Unsupported => true,
         })
+    }
+
+    /// Takes the target (gRPC method or HTTP head) of the request in `slot`. `None` if the service has the request already.
+    pub(super) fn take_target(&mut self, slot: usize) -> Option<RequestTarget> {
+        self.streams.get_mut(slot)?.request.target.take()
+    }
+
+    /// Whether `slot` has a request that the service has not got. If that request ends, the connection must release the slot.
+    /// Other slots stay taken until the service drops their calls.
+    pub(super) fn awaits_service(&self, slot: usize) -> bool {
+        self.streams.get(slot).is_some_and(|stream| !stream.call.is_in_service)
     }
 
     /// Takes a complete request from its stream: its parsed headers, its body, and whether its deadline is only the server's
