@@ -345,4 +345,13 @@ mod tests {
         let twice: Vec<_> = GRPC[..1].iter().chain(&GRPC).copied().collect();
         assert!(read(&fields(&twice)).is_err());
     }
+
+    #[test]
+    fn an_empty_header_block_is_valid_only_as_trailers() {
+        // The connections of a thread reuse one list, which still has the fields of the last request.
+        let mut reused = fields(&GRPC);
+        HeaderDecoder::new(0).decode(&[], &mut reused).unwrap();
+        assert!(read(&reused).is_err());
+        assert_eq!(check_trailers(&reused), Ok(()));
+    }
 }
