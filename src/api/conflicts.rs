@@ -1,5 +1,6 @@
 //! The members that this one refuses, because they have another history or another disk.
 
+use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
@@ -13,11 +14,10 @@ const CONFLICTS_MAX: usize = 16;
 
 /// The current conflicts, ordered by member id. All shards share them.
 #[derive(Debug, Default)]
-pub struct Conflicts(Mutex<Vec<Conflict>>);
+pub struct Conflicts(Mutex<BTreeMap<MemberId, Conflict>>);
 
 #[derive(Debug)]
 struct Conflict {
-    peer: MemberId,
     last_refusal: Instant,
     explanation: String,
 }
@@ -27,34 +27,31 @@ impl Conflicts {
     /// `CONFLICTS_MAX` are recorded.
     pub fn report(&self, peer: MemberId, explanation: &str) {
         let mut conflicts = self.lock_unexpired();
-        let conflict =
-            Conflict { peer, last_refusal: Instant::now(), explanation: explanation.to_owned() };
-        match conflicts.binary_search_by_key(&peer, |known| known.peer) {
-            Ok(position) => conflicts[position] = conflict,
-            Err(position) if conflicts.len() < CONFLICTS_MAX => {
-                conflicts.insert(position, conflict)
-            }
-            Err(_) => {}
+        if conflicts.len() < CONFLICTS_MAX || conflicts.contains_key(&peer) {
+            conflicts.insert(
+                peer,
+                Conflict { last_refusal: Instant::now(), explanation: explanation.to_owned() },
+            );
         }
     }
 
     /// Records that a handshake with `peer` has succeeded.
     pub fn end(&self, peer: MemberId) {
-        self.lock_unexpired().retain(|conflict| conflict.peer != peer);
+        self.lock_unexpired().remove(&peer);
     }
 
     /// The refused members, each with the explanation.
     pub fn get(&self) -> Vec<(MemberId, String)> {
         self.lock_unexpired()
             .iter()
-            .map(|conflict| (conflict.peer, conflict.explanation.clone()))
+            .map(|(peer, conflict)| (*peer, conflict.explanation.clone()))
             .collect()
     }
 
     /// Locks the conflicts, and drops those that no handshake has shown for `FORGET_AFTER`.
-    fn lock_unexpired(&self) -> MutexGuard<'_, Vec<Conflict>> {
+    fn lock_unexpired(&self) -> MutexGuard<'_, BTreeMap<MemberId, Conflict>> {
         let mut conflicts = self.0.lock();
-        conflicts.retain(|conflict| conflict.last_refusal.elapsed() < FORGET_AFTER);
+        conflicts.retain(|_, conflict| conflict.last_refusal.elapsed() < FORGET_AFTER);
         conflicts
     }
 }

@@ -1,12 +1,11 @@
 //! `grpc.health.v1.Health`, as load balancers and Kubernetes probes use it.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::or;
-use urd_base::error::Unavailable;
 use urd_base::race::after;
 use urd_proto::NEW_CLIENTS_SERVICE;
 use urd_proto::grpc_health_v1::health_check_response::ServingStatus;
@@ -18,7 +17,7 @@ use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, Status};
 
 use super::requests::decode;
-use crate::node::{StateAccess, Tasks};
+use crate::node::{StateAccess, Tasks, until_stopped};
 use crate::required_auth;
 
 /// Interval at which a health watch checks whether authentication is enabled, on a member that requires it.
@@ -70,40 +69,39 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
         unknown_service
     }));
     node.spawn_with(|node| async move {
-        loop {
-            let changed = async {
-                // Nothing signals a change of authentication, so poll for it. An unknown service never changes.
-                if node.state().limits.requires_auth {
-                    while !is_known_service || refuses_reads(&*node) == is_not_serving {
-                        node.sleep(AUTH_POLL_INTERVAL).await;
+        let reporting = async {
+            loop {
+                let changed = async {
+                    if is_known_service {
+                        wait_for_change(&*node, is_not_serving).await
+                    } else {
+                        pending().await
                     }
-                } else {
-                    let migration = &node.state().migration;
-                    migration
-                        .wait_for(|progress| {
-                            is_known_service && progress.is_incomplete() != is_not_serving
-                        })
-                        .await;
-                }
-                Event::Changed
-            };
-            let stopped = after(node.drained(), Event::Stopped);
-            let cancelled =
-                after(poll_fn(|context| stream.poll_cancelled(context)), Event::Cancelled);
-            match or(cancelled, or(stopped, changed)).await {
-                Event::Cancelled => return,
-                Event::Stopped => return stream.finish(Unavailable::Stopped.into()),
-                Event::Changed => is_not_serving = !is_not_serving,
+                };
+                let client_gone = poll_fn(|context| stream.poll_cancelled(context));
+                is_not_serving =
+                    or(after(client_gone, None), after(changed, Some(!is_not_serving))).await?;
+                // No flow control is needed: the status changes only with a migration's phase, or with authentication.
+                stream.send(Encoded::new(&health_response(is_not_serving)));
             }
-            // No flow control is needed: the status changes only with a migration's phase, or with authentication.
-            stream.send(Encoded::new(&health_response(is_not_serving)));
+        };
+        if let Some(status) = until_stopped(node.drained(), reporting).await {
+            stream.finish(status);
         }
     });
 }
 
-/// An event that wakes a health watch.
-enum Event {
-    Cancelled,
-    Stopped,
-    Changed,
+/// Waits until the health status of the whole server differs from `is_not_serving`.
+async fn wait_for_change<N: Tasks>(node: &N, is_not_serving: bool) {
+    if node.state().limits.requires_auth {
+        // Nothing signals a change of authentication, so poll for it.
+        while refuses_reads(node) == is_not_serving {
+            node.sleep(AUTH_POLL_INTERVAL).await;
+        }
+    } else {
+        node.state()
+            .migration
+            .wait_for(|progress| progress.is_incomplete() != is_not_serving)
+            .await;
+    }
 }

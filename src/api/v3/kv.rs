@@ -33,8 +33,8 @@ use super::answers::answer_later;
 use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
 use crate::node::{
-    DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, fail_if_damaged,
-    fail_if_damaged_or_rejected, read_then, run_read_step,
+    DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, fail_if_damaged_or_rejected,
+    read_then, run_read_step,
 };
 use crate::quota;
 use crate::read::WaitingRead;
@@ -365,17 +365,11 @@ pub fn answer_range_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply
         while poll_fn(|context| stream.poll_ready(context)).await.is_ok() {
             let slice_bytes = limits::RANGE_SLICE_BYTES;
             node.state().turns.next_part(&share, &mut credit, slice_bytes).await;
-            let (mut piece, step);
-            (scan, piece, step) = node
-                .run_store_read(move || {
-                    let mut piece = BytesMut::with_capacity(PIECE_BYTES);
-                    // Leave space for the tag and the length, which `Encoded::of_field` fills in.
-                    piece.put_bytes(0, Encoded::FIELD_HEAD_BYTES);
-                    let step = scan.step(limits::RANGE_SLICE_BYTES, &mut piece);
-                    (scan, piece, step)
-                })
-                .await;
-            let Ok(step) = fail_if_damaged(&*node, step) else { return stream.finish(DAMAGED) };
+            let read = run_read_step(&*node, scan, scan_piece).await;
+            let Ok((advanced_scan, (mut piece, step))) = read else {
+                return stream.finish(DAMAGED);
+            };
+            scan = advanced_scan;
             if let RangeStep::Done(tail) = &step {
                 let tail = range_tail(&*node, &published, tail);
                 tail.encode(&mut piece).expect("invariant: a BytesMut grows as needed");
@@ -387,6 +381,14 @@ pub fn answer_range_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply
             }
         }
     });
+}
+
+/// Encodes the key-values of the next `RangeStream` message, after space for the head that [`Encoded::of_field`] fills in.
+fn scan_piece(scan: &mut RangeScan) -> Checked<(BytesMut, RangeStep)> {
+    let mut piece = BytesMut::with_capacity(PIECE_BYTES);
+    piece.put_bytes(0, Encoded::FIELD_HEAD_BYTES);
+    let step = scan.step(limits::RANGE_SLICE_BYTES, &mut piece)?;
+    Ok((piece, step))
 }
 
 /// Initial capacity of a `RangeStream` message: the byte limit of a scan step, plus a margin for the key-value that crosses it.

@@ -130,23 +130,7 @@ impl<M: MigratingMember> Follower<M> {
             self.client.unary(Method::LeaseLeases.path(), pb::LeaseLeasesRequest {}).await?;
         let etcd_leases: HashSet<LeaseId> =
             etcd_leases.leases.iter().map(|lease| LeaseId(lease.id)).collect();
-        // A lease that a copied key has created has the placeholder `LEASE_TTL_MAX` until its TTL is fetched.
-        let has_real_ttl =
-            |id: &&LeaseId| local_ttls.get(id).is_some_and(|&ttl| ttl != LEASE_TTL_MAX);
-        let without_ttl = etcd_leases.iter().filter(|id| !has_real_ttl(id));
-        // Ask etcd again about the leases that its list lacks: the list comes from one member, which may lag.
-        let unlisted = local_ttls.keys().filter(|id| !etcd_leases.contains(id));
-        let mut ids_to_check: Vec<LeaseId> = without_ttl.chain(unlisted).copied().collect();
-        // Also check some known leases: one may have been granted again with the same id and another TTL.
-        let after_last_checked = (Bound::Excluded(self.last_checked_lease.get()), Bound::Unbounded);
-        let mut round_robin = local_ttls.range(after_last_checked).map(|(&id, _)| id);
-        let recheck_count = if is_last_comparison { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
-        ids_to_check.extend(round_robin.by_ref().take(recheck_count));
-        ids_to_check.sort_unstable();
-        ids_to_check.dedup();
-        // Remember the lease id at which the next poll of etcd continues to check TTLs. After the highest id, wrap around.
-        let next_id = round_robin.next();
-        self.last_checked_lease.set(LeaseId(next_id.map_or(i64::MIN, |next_id| next_id.0 - 1)));
+        let ids_to_check = self.next_leases_to_check(&local_ttls, &etcd_leases, is_last_comparison);
         let lease_times = self.client.lease_times(ids_to_check.clone()).await?;
         let mut updated = Vec::new();
         let mut removed_ids = Vec::new();
@@ -164,6 +148,34 @@ impl<M: MigratingMember> Follower<M> {
         self.propose_all(lease_steps(&updated, &removed_ids)).await?;
         let leases_after = self.fail_if_damaged(granted_ttls(&self.member.view()))?;
         Ok(removed_ids.iter().all(|&id| !leases_after.contains_key(&LeaseId(id))))
+    }
+
+    /// The sorted ids of the leases whose TTLs this comparison requests from etcd: those that may differ, and some others in
+    /// turn. `local_ttls` has this cluster's leases, and `etcd_leases` those that etcd lists.
+    fn next_leases_to_check(
+        &self,
+        local_ttls: &BTreeMap<LeaseId, i64>,
+        etcd_leases: &HashSet<LeaseId>,
+        is_last_comparison: bool,
+    ) -> Vec<LeaseId> {
+        // A lease that a copied key has created has the placeholder `LEASE_TTL_MAX` until its TTL is fetched.
+        let has_real_ttl =
+            |id: &&LeaseId| local_ttls.get(id).is_some_and(|&ttl| ttl != LEASE_TTL_MAX);
+        let without_ttl = etcd_leases.iter().filter(|id| !has_real_ttl(id));
+        // Ask etcd again about the leases that its list lacks: the list comes from one member, which may lag.
+        let unlisted = local_ttls.keys().filter(|id| !etcd_leases.contains(id));
+        let mut ids_to_check: Vec<LeaseId> = without_ttl.chain(unlisted).copied().collect();
+        // Also check some known leases: one may have been granted again with the same id and another TTL.
+        let after_last_checked = (Bound::Excluded(self.last_checked_lease.get()), Bound::Unbounded);
+        let mut round_robin = local_ttls.range(after_last_checked).map(|(&id, _)| id);
+        let recheck_count = if is_last_comparison { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
+        ids_to_check.extend(round_robin.by_ref().take(recheck_count));
+        ids_to_check.sort_unstable();
+        ids_to_check.dedup();
+        // Remember the lease id at which the next poll of etcd continues to check TTLs. After the highest id, wrap around.
+        let next_id = round_robin.next();
+        self.last_checked_lease.set(LeaseId(next_id.map_or(i64::MIN, |next_id| next_id.0 - 1)));
+        ids_to_check
     }
 
     /// Copies etcd's users and roles if they have changed. That takes a snapshot, since only it has the hashes of passwords.

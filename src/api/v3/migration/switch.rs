@@ -88,7 +88,7 @@ pub(super) async fn finish<N: LogAccess + Upkeep>(
     let compares_in_switch = hash_time <= HASH_PAUSE_MAX;
     let switching = switch(node, &client, alarm_member_id, compares_in_switch);
     let switched = with_timeout(&**node, SWITCH_TIMEOUT, switching, on_timeout).await;
-    let reason = match switched {
+    match switched {
         Ok(mut response) => {
             let FinishResponse { revision, pause_ms, .. } = response;
             tracing::info!(revision, pause_ms, "the migration is finished");
@@ -98,18 +98,11 @@ pub(super) async fn finish<N: LogAccess + Upkeep>(
                 response.hash = hash;
                 checks.push(check);
             }
-            return Ok(FinishResponse { checks, ..response });
+            Ok(FinishResponse { checks, ..response })
         }
-        Err(status) => status.message,
-    };
-    tracing::warn!(%reason, "giving the switch up");
-    let reason = reason.trim_start_matches("urd: ");
-    match undo_switch(node, &client, &[alarm_member_id]).await {
-        Ok(true) => {
-            // The switch from etcd returned an error, but the migration has ended. etcd stays read-only, so its newest revision
-            // is the last copied one.
+        Err(status) => {
             let Revision(revision) =
-                newest_etcd_revision(&client, CALL_TIMEOUT).await.unwrap_or_default();
+                give_up(node, &client, alarm_member_id, &status.message).await?;
             Ok(FinishResponse {
                 checks,
                 revision,
@@ -117,6 +110,22 @@ pub(super) async fn finish<N: LogAccess + Upkeep>(
                 ..FinishResponse::default()
             })
         }
+    }
+}
+
+/// Undoes a switch from etcd that has failed for `reason`, and returns the error for the operator. If the migration has ended in
+/// spite of the failure, returns the last copied revision instead.
+async fn give_up<N: LogAccess>(
+    node: &Rc<N>,
+    client: &Client,
+    alarm_member_id: u64,
+    reason: &str,
+) -> Result<Revision, Status> {
+    tracing::warn!(%reason, "giving the switch up");
+    let reason = reason.trim_start_matches("urd: ");
+    match undo_switch(node, client, &[alarm_member_id]).await {
+        // The migration has ended. etcd stays read-only, so its newest revision is the last copied one.
+        Ok(true) => Ok(newest_etcd_revision(client, CALL_TIMEOUT).await.unwrap_or_default()),
         // The switch is undone.
         Ok(false) => Err(precondition_error(&format!(
             "the switch was given up, and etcd takes writes again: {reason}; `urdctl migrate finish --dry-run` \
@@ -180,12 +189,28 @@ async fn switch<N: LogAccess + Upkeep>(
         return Err(precondition_error("somebody else has ended it"));
     }
     let hash = compared?;
-    // Verify that etcd's alarms still block its writes: a write after the last copied revision would be missing in this cluster.
+    check_writes_stopped(client, alarm_member_id, holds_leases).await?;
+    if !holds_leases && has_leases(&**node)? {
+        return Err(precondition_error(&needs_upgrade("etcd has granted a lease")));
+    }
+    take_over(node, End::Finish(Finish { revision: revision.0, holds_leases })).await?;
+    migration.wait_for(|progress| progress.phase.is_none()).await;
+    let pause_ms = elapsed_ms(begun);
+    Ok(FinishResponse { revision: revision.0, hash, pause_ms, ..FinishResponse::default() })
+}
+
+/// Checks that the alarms of `alarm_member_id` still block etcd's writes: a write after the last copied revision would be missing
+/// in this cluster.
+async fn check_writes_stopped(
+    client: &Client,
+    alarm_member_id: u64,
+    with_nospace: bool,
+) -> Result<(), Status> {
     let (raised, takes_writes) =
         zip(alarms::raised_by_switch(client), alarms::takes_writes(client)).await;
     let alarm_count = raised?.iter().filter(|alarm| alarm.member_id == alarm_member_id).count();
-    // `raise` has raised `CORRUPT`, and with `holds_leases` also `NOSPACE`.
-    let expected_alarms = if holds_leases { 2 } else { 1 };
+    // `raise` has raised `CORRUPT`, and with `with_nospace` also `NOSPACE`.
+    let expected_alarms = if with_nospace { 2 } else { 1 };
     if alarm_count != expected_alarms {
         return Err(precondition_error("somebody has disarmed the alarm that stops etcd"));
     }
@@ -194,13 +219,7 @@ async fn switch<N: LogAccess + Upkeep>(
             "etcd takes writes in spite of the alarm, because another one was raised or disarmed",
         ));
     }
-    if !holds_leases && has_leases(&**node)? {
-        return Err(precondition_error(&needs_upgrade("etcd has granted a lease")));
-    }
-    take_over(node, End::Finish(Finish { revision: revision.0, holds_leases })).await?;
-    migration.wait_for(|progress| progress.phase.is_none()).await;
-    let pause_ms = elapsed_ms(begun);
-    Ok(FinishResponse { revision: revision.0, hash, pause_ms, ..FinishResponse::default() })
+    Ok(())
 }
 
 /// Milliseconds since `begun`, when the switch from etcd began to block clients' writes.
