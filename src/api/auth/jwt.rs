@@ -23,8 +23,8 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use thiserror::Error;
 use urd_base::pem;
+use urd_client::tls::certificate_public_key;
 use urd_config::auth::{Algorithm, JwtOptions};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Signed with the private key and verified with the public key at the start, to detect keys that are not a pair.
 const KEY_PAIR_PROBE: &[u8] = b"urd";
@@ -336,10 +336,7 @@ fn parse_public_key(
     algorithm: &'static dyn VerificationAlgorithm,
     der: &[u8],
 ) -> Option<ParsedPublicKey> {
-    if let Ok((_, certificate)) = X509Certificate::from_der(der) {
-        return ParsedPublicKey::new(algorithm, certificate.public_key().raw).ok();
-    }
-    ParsedPublicKey::new(algorithm, der).ok()
+    ParsedPublicKey::new(algorithm, certificate_public_key(der).unwrap_or(der)).ok()
 }
 
 /// Parses a private key in DER. `None` if it does not suit `scheme`. An RSA key may be in PKCS #8 or PKCS #1.

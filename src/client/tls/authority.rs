@@ -8,11 +8,12 @@ use rcgen::{
     KeyUsagePurpose, RevokedCertParams, SerialNumber, SignatureAlgorithm,
 };
 use thiserror::Error;
-use x509_parser::time::ASN1Time;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Certificates are valid from an hour ago, because other machines' clocks may be slow.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
+/// The years in a certificate have four digits.
+const UNIX_TIME_OF_YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 
 /// A certificate could not be made, for example because of an invalid name.
 #[derive(Debug, Error)]
@@ -66,8 +67,8 @@ impl CertificateRequest {
         if !self.common_name.is_empty() {
             params.distinguished_name.push(DnType::CommonName, self.common_name.as_str());
         }
-        params.not_before = to_asn1_time(self.not_before)?.to_datetime();
-        params.not_after = to_asn1_time(self.not_after)?.to_datetime();
+        params.not_before = checked_time(self.not_before)?.into();
+        params.not_after = checked_time(self.not_after)?.into();
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages =
@@ -111,7 +112,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.extended_key_usages = Vec::new();
-        params.not_after = to_asn1_time(request.not_after + 9 * YEAR)?.to_datetime();
+        params.not_after = checked_time(request.not_after + 9 * YEAR)?.into();
         Ok(params)
     }
 
@@ -145,7 +146,7 @@ impl Authority {
     /// Signs a revocation list, PEM, of the certificates with these serial numbers.
     pub fn revoke(&self, serials: &[Vec<u8>]) -> Result<String, AuthorityError> {
         let now = SystemTime::now();
-        let revocation_time = to_asn1_time(now)?.to_datetime();
+        let revocation_time = checked_time(now)?.into();
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: SerialNumber::from(serial.clone()),
             revocation_time,
@@ -153,8 +154,8 @@ impl Authority {
             invalidity_date: None,
         });
         let list = CertificateRevocationListParams {
-            this_update: to_asn1_time(now - CLOCK_SKEW)?.to_datetime(),
-            next_update: to_asn1_time(now + YEAR)?.to_datetime(),
+            this_update: checked_time(now - CLOCK_SKEW)?.into(),
+            next_update: checked_time(now + YEAR)?.into(),
             crl_number: SerialNumber::from(1_u64),
             issuing_distribution_point: None,
             revoked_certs: revoked.collect(),
@@ -186,9 +187,10 @@ fn random_serial() -> Result<Vec<u8>, AuthorityError> {
     Ok(serial.to_vec())
 }
 
-/// Converts `time` to whole seconds for a certificate. A time before 1970 becomes 1970, and one that is out of range fails.
-fn to_asn1_time(time: SystemTime) -> Result<ASN1Time, AuthorityError> {
-    let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
-    ASN1Time::from_timestamp(seconds).map_err(|error| AuthorityError(error.to_string()))
+/// Checks that a certificate can state `time`. A time before 1970 becomes 1970, and one after the year 9999 fails.
+fn checked_time(time: SystemTime) -> Result<SystemTime, AuthorityError> {
+    if time >= UNIX_EPOCH + UNIX_TIME_OF_YEAR_10000 {
+        return Err(AuthorityError("its validity must end before the year 10000".to_owned()));
+    }
+    Ok(time.max(UNIX_EPOCH))
 }

@@ -222,6 +222,11 @@ impl Certificate {
     }
 }
 
+/// The encoded `SubjectPublicKeyInfo` of a DER certificate, whose other fields are not validated. `None` if `der` is not X.509.
+pub fn certificate_public_key(der: &[u8]) -> Option<&[u8]> {
+    Some(Fields::split(der)?.key.encoded)
+}
+
 /// A serial number without leading zeros.
 pub(super) fn normalize_serial(bytes: &[u8]) -> Vec<u8> {
     bytes.iter().copied().skip_while(|byte| *byte == 0).collect()

@@ -25,6 +25,7 @@ mod pem;
 mod period;
 mod policies;
 mod remote;
+mod revocations;
 mod rules;
 mod server_name;
 mod signature;
@@ -36,6 +37,7 @@ mod verifier;
 mod watch;
 mod web;
 
+pub use self::certificate::certificate_public_key;
 pub use self::error::{Error, Flaw, TlsFileCause, TlsFileRole, Warning};
 pub use self::failure::{ALERT_RECEIVED, TlsFailure};
 pub use self::identity::TlsIdentity;

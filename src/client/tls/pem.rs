@@ -12,11 +12,11 @@ use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
 use urd_base::pem::{CERTIFICATE, PemBlock, PemFile};
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use super::certificate::{Certificate, normalize_serial};
+use super::certificate::Certificate;
 use super::der::SEQUENCE as DER_SEQUENCE;
 use super::error::{Error, Flaw, TlsFileCause, TlsFileRole};
+use super::revocations::revoked_serials;
 
 /// Labels of PEM blocks.
 const PRIVATE_KEY: &str = "PRIVATE KEY";
@@ -127,11 +127,8 @@ pub(super) fn read_revocations(path: &Path) -> Result<HashSet<Vec<u8>>, Error> {
         }
         let mut serials = HashSet::new();
         for list in &lists {
-            let (_, list) = CertificateRevocationList::from_der(list)
-                .map_err(|_| TlsFileCause::Damaged("a revocation list cannot be read"))?;
-            serials.extend(
-                list.iter_revoked_certificates().map(|it| normalize_serial(it.raw_serial())),
-            );
+            let unreadable = TlsFileCause::Damaged("a revocation list cannot be read");
+            serials.extend(revoked_serials(list).ok_or(unreadable)?);
         }
         Ok(serials)
     })

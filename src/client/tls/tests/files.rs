@@ -8,10 +8,10 @@ use std::time::{Duration, SystemTime};
 use rcgen::{KeyPair, RsaKeySize};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
-use x509_parser::der_parser::parse_der;
 
 use super::Files;
-use crate::tls::authority::CertificateRequest;
+use crate::tls::authority::{CertificateRequest, self_signed};
+use crate::tls::der::{DerReader, INTEGER, OCTET_STRING, SEQUENCE};
 use crate::tls::watch::WatchedIdentity;
 use crate::tls::{CertificateTime, Settings, TlsIdentity};
 
@@ -30,8 +30,10 @@ fn pem(label: &str, der: &[u8]) -> String {
 /// The key in the older form, which is the third part of PKCS#8.
 fn inner(pkcs8: &str) -> Vec<u8> {
     let key = PrivateKeyDer::from_pem_slice(pkcs8.as_bytes()).unwrap();
-    let (_, parsed) = parse_der(key.secret_der()).unwrap();
-    parsed.as_sequence().unwrap()[2].as_slice().unwrap().to_vec()
+    let mut parts = DerReader::new(key.secret_der()).enter(SEQUENCE).unwrap();
+    parts.read_value(INTEGER).unwrap();
+    parts.read_algorithm().unwrap();
+    parts.read_content(OCTET_STRING).unwrap().to_vec()
 }
 
 #[test]
@@ -241,4 +243,11 @@ fn a_timed_reload_that_fails_is_repeated_at_the_next_date() {
     watched.retry_at = Some(CertificateTime(0));
     assert!(watched.reload_if_changed());
     assert!(watched.retry_at > Some(CertificateTime::now()), "{:?}", watched.retry_at);
+}
+
+#[test]
+fn a_certificate_ends_before_the_year_10000() {
+    assert!(self_signed(&["localhost"], 7000).is_ok());
+    assert!(self_signed(&["localhost"], 8000).is_err());
+    assert!(self_signed(&["localhost"], u32::MAX).is_err());
 }

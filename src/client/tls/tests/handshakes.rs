@@ -179,8 +179,11 @@ fn certificate(
     let key = KeyPair::generate().unwrap();
     let certificate = match issuer {
         Some(Issued { certificate, key: signer, .. }) => {
-            let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(signer).unwrap());
-            params.signed_by(&key, &issuer.unwrap())
+            let der = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
+            let issuer_name = Certificate::parse(&der).unwrap().common_name;
+            let mut issuer = CertificateParams::default();
+            issuer.distinguished_name.push(DnType::CommonName, issuer_name);
+            params.signed_by(&key, &Issuer::new(issuer, KeyPair::from_pem(signer).unwrap()))
         }
         None => params.self_signed(&key),
     };
