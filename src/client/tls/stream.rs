@@ -63,8 +63,6 @@ pub struct Encrypted<S> {
     pub(super) tls: Connection,
     /// Encrypted bytes that were read from the socket, but do not fit into the buffers of `rustls` yet.
     undecrypted: Vec<u8>,
-    /// True on the server side until the client's first byte arrives, which shows whether the client uses TLS.
-    awaits_first_byte: bool,
     /// The bytes of a `ClientHello` that have arrived so far. `None` if no `ClientHello` is expected.
     partial_hello: Option<Vec<u8>>,
     peer_names: Option<CertificateNames>,
@@ -97,13 +95,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     async fn handshake(stream: S, mut tls: Connection) -> io::Result<Self> {
         tls.set_buffer_limit(Some(UNSENT_BYTES_MAX));
         // A server inspects the client's first bytes: whether they are TLS at all, and the server name in the `ClientHello`.
-        let awaits_first_byte = matches!(tls, Connection::Server(_));
-        let partial_hello = if awaits_first_byte { Some(Vec::new()) } else { None };
+        let is_server = matches!(tls, Connection::Server(_));
+        let partial_hello = if is_server { Some(Vec::new()) } else { None };
         let mut encrypted = Box::new(Encrypted {
             stream,
             tls,
             undecrypted: Vec::new(),
-            awaits_first_byte,
             partial_hello,
             peer_names: None,
         });
@@ -113,7 +110,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
             let certificate =
                 Certificate::parse_with_any_serial(certificate).map_err(tls_io_error)?;
             let is_resumed = encrypted.tls.handshake_kind() == Some(HandshakeKind::Resumed);
-            if is_resumed && matches!(encrypted.tls, Connection::Server(_)) {
+            if is_resumed && is_server {
                 // Check the validity period again: for a resumed session, `rustls` does not verify the certificate.
                 let checked = certificate.period.check(CertificateTime::now());
                 checked.map_err(|cause| tls_io_error(certificate.violation(cause.to_string())))?;
@@ -189,11 +186,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
             buffer.resize(RECEIVE_BYTES, 0);
             let received_bytes = ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
             let records = buffer.get(..received_bytes).unwrap_or_default();
-            let is_not_handshake = records.first().is_some_and(|first| *first != HANDSHAKE_RECORD);
-            if std::mem::take(&mut self.awaits_first_byte) && is_not_handshake {
-                // As in etcd, a client without TLS gets no alert, which it would not understand.
-                return Poll::Ready(Err(invalid_data_error(NOT_TLS)));
-            }
             // A server buffers the `ClientHello` until it is complete, to hide an invalid server name from `rustls`.
             match self.partial_hello.take() {
                 Some(partial_hello) if received_bytes > 0 => {
@@ -212,15 +204,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         result
     }
 
-    /// Appends `received` to the records of a `ClientHello`, and passes them to `rustls` once the message is complete.
+    /// Appends `received` to the records of a `ClientHello`, and passes them to `rustls` once the message is complete. Fails if
+    /// the client's first byte is not that of a TLS handshake.
     fn receive_hello(&mut self, mut hello_records: Vec<u8>, received: &[u8]) -> io::Result<()> {
         hello_records.extend_from_slice(received);
+        let is_first_hello = self.tls.handshake_kind().is_none();
+        if is_first_hello && !hello_records.starts_with(&[HANDSHAKE_RECORD]) {
+            // As in etcd, a client without TLS gets no alert, which it would not understand.
+            return Err(invalid_data_error(NOT_TLS));
+        }
         let hello = server_name::hide_invalid_name(&mut hello_records);
         if hello == Hello::Incomplete {
             self.partial_hello = Some(hello_records);
             return Ok(());
         }
-        let is_first_hello = self.tls.handshake_kind().is_none();
         self.decrypt(&hello_records)?;
         // `rustls` refuses an invalid server name (SNI), so such a name is hidden from it. After a HelloRetryRequest the client
         // repeats the name in a second `ClientHello`, so intercept that one too.
