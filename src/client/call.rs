@@ -161,6 +161,12 @@ pub fn is_broken(status: &Status) -> bool {
     status.source().is_some() && codes.contains(&status.code())
 }
 
+/// Whether the server has reset the call's HTTP/2 stream. It has then accepted the connection, and any TLS handshake.
+pub fn is_reset_by_server(status: &Status) -> bool {
+    let mut h2_errors = causes(status).filter_map(|error| error.downcast_ref::<h2::Error>());
+    h2_errors.any(|error| error.is_reset() && error.is_remote())
+}
+
 /// Whether a request that was refused with this status text may succeed after a new login. The request was not carried out.
 /// `has_password`: the client can get a new token.
 pub fn needs_login(message: &str, has_password: bool) -> bool {

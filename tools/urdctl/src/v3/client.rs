@@ -136,25 +136,17 @@ impl Client {
 
     /// A client that connects only to the learner at `endpoint`. A learner serves no login, so it gets this client's token.
     pub(crate) async fn for_learner(&self, endpoint: &str) -> Result<Client, Failure> {
-        // Called only to fail for a malformed endpoint.
-        parse_endpoint(endpoint)?;
+        let mut learner = self.for_endpoint(endpoint)?;
         // Connect and log in if necessary, to get a recent token.
         let connection =
             self.failover.connection_for_stream(self.failover.policy.timeout(None)).await?;
-        let credentials = match &connection.metadata.token {
+        learner.failover.policy.credentials = match &connection.metadata.token {
             Some(token) => {
                 ClientCredentials::Token(String::from_utf8_lossy(token).into_owned().into())
             }
             None => ClientCredentials::None,
         };
-        let endpoints = vec![endpoint.to_owned()];
-        Ok(Client {
-            failover: Failover::new(CommandPolicy {
-                endpoints,
-                credentials,
-                ..self.failover.policy.clone()
-            }),
-        })
+        Ok(learner)
     }
 
     pub(crate) fn credentials(&self) -> &ClientCredentials {
@@ -379,6 +371,9 @@ impl Policy for CommandPolicy {
     }
 
     fn reason(&self, connection: &Connection, status: &Status) -> String {
+        if call::is_reset_by_server(status) {
+            return root_cause(status);
+        }
         root_cause(status) + self.advice_on_tls(&connection.target)
     }
 
@@ -541,4 +536,32 @@ pub(crate) fn error_text(status: &Status) -> String {
         return status.message().to_owned();
     }
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, Command, FromArgMatches};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::v3::methods::LEASE_GRANT;
+
+    #[tokio::test]
+    async fn a_reset_stream_gives_no_advice_on_tls() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoints = format!("--endpoints={}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let mut connection = h2::server::handshake(stream).await.unwrap();
+            while let Some(Ok((_request, mut responder))) = connection.accept().await {
+                responder.send_reset(h2::Reason::REFUSED_STREAM);
+            }
+        });
+        let words = ["urdctl", endpoints.as_str(), "--command-timeout=30s"];
+        let flags = Global::augment_args(Command::new("urdctl")).get_matches_from(words);
+        let client = Client::new(&Global::from_arg_matches(&flags).unwrap()).unwrap();
+        let granted = client.call(&LEASE_GRANT, &pb::LeaseGrantRequest::default()).await;
+        let text = granted.unwrap_err().to_string();
+        assert!(text.contains("refused stream") && !text.contains("TLS"), "{text}");
+    }
 }
