@@ -92,7 +92,8 @@ impl Config {
         warnings: &mut Vec<String>,
     ) -> Result<Config, ConfigFailure> {
         settings.apply_renames(warnings)?;
-        settings.check_support(warnings)?;
+        settings.check_support()?;
+        settings.warn_of_ignored_flags(warnings);
         let config = assemble::config(settings, warnings)?;
         config.validate()?;
         config.warn_of_tls(warnings);

@@ -266,40 +266,41 @@ impl FlagValues {
         ConfigFailure::Invalid(text + &origins)
     }
 
-    /// Warns of flags without effect. Fails if a flag is refused, because ignoring it would cost security or data.
-    pub(super) fn check_support(&self, warnings: &mut Vec<String>) -> Result<(), ConfigFailure> {
-        let mut refused: Option<(Vec<(&'static str, FlagOrigin)>, &'static str)> = None;
-        for (&name, setting) in &self.values {
-            let flag = flag_by_name(name);
-            // Some values, such as `--unsafe-no-fsync=false`, describe what Urd does anyway.
-            if flag.harmless_values.contains(&setting.value.as_str()) {
-                continue;
+    /// The flags that are set, except to a value that describes what Urd does anyway, such as `--unsafe-no-fsync=false`.
+    fn flags_without_harmless_value(&self) -> impl Iterator<Item = &'static Flag> {
+        let flags = self.names().map(flag_by_name);
+        flags.filter(|flag| !flag.harmless_values.contains(&self.values[flag.name].value.as_str()))
+    }
+
+    /// Fails if a flag is refused, because ignoring it would cost security or data.
+    pub(super) fn check_support(&self) -> Result<(), ConfigFailure> {
+        let mut first_reason = None;
+        let mut flags = Vec::new();
+        for flag in self.flags_without_harmless_value() {
+            // The error has one reason, so it lists only the flags that share the first one.
+            if let Support::Refused { why } = flag.support
+                && self.why_safe_to_ignore(flag.name).is_none()
+                && first_reason.is_none_or(|first| first == why)
+            {
+                first_reason = Some(why);
+                flags.push((flag.name, self.origin(flag.name)));
             }
-            let removal_warning =
-                |why: &str| format!("was removed from etcd and has no effect: {why}");
-            let text = match (flag.support, self.why_safe_to_ignore(name)) {
-                // Supported flags need no warning, and `apply_renames` has already replaced the old names.
-                (
-                    Support::Used { .. } | Support::Renamed { .. } | Support::ReplacedByGate { .. },
-                    _,
-                ) => {
-                    continue;
-                }
-                (Support::NoEffect { why }, _) => format!("has no effect: {why}"),
-                (Support::Removed { why }, _) => removal_warning(why),
-                (Support::Refused { .. }, Some(why)) => removal_warning(&why),
-                (Support::Refused { why }, None) => {
-                    let (flags, first_reason) = refused.get_or_insert_with(|| (Vec::new(), why));
-                    // The error has one reason, so it lists only the flags that share the first one.
-                    if *first_reason == why {
-                        flags.push((name, setting.origin.clone()));
-                    }
-                    continue;
-                }
-            };
-            self.warn(name, &text, warnings);
         }
-        refused.map_or(Ok(()), |(flags, why)| Err(ConfigFailure::Refused { flags, why }))
+        first_reason.map_or(Ok(()), |why| Err(ConfigFailure::Refused { flags, why }))
+    }
+
+    /// Warns of each flag that is set and has no effect in Urd.
+    pub(super) fn warn_of_ignored_flags(&self, warnings: &mut Vec<String>) {
+        for flag in self.flags_without_harmless_value() {
+            let text = match (flag.support, self.why_safe_to_ignore(flag.name).as_deref()) {
+                (Support::NoEffect { why }, _) => format!("has no effect: {why}"),
+                (Support::Removed { why }, _) | (Support::Refused { .. }, Some(why)) => {
+                    format!("was removed from etcd and has no effect: {why}")
+                }
+                _ => continue,
+            };
+            self.warn(flag.name, &text, warnings);
+        }
     }
 }
 

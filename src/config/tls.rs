@@ -305,8 +305,13 @@ impl Config {
                          --self-signed-cert-validity to a number of years";
             return Err(ConfigFailure::Invalid(error.to_owned()));
         }
-        let has_client_certificate = client.has_certificate() || *client_auto;
-        let has_peer_certificate = peer.has_certificate() || *peer_auto;
+        self.require_certificates()
+    }
+
+    /// Fails if a listen URL uses TLS, and the member has no certificate for it. The error texts are etcd's.
+    fn require_certificates(&self) -> Result<(), ConfigFailure> {
+        let has_client_certificate = self.tls.client.has_certificate() || self.tls.client_auto;
+        let has_peer_certificate = self.tls.peer.has_certificate() || self.tls.peer_auto;
         let first_tls_url =
             |urls: &[ListenUrl]| urls.iter().find(|url| url.is_encrypted()).cloned();
         let error = if !has_client_certificate
