@@ -83,22 +83,34 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let time = restored.moment.time;
     let keys = restored.store.view().live_keys();
     writeln!(out, "restored revision {revision} of {time} with {keys} keys")?;
-    let Some((client, mut cluster_hash)) = client.zip(cluster_hash.transpose()?) else {
+    let Some((client, cluster_hash)) = client.zip(cluster_hash.transpose()?) else {
         // There is no cluster to compare with. Revision 0 means the newest.
         let hash = restored.store.view().hash_kv(Revision(0))??.hash;
         return Ok(writeln!(out, "HashKV is {hash}; --endpoints compares it with the cluster")?);
     };
-    if cluster_hash.compact_revision < restored.store.view().compacted().0 {
+    let hash = compare_with_cluster(&mut restored.store, revision, &client, cluster_hash)?;
+    Ok(writeln!(out, "HashKV is {hash}, as in the cluster")?)
+}
+
+/// Compacts the restored `store` as far as the cluster, and returns its HashKV at `revision`. Fails if the cluster's differs.
+/// `cluster_hash` is the cluster's response from before the restore.
+fn compare_with_cluster(
+    store: &mut Store,
+    revision: i64,
+    client: &Client,
+    mut cluster_hash: HashKvResponse,
+) -> Result<u32, Failure> {
+    if cluster_hash.compact_revision < store.view().compacted().0 {
         // The archive has a later compaction than the cluster's HashKV response, so the hashes would differ. Request a new one.
         // Revision 0 means the cluster's newest, which must still be the archive's.
-        cluster_hash = request_hash(&client, 0)?;
+        cluster_hash = request_hash(client, 0)?;
         if cluster_hash.hash_revision != revision {
             let reason = format!("the cluster has compacted revision {revision}: try again");
             return Err(Failure::Unusable(reason));
         }
     }
-    compact(&mut restored.store, cluster_hash.compact_revision)?;
-    let archive_hash = restored.store.view().hash_kv(Revision(revision))??;
+    compact(store, cluster_hash.compact_revision)?;
+    let archive_hash = store.view().hash_kv(Revision(revision))??;
     if (archive_hash.hash, archive_hash.compact_revision.0)
         != (cluster_hash.hash, cluster_hash.compact_revision)
     {
@@ -107,7 +119,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
             archive_hash.hash, cluster_hash.hash
         )));
     }
-    Ok(writeln!(out, "HashKV is {}, as in the cluster", archive_hash.hash)?)
+    Ok(archive_hash.hash)
 }
 
 /// Requests the cluster's HashKV up to `revision`; 0 means its newest.

@@ -23,8 +23,7 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
         opened => return opened.map_err(|error| file_failure(file, error)),
     };
     // The file is not in etcd's format. In a member of Urd, `member/snap/db` is a link to its checkpoint.
-    let directory = file.parent().filter(|parent| *parent != Path::new(""));
-    let directory = directory.unwrap_or(Path::new("."));
+    let directory = urd_base::files::parent(file);
     let data_dir = directory.join("../..");
     let is_member_link = file.is_symlink() && file.ends_with("db") && is_beside_member(directory);
     let directories = Directories { data_dir, wal_dir: None };

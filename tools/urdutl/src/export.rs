@@ -51,31 +51,9 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let exported_id = member.identity()?.map_or(0, |identity| identity.member_id);
     let members = store.members().to_vec();
     let exported = members.iter().find(|member| member.id == exported_id);
-    let is_only_member = members.len() == 1;
-    let Args { name, initial_cluster, initial_advertise_peer_urls: urls, .. } = args;
-    let has_cluster_flags = name.is_some() && initial_cluster.is_some() && urls.is_some();
-    if !has_cluster_flags && !is_only_member {
-        return Err(Failure::Unusable(format!(
-            "the member belongs to a cluster of {}, and its data begin a new one: give --name, --initial-cluster and \
-             --initial-advertise-peer-urls, as for a first start of etcd",
-            members.len()
-        )));
-    }
     let exported = exported.cloned().unwrap_or_default();
-    let name = name.clone().unwrap_or_else(|| exported.name.clone());
-    let urls = urls.clone().unwrap_or_else(|| exported.peer_ur_ls.join(","));
-    let cluster = initial_cluster.clone().unwrap_or_else(|| cluster_of_one(&name, &urls));
-    // Compute the ids of the new member and its cluster from these flags, as a first start does.
-    let new_identity = NewMemberArgs {
-        data_dir: Some(args.to.clone()),
-        wal_dir: None,
-        name,
-        initial_cluster: cluster,
-        initial_cluster_token: args.initial_cluster_token.clone(),
-        initial_advertise_peer_urls: urls,
-    }
-    .resolve()?
-    .identity;
+    // Compute the ids of the new member and its cluster, as a first start does.
+    let new_identity = new_member_args(args, &exported, members.len())?.resolve()?.identity;
     let new_members = new_identity.initial_members.iter().map(|initial| members::Member {
         id: initial.id,
         name: initial.name.clone(),
@@ -96,4 +74,31 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let keys = view.live_keys();
     let target_dir = args.to.display();
     Ok(writeln!(out, "exported revision {revision} with {keys} keys to {target_dir}")?)
+}
+
+/// The etcd member's settings. Its name and URLs default to those of `exported`, if that is its cluster's only member.
+fn new_member_args(
+    args: &Args,
+    exported: &members::Member,
+    member_count: usize,
+) -> Result<NewMemberArgs, Failure> {
+    let Args { name, initial_cluster, initial_advertise_peer_urls: urls, .. } = args;
+    let has_cluster_flags = name.is_some() && initial_cluster.is_some() && urls.is_some();
+    if !has_cluster_flags && member_count != 1 {
+        return Err(Failure::Unusable(format!(
+            "the member belongs to a cluster of {member_count}, and its data begin a new one: give --name, --initial-cluster and \
+             --initial-advertise-peer-urls, as for a first start of etcd"
+        )));
+    }
+    let name = name.clone().unwrap_or_else(|| exported.name.clone());
+    let urls = urls.clone().unwrap_or_else(|| exported.peer_ur_ls.join(","));
+    let cluster = initial_cluster.clone().unwrap_or_else(|| cluster_of_one(&name, &urls));
+    Ok(NewMemberArgs {
+        data_dir: Some(args.to.clone()),
+        wal_dir: None,
+        name,
+        initial_cluster: cluster,
+        initial_cluster_token: args.initial_cluster_token.clone(),
+        initial_advertise_peer_urls: urls,
+    })
 }

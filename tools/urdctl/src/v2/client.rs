@@ -133,18 +133,8 @@ impl Client {
             if self.debug {
                 eprintln!("debug: {} {endpoint}{}", request.method, request.path);
             }
-            // A member that hangs must leave time to repeat a read at the next endpoint.
             let can_retry_at_next = request.method == "GET" && position + 1 < self.endpoints.len();
-            let time_left =
-                if can_retry_at_next { self.endpoint_timeout.min(time_left) } else { time_left };
-            let timeouts = Timeouts {
-                connect: if is_watch {
-                    self.endpoint_timeout
-                } else {
-                    self.endpoint_timeout.min(time_left)
-                },
-                response: if is_watch { Duration::MAX } else { time_left },
-            };
+            let timeouts = self.attempt_timeouts(time_left, is_watch, can_retry_at_next);
             match http::send(endpoint, &self.tls, request.clone(), timeouts) {
                 Ok(answer) if answer.status / 100 != 5 || request.method != "GET" => {
                     return Ok(answer);
@@ -170,6 +160,21 @@ impl Client {
             }
         }
         Err(unavailable_failure(&endpoint_errors))
+    }
+
+    /// The timeouts of a request to one endpoint. `time_left` is the rest of `--total-timeout`, which does not limit a watch.
+    fn attempt_timeouts(
+        &self,
+        time_left: Duration,
+        is_watch: bool,
+        can_retry_at_next: bool,
+    ) -> Timeouts {
+        if is_watch {
+            return Timeouts { connect: self.endpoint_timeout, response: Duration::MAX };
+        }
+        let connect = self.endpoint_timeout.min(time_left);
+        // A member that hangs must leave time to repeat a read at the next endpoint.
+        Timeouts { connect, response: if can_retry_at_next { connect } else { time_left } }
     }
 }
 

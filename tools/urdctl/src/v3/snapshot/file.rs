@@ -5,7 +5,6 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
@@ -13,6 +12,7 @@ use std::thread;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
+use urd_base::files;
 
 use super::checker::Sha256Checker;
 
@@ -32,9 +32,7 @@ pub(super) struct SnapshotFileWriter {
 impl SnapshotFileWriter {
     /// Creates or truncates the snapshot file, and starts the thread that writes it.
     pub(super) fn create(path: &Path) -> Result<Self, Failure> {
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(path).map_err(|error| io_failure("open", path, &error))?;
+        let file = files::create_private(path).map_err(|error| io_failure("open", path, &error))?;
         let (pieces, piece_receiver) = mpsc::channel(PIECES_WAITING_MAX);
         let (result_sender, thread_result) = oneshot::channel();
         let path = path.to_owned();
@@ -101,8 +99,6 @@ fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {
 
 /// Syncs the directory that contains the file `path`, which makes the file's name durable.
 pub(super) fn sync_directory(path: &Path) -> Result<(), Failure> {
-    let parent = path.parent().filter(|parent| *parent != Path::new(""));
-    let directory = parent.unwrap_or(Path::new("."));
-    let synced = File::open(directory).and_then(|directory| directory.sync_all());
-    synced.map_err(|error| io_failure("fsync", directory, &error))
+    let directory = files::parent(path);
+    files::sync_path(directory).map_err(|error| io_failure("fsync", directory, &error))
 }
