@@ -35,7 +35,7 @@ pub(crate) struct CommonArgs {
     #[arg(long, global = true)]
     pub(crate) target_leader: bool,
     /// Continue when members fail. After a transient error, such as a lost connection, a request is sent again on a new
-    /// connection to the next endpoint. With --target-leader, put and range go to the new leader instead. These errors are
+    /// connection to the next endpoint. With --target-leader, it goes to the new leader instead. These errors are
     /// counted separately. Endpoints may also be down at the start. Only for put, range and kubernetes
     #[arg(long, global = true)]
     pub(crate) survive_failover: bool,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::args::{CommonArgs, LoadLimits, PutArgs, RangeArgs};
 use crate::scenarios::{
     Scenario, connect, fairness, gateway, kubernetes, lease_keepalive, range, stm, txn_mixed,
-    txn_put, watch, watch_get, watch_latency,
+    txn_put, unary, watch, watch_get, watch_latency,
 };
 use clap::{Parser, Subcommand};
 use urd_tools::grpc::endpoint::Endpoint;
@@ -157,7 +157,10 @@ impl Cli {
 pub(crate) fn new_scenario(cli: &Cli) -> Result<Arc<dyn Scenario>, String> {
     let seed = cli.common.seed;
     Ok(match &cli.workload {
-        WorkloadArgs::Put(_) => unreachable!("invariant: put is no scenario"),
+        WorkloadArgs::Put(args) => Arc::new(unary::Unary::put(args, seed)?),
+        WorkloadArgs::Range(args) if cli.workload.is_unary() => {
+            Arc::new(unary::Unary::range(args, seed)?)
+        }
         WorkloadArgs::Range(args) => Arc::new(range::Range::new(args)),
         WorkloadArgs::Watch(args) => Arc::new(watch::Watch::new(args, seed)?),
         WorkloadArgs::WatchLatency(args) => Arc::new(watch_latency::WatchLatency::new(args, seed)?),

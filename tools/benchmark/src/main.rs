@@ -12,8 +12,8 @@
 //! | [`record`] | their results |
 //! | [`run`], [`start`] | connects, starts the threads and adds up |
 //! | [`text`], [`mod@report`] | the results as text, and as a page with plots |
-//! | [`load`], [`failover`] | requests that are all alike (put, range): one task per connection, which survives lost members |
-//! | [`scenarios`] | workloads with several steps or streams: one task per client |
+//! | [`scenarios`] | the workloads, with one task per client |
+//! | [`failover`] | the choice of another member after a failure |
 //!
 //! Exit codes: 0, all requests were successful (after the errors that `--survive-failover` tolerates) and all events
 //! arrived; 1, some did not, or the load could not be prepared; 2, the command line is wrong.
@@ -23,7 +23,6 @@ mod cli;
 mod control;
 mod failover;
 mod generate;
-mod load;
 mod record;
 mod report;
 mod run;
@@ -35,7 +34,7 @@ mod workload;
 
 use cli::{Cli, WorkloadArgs};
 use report::HtmlReport;
-use run::BenchmarkTask;
+use scenarios::Scenario;
 use std::process::ExitCode;
 use std::sync::Arc;
 use urd_tools::grpc::endpoint::Endpoint;
@@ -50,11 +49,11 @@ fn main() -> ExitCode {
         complain("--spin has no effect");
     }
     let prepared = cli.checked_endpoints().and_then(|endpoints| {
-        let task = BenchmarkTask::new(&cli)?;
+        let scenario = cli::new_scenario(&cli)?;
         let html_report = HtmlReport::prepare(&cli.common, &endpoints)?;
-        Ok((endpoints, task, html_report))
+        Ok((endpoints, scenario, html_report))
     });
-    let (endpoints, task, html_report) = match prepared {
+    let (endpoints, scenario, html_report) = match prepared {
         Ok(prepared) => prepared,
         Err(error) => {
             complain(&error);
@@ -62,7 +61,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match benchmark(&cli, endpoints, task, html_report) {
+    match benchmark(&cli, endpoints, scenario, html_report) {
         Ok((0, _)) => ExitCode::SUCCESS,
         Ok((errors, requests)) => {
             complain(&format!("{errors} errors; {requests} requests were answered OK"));
@@ -79,7 +78,7 @@ fn main() -> ExitCode {
 fn benchmark(
     cli: &Cli,
     endpoints: Vec<Endpoint>,
-    task: BenchmarkTask,
+    scenario: Arc<dyn Scenario>,
     html_report: Option<HtmlReport>,
 ) -> Result<(u64, u64), String> {
     let endpoints = log_in(cli, endpoints)?;
@@ -97,7 +96,7 @@ fn benchmark(
             }
             (false, false) => (endpoints.clone(), endpoints),
         };
-    let finished = run::run(cli, &endpoints, &failover_endpoints, task)?;
+    let finished = run::run(cli, &endpoints, &failover_endpoints, scenario)?;
     let report = &finished.report;
     let counts = (report.errors, report.requests);
     print(&match cli.common.output {

@@ -3,21 +3,15 @@
 //! The clock starts when all connections are open and all preparations of a scenario are done, so no latency includes
 //! these.
 
-use crate::cli::{self, Cli, WorkloadArgs};
-use crate::control;
+use crate::cli::Cli;
 use crate::failover::FailoverPlan;
 use crate::generate::even_share;
-use crate::load::ThreadLoad;
 use crate::record::LoadMeasurements;
 use crate::report::timeline::Latencies;
 use crate::scenarios::Scenario;
 use crate::scenarios::thread::{Method, ScenarioThread, ThreadPlan};
 use crate::schedule::Schedule;
-use crate::start::{
-    ConnectionPlan, RunStart, StartBarrier, connect_all, executor, process_cpu_time,
-};
-use crate::workload::Workload;
-use std::rc::Rc;
+use crate::start::{ConnectionPlan, RunStart, StartBarrier, executor, process_cpu_time};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,15 +19,6 @@ use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::progress::ProgressLine;
 use urd_tools::report::{BenchmarkReport, FailoverReport, Latency, histogram_pairs};
-use urd_tools::runtime::{self, Timer};
-
-#[derive(Clone)]
-pub(crate) enum BenchmarkTask {
-    /// Independent unary calls of one kind (put or range), which [`load`](crate::load) sends.
-    Unary(Workload),
-    /// A workload with several steps or streams.
-    Scenario(Arc<dyn Scenario>),
-}
 
 /// The results of a run.
 pub(crate) struct FinishedRun {
@@ -43,51 +28,21 @@ pub(crate) struct FinishedRun {
     pub(crate) started_at: Instant,
 }
 
-/// A periodic compaction beside the puts, set by `--compact-interval` and `--compact-index-delta`.
-struct Compaction {
-    endpoint: Endpoint,
-    interval: Duration,
-    kept_revisions: i64,
-}
-
-impl BenchmarkTask {
-    /// The task that the command line describes. Fails for an invalid combination of flags.
-    pub(crate) fn new(cli: &Cli) -> Result<BenchmarkTask, String> {
-        Ok(match &cli.workload {
-            WorkloadArgs::Put(put) => BenchmarkTask::Unary(Workload::put(put, cli.common.seed)?),
-            // With `--paginate` or `--stream`, a range takes several messages, and runs as a scenario.
-            WorkloadArgs::Range(range) if cli.workload.is_unary() => {
-                BenchmarkTask::Unary(Workload::range(range, cli.common.seed)?)
-            }
-            _ => BenchmarkTask::Scenario(cli::new_scenario(cli)?),
-        })
-    }
-
-    /// The paths of the gRPC methods that the task calls.
-    fn grpc_paths(&self) -> &[&'static str] {
-        match self {
-            BenchmarkTask::Unary(workload) => std::slice::from_ref(&workload.path),
-            BenchmarkTask::Scenario(_) => &Method::PATHS,
-        }
-    }
-}
-
 /// Runs the workload against `endpoints`. With `--survive-failover`, lost connections move to one of `failover_endpoints`.
 pub(crate) fn run(
     cli: &Cli,
     endpoints: &[Endpoint],
     failover_endpoints: &[Endpoint],
-    task: BenchmarkTask,
+    scenario: Arc<dyn Scenario>,
 ) -> Result<FinishedRun, String> {
     let schedule = Arc::new(Schedule::new(cli.total_requests(), cli.rate(), cli.common.duration));
-    let connections = plan_connections(cli, endpoints, task.grpc_paths())?;
+    let connections = plan_connections(cli, endpoints)?;
     let failover = match cli.common.survive_failover {
-        true => Some(plan_failover(cli, failover_endpoints, task.grpc_paths())?),
+        true => Some(plan_failover(cli, failover_endpoints)?),
         false => None,
     };
     let thread_count = connections.len();
     let conns = cli.common.conns as usize;
-    let mut compaction = plan_compaction(&cli.workload, endpoints);
     let start_barrier = Arc::new(StartBarrier::new(thread_count));
     let job_of_thread = |(thread_index, connections)| {
         let mut measurements = LoadMeasurements::new();
@@ -99,31 +54,23 @@ pub(crate) fn run(
             thread_count,
             conns,
             connections,
+            first_endpoint: endpoints[0].clone(),
             failover: failover.clone(),
             measurements,
         };
-        let task = task.clone();
-        // Only the first thread gets the compaction.
-        let compaction = compaction.take();
+        let scenario = scenario.clone();
         let schedule = schedule.clone();
         let start_barrier = start_barrier.clone();
         move || {
             let executor = executor().inspect_err(|_| start_barrier.cancel_run())?;
-            match task {
-                BenchmarkTask::Unary(workload) => {
-                    executor.run(run_unary(plan, workload, compaction, schedule, &start_barrier))
-                }
-                BenchmarkTask::Scenario(scenario) => {
-                    executor.run(run_scenario(plan, scenario, schedule, &start_barrier))
-                }
-            }
+            executor.run(run_scenario(plan, scenario, schedule, &start_barrier))
         }
     };
     let jobs = connections.into_iter().enumerate().map(job_of_thread).collect();
 
     let progress_schedule = schedule.clone();
     let progress = ProgressLine::start(move || {
-        (progress_schedule.progress(), progress_schedule.claimed_requests())
+        (progress_schedule.progress(), progress_schedule.started_requests())
     });
     let outcome = run_on_threads(jobs, &start_barrier);
     drop(progress);
@@ -170,14 +117,10 @@ fn run_on_threads(
 
 /// The connections of each thread. Client *k* uses connection *k* modulo the number of connections. Connections are
 /// distributed round-robin over the endpoints and over the threads.
-fn plan_connections(
-    cli: &Cli,
-    endpoints: &[Endpoint],
-    grpc_paths: &[&'static str],
-) -> Result<Vec<Vec<ConnectionPlan>>, String> {
+fn plan_connections(cli: &Cli, endpoints: &[Endpoint]) -> Result<Vec<Vec<ConnectionPlan>>, String> {
     let conns = cli.common.conns as usize;
     let threads = conns.min(cli.common.threads as usize);
-    let dials = endpoints.iter().map(|endpoint| resolve_dial(cli, endpoint, grpc_paths));
+    let dials = endpoints.iter().map(|endpoint| resolve_dial(cli, endpoint));
     let dials: Vec<Dial> = dials.collect::<Result<_, String>>()?;
     let mut plans_by_thread = vec![Vec::new(); threads];
     for conn in 0..conns {
@@ -189,48 +132,31 @@ fn plan_connections(
 }
 
 /// Resolves the address of `endpoint`, and returns it with the settings for connecting to it.
-fn resolve_dial(
-    cli: &Cli,
-    endpoint: &Endpoint,
-    grpc_paths: &[&'static str],
-) -> Result<Dial, String> {
-    endpoint.dial(grpc_paths, cli.common.dial_timeout()).map_err(|error| error.to_string())
+fn resolve_dial(cli: &Cli, endpoint: &Endpoint) -> Result<Dial, String> {
+    endpoint.dial(&Method::PATHS, cli.common.dial_timeout()).map_err(|error| error.to_string())
 }
 
 /// Resolves the endpoints to which lost connections may move with `--survive-failover`.
-fn plan_failover(
-    cli: &Cli,
-    endpoints: &[Endpoint],
-    grpc_paths: &[&'static str],
-) -> Result<FailoverPlan, String> {
+fn plan_failover(cli: &Cli, endpoints: &[Endpoint]) -> Result<FailoverPlan, String> {
     // Skip endpoints whose host name does not resolve: a stopped member may have no DNS record. Fail only if none resolves.
     let mut resolved = Vec::new();
     let mut first_error = None;
     for endpoint in endpoints {
-        match resolve_dial(cli, endpoint, grpc_paths) {
+        match resolve_dial(cli, endpoint) {
             Ok(dial) => resolved.push((endpoint.clone(), dial)),
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
+    let (endpoints, dials): (Vec<_>, Vec<_>) = resolved.into_iter().unzip();
     match first_error {
-        Some(error) if resolved.is_empty() => Err(error),
+        Some(error) if dials.is_empty() => Err(error),
         _ => Ok(FailoverPlan {
-            endpoints: resolved,
+            endpoints,
+            dials,
             target_leader: cli.common.target_leader,
+            ends_with_duration: cli.workload.is_unary(),
             response_gaps: Arc::default(),
         }),
-    }
-}
-
-/// The periodic compaction of `put --compact-interval`, which is sent to the first endpoint. `None` without that flag.
-fn plan_compaction(workload: &WorkloadArgs, endpoints: &[Endpoint]) -> Option<Compaction> {
-    match workload {
-        WorkloadArgs::Put(put) if !put.compact_interval.is_zero() => Some(Compaction {
-            endpoint: endpoints[0].clone(),
-            interval: put.compact_interval,
-            kept_revisions: put.compact_index_delta,
-        }),
-        _ => None,
     }
 }
 
@@ -245,43 +171,6 @@ async fn run_scenario(
     let thread = thread.await.inspect_err(|_| start_barrier.cancel_run())?;
     // The scenario's future runs inside `run_and_measure`, which handles a failed start and collects the results.
     thread.run_and_measure(scenario.run(thread.clone())).await
-}
-
-/// Sends one thread's share of a put or range workload, and returns its measurements. `None` if another thread could not connect.
-async fn run_unary(
-    plan: ThreadPlan,
-    workload: Workload,
-    compaction: Option<Compaction>,
-    schedule: Arc<Schedule>,
-    start_barrier: &StartBarrier,
-) -> Result<Option<LoadMeasurements>, String> {
-    let connect = |dial: Dial| async move { dial.connect().await };
-    let sockets = connect_all(&plan.connections, connect)
-        .await
-        .inspect_err(|_| start_barrier.cancel_run())?;
-    if !start_barrier.wait_and_start(&schedule) {
-        return Ok(None);
-    }
-    let load =
-        ThreadLoad::new(schedule, workload, plan.connections, plan.failover, plan.measurements);
-    let compactor = compaction
-        .map(|compaction| runtime::spawn_local(compact_periodically(load.clone(), compaction)));
-    let measurements = load.run(sockets).await;
-    if let Some(compactor) = compactor {
-        compactor.cancel().await;
-    }
-    Ok(Some(measurements))
-}
-
-/// Compacts at every interval until the task is cancelled. Errors are counted in the measurements of `load`.
-async fn compact_periodically(load: Rc<ThreadLoad>, compaction: Compaction) {
-    loop {
-        Timer::new(compaction.interval).await;
-        if let Err(error) = control::compact(&compaction.endpoint, compaction.kept_revisions).await
-        {
-            load.record_background_error(&error, format!("compaction: {error}"));
-        }
-    }
 }
 
 /// Builds the report from the merged measurements of all threads. The CPU times are those of this load generator's process.

@@ -17,16 +17,6 @@ pub(crate) struct ScheduledRequest {
     pub(crate) due_ns: u64,
 }
 
-/// The next step of a benchmark client: send a request, wait until one is due, or stop because the run is over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Claim {
-    Taken(ScheduledRequest),
-    /// No request is due yet. The next is due this many nanoseconds after the benchmark run began.
-    NotBefore(u64),
-    /// The benchmark run has reached its total of requests or its duration.
-    Exhausted,
-}
-
 /// The schedule that decides when each request of a benchmark run is due. All threads share it.
 #[derive(Debug)]
 pub(crate) struct Schedule {
@@ -78,7 +68,12 @@ impl Schedule {
         nanoseconds(self.start_time().elapsed())
     }
 
-    pub(crate) fn is_open_loop(&self) -> bool {
+    /// Nanoseconds since the benchmark run began. `None` before that: unlike [`now_ns`](Self::now_ns), this starts no clock.
+    pub(crate) fn elapsed_ns(&self) -> Option<u64> {
+        self.start.get().map(|start| nanoseconds(start.elapsed()))
+    }
+
+    fn is_open_loop(&self) -> bool {
         self.requests_per_second > 0
     }
 
@@ -87,54 +82,34 @@ impl Schedule {
         now_ns >= self.duration_ns
     }
 
-    /// The number of requests that clients have claimed so far.
-    pub(crate) fn claimed_requests(&self) -> u64 {
-        self.next_number.load(Ordering::Relaxed).min(self.total_requests)
+    /// The number of requests that clients have claimed, and that are due.
+    pub(crate) fn started_requests(&self) -> u64 {
+        let claimed = self.next_number.load(Ordering::Relaxed).min(self.total_requests);
+        if !self.is_open_loop() {
+            return claimed;
+        }
+        let seconds = Duration::from_nanos(self.elapsed_ns().unwrap_or(0)).as_secs_f64();
+        claimed.min((seconds * self.requests_per_second as f64).ceil() as u64)
     }
 
     /// The finished fraction of the benchmark run, from 0 to 1. Calling it before the run begins does not set the start time.
     pub(crate) fn progress(&self) -> f64 {
-        let elapsed_ns = self.start.get().map_or(0, |start| nanoseconds(start.elapsed()));
-        let request_fraction = self.claimed_requests() as f64 / self.total_requests as f64;
+        let elapsed_ns = self.elapsed_ns().unwrap_or(0);
+        let request_fraction = self.started_requests() as f64 / self.total_requests as f64;
         let time_fraction = elapsed_ns as f64 / self.duration_ns as f64;
         // The run ends at the limit that it reaches first. A missing limit is `u64::MAX`, so its fraction is about 0.
         request_fraction.max(time_fraction).min(1.0)
     }
 
-    /// Assigns the run's next request to the calling client, if that request is due by `now_ns`.
-    pub(crate) fn claim(&self, now_ns: u64) -> Claim {
-        // Without `--rate` (closed loop), a request is due as soon as a client is free.
-        if !self.is_open_loop() {
-            if self.is_duration_over(now_ns) {
-                return Claim::Exhausted;
-            }
-            let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-            return match number < self.total_requests {
-                true => Claim::Taken(ScheduledRequest { number, due_ns: now_ns }),
-                false => Claim::Exhausted,
-            };
+    /// Assigns the run's next request to a client that is idle since `idle_since_ns`. Without `--rate` the request is due at that
+    /// time. With it, the request may be due in the future. `None` once the run has reached its total or its duration.
+    pub(crate) fn claim(&self, idle_since_ns: u64) -> Option<ScheduledRequest> {
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let due_ns = if self.is_open_loop() { self.due_ns(number) } else { idle_since_ns };
+        if number >= self.total_requests || self.is_duration_over(due_ns) {
+            return None;
         }
-        // With `--rate`, advance the counter only for a request that is due. Retry if another thread has claimed it first.
-        let mut number = self.next_number.load(Ordering::Relaxed);
-        loop {
-            let due_ns = self.due_ns(number);
-            if number >= self.total_requests || due_ns >= self.duration_ns {
-                return Claim::Exhausted;
-            }
-            if due_ns > now_ns {
-                return Claim::NotBefore(due_ns);
-            }
-            let exchanged = self.next_number.compare_exchange_weak(
-                number,
-                number + 1,
-                Ordering::Relaxed,
-                Ordering::Relaxed,
-            );
-            match exchanged {
-                Ok(_) => return Claim::Taken(ScheduledRequest { number, due_ns }),
-                Err(current_number) => number = current_number,
-            }
-        }
+        Some(ScheduledRequest { number, due_ns })
     }
 
     /// When request `number` is due with `--rate`, in nanoseconds since the start of the run. The rate must not be 0.
@@ -153,8 +128,8 @@ fn nanoseconds(duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    fn taken(number: u64, due_ns: u64) -> Claim {
-        Claim::Taken(ScheduledRequest { number, due_ns })
+    fn taken(number: u64, due_ns: u64) -> Option<ScheduledRequest> {
+        Some(ScheduledRequest { number, due_ns })
     }
 
     #[test]
@@ -162,20 +137,20 @@ mod tests {
         let schedule = Schedule::new(Some(2), 0, Duration::ZERO);
         assert_eq!(schedule.claim(10), taken(0, 10));
         assert_eq!(schedule.claim(17), taken(1, 17));
-        assert_eq!(schedule.claim(18), Claim::Exhausted);
-        assert_eq!(schedule.claimed_requests(), 2);
+        assert_eq!(schedule.claim(18), None);
+        assert_eq!(schedule.started_requests(), 2);
     }
 
     #[test]
     fn open_loop_requests_are_due_on_schedule() {
         let schedule = Schedule::new(Some(4), 1000, Duration::ZERO);
         assert_eq!(schedule.claim(0), taken(0, 0));
-        assert_eq!(schedule.claim(999_999), Claim::NotBefore(1_000_000));
+        assert_eq!(schedule.claim(999_999), taken(1, 1_000_000));
+        assert_eq!(schedule.started_requests(), 0, "none is due before the start");
         // The server stalled for five milliseconds, which count.
-        assert_eq!(schedule.claim(5_000_000), taken(1, 1_000_000));
         assert_eq!(schedule.claim(5_000_000), taken(2, 2_000_000));
         assert_eq!(schedule.claim(5_000_000), taken(3, 3_000_000));
-        assert_eq!(schedule.claim(5_000_000), Claim::Exhausted);
+        assert_eq!(schedule.claim(5_000_000), None);
     }
 
     #[test]
@@ -189,11 +164,11 @@ mod tests {
         let second = Duration::from_secs(1);
         let closed = Schedule::new(None, 0, second);
         assert_eq!(closed.claim(999_999_999), taken(0, 999_999_999));
-        assert_eq!(closed.claim(1_000_000_000), Claim::Exhausted);
+        assert_eq!(closed.claim(1_000_000_000), None);
 
         let open = Schedule::new(None, 2, second);
         assert_eq!(open.claim(u64::MAX), taken(0, 0));
         assert_eq!(open.claim(u64::MAX), taken(1, 500_000_000));
-        assert_eq!(open.claim(u64::MAX), Claim::Exhausted, "due at the end is after it");
+        assert_eq!(open.claim(u64::MAX), None, "due at the end is after it");
     }
 }

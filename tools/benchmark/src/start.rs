@@ -6,7 +6,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 use urd_tools::grpc::dial::Dial;
-use urd_tools::grpc::transport::TransportError;
 use urd_tools::runtime::{self, Executor};
 
 use crate::schedule::Schedule;
@@ -78,12 +77,12 @@ pub(crate) async fn connect_all<T: 'static, F>(
     connect: impl Fn(Dial) -> F,
 ) -> Result<Vec<T>, String>
 where
-    F: Future<Output = Result<T, TransportError>> + 'static,
+    F: Future<Output = Result<T, String>> + 'static,
 {
     let mut connected = Vec::with_capacity(plans.len());
     for chunk in plans.chunks(CONNECTING_MAX) {
         let tasks = chunk.iter().map(|plan| runtime::spawn_local(connect(plan.dial.clone())));
-        connected.extend(try_join(tasks).await.map_err(|error| error.to_string())?);
+        connected.extend(try_join(tasks).await?);
     }
     Ok(connected)
 }

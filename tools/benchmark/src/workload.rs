@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
+use urd_tools::grpc::channel::RequestTemplate;
 use urd_tools::grpc::connection::MESSAGE_HEAD_BYTES;
 use urd_tools::grpc::unary::framed;
 
@@ -14,8 +15,6 @@ use crate::generate::{check_key_size, numbered_key, scale_below, seeded_random, 
 
 #[derive(Clone, Debug)]
 pub(crate) struct Workload {
-    /// The gRPC path of the method to call.
-    pub(crate) path: &'static str,
     /// The request: gRPC's 5-byte prefix, then the message.
     message: Vec<u8>,
     keys: Option<Keys>,
@@ -26,6 +25,8 @@ pub(crate) struct Workload {
 struct Keys {
     /// Offset of the key in the encoded request. For each request, a number from the key space is written there as a varint.
     offset_in_message: usize,
+    /// The length of the longest such varint.
+    varint_bytes_max: usize,
     key_space_size: u64,
     order: Order,
 }
@@ -37,7 +38,8 @@ impl Keys {
         // The key is the first protobuf field, so it follows gRPC's prefix, a 1-byte tag and the key's length.
         let offset_in_message =
             MESSAGE_HEAD_BYTES + 1 + prost::length_delimiter_len(key_size as usize);
-        Ok(Keys { offset_in_message, key_space_size, order })
+        let (_, varint_bytes_max) = varint(key_space_size - 1);
+        Ok(Keys { offset_in_message, varint_bytes_max, key_space_size, order })
     }
 }
 
@@ -62,7 +64,6 @@ impl Workload {
             false => Order::Random { seed },
         };
         Ok(Workload {
-            path: "/etcdserverpb.KV/Put",
             message: framed(&request),
             keys: Some(Keys::new(pairs.key_size, pairs.key_space_size, order)?),
         })
@@ -73,14 +74,15 @@ impl Workload {
         let random_keys =
             |key_space_size| Keys::new(args.key_size, key_space_size, Order::Random { seed });
         Ok(Workload {
-            path: "/etcdserverpb.KV/Range",
             message: framed(&range_request(args)),
             keys: args.key_space_size.map(random_keys).transpose()?,
         })
     }
+}
 
+impl RequestTemplate for Workload {
     /// The message of request `number`. It does not depend on timing or on the number of threads, so runs are repeatable.
-    pub(crate) fn message(&mut self, number: u64) -> &[u8] {
+    fn message(&mut self, number: u64) -> &[u8] {
         if let Some(keys) = &self.keys {
             let key_number = match keys.order {
                 Order::Sequential => number % keys.key_space_size,
@@ -90,7 +92,7 @@ impl Workload {
             };
             let (bytes, _) = varint(key_number);
             // Write as many bytes as the longest key has, so that zeros replace the rest of the previous request's key.
-            let (_, length) = varint(keys.key_space_size - 1);
+            let length = keys.varint_bytes_max;
             self.message[keys.offset_in_message..keys.offset_in_message + length]
                 .copy_from_slice(&bytes[..length]);
         }

@@ -158,7 +158,7 @@ fn benchmark_all(servers: &[&Server], line: &str) -> Result<BenchmarkReport, Str
     let line = format!("benchmark --endpoints={} {line}", endpoints.join(","));
     let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
     let endpoints = cli.checked_endpoints().unwrap();
-    run(&cli, &endpoints, &endpoints, BenchmarkTask::new(&cli).unwrap())
+    run(&cli, &endpoints, &endpoints, crate::cli::new_scenario(&cli).unwrap())
         .map(|finished| finished.report)
 }
 
@@ -172,6 +172,7 @@ fn every_request_is_counted() {
     assert_eq!(report.latency_histogram().len(), 2000);
     assert_eq!(report.over_time.iter().map(|second| second.requests).sum::<u64>(), 2000);
     assert!(report.bytes_sent > 2000 * 100 && report.cpu_seconds > 0.0);
+    assert!(report.kinds.is_empty(), "the totals are those of the only kind");
 }
 
 #[test]
@@ -290,6 +291,9 @@ fn duration_ends_a_run_without_servers() {
 fn missing_server_is_an_error_at_once() {
     let server = Server::start(Behaviour { calls_before_crash: 1, ..Behaviour::default() });
     benchmark(&server, "--dial-timeout=50ms put --total=1").unwrap();
+    while !server.thread.as_ref().unwrap().is_finished() {
+        thread::sleep(Duration::from_millis(1));
+    }
     let error = benchmark(&server, "--conns=3 --threads=3 put --total=1").unwrap_err();
     assert!(error.contains("Connection refused"), "{error}");
 }
@@ -310,4 +314,12 @@ fn open_loop_ends_with_idle_clients() {
     let line = "--conns=3 --clients=30 --threads=2 --duration=50ms put --rate=2000";
     let report = benchmark(&server, line).unwrap();
     assert_eq!((report.requests, report.errors), (100, 0));
+}
+
+#[test]
+fn compactions_run_beside_puts() {
+    let server = Server::start(Behaviour { fails_every: 1, ..Behaviour::default() });
+    let report = benchmark(&server, "put --total=100 --rate=200 --compact-interval=1ms").unwrap();
+    let of_compaction = |error: &String| error.starts_with("compaction: rpc error");
+    assert!(report.error_counts.keys().any(of_compaction), "{:?}", report.error_counts);
 }

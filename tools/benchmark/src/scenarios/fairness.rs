@@ -281,7 +281,7 @@ impl Scenario for Fairness {
             let memory_sampler =
                 runtime::spawn_local(self.clone().record_peak_memory(thread.clone()));
             let mut puts = Vec::new();
-            while let Some(request) = thread.next_due_request().await {
+            while let Some(request) = thread.next_due_request(thread.schedule.now_ns()).await {
                 if !self.is_in_first_half(&request) {
                     self.listers_may_begin.store(true, Ordering::SeqCst);
                 }

@@ -1,4 +1,4 @@
-//! Workloads with several steps or streams. Each file has the flags and the steps of one.
+//! The workloads. Each file has the flags and the steps of one.
 //!
 //! A scenario checks its flags when it is created. Then it runs once on every thread, with that thread's [`ScenarioThread`].
 //! The scenario holds the state that threads share.
@@ -15,6 +15,7 @@ pub(crate) mod stm;
 pub(crate) mod thread;
 pub(crate) mod txn_mixed;
 pub(crate) mod txn_put;
+pub(crate) mod unary;
 pub(crate) mod watch;
 pub(crate) mod watch_get;
 pub(crate) mod watch_latency;

@@ -129,10 +129,7 @@ pub(super) async fn read_stream(
             Ok(Some(message)) => message,
             Ok(None) => return Ok(totals),
             Err(error) => {
-                thread
-                    .tolerate_transient_error(channel, error)
-                    .await
-                    .map_err(range_stream_error_text)?;
+                thread.tolerate_transient_error(channel, error).map_err(range_stream_error_text)?;
                 return Err(INTERRUPTED.into());
             }
         };

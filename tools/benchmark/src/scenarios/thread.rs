@@ -1,8 +1,8 @@
 //! A scenario's state on one thread: channels, clients, the schedule, and the measurements.
 
-use crate::failover::{self, FailoverPlan, MaybeTransient};
+use crate::failover::{self, FailoverPlan, MemberChooser};
 use crate::record::LoadMeasurements;
-use crate::schedule::{Claim, Schedule, ScheduledRequest};
+use crate::schedule::{Schedule, ScheduledRequest};
 use crate::start::{ConnectionPlan, StartBarrier, connect_all, round_robin};
 use bytes::Bytes;
 use futures_lite::FutureExt;
@@ -14,8 +14,10 @@ use std::time::{Duration, Instant};
 use urd_tools::grpc::channel::{CallAnswer, Channel};
 use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::dial::Dial;
+use urd_tools::grpc::endpoint::Endpoint;
+use urd_tools::grpc::failover::{Failover, MaybeTransient};
+use urd_tools::grpc::resumer::Resumer;
 use urd_tools::grpc::status::CallError;
-use urd_tools::grpc::transport::TransportError;
 use urd_tools::grpc::unary::framed;
 use urd_tools::runtime::{self, Timer};
 
@@ -58,6 +60,7 @@ pub(crate) struct ThreadPlan {
     /// The number of connections of all threads together.
     pub(crate) conns: usize,
     pub(crate) connections: Vec<ConnectionPlan>,
+    pub(crate) first_endpoint: Endpoint,
     /// The settings for `--survive-failover`. `None`: failed requests are not repeated at another member.
     pub(crate) failover: Option<FailoverPlan>,
     /// Collects the latencies, errors and counters of the load thread. It starts empty.
@@ -70,12 +73,15 @@ pub(crate) struct ScenarioThread {
     pub(crate) index: usize,
     pub(crate) thread_count: usize,
     pub(crate) schedule: Arc<Schedule>,
-    pub(crate) measurements: RefCell<LoadMeasurements>,
+    pub(crate) measurements: Rc<RefCell<LoadMeasurements>>,
+    /// The server for calls that make their own connection.
+    pub(crate) first_endpoint: Endpoint,
     start_barrier: Arc<StartBarrier>,
     start_state: Cell<StartState>,
     /// Whether the scenario has ended this thread's load, so that its clients start no more requests.
     is_stopped: Cell<bool>,
-    failover: Option<FailoverPlan>,
+    /// `None` without `--survive-failover`.
+    failover: Option<Rc<MemberChooser>>,
     /// The server of each of the thread's connections.
     dials: Vec<Dial>,
     channels: RefCell<Vec<Rc<Channel>>>,
@@ -100,6 +106,14 @@ pub(crate) struct LoadClient {
     pub(crate) channel: Rc<Channel>,
 }
 
+/// The state of a client after a request.
+pub(crate) enum ClientState {
+    /// The client takes another request. Without `--rate`, its latency begins `since_ns` after the start of the run.
+    Idle { since_ns: u64 },
+    /// The client's connection is lost for good.
+    Ended,
+}
+
 impl ScenarioThread {
     /// Opens the thread's connections, and distributes its clients over them.
     pub(crate) async fn open(
@@ -107,10 +121,12 @@ impl ScenarioThread {
         schedule: Arc<Schedule>,
         start_barrier: Arc<StartBarrier>,
     ) -> Result<Rc<ScenarioThread>, String> {
-        let ThreadPlan { thread_index, thread_count, conns, connections, failover, measurements } =
-            plan;
+        let ThreadPlan { thread_index, thread_count, conns, connections, .. } = plan;
+        let measurements = Rc::new(RefCell::new(plan.measurements));
+        let new_chooser =
+            |plan| Rc::new(MemberChooser::new(plan, schedule.clone(), measurements.clone()));
+        let failover = plan.failover.map(new_chooser);
         let channels = connect_all(&connections, |dial| connect(dial, failover.clone())).await?;
-        let channels: Vec<Rc<Channel>> = channels.into_iter().map(Rc::new).collect();
         let mut clients = Vec::new();
         for (index_in_connection, connection_index) in
             round_robin(connections.iter().map(|plan| plan.clients))
@@ -129,7 +145,8 @@ impl ScenarioThread {
             index: thread_index,
             thread_count,
             schedule,
-            measurements: RefCell::new(measurements),
+            measurements,
+            first_endpoint: plan.first_endpoint,
             start_barrier,
             start_state: Cell::new(StartState::Preparing),
             is_stopped: Cell::new(false),
@@ -190,8 +207,7 @@ impl ScenarioThread {
     /// Opens another connection: with `--survive-failover` to endpoint `nth` (round-robin), else to the thread's first server.
     pub(crate) async fn open_channel_to_endpoint(&self, nth: usize) -> Result<Rc<Channel>, String> {
         let dial = match &self.failover {
-            // The list has pairs of an endpoint and its dial (address and connection settings).
-            Some(failover) => &failover.endpoints[nth % failover.endpoints.len()].1,
+            Some(failover) => &failover.plan.dials[nth % failover.plan.dials.len()],
             None => &self.dials[0],
         };
         self.open_channel(dial.clone()).await
@@ -199,8 +215,7 @@ impl ScenarioThread {
 
     /// Opens an additional connection, and adds it to the thread's connections, whose traffic the report sums up.
     async fn open_channel(&self, dial: Dial) -> Result<Rc<Channel>, String> {
-        let connected = connect(dial, self.failover.clone()).await;
-        let channel = Rc::new(connected.map_err(|error| error.to_string())?);
+        let channel = connect(dial, self.failover.clone()).await?;
         self.channels.borrow_mut().push(channel.clone());
         Ok(channel)
     }
@@ -224,30 +239,55 @@ impl ScenarioThread {
         self.failover.is_some()
     }
 
-    /// With `--survive-failover`, tolerates a transient error: counts it, moves the channel to another member, and pauses before
-    /// the caller retries. Returns any other error.
-    pub(crate) async fn tolerate_transient_error(
+    /// Whether `--survive-failover` is set and `error` is transient, so that it does not fail the run.
+    pub(crate) fn tolerates(&self, error: &impl MaybeTransient) -> bool {
+        self.survives_failover() && error.is_transient()
+    }
+
+    /// Whether `--duration` has ended the retries of `--survive-failover`.
+    pub(crate) fn has_failover_ended(&self) -> bool {
+        self.failover.as_ref().is_some_and(|failover| failover.has_ended())
+    }
+
+    /// With `--survive-failover`, counts a transient error and moves the channel to another member, where the caller retries.
+    /// Returns any other error.
+    pub(crate) fn fail_over(&self, channel: &Channel, error: CallError) -> Result<(), CallError> {
+        if channel.is_dead() || !self.tolerates(&error) {
+            return Err(error);
+        }
+        // Errors from before the measured load count at time 0.
+        let now_ns = self.schedule.elapsed_ns().unwrap_or(0);
+        self.measurements.borrow_mut().record_tolerated_error(now_ns, error.to_string());
+        // After a loss, the channel is connecting to another member already.
+        if !matches!(error, CallError::Lost(_)) {
+            channel.leave_after_open_calls();
+        }
+        Ok(())
+    }
+
+    /// Calls [`fail_over`](Self::fail_over), unless no request has succeeded for too long. Then returns `error`.
+    pub(crate) fn tolerate_transient_error(
         &self,
         channel: &Channel,
         error: CallError,
     ) -> Result<(), CallError> {
-        let Some(failover) = &self.failover else { return Err(error) };
-        // Record errors from before the measured load at time 0: calling `now_ns` would start the measurement's clock.
-        let now_ns = if self.has_load_begun() { self.schedule.now_ns() } else { 0 };
-        let is_given_up = channel.is_dead() || failover.response_gaps.is_outage_too_long(now_ns);
-        if is_given_up || !error.is_transient() {
-            return Err(error);
+        let now_ns = self.schedule.elapsed_ns().unwrap_or(0);
+        match &self.failover {
+            Some(failover) if failover.plan.response_gaps.is_outage_too_long(now_ns) => Err(error),
+            _ => self.fail_over(channel, error),
         }
-        self.measurements.borrow_mut().record_tolerated_error(now_ns, error.to_string());
-        // After an error status the connection is still open. Drop it, so that the channel connects to the next member.
-        if matches!(error, CallError::Status { .. }) {
-            channel.leave();
-        }
-        Timer::new(failover::RETRY_PAUSE).await;
-        Ok(())
     }
 
-    /// One attempt at a call. With `--survive-failover`, disconnects from a member that is silent for too long.
+    /// Records for `--survive-failover` that a member has responded successfully at `at`, which ends an outage.
+    pub(crate) fn record_availability(&self, at: Instant) {
+        if let Some(failover) = &self.failover
+            && self.has_load_begun()
+        {
+            failover.plan.response_gaps.record_response(self.schedule.ns_since_start(at));
+        }
+    }
+
+    /// One attempt at a call. With `--survive-failover`, disconnects from a member that takes too long for it.
     async fn call_once(
         &self,
         channel: &Channel,
@@ -255,33 +295,30 @@ impl ScenarioThread {
         request: &impl Message,
     ) -> CallAnswer {
         let answer = channel.call(method.path_index(), framed(request), Keep::Message);
-        let Some(failover) = &self.failover else { return answer.await };
+        if !self.survives_failover() {
+            return answer.await;
+        }
         let timeout = async {
-            let waited = wait_for_timeout(channel).await;
-            channel.leave();
-            let error = format!("no response within {waited:?}");
+            Timer::new(failover::REQUEST_MAX).await;
+            let error = format!("no response within {:?}", failover::REQUEST_MAX);
+            channel.leave(error.clone());
             CallAnswer { at: Instant::now(), outcome: Err(CallError::Lost(error)) }
         };
-        let answer = answer.or(timeout).await;
-        if answer.outcome.is_ok() && self.has_load_begun() {
-            failover.response_gaps.record_response(self.schedule.ns_since_start(answer.at));
-        }
-        answer
+        answer.or(timeout).await
     }
 
-    /// Takes the next request that the benchmark has to send, and waits until it is due. `None` once the load has ended.
-    pub(crate) async fn next_due_request(&self) -> Option<ScheduledRequest> {
-        // At a fixed request rate (open loop), an idle client may take a request that is due only in the future.
-        let claim_until_ns =
-            if self.schedule.is_open_loop() { u64::MAX } else { self.schedule.now_ns() };
+    /// Takes the next request for a client that is idle since `idle_since_ns`, and waits until the request is due. `None` once
+    /// the load has ended.
+    pub(crate) async fn next_due_request(&self, idle_since_ns: u64) -> Option<ScheduledRequest> {
         if self.is_stopped.get() {
             return None;
         }
-        let Claim::Taken(request) = self.schedule.claim(claim_until_ns) else { return None };
-        let due_at = self.schedule.due_at(&request);
-        let wait = due_at.saturating_duration_since(Instant::now());
-        if !wait.is_zero() {
-            Timer::new(wait).await;
+        let request = self.schedule.claim(idle_since_ns)?;
+        // Only with `--rate` can a request be due later. The first comparison spares all others a read of the clock.
+        if request.due_ns > idle_since_ns
+            && let Some(wait_ns) = request.due_ns.checked_sub(self.schedule.now_ns())
+        {
+            Timer::new(Duration::from_nanos(wait_ns)).await;
         }
         if self.is_stopped.get() { None } else { Some(request) }
     }
@@ -302,24 +339,42 @@ impl ScenarioThread {
             ) -> (&'static str, Result<Instant, String>)
             + 'static,
     {
-        let operation = Rc::new(operation);
-        let spawn_client = |client: LoadClient| {
-            let thread = self.clone();
-            let operation = operation.clone();
-            runtime::spawn_local(async move {
-                while let Some(request) = thread.next_due_request().await {
-                    match operation(&thread, &client, request).await {
-                        (kind, Ok(at)) => thread.record_response(kind, &request, at),
-                        (kind, Err(error)) => {
-                            thread.record_error(kind, error);
-                            // End this client if its connection is lost for good.
-                            if client.channel.is_dead() {
-                                return;
-                            }
+        self.run_load(
+            async move |thread: &ScenarioThread, client: &LoadClient, _: &Resumer, request| {
+                match operation(thread, client, request).await {
+                    (kind, Ok(at)) => thread.record_response(kind, &request, at),
+                    (kind, Err(error)) => {
+                        thread.record_error(kind, error);
+                        if client.channel.is_dead() {
+                            return ClientState::Ended;
                         }
                     }
                 }
-            })
+                ClientState::Idle { since_ns: thread.schedule.now_ns() }
+            },
+        )
+        .await;
+    }
+
+    /// The load loop: each client of the thread is a task that takes due requests until the run ends. `send` sends one request,
+    /// and records its result. It may pass the client's resumer to [`Channel::call_resuming`].
+    pub(crate) async fn run_load<F>(self: &Rc<Self>, send: F)
+    where
+        F: AsyncFn(&ScenarioThread, &LoadClient, &Resumer, ScheduledRequest) -> ClientState
+            + 'static,
+    {
+        let send = Rc::new(send);
+        let spawn_client = |client: LoadClient| {
+            let thread = self.clone();
+            let send = send.clone();
+            runtime::spawn_local(Resumer::run(|resumer| async move {
+                let mut state = ClientState::Idle { since_ns: thread.schedule.now_ns() };
+                while let ClientState::Idle { since_ns } = state
+                    && let Some(request) = thread.next_due_request(since_ns).await
+                {
+                    state = send(&thread, &client, &resumer, request).await;
+                }
+            }))
         };
         let tasks: Vec<_> = self.clients.iter().cloned().map(spawn_client).collect();
         for task in tasks {
@@ -371,11 +426,11 @@ impl ScenarioThread {
                 Ok(response) => break (at, response),
                 Err(error) => {
                     self.tolerate_transient_error(channel, error)
-                        .await
                         .map_err(|error| error.to_string())?;
                 }
             }
         };
+        self.record_availability(at);
         Ok((self.decode(response.message, "response")?, at))
     }
 
@@ -390,28 +445,14 @@ impl ScenarioThread {
     }
 }
 
-/// The timeout of a call: returns once `channel` has received nothing for [`failover::SILENCE_MAX`], or after
-/// [`failover::REQUEST_MAX`] even if a large response is still arriving. The result is the limit that was reached.
-async fn wait_for_timeout(channel: &Channel) -> Duration {
-    let begin = Instant::now();
-    let mut previous_bytes = None;
-    while begin.elapsed() < failover::REQUEST_MAX {
-        let (_, received_bytes) = channel.traffic();
-        if previous_bytes.replace(received_bytes) == Some(received_bytes) {
-            return failover::SILENCE_MAX;
-        }
-        Timer::new(failover::SILENCE_MAX).await;
-    }
-    failover::REQUEST_MAX
-}
-
-/// Connects to the endpoint of `dial`. If that fails, tries the next endpoints in the list of `failover`, if given.
-async fn connect(dial: Dial, failover: Option<FailoverPlan>) -> Result<Channel, TransportError> {
-    let Some(failover) = failover else { return Channel::connect(dial).await };
-    let mut dials: Vec<Dial> = failover.endpoints.into_iter().map(|(_, dial)| dial).collect();
-    let own_index = dials.iter().position(|other| other.address == dial.address).unwrap_or(0);
-    dials.rotate_left(own_index);
-    Channel::connect_to_any(dials, failover::OUTAGE_MAX).await
+/// Connects to the endpoint of `dial`. With `failover`, the channel moves to another member whenever one fails or is silent.
+async fn connect(dial: Dial, failover: Option<Rc<MemberChooser>>) -> Result<Rc<Channel>, String> {
+    let Some(failover) = failover else {
+        return Channel::connect(dial).await.map(Rc::new).map_err(|error| error.to_string());
+    };
+    let channel = Rc::new(Channel::with_failover(dial, failover).await?);
+    runtime::spawn_local(failover::leave_silent_members(Rc::downgrade(&channel))).detach();
+    Ok(channel)
 }
 
 /// The result of `future`, or an error after `timeout`. `what` names the awaited step in that error.

@@ -100,7 +100,7 @@ impl WatchLatency {
     ) {
         let events_per_put = self.args.streams * self.args.watchers_per_stream;
         let mut expected_events = 0;
-        while let Some(request) = thread.next_due_request().await {
+        while let Some(request) = thread.next_due_request(thread.schedule.now_ns()).await {
             let put = put(self.key.clone(), value_with_due_time(request.due_ns, &self.value));
             // The only watched key has the index 0.
             match self.writes.put(thread, channel, 0, &put).await {

@@ -11,7 +11,7 @@
 //! 2. Send [`output`](Connection::output). Pass received bytes to [`receive`](Connection::receive).
 //! 3. While there is [`capacity`](Connection::capacity), call [`start`](Connection::start) or
 //!    [`open_stream`](Connection::open_stream).
-//! 4. Collect [`take_messages`](Connection::take_messages), then [`take_finished`](Connection::take_finished).
+//! 4. Collect [`take_messages`](Connection::take_messages), then [`next_finished`](Connection::next_finished).
 //! 5. After an error, or if it is [`draining`](Connection::draining) and has no open calls, make a new connection.
 //!
 //! Not supported: ending a stream before the server does (drop the connection instead), server push, priorities and
@@ -129,7 +129,7 @@ pub struct Connection<T> {
     /// The encoded headers of the last successful response. Equal headers are not decoded again.
     last_ok_headers: Vec<u8>,
     draining: bool,
-    finished_calls: Vec<FinishedCall<T>>,
+    finished_calls: VecDeque<FinishedCall<T>>,
     arrived_messages: Vec<ArrivedMessage>,
 }
 
@@ -159,7 +159,7 @@ impl<T> Connection<T> {
             last_ok_trailers: Vec::new(),
             last_ok_headers: Vec::new(),
             draining: false,
-            finished_calls: Vec::new(),
+            finished_calls: VecDeque::new(),
             arrived_messages: Vec::new(),
         }
     }
@@ -203,14 +203,24 @@ impl<T> Connection<T> {
         self.draining
     }
 
-    /// Removes the gRPC calls that have ended.
-    pub fn take_finished(&mut self) -> Vec<FinishedCall<T>> {
-        // Unlike `mem::take`, this keeps the buffer, which would otherwise grow anew for each receive.
-        self.finished_calls.split_off(0)
+    /// Whether a call other than a bidirectional stream is open.
+    pub fn awaits_response(&self) -> bool {
+        self.open_calls.len() > self.bidirectional_buffers.len()
+    }
+
+    /// The gRPC calls that have ended, and are not removed yet.
+    pub fn finished_calls(&self) -> &VecDeque<FinishedCall<T>> {
+        &self.finished_calls
+    }
+
+    /// Removes the first of the gRPC calls that have ended.
+    pub fn next_finished(&mut self) -> Option<FinishedCall<T>> {
+        self.finished_calls.pop_front()
     }
 
     /// Removes the received messages of streaming calls. Messages of one stream are in order.
     pub fn take_messages(&mut self) -> Vec<ArrivedMessage> {
+        // Unlike `mem::take`, this keeps the buffer, which would otherwise grow anew for each receive.
         self.arrived_messages.split_off(0)
     }
 
@@ -638,12 +648,12 @@ impl<T> Connection<T> {
         );
     }
 
-    /// Ends the call on `stream`, and queues its outcome for [`take_finished`](Self::take_finished). Does nothing if it has
+    /// Ends the call on `stream`, and queues its outcome for [`next_finished`](Self::next_finished). Does nothing if it has
     /// ended.
     fn finish_call(&mut self, stream: u32, outcome: Result<CallResponse, CallError>) {
         self.bidirectional_buffers.remove(&stream);
         if let Some(incoming) = self.open_calls.remove(&stream) {
-            self.finished_calls.push(FinishedCall { context: incoming.context, outcome });
+            self.finished_calls.push_back(FinishedCall { context: incoming.context, outcome });
         }
     }
 }

@@ -1,19 +1,28 @@
-//! The loop of a connection: it starts waiting calls, sends, receives, and delivers the outcomes to a [`Caller`].
+//! The loop of a channel's connection: it starts waiting calls, sends, receives, and ends the calls.
+//!
+//! One receive and one send serve all tasks whose responses arrived together. For that, the loop yields after it has woken them.
+//! Tasks run in the order of their wake-ups, so they have queued their next calls when the loop continues. A task with
+//! a [`Resumer`](super::resumer::Resumer) queues its next call at once, and needs no yield.
 //!
 //! A call that the server has not processed is sent again. So is a call that is refused because its token has expired,
-//! after a new login. Both happen at most [`RETRIES_MAX`] times. The caller decides where to connect after a loss.
+//! after a new login. Both happen at most [`RETRIES_MAX`] times. The channel decides where to connect after a loss.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
-use std::task::{Context, Poll, Waker};
+use std::hint::black_box;
+use std::mem::take;
+use std::task::{Context, Poll};
 use std::time::Instant;
 
 use futures_lite::FutureExt;
 use futures_lite::future::BoxedLocal;
+use urd_base::waker::WakerSlot;
 
-use super::connection::{ArrivedMessage, CallResponse, Connection, FinishedCall};
+use super::call::{Call, CallAnswer, CallRequest, SharedCall, StreamMessage};
+use super::connection::{Connection, FinishedCall, Keep};
 use super::dial::{Connected, Dial};
+use super::failover::MaybeTransient;
 use super::login::Token;
 use super::status::{CallError, RETRIES_MAX};
 use super::transport::{Transport, TransportError};
@@ -22,210 +31,165 @@ use super::unary::UnaryError;
 /// Maximum number of reads in a row from one connection before other connections are served.
 const RECEIVES_PER_POLL: usize = 16;
 
-/// The source of the requests of an [`Exchange`], and the recipient of its responses. The defaults suit unary calls.
-pub trait Caller {
-    type Call;
-
-    /// Starts a call on `connection`, which has capacity for it.
-    fn start(&self, connection: &mut Connection<Attempt<Self::Call>>, attempt: Attempt<Self::Call>);
-
-    /// Receives the outcome of a call that will not be repeated. `at` is the time of its arrival.
-    fn finish(&self, call: Self::Call, at: Instant, outcome: Result<CallResponse, CallError>);
-
-    /// Whether `call` can be started a second time.
-    fn may_repeat(&self, _call: &Self::Call) -> bool {
-        true
-    }
-
-    /// Writes the pending messages of open streams to `connection`.
-    fn send_messages(&self, _connection: &mut Connection<Attempt<Self::Call>>) {}
-
-    /// Receives a message of a stream, which arrived at `at`.
-    fn receive_message(&self, _message: ArrivedMessage, _at: Instant) {}
-
-    /// Reports that an expired token could not be renewed. Calls go on with the old token unless the caller leaves.
-    fn login_failed(&self, _error: UnaryError) {}
-
-    /// Whether the caller will queue no further calls.
-    fn is_done(&self) -> bool {
-        false
-    }
-}
-
-/// A call, with the state that decides whether to repeat it.
-pub struct Attempt<T> {
-    pub call: T,
-    retries: u8,
-    /// The sequence number of the auth token with which the call was last sent.
-    token_number: u64,
-}
-
-/// When an exchange gives up its connection. The later variant overrides the earlier one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Departure {
-    /// No further calls start, and the open ones finish first.
-    AfterOpenCalls,
-    AtOnce,
-}
-
 /// The calls that wait for a connection, and the statistics of all connections so far. It outlives reconnections.
-pub struct Exchange<T> {
+#[derive(Default)]
+pub(super) struct Exchange {
     /// Calls that wait until the connection admits another stream.
-    waiting_calls: RefCell<VecDeque<Attempt<T>>>,
-    /// When to give up the connection. `None` unless [`leave`](Self::leave) was called.
-    leave_request: Cell<Option<Departure>>,
-    /// Wakes the task that runs [`run_connection`](Self::run_connection).
-    waker: RefCell<Option<Waker>>,
-    calls_open: Cell<usize>,
+    waiting_calls: RefCell<VecDeque<SharedCall>>,
+    /// Open streams with data to send.
+    calls_with_messages: RefCell<Vec<SharedCall>>,
+    /// Why to drop the connection at once. `None` unless [`leave`](Self::leave) was called.
+    reason_to_leave: Cell<Option<String>>,
+    /// Whether no further calls start, and the connection is dropped when the open ones have finished.
+    is_leaving: Cell<bool>,
+    /// Wakes the task that runs [`run_connection`](Self::run_connection). Empty while that task runs.
+    waker: RefCell<WakerSlot>,
+    awaits_response: Cell<bool>,
     bytes_sent: Cell<u64>,
     bytes_received: Cell<u64>,
 }
 
 /// The end of a connection.
-pub struct Disconnection<T> {
-    pub cause: DisconnectionCause,
-    /// The calls that were still open.
-    pub abandoned: Vec<T>,
-    /// Whether the connection has received a response.
-    pub had_response: bool,
-}
-
-/// Why a connection ended.
-pub enum DisconnectionCause {
-    /// No call is open, and none will start: the server accepts no more, or the caller is done or leaves.
-    Drained,
-    /// The caller gave up the connection with [`Departure::AtOnce`].
-    Left,
-    Lost(TransportError),
+pub(super) struct Disconnection {
+    /// Whether the server has responded, and was not left because a call or a login failed there.
+    pub(super) has_served: bool,
+    /// Why an expired token could not be renewed.
+    pub(super) login_error: Option<UnaryError>,
 }
 
 /// The current socket with its HTTP/2 state.
-struct Link<'a, T> {
+struct Link<'a> {
     dial: &'a Dial,
     transport: Transport,
-    connection: Connection<Attempt<T>>,
+    connection: Connection<SharedCall>,
+    /// The open calls that receive a stream of responses, by HTTP/2 stream id.
+    streaming_calls: HashMap<u32, SharedCall>,
     /// The login that replaces an expired token. No call starts meanwhile.
     running_login: Option<BoxedLocal<Result<Token, UnaryError>>>,
-    /// Whether the connection has received a response.
+    login_error: Option<UnaryError>,
     has_received_response: bool,
 }
 
-impl<T> Default for Exchange<T> {
-    fn default() -> Exchange<T> {
-        Exchange {
-            waiting_calls: RefCell::default(),
-            leave_request: Cell::default(),
-            waker: RefCell::default(),
-            calls_open: Cell::default(),
-            bytes_sent: Cell::default(),
-            bytes_received: Cell::default(),
+impl Exchange {
+    #[inline]
+    pub(super) fn queue_call(&self, call: SharedCall) {
+        self.waiting_calls.borrow_mut().push_back(call);
+        self.waker.borrow_mut().wake();
+    }
+
+    /// Queues a message of a bidirectional stream. Does nothing if the stream has ended.
+    pub(super) fn queue_message(&self, stream: &SharedCall, message: &[u8]) {
+        let mut call = stream.borrow_mut();
+        if call.has_ended() {
+            return;
+        }
+        // A stream that has not started sends its bytes when it starts. An open one with unsent bytes is in the list already.
+        if call.stream_id.is_some() && call.unsent_bytes.is_empty() {
+            self.calls_with_messages.borrow_mut().push(stream.clone());
+            self.waker.borrow_mut().wake();
+        }
+        call.unsent_bytes.extend_from_slice(message);
+    }
+
+    /// Ends the calls that have not started.
+    pub(super) fn fail_waiting_calls(&self, error: &CallError) {
+        for call in self.waiting_calls.take() {
+            Call::fail(&call, error);
         }
     }
-}
 
-impl<T> Exchange<T> {
-    /// Queues a call. Outside the methods of [`Caller`], [`wake`](Self::wake) must follow.
-    pub fn push_back(&self, call: T) {
-        self.waiting_calls.borrow_mut().push_back(Attempt { call, retries: 0, token_number: 0 });
-    }
-
-    /// Queues a call before all that wait. Outside the methods of [`Caller`], [`wake`](Self::wake) must follow.
-    pub fn push_front(&self, call: T) {
-        self.waiting_calls.borrow_mut().push_front(Attempt { call, retries: 0, token_number: 0 });
-    }
-
-    /// Removes the calls that have not started.
-    pub fn take_waiting(&self) -> Vec<T> {
-        self.waiting_calls.take().into_iter().map(|attempt| attempt.call).collect()
-    }
-
-    pub fn has_waiting_calls(&self) -> bool {
-        !self.waiting_calls.borrow().is_empty()
-    }
-
-    pub fn has_open_calls(&self) -> bool {
-        self.calls_open.get() > 0
+    /// Whether a call other than a bidirectional stream is open.
+    pub(super) fn awaits_response(&self) -> bool {
+        self.awaits_response.get()
     }
 
     /// The total bytes that were sent and received, in that order.
-    pub fn traffic(&self) -> (u64, u64) {
+    pub(super) fn traffic(&self) -> (u64, u64) {
         (self.bytes_sent.get(), self.bytes_received.get())
     }
 
-    /// Wakes the task that runs [`run_connection`](Self::run_connection), so that it looks for new calls and messages.
-    pub fn wake(&self) {
-        if let Some(waker) = &*self.waker.borrow() {
-            waker.wake_by_ref();
-        }
+    /// Drops the current connection. Its open calls fail with `reason`.
+    pub(super) fn leave(&self, reason: String) {
+        self.reason_to_leave.set(Some(reason));
+        self.waker.borrow_mut().wake();
     }
 
-    /// Gives up the connection, and each further one until [`take_departure`](Self::take_departure).
-    pub fn leave(&self, departure: Departure) {
-        self.leave_request.update(|earlier| earlier.max(Some(departure)));
-        self.wake();
+    /// Starts no further calls on the current connection, and drops it when only bidirectional streams are open.
+    pub(super) fn leave_after_open_calls(&self) {
+        self.is_leaving.set(true);
+        self.waker.borrow_mut().wake();
     }
 
-    /// Withdraws the request to leave, and returns it.
-    pub fn take_departure(&self) -> Option<Departure> {
-        self.leave_request.take()
-    }
-
-    /// Makes the calls of `caller` on a connection to the server of `dial`, until that connection ends.
-    pub async fn run_connection(
+    /// Makes the queued calls on a connection to the server of `dial`, until that connection ends. Then fails its open calls.
+    pub(super) async fn run_connection(
         &self,
-        caller: &impl Caller<Call = T>,
         dial: &Dial,
-        connected: Connected<Attempt<T>>,
-    ) -> Disconnection<T> {
-        let Connected { transport, connection } = connected;
-        let mut link =
-            Link { dial, transport, connection, running_login: None, has_received_response: false };
-        let cause = poll_fn(|cx| {
-            let polled = self.poll_send_and_receive(cx, caller, &mut link);
+        connected: Connected<SharedCall>,
+    ) -> Disconnection {
+        // Requests to leave were meant for the previous connection.
+        self.reason_to_leave.set(None);
+        self.is_leaving.set(false);
+        let mut link = Link {
+            dial,
+            transport: connected.transport,
+            connection: connected.connection,
+            streaming_calls: HashMap::new(),
+            running_login: None,
+            login_error: None,
+            has_received_response: false,
+        };
+        let error = poll_fn(|cx| {
+            // Take the waker out meanwhile, so that the calls of resumed tasks cause no further poll.
+            let mut waker = self.waker.take();
+            let polled = self.poll_send_and_receive(cx, &mut link);
+            waker.register(cx.waker());
+            self.waker.replace(waker);
             self.update_statistics(&mut link);
             polled
         })
         .await;
-        // The calls that are still open have no outcome. They are returned to the caller.
-        let abandoned = link.connection.abandon().map(|attempt| attempt.call).collect();
-        Disconnection { cause, abandoned, had_response: link.has_received_response }
+        for call in link.connection.abandon() {
+            Call::fail(&call, &error);
+        }
+        self.awaits_response.set(false);
+        let has_served = link.has_received_response && !self.is_leaving.get();
+        Disconnection { has_served, login_error: link.login_error }
     }
 
     /// Starts waiting calls, sends, receives and delivers responses until the socket would block. Ready once the connection has
-    /// ended.
-    fn poll_send_and_receive(
-        &self,
-        cx: &mut Context<'_>,
-        caller: &impl Caller<Call = T>,
-        link: &mut Link<'_, T>,
-    ) -> Poll<DisconnectionCause> {
-        store_waker(&mut self.waker.borrow_mut(), cx);
+    /// ended, with the error for the calls that are still open.
+    fn poll_send_and_receive(&self, cx: &mut Context<'_>, link: &mut Link<'_>) -> Poll<CallError> {
         for _ in 0..RECEIVES_PER_POLL {
-            if self.leave_request.get() == Some(Departure::AtOnce) {
-                return Poll::Ready(DisconnectionCause::Left);
+            if let Some(reason) = self.reason_to_leave.take() {
+                return Poll::Ready(CallError::Lost(reason));
             }
             if let Err(error) = link.poll_login(cx) {
-                caller.login_failed(error);
+                link.login_error = Some(error);
+                self.is_leaving.set(true);
             }
-            // No call starts while the auth token is being renewed, or once the caller has asked to give up the connection.
-            if link.running_login.is_none() && self.leave_request.get().is_none() {
-                self.start_calls(caller, &mut link.connection);
+            if link.running_login.is_none() && !self.is_leaving.get() {
+                self.start_calls(link);
             }
-            caller.send_messages(&mut link.connection);
+            self.send_messages(&mut link.connection);
             if let Poll::Ready(Err(error)) = link.transport.poll_send(cx, &mut link.connection) {
-                return Poll::Ready(DisconnectionCause::Lost(error));
+                return Poll::Ready(error_of_open_calls(&error));
             }
-            if link.connection.calls_open() == 0 && self.starts_no_more_calls(caller, link) {
-                return Poll::Ready(DisconnectionCause::Drained);
+            if self.is_drained(&link.connection) {
+                return Poll::Ready(CallError::Lost(
+                    "connection given up for another member".into(),
+                ));
             }
             let Poll::Ready(received) = link.transport.poll_receive(cx, &mut link.connection)
             else {
                 return Poll::Pending;
             };
             // Deliver the responses that are complete, even if the read failed.
-            self.deliver_responses(caller, link);
+            let has_woken_callers = self.deliver_responses(link);
             if let Err(error) = received {
-                return Poll::Ready(DisconnectionCause::Lost(error));
+                return Poll::Ready(error_of_open_calls(&error));
+            }
+            if has_woken_callers {
+                break;
             }
         }
         // Yield to the executor's other tasks, and continue afterwards.
@@ -233,63 +197,142 @@ impl<T> Exchange<T> {
         Poll::Pending
     }
 
-    fn starts_no_more_calls(&self, caller: &impl Caller<Call = T>, link: &Link<'_, T>) -> bool {
-        let is_done = caller.is_done() && !self.has_waiting_calls();
-        is_done || link.connection.draining() || self.leave_request.get().is_some()
+    /// Whether no further call will start on `connection`, and no open call is worth waiting for.
+    fn is_drained(&self, connection: &Connection<SharedCall>) -> bool {
+        if self.is_leaving.get() {
+            return !connection.awaits_response();
+        }
+        connection.draining() && connection.calls_open() == 0
     }
 
-    /// Starts as many waiting calls as `connection` admits.
-    fn start_calls(&self, caller: &impl Caller<Call = T>, connection: &mut Connection<Attempt<T>>) {
+    /// Starts as many waiting calls as the connection admits.
+    fn start_calls(&self, link: &mut Link<'_>) {
         let mut waiting_calls = self.waiting_calls.borrow_mut();
-        while connection.capacity() > 0
-            && let Some(attempt) = waiting_calls.pop_front()
+        while link.connection.capacity() > 0
+            && let Some(call) = waiting_calls.pop_front()
         {
-            // Record which auth token the call carries: if the server refuses it, that token is the one to replace.
-            let token_number = connection.token_number();
-            caller.start(connection, Attempt { token_number, ..attempt });
+            link.start_call(&call);
         }
     }
 
-    /// Passes the received messages and outcomes to `caller`, and queues the calls that are to be repeated. A call is repeated if
-    /// the server has not processed it, or has refused its auth token.
-    fn deliver_responses(&self, caller: &impl Caller<Call = T>, link: &mut Link<'_, T>) {
-        let messages = link.connection.take_messages();
-        let finished = link.connection.take_finished();
-        if messages.is_empty() && finished.is_empty() {
-            return;
-        }
-        link.has_received_response = true;
-        let arrived_at = Instant::now();
-        for message in messages {
-            caller.receive_message(message, arrived_at);
-        }
-        for FinishedCall { context: mut attempt, outcome } in finished {
-            if let Err(error) = &outcome
-                && attempt.retries < RETRIES_MAX
-                && caller.may_repeat(&attempt.call)
-                && link.is_worth_repeating(error)
-            {
-                if error.needs_login() {
-                    link.begin_login(attempt.token_number);
-                }
-                attempt.retries += 1;
-                self.waiting_calls.borrow_mut().push_front(attempt);
-            } else {
-                caller.finish(attempt.call, arrived_at, outcome);
+    /// Writes the queued messages of open streams to `connection`.
+    fn send_messages(&self, connection: &mut Connection<SharedCall>) {
+        for call in self.calls_with_messages.borrow_mut().drain(..) {
+            let mut call = call.borrow_mut();
+            if let Some(stream) = call.stream_id {
+                connection.send(stream, &take(&mut call.unsent_bytes));
             }
         }
     }
 
-    /// Records the number of open calls, and moves the socket's byte counts into the totals of all connections.
-    fn update_statistics(&self, link: &mut Link<'_, T>) {
-        self.calls_open.set(link.connection.calls_open());
-        self.bytes_sent.update(|bytes| bytes + std::mem::take(&mut link.transport.bytes_sent));
-        self.bytes_received
-            .update(|bytes| bytes + std::mem::take(&mut link.transport.bytes_received));
+    /// Passes the received messages and outcomes to their calls. Returns whether a call without a resumer has finished.
+    fn deliver_responses(&self, link: &mut Link<'_>) -> bool {
+        let messages = link.connection.take_messages();
+        if messages.is_empty() && link.connection.finished_calls().is_empty() {
+            return false;
+        }
+        link.has_received_response = true;
+        let at = Instant::now();
+        for arrived in messages {
+            if let Some(call) = link.streaming_calls.get(&arrived.stream) {
+                call.borrow_mut().receive(StreamMessage { at, bytes: arrived.message });
+            }
+        }
+        prefetch(link.connection.finished_calls());
+        let mut has_woken_callers = false;
+        while let Some(FinishedCall { context, outcome }) = link.connection.next_finished() {
+            has_woken_callers |= context.borrow().resumer.is_none();
+            self.end_or_repeat(link, &context, CallAnswer { at, outcome });
+        }
+        has_woken_callers
+    }
+
+    /// Ends a call with `answer`, or queues it again if the server has not processed it or has refused its auth token.
+    fn end_or_repeat(&self, link: &mut Link<'_>, finished: &SharedCall, answer: CallAnswer) {
+        let mut call = finished.borrow_mut();
+        if let Some(stream) = call.stream_id.take() {
+            link.streaming_calls.remove(&stream);
+        }
+        // A bidirectional stream has no request to repeat.
+        if let Err(error) = &answer.outcome
+            && call.request.is_some()
+            && call.retries < RETRIES_MAX
+            && link.is_worth_repeating(error)
+        {
+            if error.needs_login() {
+                link.begin_login(call.token_number);
+            }
+            call.retries += 1;
+            self.waiting_calls.borrow_mut().push_front(finished.clone());
+        } else {
+            drop(call);
+            Call::end(finished, answer);
+        }
+    }
+
+    /// Records whether a response is awaited, and moves the socket's byte counts into the totals of all connections.
+    fn update_statistics(&self, link: &mut Link<'_>) {
+        self.awaits_response.set(link.connection.awaits_response());
+        self.bytes_sent.update(|bytes| bytes + take(&mut link.transport.bytes_sent));
+        self.bytes_received.update(|bytes| bytes + take(&mut link.transport.bytes_received));
     }
 }
 
-impl<T> Link<'_, T> {
+/// Loads finished calls, and then their resumers, into the CPU's cache. A server on the same cores has evicted them, and in short
+/// loops the cache misses overlap.
+fn prefetch(finished_calls: &VecDeque<FinishedCall<SharedCall>>) {
+    for finished in finished_calls {
+        let call = finished.context.borrow();
+        black_box((call.request.is_some(), call.has_ended(), call.retries));
+    }
+    for finished in finished_calls {
+        if let Some(resumer) = &finished.context.borrow().resumer {
+            black_box(resumer.is_pending());
+        }
+    }
+}
+
+/// The error of the calls that were open when their connection failed with `error`.
+fn error_of_open_calls(error: &TransportError) -> CallError {
+    match error.is_transient() {
+        true => CallError::Lost(error.to_string()),
+        false => CallError::Protocol(error.to_string()),
+    }
+}
+
+impl Link<'_> {
+    /// Starts a call on the connection, which must have capacity for it.
+    fn start_call(&mut self, waiting: &SharedCall) {
+        let connection = &mut self.connection;
+        let mut call = waiting.borrow_mut();
+        // Record which auth token the call carries: if the server refuses it, that token is the one to replace.
+        call.token_number = connection.token_number();
+        let context = waiting.clone();
+        let stream = match &call.request {
+            Some(CallRequest::Framed(message)) => {
+                connection.start_at(call.method_index, message, call.keep, context)
+            }
+            Some(CallRequest::Numbered { template, number }) => {
+                let mut template = template.borrow_mut();
+                connection.start_at(
+                    call.method_index,
+                    template.message(*number),
+                    call.keep,
+                    context,
+                )
+            }
+            None => {
+                let stream = connection.open_stream(call.method_index, context);
+                connection.send(stream, &take(&mut call.unsent_bytes));
+                stream
+            }
+        };
+        if call.keep == Keep::EachMessage {
+            call.stream_id = Some(stream);
+            self.streaming_calls.insert(stream, waiting.clone());
+        }
+    }
+
     /// Whether a call that failed with `error` was not applied, and may succeed at the same server.
     fn is_worth_repeating(&self, error: &CallError) -> bool {
         *error == CallError::Unprocessed || (error.needs_login() && self.dial.login.is_some())
@@ -315,14 +358,5 @@ impl<T> Link<'_, T> {
             self.connection.set_token(token?);
         }
         Ok(())
-    }
-}
-
-/// Stores the waker of the current task, unless `slot` has it already.
-#[inline]
-pub(super) fn store_waker(slot: &mut Option<Waker>, cx: &Context<'_>) {
-    match slot {
-        Some(waker) if waker.will_wake(cx.waker()) => {}
-        _ => *slot = Some(cx.waker().clone()),
     }
 }

@@ -11,21 +11,26 @@
 //! | [`transport`] | the socket of a connection, with TLS or without |
 //! | [`login`] | a user's token |
 //! | [`dial`] | connecting, also after a loss |
-//! | [`exchange`] | the loop of a connection, with retries and new logins |
+//! | [`failover`] | connecting to another server |
+//! | `call`, `exchange` | the calls of a channel, and the loop of its connection, with retries and new logins |
 //! | [`channel`] | a connection that tasks share, with calls and streams as futures |
+//! | [`resumer`] | continues a caller without a task switch |
 //! | [`unary`] | a single call on its own connection |
 //!
 //! Callers repeat failed calls themselves.
 
+mod call;
 pub mod channel;
 pub mod connection;
 pub mod dial;
 pub mod endpoint;
-pub mod exchange;
+mod exchange;
+pub mod failover;
 mod frames;
 pub mod login;
 pub mod request_head;
 mod response;
+pub mod resumer;
 pub mod status;
 pub mod transport;
 pub mod unary;

@@ -9,8 +9,9 @@ const RESERVED_BYTES_MAX: usize = 64 << 20;
 pub const MESSAGE_HEAD_BYTES: usize = 5;
 
 /// Which part of a response to keep.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keep {
+    #[default]
     Message,
     Nothing,
     /// The response is a stream. Each message is delivered on its own, as an

@@ -24,6 +24,9 @@ pub enum CallError {
     /// The connection ended before the call did.
     #[error("{0}")]
     Lost(String),
+    /// The client dropped the connection, because the server violated HTTP/2.
+    #[error("{0}")]
+    Protocol(String),
     #[error("malformed response: {0}")]
     Malformed(&'static str),
     /// An informational (1xx) header block. The connection skips it and waits for the final headers.

@@ -85,7 +85,7 @@ async fn connect_and_call<Q: Message, R: Message + Default>(
 
     let finished = future::poll_fn(|cx| {
         loop {
-            if let Some(finished) = connection.take_finished().pop() {
+            if let Some(finished) = connection.next_finished() {
                 return Poll::Ready(Ok::<_, UnaryError>(finished));
             }
             if let Poll::Ready(Err(error)) = transport.poll_send(cx, &mut connection) {

@@ -24,7 +24,7 @@ fn benchmark(line: &str) -> BenchmarkReport {
     });
     let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
     let endpoints = cli.checked_endpoints().unwrap();
-    run(&cli, &endpoints, &endpoints, BenchmarkTask::new(&cli).unwrap()).unwrap().report
+    run(&cli, &endpoints, &endpoints, crate::cli::new_scenario(&cli).unwrap()).unwrap().report
 }
 
 async fn serve_connection(stream: TcpStream) {

@@ -174,8 +174,7 @@ impl Cache {
                 }
                 WatchEnd::Lost(error) => {
                     self.thread.add_to_counter("watches-lost", 1);
-                    let tolerated =
-                        self.thread.tolerate_transient_error(&self.channel, error).await;
+                    let tolerated = self.thread.tolerate_transient_error(&self.channel, error);
                     tolerated.map_err(|error| format!("watch: {error}"))
                 }
                 WatchEnd::Invalid(error) => Err(format!("watch: {error}")),
@@ -241,8 +240,8 @@ impl Cache {
         }
         let silence = async {
             Timer::new(failover::SILENCE_MAX).await;
-            self.channel.leave();
             let error = format!("watch: silent for {:?}", failover::SILENCE_MAX);
+            self.channel.leave(error.clone());
             Err(WatchEnd::Lost(CallError::Lost(error)))
         };
         message_or_end.or(silence).await

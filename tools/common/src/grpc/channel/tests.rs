@@ -143,11 +143,44 @@ fn after_a_loss_the_next_server_is_used() {
         let stream = channel.open(ECHO);
         stream.send(&message(b"echo"));
         assert!(stream.next().await.unwrap().is_some());
-        channel.leave();
+        channel.leave("left".into());
         assert!(matches!(stream.next().await, Err(CallError::Lost(_))));
         let answer = channel.call(CALL, message(b"hello"), Keep::Message).await;
         assert_eq!(answer.outcome.unwrap().message, b"hello");
     });
+}
+
+#[test]
+fn leaving_waits_for_calls_but_not_for_streams() {
+    run(async {
+        let channel = Channel::connect(server(2, usize::MAX)).await.unwrap();
+        let stream = channel.open(ECHO);
+        stream.send(&message(b"echo"));
+        assert!(stream.next().await.unwrap().is_some());
+        assert!(!channel.awaits_response());
+        let request = Some(message(b"hello").into());
+        let call = channel.answer(channel.queue_call(CALL, request, Keep::Message));
+        futures_lite::future::yield_now().await;
+        channel.leave_after_open_calls();
+        assert_eq!(call.await.outcome.unwrap().message, b"hello");
+        assert!(matches!(stream.next().await, Err(CallError::Lost(_))));
+        assert!(channel.call(CALL, message(b""), Keep::Nothing).await.outcome.is_ok());
+        assert_eq!(channel.spare_calls.borrow().len(), 1, "the calls share an allocation");
+    });
+}
+
+#[test]
+fn resumed_callers_get_responses_timers_and_errors() {
+    run(Resumer::run(|resumer| async move {
+        let dial = Dial { timeout: Duration::from_millis(500), ..server(1, 2) };
+        let channel = Channel::connect(dial).await.unwrap();
+        for nth in 0..5 {
+            let answer = channel.call_resuming(CALL, message(b"").into(), &resumer).await;
+            assert_eq!(answer.outcome.is_ok(), nth < 2, "call {nth}");
+            Timer::new(Duration::from_millis(1)).await;
+        }
+        assert!(channel.is_dead());
+    }));
 }
 
 #[test]
@@ -167,7 +200,7 @@ fn connecting_ends_after_the_timeout() {
     run(async {
         let nobody = Dial { address: nobodys_address(), ..server(0, 0) };
         let connected = Channel::connect_to_any(vec![nobody], Duration::from_millis(50)).await;
-        assert!(matches!(connected.err(), Some(TransportError::Connect { .. })));
+        assert!(connected.err().unwrap().starts_with("cannot connect to"));
     });
 }
 

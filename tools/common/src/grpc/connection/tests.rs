@@ -449,3 +449,10 @@ fn empty_header_blocks_are_malformed() {
     receive(&mut connection, &frame(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 3, &[]));
     assert_eq!(finished(&mut connection), [(2, Err(CallError::Malformed("it has no status")))]);
 }
+
+impl<T> Connection<T> {
+    /// Removes all calls that have ended.
+    fn take_finished(&mut self) -> Vec<FinishedCall<T>> {
+        std::iter::from_fn(|| self.next_finished()).collect()
+    }
+}
