@@ -17,6 +17,7 @@
 //! - The bytes to decode come from a peer: every length is checked before it is used.
 //! - `Debug` of the messages of the Auth service leaves out passwords, their hashes and tokens.
 
+pub mod header;
 pub mod http2;
 pub mod keys;
 pub mod schema;

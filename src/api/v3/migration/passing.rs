@@ -16,7 +16,8 @@ use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{LeaseId, Revision};
 use urd_client::{CALL_TIMEOUT, Client, Raw};
-use urd_proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
+use urd_proto::etcdserverpb::LeaseTimeToLiveRequest;
+use urd_proto::header::ResponseWithHeader;
 use urd_rpc::call::Call;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
@@ -121,13 +122,6 @@ fn check_key_permissions<N: StateAccess>(node: &N, view: &View, call: &Call) -> 
         _ => return Ok(auth.check_root(caller)?),
     };
     fail_if_damaged_or_rejected(node, view.permit(caller, &command))
-}
-
-/// Any response from etcd, of which only the field `header` is decoded.
-#[derive(Clone, PartialEq, prost::Message)]
-struct ResponseWithHeader {
-    #[prost(message, optional, tag = "1")]
-    header: Option<ResponseHeader>,
 }
 
 /// Forwards a request to etcd. `None` if the migration has ended before etcd applied it, so that this cluster must serve it.
