@@ -159,7 +159,7 @@ impl Args {
         };
         let login = self.credentials()?;
         let cluster =
-            SourceCluster { endpoints: self.endpoints.clone(), tls, login, ca_flag: "cacert" };
+            SourceCluster { endpoints: self.endpoints.clone(), tls, login, ca_flag: "--cacert" };
         Client::start(&cluster).map(Some).map_err(Failure::unusable)
     }
 
