@@ -34,6 +34,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Least time for which a member keeps a NOSPACE alarm that it finds at startup despite free space, so that scripts can see it.
 const STARTUP_ALARM_DURATION: Duration = Duration::from_secs(60);
 
+/// A change of the warning that the quota is nearly used up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum QuotaWarning {
+    Begins,
+    Ends,
+}
+
 impl Quota {
     fn bytes(self) -> Option<u64> {
         u64::try_from(self.bytes).ok().filter(|bytes| *bytes > 0)
@@ -66,9 +73,9 @@ impl QuotaWatch {
         self.next_disarm_at = Some(now + RETRY_DELAY);
     }
 
-    /// Compares `bytes_in_use` with the quota's warning level. Returns whether the quota is nearly used, or `None` if that has
-    /// not changed. The warning ends at a lower level than it begins, so that it does not flap.
-    fn update_usage(&mut self, quota: Quota, bytes_in_use: u64) -> Option<bool> {
+    /// Compares `bytes_in_use` with the quota's warning level. Returns `None` if the warning neither begins nor ends.
+    /// The warning ends at a lower level than it begins, so that it does not flap.
+    fn update_usage(&mut self, quota: Quota, bytes_in_use: u64) -> Option<QuotaWarning> {
         let percentage = if self.is_nearly_used { WARNING_END_PERCENT } else { WARNING_PERCENT };
         let is_nearly_used =
             quota.bytes().is_some_and(|quota_bytes| bytes_in_use >= quota_bytes / 100 * percentage);
@@ -76,7 +83,7 @@ impl QuotaWatch {
             return None;
         }
         self.is_nearly_used = is_nearly_used;
-        Some(is_nearly_used)
+        Some(if is_nearly_used { QuotaWarning::Begins } else { QuotaWarning::Ends })
     }
 
     /// Whether this member may propose to disarm the NOSPACE alarm now. An alarm that it has found at its start, although it had
@@ -97,9 +104,9 @@ impl QuotaWatch {
     ) -> Option<BatchBuilder> {
         let quota = settings.quota;
         let in_use = driver.statistics().bytes_in_use;
-        if let Some(is_nearly_used) = self.update_usage(quota, in_use) {
-            world.measure(Measurement::QuotaNearlyUsed(is_nearly_used));
-            if is_nearly_used {
+        if let Some(warning) = self.update_usage(quota, in_use) {
+            world.measure(Measurement::QuotaNearlyUsed(self.is_nearly_used));
+            if warning == QuotaWarning::Begins {
                 tracing::warn!(
                     quota = quota.bytes,
                     in_use,
@@ -176,10 +183,10 @@ mod tests {
         let mut watch = QuotaWatch::default();
         let mut update_usage = |in_use| watch.update_usage(quota(1000), in_use);
         assert_eq!(update_usage(799), None);
-        assert_eq!(update_usage(800), Some(true));
+        assert_eq!(update_usage(800), Some(QuotaWarning::Begins));
         assert_eq!([update_usage(900), update_usage(790), update_usage(800)], [None; 3]);
-        assert_eq!(update_usage(749), Some(false));
-        assert_eq!(update_usage(801), Some(true));
+        assert_eq!(update_usage(749), Some(QuotaWarning::Ends));
+        assert_eq!(update_usage(801), Some(QuotaWarning::Begins));
         assert_eq!(QuotaWatch::default().update_usage(quota(-1), 1 << 40), None);
     }
 
