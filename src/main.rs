@@ -75,12 +75,14 @@ fn run(config: &Config, warnings: &[String], carrier: Option<Carrier>) -> ExitCo
     end_on_panic();
     let ended = match carrier {
         Some(carrier) => carrier.run(),
-        None => server::run(config).map(|()| ExitCode::SUCCESS).map_err(carrier::Error::from),
+        None => {
+            server::run(config).map(|()| ExitCode::SUCCESS).map_err(carrier::CarrierError::from)
+        }
     };
     ended.unwrap_or_else(|error| {
         tracing::error!(target: logging::FATAL, "{error}");
         match error {
-            carrier::Error::Flags(_) => ExitCode::from(INVALID_FLAGS),
+            carrier::CarrierError::Flags(_) => ExitCode::from(INVALID_FLAGS),
             _ => ExitCode::FAILURE,
         }
     })

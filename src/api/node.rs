@@ -150,7 +150,7 @@ pub enum MeasuredRead {
 }
 
 /// Maintenance of this member, and its metrics.
-pub trait Upkeep: Tasks {
+pub trait MaintenanceAccess: Tasks {
     /// The part that only a server has.
     fn upkeep(&self) -> &dyn HostUpkeep;
     /// Starts to defragment the member's store. Returns a number with which [`HostUpkeep::defragmentation_status`] polls.
@@ -173,7 +173,7 @@ pub trait HostUpkeep {
     fn add_defragmentation(&self) -> u64 {
         0
     }
-    /// The state of the defragmentation for which [`Upkeep::defragment`] returned `number`.
+    /// The state of the defragmentation for which [`MaintenanceAccess::defragment`] returned `number`.
     fn defragmentation_status(&self, _number: u64) -> DefragmentationStatus {
         DefragmentationStatus::Done
     }
@@ -226,9 +226,9 @@ pub trait HostUpkeep {
 }
 
 /// Everything that the API needs of a member.
-pub trait ApiNode: LeaderAccess + WatchAccess + Upkeep {}
+pub trait ApiNode: LeaderAccess + WatchAccess + MaintenanceAccess {}
 
-impl<N: LeaderAccess + WatchAccess + Upkeep> ApiNode for N {}
+impl<N: LeaderAccess + WatchAccess + MaintenanceAccess> ApiNode for N {}
 
 /// A function that serves a gRPC call after an admission check, such as authentication, has passed it.
 pub trait Serve<N>: Fn(&Rc<N>, Call) + 'static {}

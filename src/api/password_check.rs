@@ -1,19 +1,20 @@
 //! Checks a password on the thread for bcrypt, for both v2 and v3.
 
 use bytes::Bytes;
+use urd_base::error::Unavailable;
 
 use crate::auth::Passwords;
 use crate::node::Tasks;
 
 /// Whether `password` matches the bcrypt `hash` of a v2 or v3 user. bcrypt runs on another thread, unless `cache` has verified
-/// the password lately. `None` if the queue for bcrypt is full.
+/// the password lately. Fails with `TooManyRequests` if the queue for bcrypt is full.
 pub(crate) async fn verify_password<N: Tasks>(
     node: &N,
     cache: &Passwords,
     user: &str,
     hash: &Bytes,
     password: &Bytes,
-) -> Option<bool> {
+) -> Result<bool, Unavailable> {
     let password_copy = password.clone();
     let hash_copy = hash.clone();
     let compare = move || {

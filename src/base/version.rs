@@ -6,7 +6,7 @@
 //! that members exchange: frames, entries, records of the store and files. A release understands all versions of its
 //! [`VersionRange`].
 //!
-//! - **On a connection** two members use the highest version that both understand (`urd_peer::Transport`).
+//! - **On a connection** two members use the highest version that both understand (`urd_peer::PeerTransport`).
 //! - **The cluster version** is one that all members understand. It is replicated: the store has it with the members
 //!   (the store's `Members::version`). The leader proposes an entry that raises it once all
 //!   members, learners included, understand a higher version (`raft::upgrade`). It never decreases. From that entry on, the
@@ -38,7 +38,7 @@
 //!    the store. Until that is true, work without the feature, or reject the client's request with an error that names the
 //!    version. Code that applies entries must use the members of the store, so that all members decide alike.
 //! 4. For frames and requests to one peer, check
-//!    `Transport::highest_version` instead. Every version responds to
+//!    `PeerTransport::highest_version` instead. Every version responds to
 //!    unknown requests with an error.
 //! 5. An older release can open a directory with a new table. If that is harmful, for example because it would ignore users
 //!    and roles, change the format of the checkpoint too: an older release rejects an unknown format.
@@ -101,7 +101,8 @@ pub enum Feature {
     EntriesOfEtcd,
     /// Support for sending a snapshot to a member as the storage engine's files.
     FileSnapshots,
-    /// Support for the log entry that ends a migration without contacting the source cluster (`urd_store::mirror::Failover`).
+    /// Support for the log entry that ends a migration without contacting the source cluster
+    /// (`urd_store::mirror::StandbyFailover`).
     Failover,
     /// Support for entries with the [history](crate::history), disks and marks, and for replacing a member in one entry.
     Histories,

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::tls::{CertificateNames, Resolver, check_remote};
+use crate::tls::{CertificateNames, DnsLookups, check_remote};
 
 /// Limit of concurrent DNS lookups in this process. Further ones fail at once: they would wait for the same name servers.
 const LOOKUPS_MAX: usize = 64;
@@ -31,7 +31,7 @@ pub async fn check_host(names: &CertificateNames, remote: IpAddr) -> Result<(), 
         Ok((name, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
     };
     let reverse = |address: IpAddr| Ok(vec![dns_lookup::lookup_addr(&address)?]);
-    let resolver = Resolver { forward, reverse };
+    let resolver = DnsLookups { forward, reverse };
     // The check makes no DNS lookup if the certificate has no host names, or has the address itself. Then it needs no thread.
     if names.dns.is_empty() || names.include(&remote.to_string()) {
         return check_remote(names, remote, &resolver);

@@ -16,7 +16,7 @@ use super::{
     AutoCompaction, ClusterState, Config, InitialCluster, Keepalive, ListenUrl, archive, discovery,
     features, gates, logging, migration, monitoring, network, tls,
 };
-use crate::auth::{self, TokenOptions};
+use crate::auth::{self, AuthOptions, TokenOptions};
 use crate::{takeover, unattended};
 
 /// Builds the configuration from the values of the flags and their defaults. `Config::validate` checks it as a whole afterwards.
@@ -190,7 +190,7 @@ fn watch_progress_notify_interval(
 }
 
 /// Reads the flags for authentication. As in etcd, a token TTL of zero and a bcrypt cost out of range mean the default.
-fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<auth::Options, ConfigFailure> {
+fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<AuthOptions, ConfigFailure> {
     let ttl_seconds = settings.read_zero_as_default("auth-token-ttl", values::unsigned)?;
     let tokens = settings
         .read("auth-token", |text| TokenOptions::parse(text, Duration::from_secs(ttl_seconds)))?;
@@ -215,7 +215,7 @@ fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<auth::Optio
     }
     let bcrypt_cost = bcrypt_cost.unwrap_or(auth::BCRYPT_COST_DEFAULT);
     let root_password_file = settings.path("initial-root-password-file");
-    Ok(auth::Options { tokens, bcrypt_cost, root_password_file })
+    Ok(AuthOptions { tokens, bcrypt_cost, root_password_file })
 }
 
 /// Reads `--v2-history`. The minimum is the number of events that etcd keeps, because clients rely on it.

@@ -14,7 +14,7 @@ pub const BCRYPT_COST_DEFAULT: u32 = 10;
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
+pub struct AuthOptions {
     /// `--auth-token`: the kind of token that a login returns.
     pub tokens: TokenOptions,
     /// `--bcrypt-cost`: the work factor for hashing passwords.

@@ -179,7 +179,7 @@ pub struct Config {
     pub watch_progress_notify_interval: Duration,
 
     /// Settings of tokens and password hashing for the v3 API's authentication.
-    pub auth: auth::Options,
+    pub auth: auth::AuthOptions,
 
     /// The etcd to migrate from.
     pub migrate_from: Option<SourceCluster>,
@@ -197,7 +197,7 @@ pub struct Config {
     pub memory_limit: Option<u64>,
 
     /// Settings of logging (not of the write-ahead log).
-    pub log: log::Options,
+    pub log: log::LoggingOptions,
 
     pub network: network::NetworkConfig,
 

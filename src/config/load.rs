@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::parse::{self, Command, Environment};
+use super::parse::{self, Environment, ParsedCommand};
 use super::settings::FlagValues;
 use super::{Config, ConfigFailure, assemble, file, help, names, takeover};
 
@@ -67,9 +67,9 @@ impl Config {
         is_selected: fn(&str) -> bool,
     ) -> Result<LoadedCommand, ConfigFailure> {
         let mut settings = match parse::command_line(arguments)? {
-            Command::Help => return Ok(LoadedCommand::Help(help::help())),
-            Command::Version => return Ok(LoadedCommand::Version(help::version())),
-            Command::Run(settings) => settings,
+            ParsedCommand::Help => return Ok(LoadedCommand::Help(help::help())),
+            ParsedCommand::Version => return Ok(LoadedCommand::Version(help::version())),
+            ParsedCommand::Run(settings) => settings,
         };
         let mut environment = Environment::read(environment)?;
         let mut warnings = Vec::new();

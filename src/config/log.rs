@@ -7,10 +7,10 @@ use std::time::Duration;
 use tracing::level_filters::LevelFilter;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
+pub struct LoggingOptions {
     /// Lines below this level are not logged.
     pub level: Level,
-    pub format: Format,
+    pub format: LogFormat,
     /// The destinations of the log, at least one. Each gets all lines.
     pub outputs: Vec<Output>,
     /// How the files in `outputs` are rotated. `None` if this process does not rotate them.
@@ -57,20 +57,20 @@ impl From<Level> for LevelFilter {
 
 /// The format of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum LogFormat {
     /// Each log line is a JSON object.
     Json,
     /// Columns separated by tabs. The last one has the fields as a JSON object.
     Console,
 }
 
-impl FromStr for Format {
+impl FromStr for LogFormat {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Format, String> {
+    fn from_str(text: &str) -> Result<LogFormat, String> {
         match text {
-            "json" | "" => Ok(Format::Json),
-            "console" => Ok(Format::Console),
+            "json" | "" => Ok(LogFormat::Json),
+            "console" => Ok(LogFormat::Console),
             _ => Err(format!("unknown log format: {text}, supported values json, console")),
         }
     }

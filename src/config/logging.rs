@@ -7,7 +7,7 @@ use urd_base::values;
 
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;
-use crate::log::{Options, Output, Rotation};
+use crate::log::{LoggingOptions, Output, Rotation};
 
 const ENABLE_ROTATION_FLAG: &str = "enable-log-rotation";
 const ROTATION_CONFIG_FLAG: &str = "log-rotation-config-json";
@@ -17,7 +17,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Options, ConfigFailure> {
+) -> Result<LoggingOptions, ConfigFailure> {
     let invalid = |reason: String| Err(ConfigFailure::Invalid(reason));
     match settings.text("logger") {
         "zap" => {}
@@ -42,7 +42,7 @@ pub(super) fn build(
         warnings.push(text.to_owned());
     }
     let outputs: Vec<_> = output_names.iter().map(|name| Output::from(name.as_str())).collect();
-    Ok(Options {
+    Ok(LoggingOptions {
         level: settings.read("log-level", str::parse)?,
         format: settings.read("log-format", str::parse)?,
         rotation: read_rotation(settings, &outputs, warnings)?,

@@ -7,7 +7,7 @@ use urd_base::values;
 
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;
-use super::traces;
+use super::traces::{self, TraceOptions};
 
 /// Settings of the web console, CPU profiles, warnings about slow requests, traces and the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Monitoring {
     /// `--audit-log`: the file that records which user changed what. `None` means no audit log.
     pub audit_log: Option<PathBuf>,
     /// Settings of OpenTelemetry traces. `None` if no traces are sent.
-    pub traces: Option<traces::Options>,
+    pub traces: Option<TraceOptions>,
 }
 
 /// Reads the flags for profiles, the web console, warnings about slow requests, the audit log and traces.

@@ -23,7 +23,7 @@ use super::table::FLAGS;
 const VARIABLES_WITHOUT_FLAG: [&str; 2] = ["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH"];
 
 #[derive(Debug)]
-pub(super) enum Command {
+pub(super) enum ParsedCommand {
     Run(FlagValues),
     Help,
     Version,
@@ -32,7 +32,7 @@ pub(super) enum Command {
 /// Parses the arguments after the program's name.
 pub(super) fn command_line(
     arguments: impl IntoIterator<Item = OsString>,
-) -> Result<Command, ConfigFailure> {
+) -> Result<ParsedCommand, ConfigFailure> {
     let mut arguments = arguments.into_iter().map(require_utf8);
     let mut settings = FlagValues::default();
     let mut wants_version = false;
@@ -50,7 +50,7 @@ pub(super) fn command_line(
         };
         preceding_boolean = None;
         match name {
-            "help" | "h" => return Ok(Command::Help),
+            "help" | "h" => return Ok(ParsedCommand::Help),
             "version" => {
                 wants_version = value.map_or(Ok(true), parse_version_value)?;
                 continue;
@@ -71,7 +71,7 @@ pub(super) fn command_line(
         };
         settings.set(flag, &value, FlagOrigin::CommandLine)?;
     }
-    Ok(if wants_version { Command::Version } else { Command::Run(settings) })
+    Ok(if wants_version { ParsedCommand::Version } else { ParsedCommand::Run(settings) })
 }
 
 /// Parses the value of `--version=VALUE`, a boolean flag that is not in the table of flags.

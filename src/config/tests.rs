@@ -18,7 +18,7 @@ use urd_base::limits;
 use urd_base::url::are_equivalent;
 
 use super::*;
-use crate::log::{Format, Level, Output};
+use crate::log::{Level, LogFormat, Output};
 
 /// Takes arguments separated by spaces, and variables as `NAME=value`.
 fn load(arguments: &str, variables: &[&str]) -> Result<LoadedCommand, ConfigFailure> {
@@ -100,7 +100,7 @@ fn defaults_are_etcds() {
     assert_eq!(config.grpc_keepalive, Keepalive { min_time, interval, timeout });
     assert_eq!((config.shards, config.cpus, config.memory_limit), (None, None, None));
     assert_eq!(config.log.level, Level::Info);
-    assert_eq!(config.log.format, Format::Json);
+    assert_eq!(config.log.format, LogFormat::Json);
     assert_eq!(config.log.outputs, [Output::Stderr]);
 }
 
@@ -171,7 +171,7 @@ fn flags_set_their_fields() {
     assert_eq!(config.cpus, Some(vec![0, 1, 3]));
     assert_eq!(config.memory_limit, Some(2 << 30));
     assert_eq!(config.log.level, Level::Debug);
-    assert_eq!(config.log.format, Format::Console);
+    assert_eq!(config.log.format, LogFormat::Console);
     assert_eq!(config.log.outputs, [Output::File("/l".into()), Output::Stderr, Output::Stdout]);
 }
 

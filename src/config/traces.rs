@@ -16,7 +16,7 @@ pub const MILLION: u32 = 1_000_000;
 
 /// Settings for sampling traces and sending them to an OpenTelemetry collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
+pub struct TraceOptions {
     /// `host:port` of the collector.
     pub collector: String,
     /// `service.name` of the spans.
@@ -31,7 +31,7 @@ pub struct Options {
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Option<Options>, ConfigFailure> {
+) -> Result<Option<TraceOptions>, ConfigFailure> {
     if !settings.read(ENABLE_FLAG, values::boolean)? {
         for name in [ADDRESS_FLAG, SERVICE_NAME_FLAG, INSTANCE_ID_FLAG, SAMPLING_RATE_FLAG] {
             settings.warn_no_effect_without(name, ENABLE_FLAG, warnings);
@@ -46,7 +46,7 @@ pub(super) fn build(
             return Ok(None);
         }
     };
-    Ok(Some(Options {
+    Ok(Some(TraceOptions {
         collector,
         service: settings.text(SERVICE_NAME_FLAG).to_owned(),
         instance: Some(settings.text(INSTANCE_ID_FLAG).to_owned()).filter(|id| !id.is_empty()),

@@ -65,7 +65,7 @@ impl DefragmentationRequests {
 }
 
 /// Runs the defragmentations that the shards have requested, one at a time.
-pub(super) struct Defragmentation {
+pub(super) struct Defragmenter {
     requests: Arc<DefragmentationRequests>,
     /// When the running defragmentation began, and the number of the newest request that it serves.
     running: Option<(Instant, u64)>,
@@ -73,7 +73,7 @@ pub(super) struct Defragmentation {
     unreported_end: Option<(u64, DefragmentationStatus)>,
 }
 
-impl Defragmentation {
+impl Defragmenter {
     pub(super) fn new(requests: Arc<DefragmentationRequests>) -> Self {
         Self { requests, running: None, unreported_end: None }
     }

@@ -10,7 +10,7 @@ use urd_wal::disk::Disk;
 use crate::condition::{Condition, DiskState};
 use crate::raft::PeerSurvey;
 use crate::settings::MemberSettings;
-use crate::upkeep::Upkeep;
+use crate::upkeep::MemberUpkeep;
 use crate::waiters::MemberDriver;
 use crate::world::{World, responsive_connection};
 
@@ -47,7 +47,7 @@ impl Health {
         world: &W,
         settings: &MemberSettings,
         driver: &mut MemberDriver<W::Disk>,
-        upkeep: &Upkeep<W::Disk>,
+        upkeep: &MemberUpkeep<W::Disk>,
     ) {
         self.observe_memory(world.now(), settings, upkeep.is_memory_full(driver));
         let mut survey =

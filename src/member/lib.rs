@@ -117,7 +117,7 @@ use crate::reads::{Reads, fail_overdue_read};
 use crate::snapshots::Snapshots;
 use crate::stopping::Stopping;
 use crate::timings::Timings;
-use crate::upkeep::Upkeep;
+use crate::upkeep::MemberUpkeep;
 use crate::v2_expiry::V2Expiry;
 use crate::waiters::{BatchOwner, ProposalPart, ReadPurpose};
 
@@ -134,7 +134,7 @@ pub struct Member<W: World> {
     v2_expiry: V2Expiry,
     membership: Membership,
     snapshots: Snapshots<W::Disk>,
-    upkeep: Upkeep<W::Disk>,
+    upkeep: MemberUpkeep<W::Disk>,
     prefetch: Prefetch,
     timings: Timings,
     stopping: Stopping,
@@ -169,7 +169,7 @@ impl<W: World> Member<W> {
             v2_expiry: V2Expiry::new(settings.v2_history),
             membership: Membership::new(&settings, Arc::clone(driver.published().members())),
             snapshots: Snapshots::default(),
-            upkeep: Upkeep::new(disk, checkpoints, defragmentations),
+            upkeep: MemberUpkeep::new(disk, checkpoints, defragmentations),
             prefetch: Prefetch::default(),
             timings: Timings::new(now),
             stopping: Stopping::default(),

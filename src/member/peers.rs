@@ -11,7 +11,7 @@ use raft::eraftpb::{Message, MessageType};
 use urd_wal::disk::Disk;
 
 use crate::commit_notices::CommitNotices;
-use crate::upkeep::Upkeep;
+use crate::upkeep::MemberUpkeep;
 use crate::waiters::MemberDriver;
 use crate::world::PeerEvent;
 
@@ -56,7 +56,7 @@ impl PeerEvents {
     pub(super) fn next_to_handle(
         &mut self,
         driver: &MemberDriver<impl Disk>,
-        upkeep: &Upkeep<impl Disk>,
+        upkeep: &MemberUpkeep<impl Disk>,
         deferred_bytes_max: usize,
     ) -> Option<PeerEvent> {
         while let Some(event) = self.events.pop_front() {

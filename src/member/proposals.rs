@@ -15,7 +15,7 @@ use urd_wal::disk::Disk;
 
 use crate::late_write::LateWrite;
 use crate::settings::{MemberSettings, WorkBounds};
-use crate::upkeep::Upkeep;
+use crate::upkeep::MemberUpkeep;
 use crate::waiters::{BatchOwner, MemberDriver, Proposal, ProposalOrigin, ProposalPart};
 use crate::world::World;
 
@@ -131,7 +131,7 @@ impl Proposals {
         world: &impl World,
         settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
-        upkeep: &Upkeep<impl Disk>,
+        upkeep: &MemberUpkeep<impl Disk>,
         late_write: &LateWrite,
     ) -> Result<bool, (Unavailable, Vec<ProposalPart>)> {
         if self.queue.is_empty() || !driver.node().can_propose() {
@@ -212,7 +212,7 @@ impl Proposals {
         &mut self,
         now: Instant,
         driver: &MemberDriver<impl Disk>,
-        upkeep: &Upkeep<impl Disk>,
+        upkeep: &MemberUpkeep<impl Disk>,
     ) -> bool {
         if self.paused_until.is_some_and(|until| now < until) {
             return true;

@@ -24,7 +24,7 @@ use urd_store::Store;
 use urd_store::storage::SnapshotImport;
 use urd_wal::disk::Disk;
 
-use crate::defragmentation::{Defragmentation, DefragmentationStatus};
+use crate::defragmentation::{DefragmentationStatus, Defragmenter};
 use crate::failure::MemberFailure;
 use crate::raft::received_snapshot;
 use crate::repair::SnapshotOffers;
@@ -66,7 +66,7 @@ impl<D: Disk> Snapshots<D> {
         &mut self,
         world: &impl World<Disk = D>,
         driver: &mut MemberDriver<D>,
-        defragmentation: &mut Defragmentation,
+        defragmentation: &mut Defragmenter,
     ) -> Result<(), MemberFailure> {
         // Cancel all engine jobs, so that the installation need not wait long for them.
         if self.arrived.is_some() {

@@ -10,7 +10,7 @@ use urd_wal::disk::Disk;
 
 use crate::leases::LeaseService;
 use crate::settings::MemberSettings;
-use crate::upkeep::Upkeep;
+use crate::upkeep::MemberUpkeep;
 use crate::waiters::MemberDriver;
 use crate::world::World;
 
@@ -97,7 +97,7 @@ impl Stopping {
         &mut self,
         world: &impl World,
         driver: &MemberDriver<impl Disk>,
-        upkeep: &mut Upkeep<impl Disk>,
+        upkeep: &mut MemberUpkeep<impl Disk>,
     ) -> bool {
         if self.has_given_up_checkpoint {
             return true;

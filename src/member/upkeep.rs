@@ -10,7 +10,7 @@ use urd_store::{EngineStatistics, View, storage};
 use urd_wal::disk::Disk;
 
 use crate::checkpoints::Checkpoints;
-use crate::defragmentation::{Defragmentation, DefragmentationRequests, DefragmentationStatus};
+use crate::defragmentation::{DefragmentationRequests, DefragmentationStatus, Defragmenter};
 use crate::disk_space::DiskSpace;
 use crate::failure::MemberFailure;
 use crate::quota::QuotaWatch;
@@ -22,7 +22,7 @@ use crate::world::{Measurement, MemberEvent, World};
 /// Interval at which a compaction checks again whether watchers still need the changes that it removes.
 const WATCHERS_RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-pub(super) struct Upkeep<D> {
+pub(super) struct MemberUpkeep<D> {
     /// The store's directory.
     disk: D,
     pub(super) space: DiskSpace,
@@ -34,10 +34,10 @@ pub(super) struct Upkeep<D> {
     merges_paused_until: Option<Instant>,
     /// Start times of the first and the latest background job of the running compaction. `None` if no compaction runs.
     compaction_job_starts: Option<(Instant, Instant)>,
-    pub(super) defragmentation: Defragmentation,
+    pub(super) defragmentation: Defragmenter,
 }
 
-impl<D: Disk> Upkeep<D> {
+impl<D: Disk> MemberUpkeep<D> {
     /// The state of the background work on the store in the directory `disk`, before any checkpoint, merge or compaction has
     /// begun.
     pub(super) fn new(
@@ -53,7 +53,7 @@ impl<D: Disk> Upkeep<D> {
             wants_checkpoint: false,
             merges_paused_until: None,
             compaction_job_starts: None,
-            defragmentation: Defragmentation::new(defragmentation_requests),
+            defragmentation: Defragmenter::new(defragmentation_requests),
         }
     }
 

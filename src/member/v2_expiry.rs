@@ -93,7 +93,7 @@ mod tests {
     use urd_base::ids::{Index, Term};
     use urd_store::Store;
     use urd_store::command::Batch;
-    use urd_store::v2::{Action, V2Request};
+    use urd_store::v2::{V2Request, WriteAction};
 
     use super::*;
 
@@ -119,7 +119,7 @@ mod tests {
         fn set(&mut self, path: &str, expiration: i64) {
             let mut batch = BatchBuilder::default();
             batch.append_v2(&V2Request {
-                action: Action::Set.into(),
+                action: WriteAction::Set.into(),
                 path: path.to_owned(),
                 expiration: Some(expiration),
                 history: 10,

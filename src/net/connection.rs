@@ -18,7 +18,7 @@ use super::control::{ConnectionPhase, Control};
 use super::listener::ListenerOptions;
 use super::served::ServedConnection;
 use super::sniff::Protocol;
-use super::transport::{ClientStream, Transport};
+use super::transport::{ClientStream, ClientTransport};
 use super::{http1, http2};
 
 /// Serves one connection until it ends. Must run on the executor that created `connections`.
@@ -93,7 +93,7 @@ async fn serve_http<S: Service>(
         connections: Rc::clone(connections),
         control: Rc::clone(control),
     };
-    let transport = Transport::new(stream, Rc::clone(connections), Rc::clone(control));
+    let transport = ClientTransport::new(stream, Rc::clone(connections), Rc::clone(control));
     match detect_protocol(&transport, control).await {
         Some(Protocol::Http2) => http2::serve(&transport, Rc::new(served)).await,
         Some(Protocol::Http1) => http1::serve(&transport, &served).await,
@@ -175,7 +175,7 @@ async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
 }
 
 /// Waits for the client's first bytes, which show whether it speaks HTTP/2 or HTTP/1.1. `None` if the connection ends first.
-async fn detect_protocol(transport: &Transport, control: &Control) -> Option<Protocol> {
+async fn detect_protocol(transport: &ClientTransport, control: &Control) -> Option<Protocol> {
     let mut protocol = None;
     let sniffing = transport.drive(|context| {
         // During a graceful shutdown, a connection that has sent no request is closed without waiting.
@@ -190,7 +190,7 @@ async fn detect_protocol(transport: &Transport, control: &Control) -> Option<Pro
 
 /// Sends the remaining bytes and waits until the client closes its side. To close a socket with unread input resets the
 /// connection, and the client may then lose the last response.
-async fn linger(transport: &Transport, connections: &Connections, control: &Control) {
+async fn linger(transport: &ClientTransport, connections: &Connections, control: &Control) {
     if control.must_close.get() {
         return;
     }

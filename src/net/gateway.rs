@@ -16,11 +16,11 @@ use http::{HeaderMap, Request, Response};
 use urd_base::error::Unavailable;
 use urd_rpc::counters::ClientVersion;
 use urd_rpc::fair::HeldMemory;
-use urd_rpc::gateway::{self, Backlog, GatewayConnection, GatewaySettings};
+use urd_rpc::gateway::{self, ConnectionBacklog, GatewayConnection, GatewaySettings};
 use urd_rpc::layer::{CallStep, Layer};
 use urd_rpc::slow::SlowCall;
 use urd_rpc::status::DEADLINE_EXCEEDED;
-use urd_rpc::{Body, Call, ClientInfo, Code, Method, Pieces, Service, Status};
+use urd_rpc::{Body, BodyPieces, Call, ClientInfo, Code, Method, Service, Status};
 use urd_runtime::Timer;
 
 use super::connections::Connections;
@@ -31,7 +31,7 @@ pub(super) async fn serve<S: Service>(
     service: &Rc<S>,
     settings: GatewaySettings<'_>,
     client: &Rc<ClientInfo>,
-    backlog: Rc<dyn Backlog>,
+    backlog: Rc<dyn ConnectionBacklog>,
     connections: &Rc<Connections>,
     request: Request<Body>,
 ) -> Response<Body> {
@@ -100,13 +100,13 @@ fn parse_timeout_header(headers: &HeaderMap) -> Result<Option<Duration>, Status>
 /// A streamed response with a deadline.
 struct PiecesWithDeadline {
     /// The source of the streamed response's remaining chunks. `None` once the response has ended.
-    pieces: Option<Box<dyn Pieces>>,
+    pieces: Option<Box<dyn BodyPieces>>,
     timer: Timer,
     /// Whether the bytes sent so far end in the middle of a JSON line. If so, an error cannot be appended as another line.
     is_cut_off: bool,
 }
 
-impl Pieces for PiecesWithDeadline {
+impl BodyPieces for PiecesWithDeadline {
     /// The next piece of a streamed JSON response, until `timer` fires at the client's deadline. `is_cut_off` records that the
     /// body so far ends within a line: the connection aborts a response that ends so.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {

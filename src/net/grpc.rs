@@ -113,13 +113,13 @@ pub(super) fn incomplete_message() -> Status {
 
 /// Splits a request stream into messages.
 #[derive(Debug, Default)]
-pub(super) struct Deframer {
+pub(super) struct GrpcDeframer {
     bytes: BytesMut,
     /// The encoding of the stream's gRPC frames. `None`: it has no frames, and all bytes received so far are one message.
     frame_encoding: Option<Encoding>,
 }
 
-impl Deframer {
+impl GrpcDeframer {
     pub(super) fn new(encoding: Encoding) -> Self {
         Self { bytes: BytesMut::new(), frame_encoding: Some(encoding) }
     }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, Uri};
-use urd_rpc::gateway::{Backlog, GatewaySettings, is_gateway_request};
+use urd_rpc::gateway::{ConnectionBacklog, GatewaySettings, is_gateway_request};
 use urd_rpc::{Body, ClientInfo, Scope, Service, hosts};
 
 use super::connections::Connections;
@@ -54,7 +54,7 @@ impl<S: Service> ServedConnection<S> {
     pub(super) async fn respond(
         &self,
         request: Request<Body>,
-        backlog: Rc<dyn Backlog>,
+        backlog: Rc<dyn ConnectionBacklog>,
     ) -> Response<Body> {
         let Self { scope, client, service, connections, .. } = self;
         increase(&connections.statistics().http_requests, 1);

@@ -32,7 +32,7 @@ thread_local! {
     static RECEIVE_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BUFFER_BYTES]);
 }
 
-pub(super) struct Transport {
+pub(super) struct ClientTransport {
     connections: Rc<Connections>,
     control: Rc<Control>,
     stream: RefCell<ClientStream>,
@@ -51,7 +51,7 @@ pub(super) struct Transport {
     is_writer_blocked: Cell<bool>,
 }
 
-impl Transport {
+impl ClientTransport {
     pub(super) fn new(
         stream: ClientStream,
         connections: Rc<Connections>,
@@ -115,13 +115,13 @@ impl Transport {
         Poll::Ready(None)
     }
 
-    /// Takes the bytes that [`Transport::poll_protocol`] left unread.
+    /// Takes the bytes that [`ClientTransport::poll_protocol`] left unread.
     pub(super) fn take_unread(&self) -> Vec<u8> {
         self.unread.take().into()
     }
 
     /// Reads from the socket once, and passes the bytes to `on_bytes`. Returns their number, which is 0 at EOF. Also `Pending` at
-    /// the byte limit per poll of the task: the caller must then check [`Transport::must_wake_itself`].
+    /// the byte limit per poll of the task: the caller must then check [`ClientTransport::must_wake_itself`].
     pub(super) fn poll_receive(
         &self,
         context: &mut Context<'_>,
@@ -242,7 +242,7 @@ impl Transport {
         Poll::Ready(Ok(()))
     }
 
-    /// Stores `bytes`, which [`Transport::poll_shutdown`] sends from offset `sent` on before it shuts the socket down.
+    /// Stores `bytes`, which [`ClientTransport::poll_shutdown`] sends from offset `sent` on before it shuts the socket down.
     pub(super) fn leave_unsent(&self, bytes: Vec<u8>, sent: usize) {
         self.send_buffer.replace(bytes);
         self.send_offset.replace(sent);
@@ -263,9 +263,9 @@ impl Transport {
     }
 }
 
-/// Implements the I/O traits of `hyper` for a [`Transport`].
+/// Implements the I/O traits of `hyper` for a [`ClientTransport`].
 pub(super) struct Http1Io<'a> {
-    pub(super) transport: &'a Transport,
+    pub(super) transport: &'a ClientTransport,
 }
 
 impl hyper::rt::Read for Http1Io<'_> {

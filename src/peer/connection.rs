@@ -22,7 +22,7 @@ use urd_runtime::tcp;
 use urd_runtime::{self as runtime, TcpStream};
 
 use super::address::{PeerAddress, PeerEndpoint};
-use super::frame::{self, Deframer, Hello, MalformedFrame, PeerFrameKind};
+use super::frame::{self, Hello, MalformedFrame, PeerDeframer, PeerFrameKind};
 use super::refused;
 
 pub type PeerStream = tls::MaybeTlsStream<TcpStream>;
@@ -67,7 +67,7 @@ type SharedStream = Rc<RefCell<PeerStream>>;
 
 pub(super) struct PeerFrameReader {
     stream: SharedStream,
-    deframer: Deframer,
+    deframer: PeerDeframer,
     /// Most bytes that the body of the next frame may have.
     pub(super) body_bytes_max: usize,
 }
@@ -85,7 +85,7 @@ pub(super) fn split_stream(
     // Turn off Nagle's algorithm, which could delay a heartbeat until the previous one is acknowledged. An error does no harm.
     stream.inner().set_nodelay(true).ok();
     let stream = Rc::new(RefCell::new(stream));
-    let deframer = Deframer::default();
+    let deframer = PeerDeframer::default();
     (
         PeerFrameReader { stream: Rc::clone(&stream), deframer, body_bytes_max },
         PeerFrameWriter { stream },

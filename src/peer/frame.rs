@@ -242,19 +242,19 @@ impl RequestOrResponse {
 
 /// Splits the received bytes of a connection into frames.
 #[derive(Debug, Default)]
-pub(super) struct Deframer {
+pub(super) struct PeerDeframer {
     received: BytesMut,
     /// The peer's highest protocol version and a check byte, if the last frame was a HELLO. Zeros after any other frame, and if
     /// the peer runs the first release.
     highest_version_bytes: [u8; 2],
 }
 
-impl Deframer {
+impl PeerDeframer {
     pub(super) fn extend(&mut self, bytes: &[u8]) {
         self.received.extend_from_slice(bytes);
     }
 
-    /// The bytes that the next frame lacks, after [`Deframer::next_frame`] has returned `None`. `None` until its head has
+    /// The bytes that the next frame lacks, after [`PeerDeframer::next_frame`] has returned `None`. `None` until its head has
     /// arrived. Read no more than these: the frame would else move to a buffer of twice the size, which its entries then keep.
     pub(super) fn missing_bytes(&self) -> Option<usize> {
         let length = self.received.get(..HEAD_BYTES)?.get_u32_le() as usize;
@@ -325,7 +325,7 @@ mod tests {
         let mut wire = framed(PeerFrameKind::Message, b"first");
         wire.extend(framed(PeerFrameKind::Ping, b""));
         for step in 1..wire.len() {
-            let mut deframer = Deframer::default();
+            let mut deframer = PeerDeframer::default();
             let mut frames = Vec::new();
             for chunk in wire.chunks(step) {
                 deframer.extend(chunk);
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn each_frame_gets_a_buffer_of_its_size() {
         let wire = framed(PeerFrameKind::Message, &[7; 3000]);
-        let mut deframer = Deframer::default();
+        let mut deframer = PeerDeframer::default();
         assert_eq!(deframer.missing_bytes(), None);
         deframer.extend(&wire[..2000]);
         assert_eq!(deframer.next_frame(3000), Ok(None));
@@ -362,7 +362,7 @@ mod tests {
         let crc = checksum(200, &wire[HEAD_BYTES..]);
         wire[8..HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());
         wire.extend(framed(PeerFrameKind::Message, b"known"));
-        let mut deframer = Deframer::default();
+        let mut deframer = PeerDeframer::default();
         deframer.extend(&wire);
         assert_eq!(
             deframer.next_frame(100),
@@ -386,7 +386,7 @@ mod tests {
         // The first release refuses a longer body and any version but 2. It ignores three bytes of the head.
         assert_eq!(wire.len(), HEAD_BYTES + 40);
         assert_eq!(wire[HEAD_BYTES..][8..12], [2, 0, 0, 0]);
-        let mut deframer = Deframer::default();
+        let mut deframer = PeerDeframer::default();
         deframer.extend(&wire);
         let (_, body) = deframer.next_frame(HELLO_BYTES).unwrap().unwrap();
         assert_eq!(Hello::decode(deframer.highest_version_bytes(), &body), Ok(hello));
@@ -410,7 +410,7 @@ mod tests {
         for bit in 0..wire.len() * 8 {
             let mut damaged = wire.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            let mut deframer = Deframer::default();
+            let mut deframer = PeerDeframer::default();
             deframer.extend(&damaged);
             // Bytes 5 to 7 are not covered by the checksum. With a greater length, the rest is still awaited.
             let is_ignored = matches!(bit / 8, 5..8);
@@ -428,7 +428,7 @@ mod tests {
 
     #[test]
     fn a_frame_that_is_too_long_is_refused_before_its_body_arrives() {
-        let mut deframer = Deframer::default();
+        let mut deframer = PeerDeframer::default();
         deframer.extend(&framed(PeerFrameKind::Message, &[0; 101])[..HEAD_BYTES]);
         assert_eq!(deframer.next_frame(100), Err(MalformedFrame::Length { found: 101, max: 100 }));
     }
@@ -439,7 +439,7 @@ mod tests {
         for _ in 0..20_000 {
             let length = usize::try_from(random.draw() % 64).unwrap();
             let bytes: Vec<u8> = (0..length).map(|_| random.draw().to_le_bytes()[0]).collect();
-            let mut deframer = Deframer::default();
+            let mut deframer = PeerDeframer::default();
             deframer.extend(&bytes);
             while let Ok(Some(_)) = deframer.next_frame(1 << 16) {}
             Hello::decode(bytes.first_chunk().copied().unwrap_or_default(), &bytes).ok();

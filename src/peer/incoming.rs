@@ -11,7 +11,7 @@ use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::race::after;
 use urd_base::version::Feature;
-use urd_member::admission::{Card, Mismatch};
+use urd_member::admission::{Card, CardMismatch};
 use urd_member::raft::message;
 use urd_runtime as runtime;
 
@@ -156,7 +156,7 @@ impl TransportState {
         let comparison = self.compare_card(hello.from, &card);
         // Skip these checks for a member of another history. They might refuse it as removed: it would then stop, and its data
         // would seem worthless.
-        if !has_card || matches!(comparison, Ok(()) | Err(Mismatch::Disk { .. })) {
+        if !has_card || matches!(comparison, Ok(()) | Err(CardMismatch::Disk { .. })) {
             self.check_hello(peers, hello)?;
         }
         // Refuse only this connection, and keep the others with that member: the refused process may be a second one with its id.

@@ -41,4 +41,4 @@ pub use self::error::{PeerRefusal, RefusalReason, RequestError, SnapshotError};
 pub use self::records::{Anonymous, DiskRecorded, DiskRecords};
 pub use self::shared::{Handler, ResponseFuture, TransportOptions};
 pub use self::snapshot_reader::SnapshotReader;
-pub use self::transport::{Transport, request_once};
+pub use self::transport::{PeerTransport, request_once};

@@ -6,7 +6,7 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_member::raft::message;
 
-use super::frame::{self, Deframer, Hello, MalformedFrame, PeerFrameKind, RequestOrResponse};
+use super::frame::{self, Hello, MalformedFrame, PeerDeframer, PeerFrameKind, RequestOrResponse};
 
 /// The kind of a frame with a raft message.
 pub const MESSAGE: u8 = PeerFrameKind::Message as u8;
@@ -48,7 +48,7 @@ pub fn receive_chunks<'a>(
     from: MemberId,
     to: MemberId,
 ) -> (Vec<Received>, Option<String>) {
-    let mut deframer = Deframer::default();
+    let mut deframer = PeerDeframer::default();
     let mut frames = Vec::new();
     for chunk in chunks {
         deframer.extend(chunk);

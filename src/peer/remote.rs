@@ -10,7 +10,7 @@ use urd_base::ids::MemberId;
 use urd_base::random::SplitMix64;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{Feature, VersionRange};
-use urd_member::admission::{Card, Mismatch};
+use urd_member::admission::{Card, CardMismatch};
 
 use super::address::PeerAddress;
 use super::connection::BrokenConnection;
@@ -160,7 +160,7 @@ impl RemotePeer {
     pub(super) fn disconnect_for_mismatch(
         &self,
         shared: &TransportState,
-        mismatch: Mismatch,
+        mismatch: CardMismatch,
     ) -> String {
         self.cards.is_mismatched.set(true);
         self.wake_connections();

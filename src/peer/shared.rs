@@ -17,7 +17,7 @@ use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::version::{self, SUPPORTED_VERSIONS, Version, VersionRange};
 use urd_client::tls::TlsIdentity;
-use urd_member::admission::{Card, Mismatch};
+use urd_member::admission::{Card, CardMismatch};
 use urd_member::condition::Condition;
 
 use super::error::PeerRefusal;
@@ -94,14 +94,14 @@ impl TransportOptions {
 /// The response to a request, or the text of an error for the caller.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes, String>>>>;
 
-/// Handles what other members send. [`Transport`](super::Transport) calls it from separate tasks, never from within its methods.
+/// Handles what other members send. [`super::PeerTransport`] calls it from separate tasks, never from within its methods.
 ///
 /// A handler that holds the transport must hold it weakly.
 pub trait Handler {
     /// Handles a raft message that was received from a peer and validated.
     fn message(&self, message: Message);
     /// Called when the connection for entries to `peer` fails, or an append to it is dropped because the queue is full.
-    /// Also called when the peer [is gone](super::Transport::is_gone).
+    /// Also called when the peer [is gone](super::PeerTransport::is_gone).
     fn unreachable(&self, peer: MemberId);
     /// Responds to a request. `from` is `None` if it comes from a process that is not a member. The future is dropped when
     /// the connection ends.
@@ -164,23 +164,25 @@ impl TransportState {
     }
 
     /// Compares the card of `peer` with this member's.
-    pub(super) fn compare_card(&self, peer: MemberId, card: &Card) -> Result<(), Mismatch> {
+    pub(super) fn compare_card(&self, peer: MemberId, card: &Card) -> Result<(), CardMismatch> {
         self.records.card().check(self.options.member, peer, card)
     }
 
     /// Logs that this member and `peer` must not exchange messages, and records the conflict for the metrics. Returns a short
     /// text for the refusal.
-    pub(super) fn report_mismatch(&self, peer: MemberId, mismatch: Mismatch) -> String {
+    pub(super) fn report_mismatch(&self, peer: MemberId, mismatch: CardMismatch) -> String {
         let explanation = mismatch.explain(self.options.member, peer);
         if self.logged_errors.should_log(&explanation) {
             tracing::error!("{explanation}");
         }
         self.records.conflict(peer, &explanation);
         match mismatch {
-            Mismatch::Disk { member, .. } => format!("member {member} is known with another disk"),
-            Mismatch::History { .. } | Mismatch::Fork { .. } | Mismatch::Split { .. } => {
-                "the members have different histories".to_owned()
+            CardMismatch::Disk { member, .. } => {
+                format!("member {member} is known with another disk")
             }
+            CardMismatch::History { .. }
+            | CardMismatch::Fork { .. }
+            | CardMismatch::Split { .. } => "the members have different histories".to_owned(),
         }
     }
 

@@ -20,9 +20,9 @@ use super::connection::{
 };
 use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
 use super::{
-    Handler, Peer, PeerAddress, PeerEndpoint, PeerRefusal, PeerStream, RefusalReason, RequestError,
-    ResponseFuture, SnapshotError, SnapshotReader, Transport, TransportOptions, accept_tls,
-    request_once,
+    Handler, Peer, PeerAddress, PeerEndpoint, PeerRefusal, PeerStream, PeerTransport,
+    RefusalReason, RequestError, ResponseFuture, SnapshotError, SnapshotReader, TransportOptions,
+    accept_tls, request_once,
 };
 
 /// The longest time that anything here takes, on a slow machine.
@@ -42,7 +42,7 @@ struct Recorder {
 type Snapshot = (MemberId, Bytes, Result<Vec<u8>, SnapshotError>);
 
 struct Member {
-    transport: Rc<Transport>,
+    transport: Rc<PeerTransport>,
     recorder: Rc<Recorder>,
     address: PeerAddress,
     _accepting: Task<()>,
@@ -124,7 +124,7 @@ impl Member {
         let identity = if address.is_encrypted { options.identity.clone() } else { None };
         let recorder: Rc<Recorder> = Rc::default();
         let transport =
-            Transport::start(options, Rc::new(Rc::clone(&recorder)), Rc::new(super::Anonymous));
+            PeerTransport::start(options, Rc::new(Rc::clone(&recorder)), Rc::new(super::Anonymous));
         let serving = Rc::clone(&transport);
         let _accepting = runtime::spawn_local(async move {
             while let Ok(accepted) = listener.accept().await {

@@ -30,13 +30,13 @@ use super::{incoming, refused, snapshot_sender};
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This member's connections with its peers. Everything runs on the executor on which it was started.
-pub struct Transport {
+pub struct PeerTransport {
     shared: Rc<TransportState>,
     peers: Rc<RemotePeers>,
 }
 
-impl Transport {
-    /// Creates the transport without peers. [`Transport::set_peers`] adds them.
+impl PeerTransport {
+    /// Creates the transport without peers. [`PeerTransport::set_peers`] adds them.
     pub fn start(
         options: TransportOptions,
         handler: Rc<dyn Handler>,
@@ -84,7 +84,8 @@ impl Transport {
             }
         }
         if !unreachable.is_empty() {
-            // Report unreachable peers from a new task: callers rely on `Transport`'s methods never calling back synchronously.
+            // Report unreachable peers from a new task: callers rely on `PeerTransport`'s methods never calling back
+            // synchronously.
             let shared = Rc::clone(&self.shared);
             runtime::spawn_local(async move {
                 for peer in unreachable {

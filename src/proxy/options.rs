@@ -13,7 +13,7 @@ use urd_client::{SourceCluster, connect};
 use urd_net as net;
 use urd_rpc::Scope;
 
-use super::grpc::{GrpcProxy, ProxySettings, Resolver, SelfSignedCertificate};
+use super::grpc::{GrpcProxy, ProxySettings, RegistrationSettings, SelfSignedCertificate};
 use super::tcp::{Endpoint, Gateway};
 
 /// Flags of `gateway start`.
@@ -321,7 +321,7 @@ impl GrpcOptions {
     }
 
     /// How this proxy registers in the cluster's keys, so that proxies list each other in `MemberList`. `None`: it does not.
-    fn resolver(&self) -> Result<Option<Resolver>, String> {
+    fn resolver(&self) -> Result<Option<RegistrationSettings>, String> {
         let prefix = self.resolver_prefix.clone();
         let ttl = self.resolver_ttl;
         match (prefix.is_empty(), ttl) {
@@ -331,7 +331,7 @@ impl GrpcOptions {
             (false, _) if self.advertise_client_url.is_empty() => {
                 Err("--resolver-prefix needs an --advertise-client-url".into())
             }
-            (false, _) => Ok(Some(Resolver { prefix, ttl })),
+            (false, _) => Ok(Some(RegistrationSettings { prefix, ttl })),
         }
     }
 }

@@ -140,12 +140,12 @@ async fn serve(listener: TcpListener, members: Rc<Members>) -> ! {
     }
 }
 
-struct Member {
+struct TargetMember {
     endpoint: Endpoint,
     is_skipped: Cell<bool>,
 }
 
-impl Member {
+impl TargetMember {
     /// Opens a TCP connection to this member, within `CONNECT_TIMEOUT`.
     async fn connect(&self) -> io::Result<TcpStream> {
         let Endpoint { host, port } = &self.endpoint;
@@ -155,14 +155,14 @@ impl Member {
 }
 
 struct Members {
-    all: Vec<Rc<Member>>,
+    all: Vec<Rc<TargetMember>>,
     next_index: Cell<usize>,
     retry_delay: Duration,
 }
 
 impl Members {
     fn new(endpoints: Vec<Endpoint>, retry_delay: Duration) -> Members {
-        let member = |endpoint| Rc::new(Member { endpoint, is_skipped: Cell::new(false) });
+        let member = |endpoint| Rc::new(TargetMember { endpoint, is_skipped: Cell::new(false) });
         Members {
             all: endpoints.into_iter().map(member).collect(),
             next_index: Cell::new(0),
@@ -171,7 +171,7 @@ impl Members {
     }
 
     /// The healthy members, or all if none is healthy, in the order in which a new connection tries them.
-    fn round_robin_order(&self) -> Vec<Rc<Member>> {
+    fn round_robin_order(&self) -> Vec<Rc<TargetMember>> {
         let (skipped, healthy): (Vec<_>, Vec<_>) =
             self.all.iter().cloned().partition(|member| member.is_skipped.get());
         let mut order = if healthy.is_empty() { skipped } else { healthy };
@@ -203,7 +203,7 @@ impl Members {
     }
 
     /// Marks an unreachable member so that new connections skip it, and tries it after each `--retry-delay` until it accepts.
-    fn skip_until_reachable(&self, member: &Rc<Member>, error: &io::Error) {
+    fn skip_until_reachable(&self, member: &Rc<TargetMember>, error: &io::Error) {
         if member.is_skipped.replace(true) {
             return;
         }

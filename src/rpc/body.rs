@@ -9,7 +9,7 @@ use urd_base::limits;
 pub enum Body {
     Whole(Bytes),
     /// A body that arrives in pieces over time.
-    Pieces(Box<dyn Pieces>),
+    Pieces(Box<dyn BodyPieces>),
 }
 
 impl From<Bytes> for Body {
@@ -19,7 +19,7 @@ impl From<Bytes> for Body {
 }
 
 /// A whole body is one piece, or none if it is empty.
-impl Pieces for Body {
+impl BodyPieces for Body {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         match self {
             Self::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
@@ -34,7 +34,7 @@ impl Pieces for Body {
 }
 
 /// A streamed HTTP body. It is dropped when it has ended, or when its reader has gone.
-pub trait Pieces {
+pub trait BodyPieces {
     /// The next piece; `None` ends the body.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>>;
     /// Whether the streamed body ended in the middle of a message. If so, the response is aborted, so that the client notices.

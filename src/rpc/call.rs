@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::method::Method;
 use super::reply::Reply;
 use super::trace_parent::TraceParent;
-use crate::Secret;
+use crate::Redacted;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientInfo {
@@ -38,7 +38,7 @@ impl ClientInfo {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
     /// The token in the call's metadata, not verified.
-    pub token: Option<Secret<Bytes>>,
+    pub token: Option<Redacted<Bytes>>,
     pub client: Rc<ClientInfo>,
 }
 

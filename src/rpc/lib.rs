@@ -16,7 +16,7 @@
 //!
 //! - A [`Reply`] is used once. A response to a client that has gone is dropped.
 //! - Bytes that count against the budget of memory are given back when their holder is dropped.
-//! - The `Debug` output of a [`Secret`] hides it.
+//! - The `Debug` output of a [`Redacted`] hides it.
 
 pub mod body;
 pub mod call;
@@ -39,7 +39,7 @@ pub mod slow;
 pub mod status;
 pub mod trace_parent;
 
-pub use body::{Body, Pieces};
+pub use body::{Body, BodyPieces};
 pub use call::{Call, ClientInfo, Credentials};
 pub use encoded::{Encoded, Frames};
 pub use method::Method;
@@ -48,4 +48,4 @@ pub use scope::{NOT_READY_TEXT, Scope};
 pub use service::Service;
 pub use status::{Code, Status};
 
-pub use self::secret::Secret;
+pub use self::secret::Redacted;

@@ -4,9 +4,9 @@ use std::fmt;
 
 /// A password or token. Its `Debug` output hides it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret<T>(pub T);
+pub struct Redacted<T>(pub T);
 
-impl<T> fmt::Debug for Secret<T> {
+impl<T> fmt::Debug for Redacted<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(secret)")
     }

@@ -25,12 +25,12 @@ const RING_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Runs tasks on the thread that made it. Dropping it drops the tasks that are left.
 pub struct Executor {
     /// `None` only while the executor is dropped.
-    kind: Option<Kind>,
+    kind: Option<ExecutorKind>,
     timers: Rc<Timers>,
     blocking_pool: Rc<Pool>,
 }
 
-enum Kind {
+enum ExecutorKind {
     Uring(Box<RingExecutor>),
     Epoll(Box<LocalRuntime>),
 }
@@ -71,7 +71,7 @@ impl Executor {
     pub(super) fn with_ring(ring: Ring) -> io::Result<Self> {
         let timers = Rc::new(Timers::new(None));
         let executor = RingExecutor::new(ring, Rc::clone(&timers))?;
-        Ok(Self::from_parts(Kind::Uring(Box::new(executor)), timers))
+        Ok(Self::from_parts(ExecutorKind::Uring(Box::new(executor)), timers))
     }
 
     /// Makes an executor on tokio. Its timers use a timerfd (`Alarm`), because tokio's own round up to a millisecond.
@@ -84,11 +84,11 @@ impl Executor {
         };
         let timers = Rc::new(Timers::new(Some(Rc::clone(&alarm))));
         runtime.spawn_local(unconstrained(expire_timers(alarm, Rc::clone(&timers))));
-        Ok(Self::from_parts(Kind::Epoll(Box::new(runtime)), timers))
+        Ok(Self::from_parts(ExecutorKind::Epoll(Box::new(runtime)), timers))
     }
 
     /// Completes an executor with its thread for blocking work, which starts at its first use.
-    fn from_parts(kind: Kind, timers: Rc<Timers>) -> Self {
+    fn from_parts(kind: ExecutorKind, timers: Rc<Timers>) -> Self {
         // One thread that never ends, so the work stays in order and the thread keeps its priority.
         let blocking_pool = Rc::new(Pool::new("urd-blocking", 1, Vec::new()));
         Self { kind: Some(kind), timers, blocking_pool }
@@ -102,9 +102,9 @@ impl Executor {
         let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
         let _entered = self.make_current();
         match self.kind.as_ref().expect("invariant: only `drop` takes it") {
-            Kind::Uring(executor) => executor.run(future),
+            ExecutorKind::Uring(executor) => executor.run(future),
             // Opt out of tokio's cooperative budget, with which its channels would be pending although they have messages.
-            Kind::Epoll(runtime) => runtime.block_on(unconstrained(future)),
+            ExecutorKind::Epoll(runtime) => runtime.block_on(unconstrained(future)),
         }
     }
 
@@ -119,9 +119,9 @@ impl Drop for Executor {
         // The executor stays current, since destructors in its tasks may spawn new tasks. Blocking work is not waited for.
         let _entered = self.make_current();
         match self.kind.take() {
-            Some(Kind::Uring(executor)) if !thread::panicking() => executor.drop_tasks(),
-            Some(Kind::Epoll(runtime)) => runtime.shutdown_background(),
-            Some(Kind::Uring(_)) | None => {}
+            Some(ExecutorKind::Uring(executor)) if !thread::panicking() => executor.drop_tasks(),
+            Some(ExecutorKind::Epoll(runtime)) => runtime.shutdown_background(),
+            Some(ExecutorKind::Uring(_)) | None => {}
         }
     }
 }

@@ -24,9 +24,9 @@ thread_local! {
 
 /// A task on this thread's executor. Awaiting it gives its output, and dropping it cancels it.
 #[must_use = "dropping a task cancels it, unless it is detached"]
-pub struct Task<T>(Kind<T>);
+pub struct Task<T>(TaskKind<T>);
 
-enum Kind<T> {
+enum TaskKind<T> {
     Uring(glommio::Task<T>, CancellationGuard),
     Epoll(AbortOnDrop<T>),
     /// A task on epoll that completed at its first poll. `None` once the output is taken.
@@ -66,18 +66,18 @@ fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Task<T> 
     if WAKERS.with_borrow(Option::is_none) {
         return Task(spawn_on_epoll(future));
     }
-    Task(Kind::Uring(glommio::spawn_local(TrackedFuture::new(future)), CancellationGuard))
+    Task(TaskKind::Uring(glommio::spawn_local(TrackedFuture::new(future)), CancellationGuard))
 }
 
 /// Polls `future` once, and spawns it on tokio only if it is pending. tokio alone would queue it, but a new task must run at
 /// once. The future keeps one waker throughout, the `Relay`, which forwards wake-ups to the tokio task.
-fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Kind<T> {
+fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> TaskKind<T> {
     // Opt out of tokio's cooperative budget, with which its channels would be pending although they have messages.
     let mut future = unconstrained(future);
     let relay = Arc::new(Relay::default());
     let waker = Waker::from(Arc::clone(&relay));
     if let Poll::Ready(output) = Pin::new(&mut future).poll(&mut Context::from_waker(&waker)) {
-        return Kind::Done(Some(output));
+        return TaskKind::Done(Some(output));
     }
     let remaining_polls = poll_fn(move |context| {
         relay.tokio_waker.get_or_init(|| context.waker().clone());
@@ -86,7 +86,7 @@ fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Kind<
             false => Poll::Pending,
         }
     });
-    Kind::Epoll(AbortOnDrop(Some(tokio::task::spawn_local(remaining_polls))))
+    TaskKind::Epoll(AbortOnDrop(Some(tokio::task::spawn_local(remaining_polls))))
 }
 
 /// The waker of a future that is polled once before it is spawned on tokio. It remembers a wake-up that comes in between.
@@ -117,28 +117,28 @@ impl<T> Task<T> {
     #[inline]
     pub fn detach(self) {
         match self.0 {
-            Kind::Uring(task, _) => drop(task.detach()),
+            TaskKind::Uring(task, _) => drop(task.detach()),
             // Without its `JoinHandle`, the guard does not abort the task.
-            Kind::Epoll(mut handle) => drop(handle.0.take()),
-            Kind::Done(_) => {}
+            TaskKind::Epoll(mut handle) => drop(handle.0.take()),
+            TaskKind::Done(_) => {}
         }
     }
 
     /// Cancels the task, and waits until its future is dropped.
     pub async fn cancel(self) {
         match self.0 {
-            Kind::Uring(task, cancellation) => {
+            TaskKind::Uring(task, cancellation) => {
                 // Dropping the guard keeps the executor from sleeping before glommio has dropped the task's future.
                 drop(cancellation);
                 drop(task.cancel().await);
             }
-            Kind::Epoll(mut handle) => {
+            TaskKind::Epoll(mut handle) => {
                 if let Some(handle) = handle.0.take() {
                     handle.abort();
                     drop(handle.await);
                 }
             }
-            Kind::Done(_) => {}
+            TaskKind::Done(_) => {}
         }
     }
 }
@@ -151,12 +151,12 @@ impl<T> Future for Task<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         match &mut self.get_mut().0 {
-            Kind::Uring(task, _) => Pin::new(task).poll(context),
-            Kind::Epoll(AbortOnDrop(handle)) => {
+            TaskKind::Uring(task, _) => Pin::new(task).poll(context),
+            TaskKind::Epoll(AbortOnDrop(handle)) => {
                 let handle = handle.as_mut().expect("invariant: a detached task has no owner");
                 Pin::new(handle).poll(context).map(output_or_resume_panic)
             }
-            Kind::Done(output) => {
+            TaskKind::Done(output) => {
                 Poll::Ready(output.take().expect("invariant: a task is not polled after its end"))
             }
         }

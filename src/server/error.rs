@@ -19,7 +19,7 @@ pub enum RunError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    TakeOver(#[from] super::takeover::error::Error),
+    TakeOver(#[from] super::takeover::error::TakeoverError),
     #[error(transparent)]
     System(SystemError),
     #[error(transparent)]

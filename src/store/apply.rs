@@ -11,6 +11,7 @@ use urd_proto::etcdserverpb::{
     CompactionResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest,
     TxnRequest,
 };
+use urd_proto::header::ResponseWithHeader;
 
 use super::alarm::{self, RaisedAlarms};
 use super::auth::{self, Caller};
@@ -23,7 +24,7 @@ use super::failure::RequestFailure;
 use super::lease::{self, LeaseChange};
 use super::lease_requests::LeaseWriter;
 use super::look_ups::LookUps;
-use super::meta::Meta;
+use super::meta::StoreMeta;
 use super::mirror::{self, Migrator};
 use super::mvcc::{KeyWriter, Scratch, check_put};
 use super::outcome::CommandResponse;
@@ -213,7 +214,7 @@ impl Applier<'_> {
             | Command::Downgrade(_) => membership::apply(self.engine, self.state, command),
             Command::Auth(request) => {
                 auth::apply(self.engine, &mut self.state.auth, self.auth_changes, request)?;
-                Ok(CommandResponse::Auth(auth::Response { header }))
+                Ok(CommandResponse::Auth(ResponseWithHeader { header }))
             }
             Command::Put(_)
             | Command::CompressedPut(_)
@@ -322,7 +323,7 @@ impl Applier<'_> {
         &mut self,
         value_encoding: ValueEncoding,
         change_count: &mut u32,
-        request: impl FnOnce(&mut KeyWriter<'_>, &Meta) -> Poll<Result<T, RequestFailure>>,
+        request: impl FnOnce(&mut KeyWriter<'_>, &StoreMeta) -> Poll<Result<T, RequestFailure>>,
     ) -> Poll<Result<T, RequestFailure>> {
         // Marked values begin with a byte that names their compression, so the store may now get a compressed one.
         if value_encoding == ValueEncoding::Marked {

@@ -4,12 +4,12 @@ use urd_base::ids::Revision;
 
 /// Identifies one put or deletion of a key by its main revision and sub revision, as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ChangeId {
+pub(super) struct MvccChangeId {
     pub(super) main: Revision,
     pub(super) sub: u32,
 }
 
-impl ChangeId {
+impl MvccChangeId {
     pub(super) const fn first_of(main: Revision) -> Self {
         Self { main, sub: 0 }
     }
@@ -20,17 +20,17 @@ impl ChangeId {
     }
 }
 
-impl From<urd_engine::ChangeId> for ChangeId {
+impl From<urd_engine::ChangeId> for MvccChangeId {
     #[inline]
     fn from(id: urd_engine::ChangeId) -> Self {
         Self { main: Revision(id.revision.cast_signed()), sub: id.sub }
     }
 }
 
-impl From<ChangeId> for urd_engine::ChangeId {
+impl From<MvccChangeId> for urd_engine::ChangeId {
     /// Maps a negative revision, which a client may request, to an id before all changes.
     #[inline]
-    fn from(id: ChangeId) -> Self {
+    fn from(id: MvccChangeId) -> Self {
         id.main.0.try_into().map_or(Self::default(), |revision| Self { revision, sub: id.sub })
     }
 }

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use urd_base::ids::Revision;
 use urd_engine::{Checked, HistoryChange};
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::encoding::{KeyValueFields, KeyValueShape, delimited_field_bytes, encode_key};
 use super::record::LoadedKeyValue;
 use super::view::View;
@@ -29,7 +29,7 @@ pub struct ChangePlace {
 
 impl ChangePlace {
     fn of(change: &HistoryChange<'_>) -> Self {
-        let ChangeId { main, sub } = change.id.into();
+        let MvccChangeId { main, sub } = change.id.into();
         Self { main, sub, is_deletion: !change.is_live }
     }
 }
@@ -115,7 +115,7 @@ impl HistoryMeasure {
 impl View {
     /// Whether a change survives the last compaction, regardless of how much this member has physically removed so far.
     pub(super) fn survives_compaction(&self, change: &HistoryChange<'_>) -> Checked<bool> {
-        let revision = ChangeId::from(change.id).main;
+        let revision = MvccChangeId::from(change.id).main;
         let compacted = self.compacted();
         // Up to the compacted revision, a put survives if it is its key's newest change there, and a tombstone only at that
         // revision itself. Once the removal has finished, all remaining changes are survivors.
@@ -133,7 +133,7 @@ impl View {
         change_count: usize,
         mut visit: impl FnMut(ChangePlace, ChangeKeyValue<'_>),
     ) -> Checked<()> {
-        let first = ChangeId { main: first.main, sub: first.sub };
+        let first = MvccChangeId { main: first.main, sub: first.sub };
         let mut cursor = self.snapshot().changes(first.into())?;
         let mut changes_left = change_count;
         while changes_left > 0

@@ -16,12 +16,12 @@ use urd_base::ids::LeaseId;
 use urd_engine::Checked;
 
 use super::auth::{self, Auth};
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::fault::{StoreFault, none_if_invalid};
 use super::keys;
 use super::lease::{self, Lease};
 use super::members::Members;
-use super::meta::Meta;
+use super::meta::StoreMeta;
 use super::record::{self, LiveKeyValue, VersionRecord};
 use super::table_scan::TableScan;
 use super::value::UnreadValue;
@@ -60,7 +60,7 @@ pub fn check_records(view: &View) -> Result<(), StoreFault> {
     }
     let mut cursor = view.snapshot().changes(Default::default())?;
     while let Some(change) = cursor.try_next()? {
-        let id = ChangeId::from(change.id);
+        let id = MvccChangeId::from(change.id);
         let key = change.key.escape_ascii();
         if id.main > view.revision() {
             return Err(StoreFault::new(&format!(
@@ -117,7 +117,7 @@ impl Check<'_> {
 
     /// Checks that the view's log position and revisions equal those in the stored meta record.
     fn check_meta(&mut self) -> Checked<()> {
-        let stored = self.view.snapshot().get(keys::META_KEY)?.and_then(Meta::decode);
+        let stored = self.view.snapshot().get(keys::META_KEY)?.and_then(StoreMeta::decode);
         if stored.as_ref() != Some(self.view.meta()) {
             self.add_fault(format!("the view has {:?}, its tables {stored:?}", self.view.meta()));
         }

@@ -47,7 +47,7 @@ use super::auth::request::{AuthRequest, Envelope};
 use super::auth::state::Caller;
 use super::history::{Identify, Mark};
 use super::rope::Rope;
-use super::v2::request::{Action as V2Action, Expiry as V2Expiry, V2Request};
+use super::v2::request::{Expiry as V2Expiry, V2Request, WriteAction};
 use super::value::StoredValue;
 use super::{compressed, mirror};
 
@@ -679,7 +679,7 @@ impl Batch {
             Command::Mirror(mirror::MirrorRequest { step: None }) => {
                 Err(DecodeError::Mirror { at: offset })
             }
-            Command::V2(V2Request { action: found, .. }) if !V2Action::is_valid(found) => {
+            Command::V2(V2Request { action: found, .. }) if !WriteAction::is_valid(found) => {
                 Err(DecodeError::V2Action { at: offset, found })
             }
             Command::ClusterVersion(request) if request.version() > SUPPORTED_VERSIONS.highest => {

@@ -3,9 +3,9 @@
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 
-use super::meta::Meta;
+use super::meta::StoreMeta;
 
-/// What this member knows of its compactions besides [`Meta`]. None of it is stored.
+/// What this member knows of its compactions besides [`StoreMeta`]. None of it is stored.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Compactions {
     /// The revision up to which a compaction has begun to remove old versions of keys, so that they may be missing.
@@ -24,7 +24,11 @@ pub(super) struct CompactionSpan {
 impl Compactions {
     /// Makes the revisions before `revision` unreadable. The engine removes them later, in background jobs. Fails for a compacted
     /// or future revision.
-    pub(super) fn compact(&mut self, meta: &mut Meta, revision: Revision) -> Result<(), Rejected> {
+    pub(super) fn compact(
+        &mut self,
+        meta: &mut StoreMeta,
+        revision: Revision,
+    ) -> Result<(), Rejected> {
         if revision <= meta.compacted {
             return Err(Rejected::Compacted);
         }

@@ -16,7 +16,7 @@ use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion
 use super::failure::RequestFailure;
 use super::record::LiveKeyValue;
 use super::value::{StoredValue, UnreadValue};
-use super::walk::{KeyBounds, walk_newest};
+use super::walk::{UserKeyBounds, walk_newest};
 use super::work::{self, spend};
 
 /// Progress in the compares of one transaction and those nested in it.
@@ -25,7 +25,7 @@ pub(super) struct Compares {
     /// Index of the current transaction's next compare. All earlier ones were true. A paused evaluation resumes here.
     next_compare: usize,
     /// The keys that a paused compare has yet to visit. `None` if no compare is paused.
-    unvisited_keys: Option<KeyBounds>,
+    unvisited_keys: Option<UserKeyBounds>,
     /// Cost of the keys and values compared so far; a transaction that exceeds a limit is rejected. Deleted keys cost nothing, so
     /// that all members compute the same cost.
     compared_cost: u64,
@@ -77,7 +77,7 @@ impl Compares {
         let mut unvisited_keys = self
             .unvisited_keys
             .take()
-            .unwrap_or_else(|| KeyBounds::new(&compare.key, &compare.range_end));
+            .unwrap_or_else(|| UserKeyBounds::new(&compare.key, &compare.range_end));
         let mut holds = true;
         let walk_progress = walk_newest(reader, &mut unvisited_keys, work, |live| {
             let (order, value_bytes) = order_against_operand(compare, Some(&live))?;

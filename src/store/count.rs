@@ -11,8 +11,8 @@ use urd_base::coverage::RarePath;
 use urd_base::mutex::Mutex;
 use urd_engine::{Checked, CountProgress, EngineReader};
 
-use super::change_id::ChangeId;
-use super::walk::KeyBounds;
+use super::change_id::MvccChangeId;
+use super::walk::UserKeyBounds;
 
 /// The most range counts in the cache. Each paginated list in progress needs one.
 const CACHED_COUNTS_MAX: usize = 512;
@@ -24,8 +24,8 @@ const INDEX_ENTRY_COST_BYTES: usize = 8;
 /// A cached result: the number of keys that the range `bounds` had just after the change `until`.
 #[derive(Debug)]
 struct RangeCount {
-    bounds: KeyBounds,
-    until: ChangeId,
+    bounds: UserKeyBounds,
+    until: MvccChangeId,
     key_count: u64,
 }
 
@@ -36,9 +36,9 @@ pub(super) struct RecentCounts(Mutex<VecDeque<Arc<RangeCount>>>);
 
 impl RecentCounts {
     /// The smallest cached key count as of `until`, among the ranges that contain `bounds` and have the same end.
-    fn find(&self, bounds: &KeyBounds, until: ChangeId) -> Option<Arc<RangeCount>> {
+    fn find(&self, bounds: &UserKeyBounds, until: MvccChangeId) -> Option<Arc<RangeCount>> {
         let contains = |cached: &&Arc<RangeCount>| {
-            let KeyBounds { from, to, .. } = &cached.bounds;
+            let UserKeyBounds { from, to, .. } = &cached.bounds;
             cached.until == until && *from <= bounds.from && bounds.to == *to
         };
         self.0.lock().iter().filter(contains).min_by_key(|cached| cached.key_count).cloned()
@@ -69,8 +69,8 @@ pub(super) struct Counter {
 #[derive(Clone, Debug)]
 struct PastCount {
     cache: Arc<RecentCounts>,
-    bounds: KeyBounds,
-    until: ChangeId,
+    bounds: UserKeyBounds,
+    until: MvccChangeId,
     /// The cached key count of a range with the same end as `bounds` and an earlier start. If set, the result is this count minus
     /// the keys between the two starts.
     enclosing: Option<Arc<RangeCount>>,
@@ -91,8 +91,8 @@ impl Counter {
     /// Prepares to count the keys that the range `bounds` had at an older revision, just after the change `until`.
     pub(super) fn at_past_revision(
         cache: &Arc<RecentCounts>,
-        bounds: &KeyBounds,
-        until: ChangeId,
+        bounds: &UserKeyBounds,
+        until: MvccChangeId,
     ) -> Self {
         // The cached count for the previous page of a paginated list, if any, saves counting the whole range again.
         let enclosing = cache.find(bounds, until);

@@ -18,7 +18,7 @@ use urd_proto::etcdserverpb::{
     TxnResponse,
 };
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::encoding::header;
 use super::failure::separate_damage;
 use super::mvcc::KeyWriter;
@@ -46,7 +46,7 @@ pub(super) struct DeferredRead {
     pub(super) operation_index: usize,
     request: RangeRequest,
     /// The response's key-values are read from the store as it was right after this change.
-    until: ChangeId,
+    until: MvccChangeId,
 }
 
 impl DeferredRead {
@@ -64,7 +64,7 @@ pub(super) struct Drafting {
     pub(super) reads: Vec<DeferredRead>,
     operation_count: usize,
     /// While a range deletion is paused: the last change before it began, and how many changes the request had made by then.
-    paused_deletion_start: Option<(ChangeId, u32)>,
+    paused_deletion_start: Option<(MvccChangeId, u32)>,
 }
 
 impl Drafting {
@@ -73,12 +73,15 @@ impl Drafting {
     pub(super) fn defer_range(
         &mut self,
         request: &RangeRequest,
-        last_change: ChangeId,
+        last_change: MvccChangeId,
         work: &mut usize,
     ) -> Operation {
         let reads_newest = request.revision <= 0;
-        let until =
-            if reads_newest { last_change } else { ChangeId::last_of(Revision(request.revision)) };
+        let until = if reads_newest {
+            last_change
+        } else {
+            MvccChangeId::last_of(Revision(request.revision))
+        };
         self.defer_read(request.clone(), until);
         self.count_operation();
         spend(work, work::OPERATION_COST);
@@ -135,7 +138,7 @@ impl Drafting {
     }
 
     /// Records that the current operation's response needs the key-values of `request`, as they were after the change `until`.
-    fn defer_read(&mut self, request: RangeRequest, until: ChangeId) {
+    fn defer_read(&mut self, request: RangeRequest, until: MvccChangeId) {
         self.reads.push(DeferredRead { operation_index: self.operation_count, request, until });
     }
 

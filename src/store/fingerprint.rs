@@ -16,8 +16,8 @@ pub struct DataFingerprint {
     pub origin: Option<Origin>,
     index: u64,
     term: u64,
-    revision: i64,
-    compacted: i64,
+    revision: Revision,
+    compacted: Revision,
     /// The `HashKV` of the keys, and a CRC-32C of the other tables, which include the history and the members.
     hashes: [u32; 2],
 }
@@ -40,8 +40,8 @@ impl View {
             origin: self.members().history().map(|history| history.origin),
             index: self.applied().0,
             term: self.term().0,
-            revision: keys_hash.revision.0,
-            compacted: keys_hash.compact_revision.0,
+            revision: keys_hash.revision,
+            compacted: keys_hash.compact_revision,
             hashes: [keys_hash.hash, tables_hash],
         })
     }

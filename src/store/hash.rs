@@ -23,10 +23,10 @@ use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_engine::{Checked, HistoryChange, ReplacedVersions};
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::changes::ChangeKeyValue;
 use super::view::View;
-use super::walk::{Direction, KeyBounds, Walk, WalkProgress};
+use super::walk::{Direction, UserKeyBounds, Walk, WalkProgress};
 
 /// The name of etcd's bucket of keys, which HashKV hashes first.
 const ETCD_KEY_BUCKET: &[u8] = b"key";
@@ -62,13 +62,13 @@ pub struct HashScan {
     /// The changes from the beginning of the history up to the first that `later` has.
     earlier: ChangeHasher,
     /// The change at which `earlier` continues.
-    next_change: ChangeId,
+    next_change: MvccChangeId,
 }
 
 /// The CRC-32C of consecutive changes.
 #[derive(Debug, Default)]
 struct ChangeHasher {
-    first_change: Option<ChangeId>,
+    first_change: Option<MvccChangeId>,
     hash: u32,
     hashed_bytes: usize,
     /// Encoded changes that are not hashed yet. They are gathered because CRC-32C is faster on long inputs.
@@ -82,7 +82,7 @@ impl ChangeHasher {
         if self.unhashed.len() >= HASHED_AT_ONCE_BYTES {
             self.flush();
         }
-        let id = ChangeId::from(change.id);
+        let id = MvccChangeId::from(change.id);
         self.first_change.get_or_insert(id);
         let len_before = self.unhashed.len();
         self.unhashed.put_i64(id.main.0);
@@ -155,13 +155,13 @@ impl HashScan {
             compacted,
             replaced: None,
             live_key_search: Walk::new(
-                KeyBounds::all(),
-                ChangeId::last_of(revision),
+                UserKeyBounds::all(),
+                MvccChangeId::last_of(revision),
                 Direction::Ascending,
             ),
             later: ChangeHasher::default(),
             earlier: ChangeHasher::default(),
-            next_change: ChangeId::first_of(Revision(0)),
+            next_change: MvccChangeId::first_of(Revision(0)),
         }
     }
 
@@ -210,7 +210,7 @@ impl HashScan {
         // Find all overwritten or deleted versions that HashKV skips. That may take several calls. If this scan passes the
         // compacted revision, it goes on to `revision`, and so it hashes the end of the history.
         let hash_if_later = |change: &HistoryChange<'_>| {
-            let is_later = ChangeId::from(change.id).main > (*compacted).max(Revision(0));
+            let is_later = MvccChangeId::from(change.id).main > (*compacted).max(Revision(0));
             let bytes = if is_later { later.add(change) } else { change.value.len() };
             // Twice the usual overhead, since each change also causes a look-up.
             2 * CHANGE_COST_BYTES + bytes
@@ -218,9 +218,10 @@ impl HashScan {
         if !reader.collect_replaced(replaced, &mut budget_bytes, hash_if_later)? {
             return Ok(false);
         }
-        let is_earlier = |id: &ChangeId| id.main <= *revision && Some(*id) != later.first_change;
+        let is_earlier =
+            |id: &MvccChangeId| id.main <= *revision && Some(*id) != later.first_change;
         let mut changes = reader.changes((*next_change).into())?;
-        while let Some(id) = changes.peek()?.map(ChangeId::from).filter(is_earlier) {
+        while let Some(id) = changes.peek()?.map(MvccChangeId::from).filter(is_earlier) {
             if budget_bytes == 0 {
                 *next_change = id;
                 return Ok(false);

@@ -12,11 +12,11 @@ use urd_engine::{Checked, Damage, Engine};
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::AlarmMember;
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::compressed::compress_if_worthwhile;
 use super::fault::StoreFault;
 use super::lease::Lease;
-use super::meta::Meta;
+use super::meta::StoreMeta;
 use super::mvcc::{KeyWriter, Scratch};
 use super::record::KeyRecord;
 use super::store::Store;
@@ -161,7 +161,7 @@ impl ImportedTables {
 /// The newest changes of live keys that name a missing lease. As in etcd, such a key is kept without a lease.
 #[derive(Clone, Debug, Default)]
 pub struct Orphans {
-    changes: BTreeSet<ChangeId>,
+    changes: BTreeSet<MvccChangeId>,
 }
 
 /// A store that is being built from changes, which arrive in the order of revisions.
@@ -169,7 +169,7 @@ pub struct Orphans {
 pub struct Loader {
     engine: Engine,
     orphans: Orphans,
-    last_change: Option<ChangeId>,
+    last_change: Option<MvccChangeId>,
     scratch: Scratch,
     compression_buffer: Vec<u8>,
 }
@@ -247,13 +247,13 @@ impl Loader {
         for (key, record) in &tables.records {
             engine.insert(key, record)?;
         }
-        let meta = Meta {
+        let meta = StoreMeta {
             applied: position.index,
             term: position.term,
             revision: position.revision,
             // -1 means that nothing was compacted.
             compacted: position.compacted.unwrap_or(Revision(-1)),
-            ..Meta::default()
+            ..StoreMeta::default()
         };
         engine.insert(keys::META_KEY, &meta.encode())?;
         engine.publish();
@@ -264,8 +264,8 @@ impl Loader {
 /// Validates an imported change, and checks that it comes after `last_change`. Returns its id, and stores that in `last_change`.
 fn check_next_change<E>(
     change: &ImportedChange<'_>,
-    last_change: &mut Option<ChangeId>,
-) -> Result<ChangeId, LoadError<E>> {
+    last_change: &mut Option<MvccChangeId>,
+) -> Result<MvccChangeId, LoadError<E>> {
     let refused = |reason| LoadError::Change { revision: change.revision, sub: change.sub, reason };
     let id = checked_change_id(change).map_err(refused)?;
     if last_change.replace(id) >= Some(id) {
@@ -275,7 +275,7 @@ fn check_next_change<E>(
 }
 
 /// The id of an imported change. Fails if its key is empty, or a revision or its version is out of range.
-fn checked_change_id(change: &ImportedChange<'_>) -> Result<ChangeId, &'static str> {
+fn checked_change_id(change: &ImportedChange<'_>) -> Result<MvccChangeId, &'static str> {
     let main = change.revision;
     let is_in_range = u64::try_from(main.0).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);
     let sub = match u32::try_from(change.sub) {
@@ -293,5 +293,5 @@ fn checked_change_id(change: &ImportedChange<'_>) -> Result<ChangeId, &'static s
             return Err("version out of range");
         }
     }
-    Ok(ChangeId { main, sub })
+    Ok(MvccChangeId { main, sub })
 }

@@ -24,7 +24,7 @@ pub struct Stamp {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Meta {
+pub(super) struct StoreMeta {
     pub(super) applied: Index,
     pub(super) term: Term,
     pub(super) revision: Revision,
@@ -34,7 +34,7 @@ pub(super) struct Meta {
     pub(super) finished_compaction: Revision,
 }
 
-impl Default for Meta {
+impl Default for StoreMeta {
     /// An empty store: at revision 1, as in etcd. -1 means that nothing was compacted.
     fn default() -> Self {
         Self {
@@ -47,7 +47,7 @@ impl Default for Meta {
     }
 }
 
-impl Meta {
+impl StoreMeta {
     /// The store's meta record: its log position and its revisions, as five big-endian numbers.
     pub(super) fn encode(&self) -> [u8; META_BYTES] {
         let numbers = [

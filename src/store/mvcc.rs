@@ -15,14 +15,14 @@ use urd_base::ids::{LeaseId, Revision};
 use urd_engine::{Checked, Engine, EngineReader, InsertionPoint};
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::compressed::ValueEncoding;
 use super::failure::RequestFailure;
 use super::keys;
 use super::lease::{self, Lease};
 use super::record::{KeyRecord, LiveKeyValue, VersionRecord};
 use super::value::{StoredValue, UnreadValue};
-use super::walk::{KeyBounds, find_newest, walk_newest};
+use super::walk::{UserKeyBounds, find_newest, walk_newest};
 use super::work::{self, spend};
 
 /// Work budget for one batch of a range deletion or a lease revocation, which collects up to 1024 keys and then deletes them.
@@ -83,10 +83,10 @@ impl<'a> KeyWriter<'a> {
     }
 
     /// The last change so far, of this request or an earlier one.
-    pub(super) fn last_change(&self) -> ChangeId {
+    pub(super) fn last_change(&self) -> MvccChangeId {
         match self.change_count.checked_sub(1) {
-            Some(sub) => ChangeId { main: self.revision_before.next(), sub },
-            None => ChangeId::last_of(self.revision_before),
+            Some(sub) => MvccChangeId { main: self.revision_before.next(), sub },
+            None => MvccChangeId::last_of(self.revision_before),
         }
     }
 
@@ -95,8 +95,8 @@ impl<'a> KeyWriter<'a> {
     }
 
     /// The id for the request's next key change: the request's new revision, and the next sub-revision.
-    fn take_next_change_id(&mut self) -> ChangeId {
-        let change = ChangeId { main: self.revision_before.next(), sub: self.change_count };
+    fn take_next_change_id(&mut self) -> MvccChangeId {
+        let change = MvccChangeId { main: self.revision_before.next(), sub: self.change_count };
         self.change_count =
             self.change_count.checked_add(1).expect("invariant: fewer keys than u32::MAX");
         change
@@ -130,7 +130,7 @@ impl<'a> KeyWriter<'a> {
     /// the key may be missing. `change_id` must be later than all stored changes. Without a record, the change is a deletion.
     pub(super) fn write_copied(
         &mut self,
-        change_id: ChangeId,
+        change_id: MvccChangeId,
         key: &[u8],
         record: Option<&KeyRecord<'_>>,
     ) -> Checked<()> {
@@ -161,7 +161,7 @@ impl<'a> KeyWriter<'a> {
         &mut self,
         insertion_point: InsertionPoint,
         lease_before: LeaseId,
-        change_id: ChangeId,
+        change_id: MvccChangeId,
         key: &[u8],
         record: Option<&KeyRecord<'_>>,
     ) {
@@ -179,7 +179,7 @@ impl<'a> KeyWriter<'a> {
         request: &DeleteRangeRequest,
         work: &mut usize,
     ) -> Poll<Checked<()>> {
-        let mut bounds = KeyBounds::new(&request.key, &request.range_end);
+        let mut bounds = UserKeyBounds::new(&request.key, &request.range_end);
         spend(work, work::OPERATION_COST);
         self.delete_in_batches(work, |engine, keys_to_delete, work| {
             walk_newest(engine, &mut bounds, work, |live| {
@@ -254,7 +254,7 @@ impl<'a> KeyWriter<'a> {
 pub(super) fn append(
     engine: &mut Engine,
     insertion_point: InsertionPoint,
-    change_id: ChangeId,
+    change_id: MvccChangeId,
     key: &[u8],
     record: Option<&KeyRecord<'_>>,
     metadata: &mut Vec<u8>,

@@ -8,13 +8,14 @@ use urd_proto::etcdserverpb::{
     LeaseRevokeResponse, MemberAddResponse, MemberPromoteResponse, MemberRemoveResponse,
     MemberUpdateResponse, PutResponse, TxnResponse,
 };
+use urd_proto::header::ResponseWithHeader;
 use urd_proto::mvccpb::KeyValue;
 
 use super::draft::{Drafting, ResponseDraft};
 use super::scan::ScanEnd;
+use super::v2;
 use super::view::View;
 use super::work::{self, spend};
-use super::{auth, v2};
 
 /// The result of a request, equal on every member.
 pub type CommandOutcome = Result<CommandResponse, Rejected>;
@@ -43,7 +44,8 @@ pub enum CommandResponse {
     MemberPublish,
     /// A raise of the cluster version, or a record of the history and the disks, was applied. No request waits for this response.
     ClusterVersion,
-    Auth(auth::Response),
+    /// Has only a header, so it decodes as any of etcd's auth responses. For a login, the API layer adds the token.
+    Auth(ResponseWithHeader),
     V2(Box<v2::Outcome>),
     /// The number of `expire` events of v2 nodes. Only the proposing member waits for this response.
     V2Expiry(u64),

@@ -19,7 +19,7 @@ use super::command::{Batch, Command};
 use super::lease::{Lease, attached_keys};
 use super::v2;
 use super::view::View;
-use super::walk::{KeyBounds, find_newest, walk_newest};
+use super::walk::{UserKeyBounds, find_newest, walk_newest};
 
 /// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
@@ -199,7 +199,7 @@ impl Prefetch<'_> {
         // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
         _ = walk_newest(
             reader,
-            &mut KeyBounds::new(key, range_end),
+            &mut UserKeyBounds::new(key, range_end),
             &mut self.budget_bytes,
             |live| {
                 let value =

@@ -14,7 +14,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::{LeaseId, Revision};
 use urd_engine::{Checked, EngineReader, HistoryChange, IndexEntry};
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::value::{StoredValue, UnreadValue, ValueForm};
 
 const HAS_LEASE: u8 = 1 << 1;
@@ -39,7 +39,7 @@ pub type KeyRecord<'a> = VersionRecord<StoredValue<'a>>;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LiveKeyValue<'a, V = UnreadValue<'a>> {
     pub(super) key: &'a [u8],
-    pub(super) id: ChangeId,
+    pub(super) id: MvccChangeId,
     pub(super) record: VersionRecord<V>,
 }
 
@@ -53,7 +53,7 @@ impl<'a> LiveKeyValue<'a> {
         if !entry.is_live {
             return None;
         }
-        let id = ChangeId::from(entry.id);
+        let id = MvccChangeId::from(entry.id);
         // After the metadata, the index entry has the value's uncompressed length.
         let make_value = |form, mut after_metadata: &[u8]| {
             let len = decode_varint(&mut after_metadata).expect(CHECKED_WHEN_STORED) as usize;
@@ -85,14 +85,14 @@ impl<'a> LoadedKeyValue<'a> {
         if !change.is_live {
             return None;
         }
-        let id = ChangeId::from(change.id);
+        let id = MvccChangeId::from(change.id);
         let make_value = |form, _| StoredValue::stored(form, change.value);
         let record = KeyRecord::read(id, change.metadata, make_value).expect(CHECKED_WHEN_STORED);
         Some(Self { key: change.key, id, record })
     }
 
     /// Reads the key-value that change `id` wrote. Panics if `reader` lacks that change, or if it is a deletion.
-    pub(super) fn read_existing(reader: &'a EngineReader, id: ChangeId) -> Checked<Self> {
+    pub(super) fn read_existing(reader: &'a EngineReader, id: MvccChangeId) -> Checked<Self> {
         let live = reader.change(id.into())?.and_then(|change| Self::of_change(&change));
         Ok(live.expect("invariant: a snapshot keeps its versions"))
     }
@@ -122,7 +122,7 @@ impl<V> VersionRecord<V> {
     /// closure `make_value` gets the value's compression and the bytes after the metadata. `None` if the metadata are invalid.
     #[inline]
     pub(super) fn read<'a>(
-        change_id: ChangeId,
+        change_id: MvccChangeId,
         bytes: &'a [u8],
         make_value: impl FnOnce(ValueForm, &'a [u8]) -> V,
     ) -> Option<Self> {
@@ -140,7 +140,7 @@ impl<V> VersionRecord<V> {
 impl KeyRecord<'_> {
     /// Clears `buffer` and encodes the key-value's metadata into it: flags, create revision, version and lease.
     #[inline]
-    pub(super) fn encode_metadata(&self, change_id: ChangeId, buffer: &mut Vec<u8>) {
+    pub(super) fn encode_metadata(&self, change_id: MvccChangeId, buffer: &mut Vec<u8>) {
         debug_assert!(
             self.create_revision <= change_id.main,
             "invariant: a key is created before it is changed"
@@ -158,7 +158,7 @@ impl KeyRecord<'_> {
     }
 
     #[inline]
-    pub(super) fn encode_metadata_and_length(&self, change_id: ChangeId, buffer: &mut Vec<u8>) {
+    pub(super) fn encode_metadata_and_length(&self, change_id: MvccChangeId, buffer: &mut Vec<u8>) {
         self.encode_metadata(change_id, buffer);
         encode_varint(self.value.len() as u64, buffer);
     }

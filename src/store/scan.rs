@@ -19,14 +19,14 @@ use urd_engine::{Checked, EngineReader};
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::count::Counter;
 use super::encoding::KeyValueShape;
 use super::failure::RequestFailure;
 use super::record::LiveKeyValue;
 use super::sorted::Sorted;
 use super::view::View;
-use super::walk::{Direction, KeyBounds, Walk, WalkProgress};
+use super::walk::{Direction, UserKeyBounds, Walk, WalkProgress};
 
 /// Accepts the key-values of a range.
 pub(super) trait RangeSink {
@@ -124,21 +124,21 @@ impl Scan {
     pub(super) fn new(
         view: &View,
         request: &RangeRequest,
-        until: ChangeId,
+        until: MvccChangeId,
     ) -> Result<Self, RequestFailure> {
         let order = SortOrder::try_from(request.sort_order);
         let order = order.map_err(|_| Rejected::InvalidSortOption)?;
         let target = SortTarget::try_from(request.sort_target);
         let target = target.map_err(|_| Rejected::InvalidSortOption)?;
 
-        let bounds = KeyBounds::new(&request.key, &request.range_end);
+        let bounds = UserKeyBounds::new(&request.key, &request.range_end);
         let limit = u64::try_from(request.limit).ok().filter(|&limit| limit > 0);
         let reader = view.snapshot();
         // `count` includes keys beyond the limit. If the scan may stop before them, the engine counts: at once for the newest
         // revision, in steps for a past one.
         let counter = if !may_stop_early(request) {
             Counter::by_visiting()
-        } else if until == ChangeId::last_of(view.revision()) {
+        } else if until == MvccChangeId::last_of(view.revision()) {
             let (from, to) = bounds.range();
             Counter::known(reader.count(from, to)?)
         } else {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use urd_engine::{Checked, EngineReader};
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::encoding::{KeyValueFields, KeyValueShape};
 use super::record::LiveKeyValue;
 use super::walk::{WalkProgress, find_at};
@@ -43,7 +43,7 @@ impl SortKey {
 #[derive(Clone, Debug)]
 struct SortedKey {
     key: Box<[u8]>,
-    id: ChangeId,
+    id: MvccChangeId,
     /// Size of the key-value in the response.
     encoded_bytes: u64,
 }

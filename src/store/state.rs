@@ -10,14 +10,14 @@ use super::count::RecentCounts;
 use super::fault::{StoreFault, none_if_invalid};
 use super::keys::HAS_COMPRESSED_KEY;
 use super::members::{self, Members};
-use super::meta::Meta;
+use super::meta::StoreMeta;
 use super::mirror::{self, Hold, Mirror, Phase};
 use super::v2::Numbers;
 
 /// The store's state that is kept decoded in memory: log position, revisions, members, users, alarms and migration.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreState {
-    pub(super) meta: Meta,
+    pub(super) meta: StoreMeta,
     pub(super) members: Arc<Members>,
     pub(super) auth: Arc<Auth>,
     pub(super) alarms: RaisedAlarms,
@@ -32,7 +32,7 @@ pub(super) struct StoreState {
 impl StoreState {
     /// Decodes the tables that the store keeps in memory. `mirror` is the progress of a migration, and `hold` keeps its leases
     /// from expiring afterwards. Fails if a table is damaged, or was written by a newer version.
-    pub(super) fn open(reader: &EngineReader, meta: Meta) -> Result<Self, StoreFault> {
+    pub(super) fn open(reader: &EngineReader, meta: StoreMeta) -> Result<Self, StoreFault> {
         Ok(Self {
             meta,
             members: Arc::new(members::open(reader)?),

@@ -21,7 +21,7 @@ use super::keys::{META_KEY, V2_NUMBERS_KEY};
 use super::lease::LeaseChange;
 use super::look_ups::LookUps;
 use super::members::Members;
-use super::meta::Meta;
+use super::meta::StoreMeta;
 use super::mirror::{Hold, Mirror};
 use super::mvcc::Scratch;
 use super::outcome::CommandOutcome;
@@ -46,7 +46,7 @@ pub struct Store {
     /// The damage that has interrupted an entry. The store then has a part of that entry, and must be dropped.
     damage: Option<Box<Damage>>,
     /// The record of the store's numbers in the engine. With it a publication reads no file, and cannot fail.
-    stored_meta: Option<Meta>,
+    stored_meta: Option<StoreMeta>,
     /// The record of v2's numbers in the engine.
     stored_v2: Option<Numbers>,
     look_ups: LookUps,
@@ -66,7 +66,7 @@ impl Store {
     pub fn open(engine: Engine) -> Result<Self, StoreFault> {
         engine.verify_small_tables()?;
         let mut meta = match engine.get(META_KEY)? {
-            Some(record) => Meta::decode(record)
+            Some(record) => StoreMeta::decode(record)
                 .ok_or_else(|| StoreFault::new("the store's numbers are not readable"))?,
             None if engine.statistics().records == 0 => return Ok(Self::with_empty_engine(engine)),
             None => return Err(StoreFault::new("there are records, but not the store's numbers")),
@@ -205,7 +205,7 @@ impl Store {
 
     /// Checks that the entry follows the last applied one, and forgets that one's changes of leases and tokens.
     fn begin_entry(&mut self, index: Index, term: Term, batch: &Batch) -> Checked<()> {
-        let Meta { applied, term: applied_term, .. } = self.state.meta;
+        let StoreMeta { applied, term: applied_term, .. } = self.state.meta;
         assert!(!self.is_applying(), "invariant: entry {index} begins after the last has ended");
         assert!(index > applied, "invariant: entry {index} comes after entry {applied}");
         assert!(
@@ -276,7 +276,7 @@ impl Store {
     /// The revision of the last compaction, if the engine has yet to remove the old versions of keys. `None` while a migration is
     /// still copying changes up to that revision.
     pub fn pending_compaction(&self) -> Option<Revision> {
-        let Meta { compacted, finished_compaction, .. } = self.state.meta;
+        let StoreMeta { compacted, finished_compaction, .. } = self.state.meta;
         let has_all_changes = !self.state.is_copying()
             && self.migration_record().is_none_or(|it| it.revision >= compacted.0);
         if finished_compaction == compacted || !has_all_changes {
@@ -331,7 +331,7 @@ impl Store {
     }
 
     /// Publishes the store, writes a checkpoint, and does all other background work. For tools.
-    pub async fn settle<D: Disk>(&mut self, disk: &D) -> Result<(), EngineError> {
+    pub async fn run_all_jobs<D: Disk>(&mut self, disk: &D) -> Result<(), EngineError> {
         let mut needs_checkpoint = true;
         loop {
             self.publish_engine();

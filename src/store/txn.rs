@@ -26,12 +26,12 @@ use urd_proto::etcdserverpb::{
     RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::compare::Compares;
 use super::draft::{Drafting, OPERATION_BYTES, ResponseDraft};
 use super::encoding::header;
 use super::failure::{RequestFailure, separate_damage};
-use super::meta::Meta;
+use super::meta::StoreMeta;
 use super::mvcc::{KeyWriter, check_put};
 use super::validate;
 use super::view::View;
@@ -94,7 +94,7 @@ pub(super) struct TxnProgress {
 /// The store's state before a transaction, against which its compares and checks run.
 struct StateBefore<'a> {
     reader: &'a EngineReader,
-    meta: &'a Meta,
+    meta: &'a StoreMeta,
     /// Whether compares fail once they have read `COMPARED_KEYS_MAX` more keys than the store has.
     limits_compares: bool,
 }
@@ -107,7 +107,7 @@ impl TxnProgress {
         &mut self,
         writer: &mut KeyWriter<'_>,
         drafting: &mut Drafting,
-        meta: &Meta,
+        meta: &StoreMeta,
         limits_compares: bool,
         request: &TxnRequest,
         work: &mut usize,
@@ -246,7 +246,7 @@ impl TxnProgress {
 
 /// Checks a range within a transaction. Unlike in a plain range, only 0 means the newest revision: a negative one is rejected if
 /// it is below the compacted revision, which is -1 before the first compaction.
-fn check_range(meta: &Meta, request: &RangeRequest) -> Result<(), Rejected> {
+fn check_range(meta: &StoreMeta, request: &RangeRequest) -> Result<(), Rejected> {
     validate::range(request)?;
     match Revision(request.revision) {
         Revision(0) => Ok(()),
@@ -292,7 +292,7 @@ impl TxnRead {
             let Request::RequestRange(range) = request else {
                 unreachable!("invariant: no writes")
             };
-            Poll::Ready(Ok(drafting.defer_range(range, ChangeId::last_of(newest), work)))
+            Poll::Ready(Ok(drafting.defer_range(range, MvccChangeId::last_of(newest), work)))
         };
         let response = ready!(progress.run_branch(request, 0, &mut work, &mut run_operation))?;
         let response = TxnResponse { header: header(newest), ..response };

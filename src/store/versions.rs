@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use urd_base::ids::Revision;
 use urd_engine::Checked;
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::record::{KeyRecord, LiveKeyValue, LoadedKeyValue};
 use super::store::Store;
 use super::view::View;
@@ -34,7 +34,7 @@ pub fn for_each_version<B>(
     {
         let live = LiveKeyValue::of_entry(reader, entry).map(|live| live.load()).transpose()?;
         let value = live.map(|live| live.record);
-        let ChangeId { main: mod_revision, sub } = entry.id.into();
+        let MvccChangeId { main: mod_revision, sub } = entry.id.into();
         let flow = visit(StoredVersion { key: entry.key.to_vec(), mod_revision, sub, value });
         if flow.is_break() {
             return Ok(flow);
@@ -49,9 +49,9 @@ pub fn for_each_change<B>(
     first: Revision,
     mut visit: impl FnMut(StoredVersion<'_>) -> ControlFlow<B>,
 ) -> Checked<ControlFlow<B>> {
-    let mut changes = store.engine().changes(ChangeId::first_of(first).into())?;
+    let mut changes = store.engine().changes(MvccChangeId::first_of(first).into())?;
     while let Some(change) = changes.try_next()? {
-        let ChangeId { main: mod_revision, sub } = change.id.into();
+        let MvccChangeId { main: mod_revision, sub } = change.id.into();
         let value = LoadedKeyValue::of_change(&change).map(|live| live.record);
         let flow = visit(StoredVersion { key: change.key.to_vec(), mod_revision, sub, value });
         if flow.is_break() {

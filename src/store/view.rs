@@ -10,7 +10,7 @@ use super::auth::state::Auth;
 use super::compactions::Compactions;
 use super::count::RecentCounts;
 use super::members::Members;
-use super::meta::{Meta, Stamp};
+use super::meta::{Stamp, StoreMeta};
 use super::mirror::{Hold, Mirror};
 use super::state::StoreState;
 use super::v2::meta::Numbers;
@@ -35,7 +35,7 @@ impl View {
         &self.0.snapshot
     }
 
-    pub(super) fn meta(&self) -> &Meta {
+    pub(super) fn meta(&self) -> &StoreMeta {
         &self.0.state.meta
     }
 

@@ -10,7 +10,7 @@ use urd_base::ids::Revision;
 pub(super) use urd_engine::Direction;
 use urd_engine::{Checked, EngineReader, IndexEntry};
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::record::LiveKeyValue;
 use super::work::spend;
 
@@ -21,7 +21,7 @@ const BATCH_KEYS_MAX: usize = 32;
 
 /// A range of user keys, from `from` up to and without `to`.
 #[derive(Clone, Debug)]
-pub(super) struct KeyBounds {
+pub(super) struct UserKeyBounds {
     pub(super) from: Vec<u8>,
     /// The exclusive end, never before `from`. `None`: all keys from `from` on, or only `from` if `is_one_key`.
     pub(super) to: Option<Vec<u8>>,
@@ -29,7 +29,7 @@ pub(super) struct KeyBounds {
     pub(super) is_one_key: bool,
 }
 
-impl KeyBounds {
+impl UserKeyBounds {
     /// A range as in requests: without `range_end` only the key, with `\0` all keys from it on.
     pub(super) fn new(key: &[u8], range_end: &[u8]) -> Self {
         let to = match range_end {
@@ -60,17 +60,17 @@ pub(super) enum WalkProgress {
 #[derive(Clone, Debug)]
 pub(super) struct Walk {
     /// The walk sees the keys as they were right after this change; later changes are invisible.
-    until: ChangeId,
+    until: MvccChangeId,
     direction: Direction,
     /// The part of the range that the walk has yet to visit.
-    unvisited: KeyBounds,
+    unvisited: UserKeyBounds,
     /// Whether the walk's callback reads the keys' values. This flag only affects prefetching.
     pub(super) reads_values: bool,
 }
 
 impl Walk {
     /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
-    pub(super) fn new(bounds: KeyBounds, until: ChangeId, direction: Direction) -> Self {
+    pub(super) fn new(bounds: UserKeyBounds, until: MvccChangeId, direction: Direction) -> Self {
         Self { until, direction, unvisited: bounds, reads_values: false }
     }
 
@@ -158,7 +158,7 @@ impl Walk {
 /// are taken from the budget `work`. If it runs out, returns `Pending` and leaves the unvisited range in `unvisited`.
 pub(super) fn walk_newest<'a>(
     reader: &'a EngineReader,
-    unvisited: &mut KeyBounds,
+    unvisited: &mut UserKeyBounds,
     work: &mut usize,
     mut visit: impl FnMut(LiveKeyValue<'a>) -> Checked<ControlFlow<usize, usize>>,
 ) -> Poll<Checked<()>> {
@@ -196,7 +196,7 @@ pub(super) fn walk_newest<'a>(
 pub(super) fn find_at<'a>(
     reader: &'a EngineReader,
     key: &[u8],
-    until: ChangeId,
+    until: MvccChangeId,
 ) -> Checked<Option<LiveKeyValue<'a>>> {
     Ok(reader.find(key, until.into())?.and_then(|entry| LiveKeyValue::of_entry(reader, entry)))
 }
@@ -219,6 +219,6 @@ pub(super) fn is_newest_at(
     revision: Revision,
 ) -> Checked<bool> {
     Ok(reader
-        .find(change.key, ChangeId::last_of(revision).into())?
+        .find(change.key, MvccChangeId::last_of(revision).into())?
         .is_some_and(|it| it.id == change.id))
 }

@@ -12,7 +12,7 @@ use urd_engine::Checked;
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
-use super::change_id::ChangeId;
+use super::change_id::MvccChangeId;
 use super::encoding::{
     KeyValueFields, KeyValueShape, MOD_REVISION_TAG, bytes_field_len, delimited_field_bytes,
     encode_key, encode_tagged, to_key_value,
@@ -32,12 +32,12 @@ const PREV_KV_TAG: u8 = 3 << 3 | 2;
 
 /// The place of a change in the order of all changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WatchPosition(ChangeId);
+pub struct WatchPosition(MvccChangeId);
 
 impl WatchPosition {
     pub fn first_of(revision: Revision) -> Self {
         // Clamp to 0, because a client may request a negative revision.
-        Self(ChangeId::first_of(revision.max(Revision(0))))
+        Self(MvccChangeId::first_of(revision.max(Revision(0))))
     }
 
     pub fn revision(self) -> Revision {
@@ -48,7 +48,7 @@ impl WatchPosition {
 #[derive(Clone, Copy, Debug)]
 pub struct WatchedChange<'a> {
     pub key: &'a [u8],
-    id: ChangeId,
+    id: MvccChangeId,
     stored: urd_engine::HistoryChange<'a>,
 }
 
@@ -98,7 +98,7 @@ pub fn walk_changes(
     mut visit: impl FnMut(WatchedChange<'_>) -> Checked<ControlFlow<()>>,
 ) -> Checked<Option<WatchPosition>> {
     let mut changes = view.snapshot().changes(start.0.into())?;
-    while changes.peek()?.is_some_and(|next| ChangeId::from(next).main < end) {
+    while changes.peek()?.is_some_and(|next| MvccChangeId::from(next).main < end) {
         let stored = changes.try_next()?.expect("invariant: it was peeked");
         let id = stored.id.into();
         if visit(WatchedChange { key: stored.key, id, stored })?.is_break() {
@@ -192,7 +192,7 @@ fn find_prev_kv<'a>(
     if !is_readable {
         return Ok(None);
     }
-    let live = find_at(view.snapshot(), change.key, ChangeId::last_of(revision_before))?;
+    let live = find_at(view.snapshot(), change.key, MvccChangeId::last_of(revision_before))?;
     live.map(|live| live.load()).transpose()
 }
 

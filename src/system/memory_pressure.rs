@@ -42,7 +42,7 @@ struct Sample {
     reads: u64,
     /// Major page faults of the log shard's thread, plus the pages that the prefetch threads have read from disk.
     apply_reads: u64,
-    revision: u64,
+    revision: Revision,
 }
 
 impl Sample {
@@ -51,7 +51,7 @@ impl Sample {
         let Usage { major_faults: faults, pages_read: reads } = Usage::of_process()?;
         // Disk reads for applying writes: this thread's own major faults, and the pages that were prefetched for it.
         let apply_reads = Usage::of_thread()?.major_faults + prefetched_pages;
-        Some(Self { at, faults, reads, apply_reads, revision: revision.0.cast_unsigned() })
+        Some(Self { at, faults, reads, apply_reads, revision })
     }
 
     /// The time, page faults, disk reads and revisions between the sample `earlier` and this one.
@@ -61,7 +61,7 @@ impl Sample {
             faults: self.faults.saturating_sub(earlier.faults),
             reads: self.reads.saturating_sub(earlier.reads),
             apply_reads: self.apply_reads.saturating_sub(earlier.apply_reads),
-            revisions: self.revision.saturating_sub(earlier.revision),
+            revisions: u64::try_from(self.revision.0 - earlier.revision.0).unwrap_or(0),
         }
     }
 }
@@ -211,7 +211,7 @@ mod tests {
             faults,
             reads: faults,
             apply_reads: faults,
-            revision: 1,
+            revision: Revision(1),
         };
         let mut pressure = Pressure::default();
         assert!(pressure.is_due(start));
@@ -238,8 +238,13 @@ mod tests {
 
     #[test]
     fn many_writes_are_prefetched_only_while_reads_are_frequent() {
-        let mut sample =
-            Sample { at: Instant::now(), faults: 0, reads: 0, apply_reads: 0, revision: 1 };
+        let mut sample = Sample {
+            at: Instant::now(),
+            faults: 0,
+            reads: 0,
+            apply_reads: 0,
+            revision: Revision(1),
+        };
         let mut pressure = Pressure::default();
         // Four seconds with 50,000 writes, and so many faults, reads and misses in each.
         let mut after = |faults: u64, reads: u64, apply_reads: u64| {
@@ -248,7 +253,7 @@ mod tests {
                 sample.faults += faults / 10;
                 sample.reads += reads / 10;
                 sample.apply_reads += apply_reads / 10;
-                sample.revision += 5000;
+                sample.revision.0 += 5000;
                 pressure.update(sample);
             }
             (pressure.is_on(), pressure.is_worth_prefetching())

@@ -13,7 +13,7 @@ use crate::format::LogPosition;
 /// without them. Restore the file, or rebuild the member from its peers or a backup.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: damaged at offset {offset}: found {found}; expected {expected}")]
-pub struct Damage {
+pub struct LogDamage {
     pub file: String,
     pub offset: u64,
     pub found: String,
@@ -45,14 +45,14 @@ pub enum OpenError {
     #[error("{file}: log format {found}, this binary reads format {supported}: {NEWER}")]
     Version { file: String, found: u32, supported: u32 },
     #[error(transparent)]
-    Damaged(#[from] Damage),
+    Damaged(#[from] LogDamage),
     #[error(transparent)]
     LostEnd(#[from] LostEnd),
     /// The disk has no space for the first segment.
     #[error("{file}: no space for a log segment of {bytes} bytes: free some space")]
     Full { file: String, bytes: u32, source: io::Error },
     #[error(transparent)]
-    Io(#[from] FileError),
+    Io(#[from] LogFileError),
 }
 
 /// Why an append was not accepted. Nothing has been encoded, written or remembered.
@@ -120,22 +120,22 @@ pub enum ReadError {
     #[error("entry {index} is not durable yet")]
     InFlight { index: u64 },
     #[error(transparent)]
-    Damaged(#[from] Damage),
+    Damaged(#[from] LogDamage),
     #[error(transparent)]
-    Io(#[from] FileError),
+    Io(#[from] LogFileError),
 }
 
 /// A failed operation on a file. If the operation was to prepare a segment, appends continue while the current segment has space,
 /// and a later attempt may succeed.
 #[derive(Debug, thiserror::Error)]
 #[error("{file}: {action}: {source}")]
-pub struct FileError {
+pub struct LogFileError {
     pub action: &'static str,
     pub file: String,
     pub source: io::Error,
 }
 
-impl FileError {
+impl LogFileError {
     /// Whether the disk (or the quota) is full.
     pub fn is_full(&self) -> bool {
         is_full(&self.source)
@@ -152,7 +152,7 @@ pub enum CloseError {
     #[error(transparent)]
     Write(#[from] WriteError),
     #[error(transparent)]
-    Io(#[from] FileError),
+    Io(#[from] LogFileError),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -169,9 +169,9 @@ pub(crate) fn file_error<D: ReadDisk>(
     disk: &D,
     action: &'static str,
     name: &str,
-) -> impl FnOnce(io::Error) -> FileError {
+) -> impl FnOnce(io::Error) -> LogFileError {
     let file = disk.path(name);
-    move |source| FileError { action, file, source }
+    move |source| LogFileError { action, file, source }
 }
 
 /// Whether an error means that the disk, or the quota of the user, is full.

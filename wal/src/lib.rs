@@ -76,7 +76,7 @@ mod segment;
 mod writer;
 
 pub use error::{
-    AppendError, CheckError, CloseError, Damage, FileError, LostEnd, OpenError, ReadError,
+    AppendError, CheckError, CloseError, LogDamage, LogFileError, LostEnd, OpenError, ReadError,
     WriteError, is_full,
 };
 pub use format::{HARD_STATE_BYTES_MAX, LogPosition, SegmentId};

@@ -23,7 +23,7 @@ use urd_base::coverage::RarePath;
 
 use self::space::SpaceWaiters;
 use crate::disk::{Disk, File};
-use crate::error::{AppendError, CloseError, FileError, OpenError, WriteError};
+use crate::error::{AppendError, CloseError, LogFileError, OpenError, WriteError};
 use crate::format::{
     self, HARD_STATE_BYTES_MAX, LogPosition, SegmentHeader, SegmentId, StartFrame,
 };
@@ -227,7 +227,7 @@ impl<D: Disk> Log<D> {
         let write = self.encode_write(None, &[]);
         let completed = write.done.await.map_err(|error| {
             let source = error.into_source();
-            FileError { action: "write the opening", file, source }
+            LogFileError { action: "write the opening", file, source }
         })?;
         self.writes.complete(completed.number);
         // Reset the numbering of writes, so that the log's own initial write counts as number 0.
@@ -480,7 +480,7 @@ impl<D: Disk> Log<D> {
 
     /// Takes the result of a [`PrepareSegment`], the job that creates and recycles segments. After an error, appends continue
     /// while the current segment has space. Retry with [`prepare`](Log::prepare) after a pause, or after entries were trimmed.
-    pub fn finish_preparation(&mut self, prepared: PreparedSegment<D>) -> Result<(), FileError> {
+    pub fn finish_preparation(&mut self, prepared: PreparedSegment<D>) -> Result<(), LogFileError> {
         let PreparedSegment { next, spares, to_recycle, error } = prepared;
         debug_assert!(self.files.is_preparing, "invariant: this log has begun the work");
         self.files.is_preparing = false;

@@ -24,7 +24,7 @@ use urd_base::coverage::RarePath;
 use urd_base::limits::NUMBER_MAX;
 
 use crate::disk::{DirectoryEntry, Disk, File, ReadDisk};
-use crate::error::{Damage, FileError, LostEnd, OpenError, file_error};
+use crate::error::{LogDamage, LogFileError, LostEnd, OpenError, file_error};
 use crate::format::{self, HeaderFault, LogPosition, SegmentHeader, SegmentId};
 use crate::index::{EntryLocation, EntryLocations};
 use crate::known_end::KnownEnd;
@@ -79,8 +79,11 @@ impl DirectoryScan {
     fn add_segment(&mut self, mut segment: SegmentScan) {
         let next_link = self.link_to_log(&segment);
         // Whether the log continues here does not depend on later writes, so any value of them will do.
-        let findings =
-            Findings { trailing: self.trailing(), next_link, later_writes: LaterWrites::Nothing };
+        let findings = TailFindings {
+            trailing: self.trailing(),
+            next_link,
+            later_writes: LaterWrites::Nothing,
+        };
         if next_link == NextSegmentLink::Absent {
             self.unused_files.push(segment::segment_name(segment.id()));
         } else if self.later_segments.is_empty()
@@ -195,7 +198,7 @@ pub(crate) struct DecisionRow {
 const LEFT_BY_A_CRASH: Set<TrailingBytes> =
     &[TrailingBytes::Blank, TrailingBytes::Leftover, TrailingBytes::Torn];
 /// Decides whether the log continues, ends or is damaged after a segment's last valid write. A test checks that exactly one row
-/// covers each `Findings`.
+/// covers each `TailFindings`.
 pub(crate) const DECISION_TABLE: &[DecisionRow] = &[
     DecisionRow {
         trailing: &[TrailingBytes::Contradiction],
@@ -262,7 +265,7 @@ pub(crate) const DECISION_TABLE: &[DecisionRow] = &[
 
 /// Recovery's findings after a segment's last valid write, from which `DECISION_TABLE` decides whether the log continues there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Findings {
+pub(crate) struct TailFindings {
     pub(crate) trailing: TrailingBytes,
     pub(crate) next_link: NextSegmentLink,
     pub(crate) later_writes: LaterWrites,
@@ -270,14 +273,14 @@ pub(crate) struct Findings {
 
 impl DecisionRow {
     /// Whether this row of the decision table applies to `findings`, which describe what follows the last valid write.
-    pub(crate) fn covers(&self, findings: Findings) -> bool {
+    pub(crate) fn covers(&self, findings: TailFindings) -> bool {
         self.trailing.contains(&findings.trailing)
             && self.next_link.contains(&findings.next_link)
             && self.later_writes.contains(&findings.later_writes)
     }
 }
 
-impl Findings {
+impl TailFindings {
     pub(crate) fn decision_row(self) -> &'static DecisionRow {
         let row = DECISION_TABLE.iter().find(|row| row.covers(self));
         row.expect("invariant: the table covers every case, as its test has enumerated")
@@ -286,7 +289,7 @@ impl Findings {
 
 /// Collects the findings after the log's last valid write, from which `DECISION_TABLE` tells a torn tail from damage. Also
 /// returns the furthest sync marker there: a later write's record of how far the log was durable.
-pub(crate) fn findings_at_end(scan: &DirectoryScan) -> (Findings, Option<SyncMarker>) {
+pub(crate) fn findings_at_end(scan: &DirectoryScan) -> (TailFindings, Option<SyncMarker>) {
     let end = scan.end();
     let tail = scan.log_segments.last();
     let marker_in_tail = tail.and_then(|tail| tail.marker_after_end);
@@ -295,7 +298,7 @@ pub(crate) fn findings_at_end(scan: &DirectoryScan) -> (Findings, Option<SyncMar
         .iter()
         .flat_map(|segment| [segment.marker_in_valid_writes, segment.marker_after_end]);
     let marker = markers_in_later_segments.flatten().chain(marker_in_tail).max();
-    let findings = Findings {
+    let findings = TailFindings {
         trailing: scan.trailing(),
         next_link: scan.next_link,
         later_writes: match marker {
@@ -339,7 +342,7 @@ fn scan_segment<D: ReadDisk>(
     let map = disk.map(&file.name, 0..file.bytes);
     let map = map.map_err(file_error(disk, "read", &file.name))?;
     let name = disk.path(&file.name);
-    let damage = |offset: usize, found, expected| Damage {
+    let damage = |offset: usize, found, expected| LogDamage {
         file: name.clone(),
         offset: offset as u64,
         found,
@@ -375,7 +378,7 @@ pub(crate) async fn examine<D: ReadDisk>(
     match findings.decision_row().verdict {
         RecoveryVerdict::Continue | RecoveryVerdict::End => {}
         RecoveryVerdict::Cut => {
-            let Damage { file, offset, found, .. } = damage_at_end(disk, &scan, None);
+            let LogDamage { file, offset, found, .. } = damage_at_end(disk, &scan, None);
             RarePath::TornTail.mark_if(findings.trailing == TrailingBytes::Torn);
             RarePath::WriteAfterLostWrite.mark_if(findings.later_writes == LaterWrites::Within);
             let why = findings.decision_row().why;
@@ -469,7 +472,7 @@ fn damage_at_end<D: ReadDisk>(
     disk: &D,
     scan: &DirectoryScan,
     marker: Option<SyncMarker>,
-) -> Damage {
+) -> LogDamage {
     let expected = match marker {
         Some(marker) => format!(
             "a write: the one at {} was made when the log was durable up to {}",
@@ -485,7 +488,7 @@ fn damage_at_end<D: ReadDisk>(
     let segment =
         segment.expect("invariant: by the table, a directory without writes is a sound log");
     let file = disk.path(&segment::segment_name(segment.id()));
-    Damage { file, offset: segment.end().into(), found: describe_end(scan, segment), expected }
+    LogDamage { file, offset: segment.end().into(), found: describe_end(scan, segment), expected }
 }
 
 /// Syncs the recovered log and removes the segment files outside it. Call it before appending. Writes to no file, since a killed
@@ -521,7 +524,7 @@ pub(crate) async fn repair<D: Disk>(
 }
 
 /// Syncs a file.
-async fn sync_file<D: Disk>(disk: &D, name: &str) -> Result<(), FileError> {
+async fn sync_file<D: Disk>(disk: &D, name: &str) -> Result<(), LogFileError> {
     let file = disk.open(name).await.map_err(file_error(disk, "open", name))?;
     let synced = file.sync().await;
     let closed = file.close().await;

@@ -8,7 +8,7 @@ use std::io;
 use urd_base::limits::NUMBER_MAX;
 
 use crate::disk::{Disk, ReadDisk};
-use crate::error::{Damage, FileError, file_error};
+use crate::error::{LogDamage, LogFileError, file_error};
 use crate::format::{self, Frame, FrameKind, LogPosition, SegmentHeader, WriteHead};
 use crate::scan::{decode_frames, decode_write_head};
 pub use crate::segment::segment_name as file_name;
@@ -68,7 +68,10 @@ pub struct Salvage {
 }
 
 /// Reads all valid writes of a damaged log, and changes no file. The log is known to have been durable up to `known_end`.
-pub async fn salvage<D: ReadDisk>(disk: &D, known_end: LogPosition) -> Result<Salvage, FileError> {
+pub async fn salvage<D: ReadDisk>(
+    disk: &D,
+    known_end: LogPosition,
+) -> Result<Salvage, LogFileError> {
     let mut scan = SalvageScan { durable_end: known_end, ..SalvageScan::default() };
     for file in list_in_order(disk).await? {
         let LogFileName::Segment(id) = LogFileName::parse(&file.name) else { continue };
@@ -143,7 +146,7 @@ fn valid_frames<'a>(
 }
 
 /// Removes all files of a log, durably.
-pub async fn remove<D: Disk>(disk: &D) -> Result<(), FileError> {
+pub async fn remove<D: Disk>(disk: &D) -> Result<(), LogFileError> {
     let listed = disk.list().await.map_err(file_error(disk, "list", ""))?;
     for file in listed.iter().filter(|file| LogFileName::parse(&file.name) != LogFileName::Unknown)
     {
@@ -158,8 +161,8 @@ pub fn verify(
     file: &str,
     end: LogPosition,
     mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
-) -> Result<(), Damage> {
-    let damage = |offset: usize, found: String| Damage {
+) -> Result<(), LogDamage> {
+    let damage = |offset: usize, found: String| LogDamage {
         file: file.to_owned(),
         offset: offset as u64,
         found,

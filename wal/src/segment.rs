@@ -32,7 +32,7 @@ use std::rc::Rc;
 use urd_base::coverage::RarePath;
 
 use crate::disk::{DirectoryEntry, Disk, File, ReadDisk};
-use crate::error::{FileError, file_error};
+use crate::error::{LogFileError, file_error};
 use crate::format::{self, SegmentHeader, SegmentId};
 
 const SEGMENT_SUFFIX: &str = ".segment";
@@ -112,7 +112,7 @@ pub(crate) struct ReadySegment<F> {
     pub(crate) file: Rc<F>,
 }
 
-type FileResult<T> = Result<T, FileError>;
+type FileResult<T> = Result<T, LogFileError>;
 
 /// A new file that has its space, and zeros up to an offset.
 pub(crate) struct FillingFile<F> {
@@ -325,7 +325,7 @@ pub struct PreparedSegment<D: Disk> {
     pub(crate) spares: Vec<SegmentId>,
     /// Trimmed log segments that could not be recycled or removed because of an error.
     pub(crate) to_recycle: Vec<Trimmed>,
-    pub(crate) error: Option<FileError>,
+    pub(crate) error: Option<LogFileError>,
 }
 
 impl<D: Disk> PrepareSegment<D> {

@@ -123,7 +123,7 @@ impl Authenticator {
 mod tests {
     use std::time::Duration;
 
-    use urd_rpc::Secret;
+    use urd_rpc::Redacted;
 
     use super::*;
 
@@ -138,7 +138,7 @@ mod tests {
         let simple = Tokens::Simple { ttl: Duration::from_secs(9) };
         let authenticator = Authenticator::new(Arc::new(simple), 4);
         let token = SimpleToken::new(
-            Secret("abcdefghabcdefgh.7".into()),
+            Redacted("abcdefghabcdefgh.7".into()),
             "alice".into(),
             HASH.clone(),
             now().instant,

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
-use urd_rpc::Secret;
+use urd_rpc::Redacted;
 
 use super::passwords::Passwords;
 
@@ -42,12 +42,12 @@ enum Problem {
 ///
 /// # Errors
 /// The file cannot be read, or has no password that a client could send.
-pub fn read_root_password(path: &Path) -> Result<Secret<String>, PasswordFileError> {
+pub fn read_root_password(path: &Path) -> Result<Redacted<String>, PasswordFileError> {
     read(path).map_err(|problem| PasswordFileError { path: path.to_owned(), problem })
 }
 
 /// Reads root's password from a file. Reads at most `FILE_BYTES_MAX`, since the path may name a device without an end.
-fn read(path: &Path) -> Result<Secret<String>, Problem> {
+fn read(path: &Path) -> Result<Redacted<String>, Problem> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     parse(&bytes)
@@ -55,7 +55,7 @@ fn read(path: &Path) -> Result<Secret<String>, Problem> {
 
 /// The password in a file's content: its only line, without the line breaks at its end. Fails if it is empty or too long for
 /// bcrypt.
-fn parse(bytes: &[u8]) -> Result<Secret<String>, Problem> {
+fn parse(bytes: &[u8]) -> Result<Redacted<String>, Problem> {
     let text = std::str::from_utf8(bytes).map_err(|_| Problem::NotText)?;
     let password = text.trim_end_matches(['\r', '\n']);
     if password.is_empty() {
@@ -67,7 +67,7 @@ fn parse(bytes: &[u8]) -> Result<Secret<String>, Problem> {
     if password.len() > Passwords::BYTES_MAX {
         return Err(Problem::TooLong);
     }
-    Ok(Secret(password.to_owned()))
+    Ok(Redacted(password.to_owned()))
 }
 
 #[cfg(test)]

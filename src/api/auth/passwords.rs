@@ -12,6 +12,7 @@ use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use tokio::sync::OnceCell;
+use urd_base::error::Unavailable;
 
 /// Most passwords that one shard may queue for hashing or comparison on the bcrypt thread.
 const PERMITS_MAX: usize = 64;
@@ -56,7 +57,7 @@ impl Passwords {
     }
 
     /// Checks a password against a user's bcrypt hash. `compare` runs bcrypt; it is skipped if the password is cached or is being
-    /// compared already. `now` is the time for the cache's expiry, in seconds. `None` if the bcrypt thread's queue is full.
+    /// compared already. `now` is the time for the cache's expiry, in seconds. Fails if the bcrypt thread's queue is full.
     pub async fn verify<F: Future<Output = bool>>(
         &self,
         user: &str,
@@ -64,22 +65,22 @@ impl Passwords {
         password: &[u8],
         now: u64,
         compare: impl FnOnce() -> F,
-    ) -> Option<bool> {
+    ) -> Result<bool, Unavailable> {
         if self.is_cached(user, hash, password, now) {
-            return Some(true);
+            return Ok(true);
         }
         let shared_result =
             self.shared_comparison((user.to_owned(), hash.clone(), self.digest(password)));
         let compared = shared_result.get_or_try_init(|| async {
             // Hold a slot in the bcrypt thread's queue during the comparison.
-            let _permit = self.try_bcrypt_permit().ok_or(())?;
+            let _permit = self.try_bcrypt_permit().ok_or(Unavailable::TooManyRequests)?;
             let is_match = compare().await;
             if is_match {
                 self.cache_verified(user, hash.clone(), password, now);
             }
-            Ok::<_, ()>(is_match)
+            Ok(is_match)
         });
-        compared.await.ok().copied()
+        compared.await.copied()
     }
 
     /// The result cell of the running bcrypt comparison for this user and password, or a new cell if none is running.
@@ -176,15 +177,15 @@ mod tests {
             poll_fn(|context| {
                 attempts.retain_mut(|attempt| {
                     let answer = attempt.as_mut().poll(context);
-                    assert!(matches!(answer, Poll::Pending | Poll::Ready(Some(true))));
+                    assert!(matches!(answer, Poll::Pending | Poll::Ready(Ok(true))));
                     answer.is_pending()
                 });
                 if attempts.is_empty() { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
-            assert_eq!((attempt("a", b"right").await, compared.get()), (Some(true), 1));
-            assert_eq!((attempt("a", b"wrong").await, compared.get()), (Some(false), 2));
-            assert_eq!((attempt("b", b"right").await, compared.get()), (Some(true), 3));
+            assert_eq!((attempt("a", b"right").await, compared.get()), (Ok(true), 1));
+            assert_eq!((attempt("a", b"wrong").await, compared.get()), (Ok(false), 2));
+            assert_eq!((attempt("b", b"right").await, compared.get()), (Ok(true), 3));
         });
     }
 

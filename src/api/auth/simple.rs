@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use urd_rpc::Secret;
+use urd_rpc::Redacted;
 
 /// Number of random letters in a token, before its dot.
 const LETTERS: usize = 16;
@@ -24,7 +24,7 @@ const TOKENS_MAX: usize = 256 * 1024;
 const SWEEP_LEN_MIN: usize = 1024;
 
 /// Creates an auth token of random letters, a dot and the applied raft `index`. Fails if the system gives no random numbers.
-pub fn new_token(index: u64) -> Result<Secret<String>, aws_lc_rs::error::Unspecified> {
+pub fn new_token(index: u64) -> Result<Redacted<String>, aws_lc_rs::error::Unspecified> {
     let mut letters = String::new();
     while letters.len() < LETTERS {
         // About a fifth of all bytes are letters, and each letter is equally likely.
@@ -33,7 +33,7 @@ pub fn new_token(index: u64) -> Result<Secret<String>, aws_lc_rs::error::Unspeci
         letters.extend(bytes.into_iter().filter(u8::is_ascii_alphabetic).map(char::from));
     }
     letters.truncate(LETTERS);
-    Ok(Secret(format!("{letters}.{index}")))
+    Ok(Redacted(format!("{letters}.{index}")))
 }
 
 /// A token that the raft entry of a login has assigned to a user. All shards of a member share it.
@@ -57,7 +57,7 @@ impl fmt::Debug for SimpleToken {
 
 impl SimpleToken {
     /// Creates a token that is assigned at `now`. `password_hash` is the user's bcrypt hash.
-    pub fn new(text: Secret<String>, user: Arc<str>, password_hash: Bytes, now: Instant) -> Self {
+    pub fn new(text: Redacted<String>, user: Arc<str>, password_hash: Bytes, now: Instant) -> Self {
         Self {
             text: text.0.into(),
             user,
@@ -171,13 +171,13 @@ mod tests {
     static HASH: Bytes = Bytes::from_static(b"hash");
 
     fn token(text: &str, now: Instant) -> Arc<SimpleToken> {
-        Arc::new(SimpleToken::new(Secret(text.to_owned()), "alice".into(), HASH.clone(), now))
+        Arc::new(SimpleToken::new(Redacted(text.to_owned()), "alice".into(), HASH.clone(), now))
     }
 
     #[test]
     fn tokens_have_the_form_of_etcd() {
-        let Secret(a) = new_token(17).unwrap();
-        let Secret(b) = new_token(17).unwrap();
+        let Redacted(a) = new_token(17).unwrap();
+        let Redacted(b) = new_token(17).unwrap();
         assert_ne!(a, b);
         assert!(SimpleToken::is_well_formed(a.as_bytes()) && a.ends_with(".17"), "{a}");
         let letters = "abcdefghABCDEFGH";

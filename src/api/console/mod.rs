@@ -16,7 +16,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use urd_rpc::responses::{method_not_allowed, not_found, with_status, with_type};
 
-use super::node::{LogAccess, Upkeep};
+use super::node::{LogAccess, MaintenanceAccess};
 use crate::http::paths::below;
 
 /// The URL path of the console's page. The page's scripts and styles are served below this path.
@@ -76,7 +76,7 @@ pub(super) fn is_console_path(path: &str) -> bool {
 }
 
 /// Answers a request for `/console` or a path below it.
-pub(super) async fn serve<N: LogAccess + Upkeep>(
+pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
@@ -97,7 +97,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
 }
 
 /// Like [`serve`], but without the leases, which are the only data of clients that the console serves itself.
-pub(super) async fn serve_without_data<N: LogAccess + Upkeep>(
+pub(super) async fn serve_without_data<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {

@@ -20,7 +20,7 @@ use crate::busiest::Sampler;
 use crate::http::paths::query_number;
 use crate::http::user::{CallerRank, caller_rank};
 use crate::member_report::{MemberReport, UpkeepReport};
-use crate::node::{LogAccess, StateAccess, Upkeep};
+use crate::node::{LogAccess, MaintenanceAccess, StateAccess};
 use crate::samples::LoadSample;
 use crate::v2;
 use crate::v3::migration;
@@ -28,7 +28,7 @@ use crate::v3::migration;
 /// Answers `/console/status`: the JSON from which the console draws its overview. The caller's rank decides its fields: members
 /// and alarms need a user, and the busiest prefixes need root. `?samples=TIME` adds the samples of the cluster's load that were
 /// taken after that time, in milliseconds of Unix time.
-pub(super) async fn serve<N: LogAccess + Upkeep>(
+pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
@@ -64,7 +64,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
 }
 
 /// Whether a leader is known, and how many voters are connected. Everybody may see this, since the metrics show it as well.
-fn majority_json<N: Upkeep>(node: &N) -> Value {
+fn majority_json<N: MaintenanceAccess>(node: &N) -> Value {
     let published = node.published();
     let traffic = node.upkeep().peer_traffic();
     let voters = || published.view.members().voter_ids();
@@ -81,7 +81,7 @@ fn majority_json<N: Upkeep>(node: &N) -> Value {
 
 /// The peers that this member refuses in handshakes, because they have another cluster history or another disk, as JSON.
 /// Everybody may see them: without a leader nobody can log in.
-fn conflicts_json<N: Upkeep>(node: &N) -> Value {
+fn conflicts_json<N: MaintenanceAccess>(node: &N) -> Value {
     let entry =
         |(member, text): (MemberId, String)| json!({"member": member.to_string(), "text": text});
     node.upkeep().conflicts().into_iter().map(entry).collect()
@@ -99,7 +99,7 @@ fn sample_json(sample: &LoadSample, rank: CallerRank) -> Value {
 }
 
 /// The members as JSON for the console, each with its newest report about itself, and with this member's connection to it.
-fn members_json<N: Upkeep>(node: &N) -> Value {
+fn members_json<N: MaintenanceAccess>(node: &N) -> Value {
     let published = node.published();
     let reports = node.upkeep().member_reports();
     let traffic = node.upkeep().peer_traffic();

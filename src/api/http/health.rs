@@ -14,7 +14,7 @@ use http::{Response, StatusCode};
 use urd_proto::etcdserverpb::AlarmType;
 use urd_rpc::responses::{TEXT, text, with_type};
 
-use crate::node::{LogAccess, Upkeep, linearizable};
+use crate::node::{LogAccess, MaintenanceAccess, linearizable};
 use crate::required_auth;
 use crate::v3::migration;
 
@@ -58,7 +58,7 @@ impl Check {
 
     /// Runs one health check. The error is the reason that the probe's response shows. `longest_stop` is the longest time for
     /// which one of the member's threads has not run.
-    async fn run<N: LogAccess + Upkeep>(self, node: &Rc<N>) -> Result<(), String> {
+    async fn run<N: LogAccess + MaintenanceAccess>(self, node: &Rc<N>) -> Result<(), String> {
         let roles = node.state().limits.roles;
         match self {
             Self::DataCorruption => match node.published().view.alarms(AlarmType::Corrupt)[..] {
@@ -139,7 +139,7 @@ impl HealthChecks {
     }
 
     /// Runs the checks of `/livez` or `/readyz`. The query parameter `exclude` skips checks, unless the path names a single one.
-    pub(super) async fn run<N: LogAccess + Upkeep>(
+    pub(super) async fn run<N: LogAccess + MaintenanceAccess>(
         self,
         node: &Rc<N>,
         parameters: &HealthQuery<'_>,
@@ -191,7 +191,7 @@ impl HealthQuery<'_> {
 
 /// `/health`: whether a leader is known and a linearizable read works. With `serializable=true`, no leader is needed. The
 /// parameter `exclude` names alarms to ignore.
-pub(super) async fn health<N: LogAccess + Upkeep>(
+pub(super) async fn health<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     parameters: &HealthQuery<'_>,
 ) -> Response<Bytes> {
@@ -207,7 +207,10 @@ pub(super) async fn health<N: LogAccess + Upkeep>(
 }
 
 /// The reason why a member is not healthy, as etcd words it. Empty if it is healthy.
-async fn find_fault<N: LogAccess + Upkeep>(node: &Rc<N>, parameters: &HealthQuery<'_>) -> String {
+async fn find_fault<N: LogAccess + MaintenanceAccess>(
+    node: &Rc<N>,
+    parameters: &HealthQuery<'_>,
+) -> String {
     let published = node.published();
     let alarms = published.view.alarms(AlarmType::None);
     let mut raised = alarms.iter().map(|alarm| alarm.alarm().as_str_name());

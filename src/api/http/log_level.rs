@@ -12,13 +12,13 @@ use urd_rpc::Status;
 use urd_rpc::responses::{method_not_allowed, text, with_status};
 
 use super::user::{CallerRank, rank_by_local_state};
-use crate::node::{LogAccess, Upkeep, linearizable};
+use crate::node::{LogAccess, MaintenanceAccess, linearizable};
 use crate::{required_auth, v2, v3};
 
 pub(super) const PATH: &str = "/config/local/log";
 
 /// Answers `PUT /config/local/log`, with which root changes the log level until the process ends.
-pub(super) async fn serve<N: LogAccess + Upkeep>(
+pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {

@@ -12,7 +12,7 @@ use urd_rpc::responses::{JSON, method_not_allowed, not_found, with_type};
 use super::command_line;
 use super::health::{self, HealthChecks, HealthQuery};
 use super::paths::redirect_if_unclean;
-use crate::node::{LogAccess, StateAccess, Upkeep};
+use crate::node::{LogAccess, MaintenanceAccess, StateAccess};
 
 enum Page {
     Health,
@@ -39,7 +39,7 @@ pub(super) fn is_monitoring(path: &str) -> bool {
 }
 
 /// Answers the paths that need no credentials: `/metrics`, the health checks, `/version` and `/debug/vars`.
-pub(super) async fn serve<N: LogAccess + Upkeep>(
+pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {

@@ -4,15 +4,15 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
-use urd_formats::etcd::buckets::Member;
+use urd_formats::etcd::buckets::EtcdMember;
 use urd_rpc::responses::{add_cluster, json, method_not_allowed, not_found};
 
 use super::pages;
 use super::paths::redirect_if_unclean;
-use crate::node::{LogAccess, StateAccess, Upkeep};
+use crate::node::{LogAccess, MaintenanceAccess, StateAccess};
 
 /// Answers a plain HTTP request at the peer port. Also notices if the sender is a member that still runs etcd.
-pub(super) async fn serve<N: LogAccess + Upkeep>(
+pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
@@ -28,7 +28,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
 /// Answers `/members` at the peer port: a JSON list of all members, for scripts.
 fn members(node: &impl StateAccess) -> Response<Bytes> {
     let published = node.published();
-    let entries: Vec<Member> = published.view.members().iter().map(Member::from).collect();
+    let entries: Vec<EtcdMember> = published.view.members().iter().map(EtcdMember::from).collect();
     let body = serde_json::to_string(&entries).expect("invariant: strings and numbers are JSON");
     let mut response = json(StatusCode::OK, body + "\n");
     add_cluster(node.state().identity.cluster, &mut response);

@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Request, header};
-use urd_rpc::Secret;
+use urd_rpc::Redacted;
 use urd_rpc::call::{ClientInfo, Credentials};
 use urd_rpc::status::Status;
 use urd_store::auth::User;
@@ -28,14 +28,14 @@ pub(crate) async fn identify<N: LogAccess>(
         let published = node.published();
         let user = published.view.auth().user(&name).filter(|user| !user.has_no_password());
         let Some(user) = user else { return Ok(None) };
-        let is_match = v3::auth::password_matches(node, user, &Secret(password.into())).await?;
+        let is_match = v3::auth::password_matches(node, user, &Redacted(password.into())).await?;
         return Ok(if is_match { Some(name_and_hash(user)) } else { None });
     }
     // Ignore the client certificate of a request with `Origin`: a browser presents it for the scripts and forms of any site.
     if authorization.is_none() && request.headers().contains_key(header::ORIGIN) {
         return Ok(None);
     }
-    let token = authorization.map(|token| Secret(Bytes::copy_from_slice(token)));
+    let token = authorization.map(|token| Redacted(Bytes::copy_from_slice(token)));
     let credentials = Credentials { token, client: Rc::clone(client) };
     let find_user = || {
         let published = node.published();
@@ -92,7 +92,7 @@ pub(crate) async fn caller_rank<N: LogAccess>(
 /// The access level that a request's token proves, by the tokens and users that this shard knows now.
 pub(super) fn rank_by_local_state<N: Tasks>(node: &N, request: &Request<Bytes>) -> CallerRank {
     let token = request.headers().get(header::AUTHORIZATION);
-    let token = token.map(|token| Secret(Bytes::copy_from_slice(token.as_bytes())));
+    let token = token.map(|token| Redacted(Bytes::copy_from_slice(token.as_bytes())));
     let published = node.published();
     let auth = published.view.auth();
     match v3::identify(node, auth, &Credentials { token, client: Rc::default() }) {

@@ -21,7 +21,8 @@ use super::Shard;
 use super::host::ShardHost;
 use super::waiter::WriteWaiter;
 use crate::node::{
-    HostUpkeep, LeaderAccess, LogAccess, StateAccess, Tasks, Upkeep, V2Response, WatchAccess,
+    HostUpkeep, LeaderAccess, LogAccess, MaintenanceAccess, StateAccess, Tasks, V2Response,
+    WatchAccess,
 };
 use crate::read::WaitingRead;
 use crate::state::ShardState;
@@ -239,7 +240,7 @@ impl<H: ShardHost> WatchAccess for Shard<H> {
     }
 }
 
-impl<H: ShardHost> Upkeep for Shard<H> {
+impl<H: ShardHost> MaintenanceAccess for Shard<H> {
     /// Asks the log shard to defragment the store. Returns the number by which the caller polls for the end.
     fn defragment(&self) -> u64 {
         let number = self.host.add_defragmentation();

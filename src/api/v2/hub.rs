@@ -255,7 +255,7 @@ mod tests {
 
     use urd_store::Store;
     use urd_store::command::{Batch, BatchBuilder};
-    use urd_store::v2::{Action, V2Path, V2Request};
+    use urd_store::v2::{V2Path, V2Request, WriteAction};
 
     use super::*;
 
@@ -276,12 +276,12 @@ mod tests {
             self.hub.register(interest, 0, seen, is_stream)
         }
 
-        fn happens(&mut self, action: Action, path: &str) {
+        fn happens(&mut self, action: WriteAction, path: &str) {
             let mut batch = BatchBuilder::default();
             batch.append_v2(&V2Request {
                 action: action.into(),
                 path: path.to_owned(),
-                recursive: action == Action::Delete,
+                recursive: action == WriteAction::Delete,
                 history: 1000,
                 ..V2Request::default()
             });
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn events_go_to_the_watches_of_their_path() {
         let mut scene = Scene::new();
-        scene.happens(Action::Set, "/dir/sub/before");
+        scene.happens(WriteAction::Set, "/dir/sub/before");
         let root = scene.enter("/", true, true);
         let root_alone = scene.enter("/", false, true);
         let dir = scene.enter("/dir", true, true);
@@ -325,9 +325,9 @@ mod tests {
         let hidden = scene.enter("/dir/_h", true, true);
         let like_it = scene.enter("/di", true, true);
         for path in ["/dir/a", "/dir/_h/b", "/dirt", "/_x"] {
-            scene.happens(Action::Set, path);
+            scene.happens(WriteAction::Set, path);
         }
-        scene.happens(Action::Delete, "/dir");
+        scene.happens(WriteAction::Delete, "/dir");
         scene.deliver();
         for (key, expected) in [
             (root, &["/dir/a", "/dirt", "/dir"][..]),
@@ -357,7 +357,7 @@ mod tests {
         let once = scene.enter("/k", false, false);
         let first = scene.store.view().v2_index() + 1;
         for _ in 0..=EVENTS_PER_WATCH_MAX {
-            scene.happens(Action::Set, "/k");
+            scene.happens(WriteAction::Set, "/k");
         }
         scene.deliver();
         let (paths, missed) = scene.received(stream);
@@ -369,7 +369,7 @@ mod tests {
         let second = scene.enter("/k", false, true);
         let evicted = scene.store.view().v2_index() + 1;
         while scene.store.view().v2_first_event() <= evicted {
-            scene.happens(Action::Set, "/k");
+            scene.happens(WriteAction::Set, "/k");
         }
         scene.deliver();
         assert_eq!(scene.received(second), (Vec::new(), Some(MissedSince(evicted))));
@@ -379,14 +379,14 @@ mod tests {
     fn events_before_the_start_of_a_watch_are_not_sent() {
         let mut scene = Scene::new();
         let first = scene.enter("/other", false, true);
-        scene.happens(Action::Set, "/k");
+        scene.happens(WriteAction::Set, "/k");
         // The watch has read that event, the hub has not.
         let second = scene.enter("/k", false, true);
         let seen = scene.store.view().v2_index();
         let interest = Interest { path: V2Path::new("/k"), recursive: false, hidden: false };
         let future = scene.hub.register(interest, seen + 2, seen, true);
-        scene.happens(Action::Set, "/k");
-        scene.happens(Action::Set, "/k");
+        scene.happens(WriteAction::Set, "/k");
+        scene.happens(WriteAction::Set, "/k");
         scene.deliver();
         assert_eq!(scene.received(first).0.len(), 0);
         assert_eq!(scene.received(second).0.len(), 2);

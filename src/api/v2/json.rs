@@ -4,7 +4,7 @@ use std::fmt::{Display, Write as _};
 
 use urd_base::go::push_json;
 use urd_base::rfc3339::Rfc3339Time;
-use urd_store::v2::{Error, Node, V2Event};
+use urd_store::v2::{EventNode, V2Error, V2Event};
 
 /// An event as JSON. With `is_action_only`, only its action: `node` and `prevNode` are left out.
 pub(super) fn event(event: &V2Event, is_action_only: bool) -> String {
@@ -20,7 +20,7 @@ pub(super) fn event(event: &V2Event, is_action_only: bool) -> String {
 }
 
 /// The JSON body of an error about a v2 key. An empty `cause` is left out.
-pub(super) fn error(error: &Error) -> String {
+pub(super) fn error(error: &V2Error) -> String {
     let code = error.code.number();
     let message = quoted(error.code.message());
     let cause = if error.cause.is_empty() {
@@ -48,7 +48,7 @@ fn begin_field<'a>(text: &'a mut String, name: &str) -> &'a mut String {
 }
 
 /// Appends a v2 key or directory as JSON, with the nodes below it. As in etcd, empty and zero fields are left out.
-fn push_node(text: &mut String, node: &Node) {
+fn push_node(text: &mut String, node: &EventNode) {
     text.push('{');
     // As in etcd, the JSON of the root directory has no field `key`.
     if node.key != "/" {
@@ -133,24 +133,24 @@ pub(super) fn strings(list: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use urd_store::v2::{ErrorCode, EventAction};
+    use urd_store::v2::{EventAction, V2ErrorCode};
 
     use super::*;
 
-    fn file(key: &str, value: &str, index: u64) -> Node {
-        Node {
+    fn file(key: &str, value: &str, index: u64) -> EventNode {
+        EventNode {
             key: key.to_owned(),
             value: Some(Bytes::copy_from_slice(value.as_bytes())),
             modified_index: index,
             created_index: index,
-            ..Node::default()
+            ..EventNode::default()
         }
     }
 
     #[test]
     fn writes_events_as_etcd_does() {
         let expiration = Some(1_795_967_288_535_170_430);
-        let before = Node { expiration, ttl: 100, ..file("/a", "1", 4) };
+        let before = EventNode { expiration, ttl: 100, ..file("/a", "1", 4) };
         let set = V2Event {
             action: EventAction::Set,
             node: file("/a", "", 5),
@@ -167,7 +167,7 @@ mod tests {
 
         let root = |nodes| V2Event {
             action: EventAction::Get,
-            node: Node { key: "/".to_owned(), dir: true, nodes, ..Node::default() },
+            node: EventNode { key: "/".to_owned(), dir: true, nodes, ..EventNode::default() },
             prev_node: None,
             index: 5,
         };
@@ -186,13 +186,13 @@ mod tests {
     #[test]
     fn writes_errors_as_etcd_does() {
         let refused =
-            Error { code: ErrorCode::TestFailed, cause: "[<a> != \"b\"]".to_owned(), index: 8 };
+            V2Error { code: V2ErrorCode::TestFailed, cause: "[<a> != \"b\"]".to_owned(), index: 8 };
         assert_eq!(
             error(&refused),
             "{\"errorCode\":101,\"message\":\"Compare failed\",\
              \"cause\":\"[\\u003ca\\u003e != \\\"b\\\"]\",\"index\":8}\n"
         );
-        let refused = Error { code: ErrorCode::NotFile, cause: String::new(), index: 8 };
+        let refused = V2Error { code: V2ErrorCode::NotFile, cause: String::new(), index: 8 };
         assert_eq!(error(&refused), "{\"errorCode\":102,\"message\":\"Not a file\",\"index\":8}\n");
         assert_eq!(message("no"), "{\"message\":\"no\"}");
     }

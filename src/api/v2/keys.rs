@@ -15,7 +15,7 @@ use urd_rpc::fair::{HeldMemory, Share};
 use urd_rpc::reply::response_to;
 use urd_rpc::responses::{self, JSON};
 use urd_rpc::status::REQUEST_TOO_LARGE;
-use urd_store::v2::{Action, Error, ErrorCode, V2Event, V2Listing, V2Path, V2Request};
+use urd_store::v2::{V2Error, V2ErrorCode, V2Event, V2Listing, V2Path, V2Request, WriteAction};
 
 use super::auth::access;
 use super::guard::{Admission, Denied, NEEDS_ROOT};
@@ -59,21 +59,21 @@ async fn respond<N: LogAccess + WatchAccess>(
     request: &Request<Bytes>,
     url_key: &str,
     admitted: Result<Admission, Denied>,
-) -> Result<Response<Body>, Error> {
+) -> Result<Response<Body>, V2Error> {
     let admission = admitted.map_err(denial_error)?;
     let parameters = KeyParameters::read(request)?;
     let path = V2Path::new(url_key);
     if path.is_too_long() {
-        return Err(error_of(ErrorCode::InvalidField, "the key is too long"));
+        return Err(error_of(V2ErrorCode::InvalidField, "the key is too long"));
     }
     if !access::is_permitted(node, request, url_key, parameters.recursive)
         .await
         .map_err(internal_error)?
     {
-        return Err(error_of(ErrorCode::Unauthorized, INSUFFICIENT));
+        return Err(error_of(V2ErrorCode::Unauthorized, INSUFFICIENT));
     }
     let method = request.method();
-    match Action::of_method(method.as_str(), parameters.prev_exist, parameters.compares()) {
+    match WriteAction::of_method(method.as_str(), parameters.prev_exist, parameters.compares()) {
         Some(action) => write(node, action, &path, &parameters, &admission).await,
         None if parameters.wait && !parameters.quorum => {
             start_watch(node, path, &parameters, admission)
@@ -96,7 +96,7 @@ async fn read<N: LogAccess>(
     recursive: bool,
     share: &Share,
     admission: &Admission,
-) -> Result<Response<Body>, Error> {
+) -> Result<Response<Body>, V2Error> {
     let published = node.published();
     if !admission.permits_access(&node.state().limits, &published.view) {
         return Err(denial_error(Denied::NotRoot));
@@ -126,7 +126,7 @@ async fn list<N: Tasks>(
     recursive: bool,
     share: &Share,
     held_memory: &mut HeldMemory,
-) -> Result<(V2Event, usize), Error> {
+) -> Result<(V2Event, usize), V2Error> {
     let view = published.view.clone();
     let now = node.unix_nanoseconds();
     let listing = node.run_store_read(move || V2Listing::new(view, &path, recursive, now)).await;
@@ -155,7 +155,7 @@ fn start_watch<N: Tasks + WatchAccess>(
     path: V2Path,
     parameters: &KeyParameters,
     admission: Admission,
-) -> Result<Response<Body>, Error> {
+) -> Result<Response<Body>, V2Error> {
     let published = node.published();
     let KeyParameters { recursive, stream, wait_index, .. } = *parameters;
     let watch = V2WatchBody::new(node, path, recursive, stream, wait_index, admission)?;
@@ -166,11 +166,11 @@ fn start_watch<N: Tasks + WatchAccess>(
 /// so the store rejects the write if authentication requires one by the time it is applied.
 async fn write<N: LogAccess>(
     node: &Rc<N>,
-    action: Action,
+    action: WriteAction,
     path: &V2Path,
     parameters: &KeyParameters,
     admission: &Admission,
-) -> Result<Response<Body>, Error> {
+) -> Result<Response<Body>, V2Error> {
     let now = node.unix_nanoseconds();
     let change = V2Request {
         action: action.into(),
@@ -237,7 +237,7 @@ fn with_indexes(body: Body, published: &Published, index: u64) -> Response<Body>
 }
 
 /// The HTTP response for an error about a v2 key: the status of its code, its JSON, and its v2 index in a header.
-fn error_response(error: &Error) -> Response<Bytes> {
+fn error_response(error: &V2Error) -> Response<Bytes> {
     let status = StatusCode::from_u16(error.code.status());
     let status = status.expect("invariant: the table of errors has statuses");
     let mut response = responses::json(status, json::error(error));
@@ -246,24 +246,27 @@ fn error_response(error: &Error) -> Response<Bytes> {
 }
 
 /// The error about a v2 key for a request that needs the v3 user `root`, and lacks it or cannot be checked.
-fn denial_error(denied: Denied) -> Error {
+fn denial_error(denied: Denied) -> V2Error {
     match denied {
-        Denied::NotRoot => error_of(ErrorCode::Unauthorized, NEEDS_ROOT),
+        Denied::NotRoot => error_of(V2ErrorCode::Unauthorized, NEEDS_ROOT),
         Denied::Unavailable(status) => internal_error(status),
     }
 }
 
 /// The error for a response above `RESPONSE_BYTES_MAX`. etcd has no such limit.
-fn too_large_error() -> Error {
+fn too_large_error() -> V2Error {
     let max = limits::RESPONSE_BYTES_MAX;
-    error_of(ErrorCode::RaftInternal, format!("etcdserver: the answer is larger than {max} bytes"))
+    error_of(
+        V2ErrorCode::RaftInternal,
+        format!("etcdserver: the answer is larger than {max} bytes"),
+    )
 }
 
 /// The error of a v2 listing for which the memory budget has no space.
-fn no_memory_error() -> Error {
+fn no_memory_error() -> V2Error {
     let cause = "urd: the listing needs more memory than --memory-limit leaves now; \
                  list a smaller directory";
-    error_of(ErrorCode::RaftInternal, cause)
+    error_of(V2ErrorCode::RaftInternal, cause)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use http::{Method, Request};
 use urd_base::values;
-use urd_store::v2::{Error, ErrorCode};
+use urd_store::v2::{V2Error, V2ErrorCode};
 
 use super::form::Form;
 
@@ -34,8 +34,8 @@ pub(super) struct KeyParameters {
 
 impl KeyParameters {
     /// Reads and checks the fields of a request. An error has index 0, since the store is not involved.
-    pub(super) fn read(request: &Request<Bytes>) -> Result<Self, Error> {
-        let form = Form::read(request).map_err(|text| error_of(ErrorCode::InvalidForm, text))?;
+    pub(super) fn read(request: &Request<Bytes>) -> Result<Self, V2Error> {
+        let form = Form::read(request).map_err(|text| error_of(V2ErrorCode::InvalidForm, text))?;
         let mut parameters = Self {
             prev_index: index_field(&form, "prevIndex")?,
             wait_index: index_field(&form, "waitIndex")?,
@@ -49,26 +49,26 @@ impl KeyParameters {
         };
         if parameters.wait && request.method() != Method::GET {
             let text = r#""wait" can only be used with GET requests"#;
-            return Err(error_of(ErrorCode::InvalidField, text));
+            return Err(error_of(V2ErrorCode::InvalidField, text));
         }
         let prev_value = form.get("prevValue");
         if prev_value.is_some_and(<[u8]>::is_empty) {
-            return Err(error_of(ErrorCode::PrevValueRequired, r#""prevValue" cannot be empty"#));
+            return Err(error_of(V2ErrorCode::PrevValueRequired, r#""prevValue" cannot be empty"#));
         }
         parameters.prev_value = copy_or_empty(prev_value);
         parameters.no_value_on_success = flag(&form, "noValueOnSuccess")?;
         parameters.ttl = match form.get("ttl").unwrap_or_default() {
             b"" => None,
-            _ => parse_field(&form, "ttl", parse_unsigned, ErrorCode::TtlNaN, "\"ttl\"")?,
+            _ => parse_field(&form, "ttl", parse_unsigned, V2ErrorCode::TtlNaN, "\"ttl\"")?,
         };
         parameters.prev_exist = optional_flag(&form, "prevExist")?;
         parameters.refresh = optional_flag(&form, "refresh")?.unwrap_or_default();
         parameters.value = copy_or_empty(form.get("value"));
         if parameters.refresh && !parameters.value.is_empty() {
-            return Err(error_of(ErrorCode::RefreshValue, "A value was provided on a refresh"));
+            return Err(error_of(V2ErrorCode::RefreshValue, "A value was provided on a refresh"));
         }
         if parameters.refresh && parameters.ttl.is_none() {
-            return Err(error_of(ErrorCode::RefreshTtlRequired, "No TTL value set"));
+            return Err(error_of(V2ErrorCode::RefreshTtlRequired, "No TTL value set"));
         }
         Ok(parameters)
     }
@@ -84,8 +84,8 @@ fn copy_or_empty(field: Option<&[u8]>) -> Bytes {
 }
 
 /// An error that does not come from the store, and so has no index.
-pub(super) fn error_of(code: ErrorCode, cause: impl Into<String>) -> Error {
-    Error { code, cause: cause.into(), index: 0 }
+pub(super) fn error_of(code: V2ErrorCode, cause: impl Into<String>) -> V2Error {
+    V2Error { code, cause: cause.into(), index: 0 }
 }
 
 /// Reads a field with `parse`; `None` if it is missing. The error has `code`, and names the field as `name_in_error`.
@@ -93,17 +93,17 @@ fn parse_field<T>(
     form: &Form,
     name: &str,
     parse: fn(&[u8]) -> Option<T>,
-    code: ErrorCode,
+    code: V2ErrorCode,
     name_in_error: impl Display,
-) -> Result<Option<T>, Error> {
+) -> Result<Option<T>, V2Error> {
     let Some(text) = form.get(name) else { return Ok(None) };
     parse(text)
         .map(Some)
         .ok_or_else(|| error_of(code, format!("invalid value for {name_in_error}")))
 }
 
-fn index_field(form: &Form, name: &str) -> Result<u64, Error> {
-    Ok(parse_field(form, name, parse_unsigned, ErrorCode::IndexNaN, format_args!("{name:?}"))?
+fn index_field(form: &Form, name: &str) -> Result<u64, V2Error> {
+    Ok(parse_field(form, name, parse_unsigned, V2ErrorCode::IndexNaN, format_args!("{name:?}"))?
         .unwrap_or(0))
 }
 
@@ -115,14 +115,14 @@ fn parse_unsigned(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-fn flag(form: &Form, name: &str) -> Result<bool, Error> {
-    Ok(parse_field(form, name, parse_boolean, ErrorCode::InvalidField, format_args!("{name:?}"))?
+fn flag(form: &Form, name: &str) -> Result<bool, V2Error> {
+    Ok(parse_field(form, name, parse_boolean, V2ErrorCode::InvalidField, format_args!("{name:?}"))?
         .unwrap_or(false))
 }
 
 /// Reads a boolean field; `None` if it is missing. As in etcd, the error names the field without quotes.
-fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, Error> {
-    parse_field(form, name, parse_boolean, ErrorCode::InvalidField, name)
+fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, V2Error> {
+    parse_field(form, name, parse_boolean, V2ErrorCode::InvalidField, name)
 }
 
 /// Parses a boolean as Go's `strconv.ParseBool` does. `None` if the text is invalid.
@@ -134,7 +134,7 @@ fn parse_boolean(text: &[u8]) -> Option<bool> {
 mod tests {
     use super::*;
 
-    fn read(method: Method, query: &str) -> Result<KeyParameters, Error> {
+    fn read(method: Method, query: &str) -> Result<KeyParameters, V2Error> {
         let uri = format!("/v2/keys/a?{query}");
         KeyParameters::read(&Request::builder().method(method).uri(uri).body(Bytes::new()).unwrap())
     }

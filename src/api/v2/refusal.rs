@@ -51,11 +51,11 @@ pub(super) const INSUFFICIENT: &str = "Insufficient credentials";
 pub(super) fn v2_fail_if_damaged<N: StateAccess, T>(
     node: &N,
     read: Checked<T>,
-) -> Result<T, v2::Error> {
+) -> Result<T, v2::V2Error> {
     fail_if_damaged(node, read).map_err(internal_error)
 }
 
 /// The v2 error for a failure of the server. As in etcd, it is reported as an internal error of raft.
-pub(super) fn internal_error(status: impl Into<Status>) -> v2::Error {
-    error_of(v2::ErrorCode::RaftInternal, status.into().message)
+pub(super) fn internal_error(status: impl Into<Status>) -> v2::V2Error {
+    error_of(v2::V2ErrorCode::RaftInternal, status.into().message)
 }

@@ -16,10 +16,10 @@ use urd_rpc::responses;
 use urd_store::v2::Counts;
 
 use super::json;
-use crate::node::{LeaderAccess, StateAccess, Upkeep};
+use crate::node::{LeaderAccess, MaintenanceAccess, StateAccess};
 
 /// Answers `/v2/stats/self`: this member's raft state, its leader, and its counts of appends.
-pub(super) fn self_stats<N: LeaderAccess + Upkeep>(node: &N) -> Response<Bytes> {
+pub(super) fn self_stats<N: LeaderAccess + MaintenanceAccess>(node: &N) -> Response<Bytes> {
     let published = node.published();
     let own_id = node.state().identity.member;
     let name = published.view.members().get(own_id).map_or("", |member| &member.name);
@@ -62,7 +62,7 @@ fn store_stats_json(gets: u64, gets_failed: u64, mut counts: Counts, watchers: u
 }
 
 /// `/v2/stats/leader`: the followers, as the leader sees them.
-pub(super) fn leader_stats<N: Upkeep>(node: &N) -> Response<Bytes> {
+pub(super) fn leader_stats<N: MaintenanceAccess>(node: &N) -> Response<Bytes> {
     let published = node.published();
     let own_id = node.state().identity.member;
     if published.leader != Some(own_id) {

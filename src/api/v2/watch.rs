@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use urd_rpc::body::Pieces;
-use urd_store::v2::{Error, EventSearch, Interest, V2Path};
+use urd_rpc::body::BodyPieces;
+use urd_store::v2::{EventSearch, Interest, V2Error, V2Path};
 
 use super::guard::Admission;
 use super::hub::MissedSince;
@@ -54,7 +54,7 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         is_stream: bool,
         wait_index: u64,
         admission: Admission,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self, V2Error> {
         let store_index = node.published().view.v2_index();
         let mut watch = Self {
             node: Rc::clone(node),
@@ -115,7 +115,7 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
 
     /// The index and the JSON of the watch's next event. A watch that has caught up has a `hub_id` in the shard's hub, which
     /// queues new events for it. If it misses some there, it leaves the hub, and searches the history in slices.
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(u64, Bytes), Error>> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(u64, Bytes), V2Error>> {
         loop {
             if let Some(hub_id) = self.hub_id {
                 let polled = self.node.state().v2_watchers.borrow_mut().poll(hub_id, context);
@@ -167,7 +167,7 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
     }
 }
 
-impl<N: Tasks + WatchAccess> Pieces for V2WatchBody<N> {
+impl<N: Tasks + WatchAccess> BodyPieces for V2WatchBody<N> {
     /// The next chunk of the response body: one event as JSON. `None` ends the body, also once the request's user has lost
     /// access.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {

@@ -15,7 +15,7 @@ use urd_base::error::Rejected;
 use urd_base::limits;
 use urd_proto::etcdserverpb::AlarmRequest;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
-use urd_rpc::Secret;
+use urd_rpc::Redacted;
 use urd_rpc::call::{Call, ClientInfo, Credentials};
 use urd_rpc::layer::{CallStep, Layer};
 use urd_rpc::method::Method;
@@ -227,7 +227,7 @@ fn check_credentials<N: Tasks>(
     let Credentials { token, client } = credentials;
     let password_hash_of = |user: &str| auth.user(user).map(|user| user.password_hash());
     let common_name = client.common_name.as_ref();
-    let token = token.as_ref().map(|Secret(token)| &token[..]);
+    let token = token.as_ref().map(|Redacted(token)| &token[..]);
     node.state().authenticator.identify(token, common_name, now, knows_all_tokens, password_hash_of)
 }
 

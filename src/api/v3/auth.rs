@@ -19,7 +19,7 @@ use urd_proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserListResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
-use urd_rpc::Secret;
+use urd_rpc::Redacted;
 use urd_rpc::call::Credentials;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
@@ -217,7 +217,7 @@ async fn authenticate<N: LogAccess>(
     credentials: &Credentials,
 ) -> Result<Encoded, Status> {
     let AuthenticateRequest { name, password } = decode(message)?;
-    let password = Secret(Bytes::from(password));
+    let password = Redacted(Bytes::from(password));
     for _ in 0..LOGIN_ATTEMPTS {
         match login(node, &name, &password).await {
             Err(status) if status == Rejected::AuthOldRevision.into() => {}
@@ -237,7 +237,7 @@ async fn authenticate<N: LogAccess>(
 async fn login<N: LogAccess>(
     node: &Rc<N>,
     name: &str,
-    password: &Secret<Bytes>,
+    password: &Redacted<Bytes>,
 ) -> Result<Encoded, Status> {
     linearizable(node).await?;
     let published = node.published();
@@ -274,7 +274,7 @@ async fn login<N: LogAccess>(
         // A simple token goes through the log, so that all members know it.
         Tokens::Simple { .. } => {
             let token = new_token(published.view.applied().0);
-            let Secret(token) =
+            let Redacted(token) =
                 token.map_err(|_| Status::new(Code::Internal, "no random numbers"))?;
             let request = Authenticate {
                 user: name.to_owned(),
@@ -295,10 +295,8 @@ async fn login<N: LogAccess>(
 pub(crate) async fn password_matches<N: Tasks>(
     node: &Rc<N>,
     user: &User,
-    password: &Secret<Bytes>,
+    password: &Redacted<Bytes>,
 ) -> Result<bool, Status> {
     let cache = &node.state().authenticator.passwords;
-    let verified =
-        verify_password(&**node, cache, user.name(), user.password_hash(), &password.0).await;
-    Ok(verified.ok_or(Unavailable::TooManyRequests)?)
+    Ok(verify_password(&**node, cache, user.name(), user.password_hash(), &password.0).await?)
 }

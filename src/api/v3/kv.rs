@@ -33,8 +33,8 @@ use super::answers::answer_later;
 use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
 use crate::node::{
-    DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, fail_if_damaged_or_rejected,
-    read_then, run_read_step,
+    DAMAGED, LogAccess, MaintenanceAccess, MeasuredRead, StateAccess, Tasks,
+    fail_if_damaged_or_rejected, read_then, run_read_step,
 };
 use crate::quota;
 use crate::read::WaitingRead;
@@ -105,7 +105,7 @@ pub fn delete_range<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
 }
 
 /// `Txn`. Without writes, it is a linearizable read, unless all its ranges are serializable.
-pub fn txn<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn txn<N: LogAccess + MaintenanceAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode_valid_txn(&**node, message) {
         Err(status) => reply.fail(status),
         Ok(request) if !store::has_writes(&request) => {
@@ -171,7 +171,11 @@ pub fn compact<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply
 }
 
 /// `Range`: served at once if it is serializable, otherwise after the wait for a read index.
-pub fn range<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn range<N: LogAccess + MaintenanceAccess>(
+    node: &Rc<N>,
+    message: &Bytes,
+    reply: Box<dyn Reply>,
+) {
     match decode_valid(message, validate::range) {
         Ok(request) if request.serializable => answer_range(node, request, reply),
         Ok(request) => node.queue_linearizable_read(WaitingRead::Range(request, reply)),
@@ -180,7 +184,11 @@ pub fn range<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dy
 }
 
 /// `RangeStream`: a range in pieces of limited size. Only the last one has `header`, `more` and `count`.
-pub fn range_stream<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn range_stream<N: LogAccess + MaintenanceAccess>(
+    node: &Rc<N>,
+    message: &Bytes,
+    reply: Box<dyn Reply>,
+) {
     match decode_valid(message, validate::range_stream) {
         Ok(request) if request.serializable => answer_range_stream(node, request, reply),
         Ok(request) => node.queue_linearizable_read(WaitingRead::RangeStream(request, reply)),
@@ -189,7 +197,11 @@ pub fn range_stream<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply:
 }
 
 /// Serves a `Range` request from the store's newest published view.
-pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<dyn Reply>) {
+pub fn answer_range<N: MaintenanceAccess>(
+    node: &Rc<N>,
+    request: RangeRequest,
+    reply: Box<dyn Reply>,
+) {
     // Read nothing while the client leaves many responses unread.
     if reply.congested() {
         return answer_later(node, reply, |node, reply| answer_range(node, request, reply));
@@ -219,7 +231,7 @@ fn begin_range(
 
 /// Sends a range's response if the first scan has completed it, or else queues the rest as a large read.
 #[inline]
-fn finish_or_queue_range<N: Upkeep>(
+fn finish_or_queue_range<N: MaintenanceAccess>(
     node: &Rc<N>,
     published: Arc<Published>,
     request: RangeRequest,
@@ -266,7 +278,7 @@ struct LargeRangeTimer<N> {
     started_at: Instant,
 }
 
-impl<N: Upkeep> CallObserver for LargeRangeTimer<N> {
+impl<N: MaintenanceAccess> CallObserver for LargeRangeTimer<N> {
     /// Records the duration and the outcome of a large `Range` in the metrics, when its call ends.
     fn ended(self, end: CallEnding<'_>) {
         let is_success = match end {
@@ -341,7 +353,11 @@ fn read_in_parts<N: Tasks>(
 }
 
 /// Serves a `RangeStream` request from the store's newest published view.
-pub fn answer_range_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<dyn Reply>) {
+pub fn answer_range_stream<N: MaintenanceAccess>(
+    node: &Rc<N>,
+    request: RangeRequest,
+    reply: Box<dyn Reply>,
+) {
     node.upkeep().count_range();
     let published = node.published();
     if let Err(rejected) = check_range_permission(&published.view, &*reply, &request) {

@@ -28,8 +28,8 @@ use urd_store::{Checked, HashScan, StoreHash};
 use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{
-    ApiNode, LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, linearizable,
-    run_read_step,
+    ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, MeasuredRead, StateAccess, Tasks,
+    linearizable, run_read_step,
 };
 use crate::scrubs::ScrubState;
 
@@ -127,7 +127,7 @@ pub fn alarm<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>)
 }
 
 /// `Defragment`: returns free space to the file system without blocking requests. As in etcd, the response has no header.
-async fn defragment<N: Upkeep>(
+async fn defragment<N: MaintenanceAccess>(
     node: &N,
     message: &Bytes,
     reply: &dyn Reply,
@@ -148,7 +148,7 @@ async fn defragment<N: Upkeep>(
 }
 
 /// `Scrub`: responds after a whole check of the member's files, or once damage is known. Waiting calls share the next check.
-async fn scrub<N: Tasks + Upkeep>(
+async fn scrub<N: Tasks + MaintenanceAccess>(
     node: &N,
     message: &Bytes,
     reply: &dyn Reply,
@@ -186,7 +186,11 @@ async fn scrub<N: Tasks + Upkeep>(
 }
 
 /// `Hash` of the whole store.
-async fn hash<N: Upkeep>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result<Encoded, Status> {
+async fn hash<N: MaintenanceAccess>(
+    node: &N,
+    message: &Bytes,
+    reply: &dyn Reply,
+) -> Result<Encoded, Status> {
     let HashRequest {} = decode(message)?;
     let hashing = async {
         let published = node.published();
@@ -201,7 +205,7 @@ async fn hash<N: Upkeep>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result
 }
 
 /// `HashKV` of the keys' history up to a revision.
-async fn hash_kv<N: Upkeep>(
+async fn hash_kv<N: MaintenanceAccess>(
     node: &N,
     message: &Bytes,
     reply: &dyn Reply,
@@ -215,7 +219,7 @@ async fn hash_kv<N: Upkeep>(
 
 /// Hashes the keys' history up to `revision`, or all of it if that is 0. The hash equals that of an etcd with the same history.
 /// If `revision` was the target of a recent compaction, returns the hash that was saved at that compaction.
-pub(super) async fn hash_history<N: Upkeep>(
+pub(super) async fn hash_history<N: MaintenanceAccess>(
     node: &N,
     share: &Share,
     revision: Revision,

@@ -37,7 +37,7 @@ pub(super) use self::access::identify;
 use self::agent::{QueueAgent, Routes};
 use self::requests::decode;
 use self::waits::await_feature;
-use super::node::{ApiNode, Upkeep};
+use super::node::{ApiNode, MaintenanceAccess};
 use super::read::WaitingRead;
 use super::required_auth;
 
@@ -208,7 +208,11 @@ fn is_allowed_on_learner(method: Method, message: &bytes::Bytes) -> bool {
 }
 
 /// Serves a linearizable read once its read index is applied, or fails it with the error in `outcome`.
-pub fn resume_read<N: Upkeep>(node: &Rc<N>, read: WaitingRead, outcome: Result<(), Unavailable>) {
+pub fn resume_read<N: MaintenanceAccess>(
+    node: &Rc<N>,
+    read: WaitingRead,
+    outcome: Result<(), Unavailable>,
+) {
     match (read, outcome) {
         (WaitingRead::Wake(sender), outcome) => {
             // A send error is ignored: it means that the task that waited for the read has ended.

@@ -24,7 +24,7 @@ use urd_store::mirror::Phase;
 
 use super::requests::decode;
 use super::waits::unless_stalled;
-use crate::node::{Tasks, Upkeep, fail_if_damaged, with_owned_state};
+use crate::node::{MaintenanceAccess, Tasks, fail_if_damaged, with_owned_state};
 
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does other work between steps.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
@@ -35,7 +35,7 @@ const HEAD_BYTES: usize = 64;
 
 /// `Snapshot`: streams this member's data as a database file of etcd. It measures the file first, since each response says how
 /// many bytes remain.
-pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if let Err(status) = decode::<SnapshotRequest>(message) {
         return reply.fail(status);
     }
@@ -67,12 +67,12 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
 }
 
 /// A guard that counts a `Maintenance.Snapshot` call as under way until the guard is dropped.
-struct SnapshotInProgress<N: Upkeep> {
+struct SnapshotInProgress<N: MaintenanceAccess> {
     node: Rc<N>,
     snapshot_id: u64,
 }
 
-impl<N: Upkeep> Drop for SnapshotInProgress<N> {
+impl<N: MaintenanceAccess> Drop for SnapshotInProgress<N> {
     fn drop(&mut self) {
         self.node.upkeep().snapshot_ended(self.snapshot_id);
     }

@@ -20,8 +20,8 @@ use urd_store::{CommandOutcome, CommandResponse, LargeRead, ResponseDraft, TxnRe
 use super::answers::{self, answer_later};
 use super::large::{self, ResponseOrigin};
 use crate::node::{
-    DAMAGED, Tasks, Upkeep, fail_if_damaged, fail_if_damaged_or_rejected, read_then, run_read_step,
-    with_owned_state,
+    DAMAGED, MaintenanceAccess, Tasks, fail_if_damaged, fail_if_damaged_or_rejected, read_then,
+    run_read_step, with_owned_state,
 };
 use crate::operations::Operations;
 
@@ -50,7 +50,7 @@ pub fn answer_write<N: Tasks>(
 }
 
 /// Runs a transaction without writes on the newest state.
-pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn Reply>) {
+pub fn answer_read<N: MaintenanceAccess>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn Reply>) {
     if reply.congested() {
         return answer_later(node, reply, |node, reply| answer_read(node, request, reply));
     }
@@ -108,7 +108,7 @@ async fn draft_in_turns<N: Tasks>(
 }
 
 /// Counts the ranges of a read-only transaction in the metrics, and responds. `draft` is the response without its key-values.
-fn count_ranges_and_answer<N: Upkeep>(
+fn count_ranges_and_answer<N: MaintenanceAccess>(
     node: &Rc<N>,
     read: TxnRead,
     draft: Result<ResponseDraft, Rejected>,

@@ -43,7 +43,7 @@ impl HttpLimits {
 
 /// Why a request has no response.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum HttpClientError {
     /// No byte of the request was sent, so it is safe to send it again.
     #[error("{0}")]
     NotSent(io::Error),
@@ -52,7 +52,7 @@ pub enum Error {
     Broken(io::Error),
 }
 
-type Job = (HttpRequest, oneshot::Sender<Result<HttpAnswer, Error>>);
+type Job = (HttpRequest, oneshot::Sender<Result<HttpAnswer, HttpClientError>>);
 
 /// Sends requests to one server, one at a time. The connection has its own thread, because the caller's may already run tokio.
 /// Clones share that thread, which ends with the last of them.
@@ -72,14 +72,16 @@ impl HttpAgent {
     }
 
     /// Sends a request once, and blocks until the whole response has arrived.
-    pub fn send(&self, request: HttpRequest) -> Result<HttpAnswer, Error> {
+    pub fn send(&self, request: HttpRequest) -> Result<HttpAnswer, HttpClientError> {
         let (result_sender, result_receiver) = oneshot::channel();
         // The agent's thread sends the request. If that thread has ended, the receiver below fails.
         self.jobs.send((request, result_sender)).ok();
         // The caller may be a task of tokio. Its budget for cooperative scheduling would run out, and never be refilled while
         // this call blocks the task.
         let result = block_on(tokio::task::coop::unconstrained(result_receiver));
-        result.unwrap_or_else(|thread_ended| Err(Error::Broken(io::Error::other(thread_ended))))
+        result.unwrap_or_else(|thread_ended| {
+            Err(HttpClientError::Broken(io::Error::other(thread_ended)))
+        })
     }
 }
 
@@ -106,18 +108,19 @@ impl Worker {
                 job = jobs.recv() => {
                     let Some((request, sender)) = job else { return };
                     let result = timeout(self.limits.time, self.send(request)).await;
-                    sender.send(result.unwrap_or_else(|_| Err(Error::Broken(TimedOut.into())))).ok();
+                    sender.send(result.unwrap_or_else(|_| Err(HttpClientError::Broken(TimedOut.into())))).ok();
                 }
             }
         }
     }
 
     /// Sends a request on the kept connection or on a new one, and reads the response.
-    async fn send(&mut self, request: HttpRequest) -> Result<HttpAnswer, Error> {
-        let request = request.encode(self.route.server.authority()).map_err(Error::NotSent)?;
+    async fn send(&mut self, request: HttpRequest) -> Result<HttpAnswer, HttpClientError> {
+        let request =
+            request.encode(self.route.server.authority()).map_err(HttpClientError::NotSent)?;
         let mut session = match self.idle_session.take() {
             Some(session) => session,
-            None => self.connect().await.map_err(Error::NotSent)?,
+            None => self.connect().await.map_err(HttpClientError::NotSent)?,
         };
         let sending = session.send(&request, self.limits.response_bytes);
         let answer = with_stall_timeout(self.timeouts.response, sending).await;
@@ -125,7 +128,7 @@ impl Worker {
         if answer.as_ref().is_ok_and(|it| it.status < 300 && it.keeps_alive()) {
             self.idle_session = Some(session);
         }
-        answer.map_err(Error::Broken)
+        answer.map_err(HttpClientError::Broken)
     }
 
     /// Opens a connection to the server, directly or through the proxy, and does the TLS handshake if it uses TLS.

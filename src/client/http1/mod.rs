@@ -8,7 +8,7 @@ mod response;
 mod route;
 mod session;
 
-pub use self::agent::{Error, HttpAgent, HttpLimits, Timeouts};
+pub use self::agent::{HttpAgent, HttpClientError, HttpLimits, Timeouts};
 pub use self::response::HttpAnswer;
 pub use self::route::{HttpCause, Route};
 pub use self::session::{HttpRequest, HttpSession};

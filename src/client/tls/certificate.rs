@@ -4,7 +4,7 @@ use rustls::{CertificateError, OtherError};
 
 use super::der::{self, DerReader, DerValue, INTEGER, SEQUENCE, SET};
 use super::extensions::Extensions;
-use super::period::Period;
+use super::period::ValidityPeriod;
 use super::signature::{PublicKey, SUPPORTED_KEYS, SigningScheme};
 
 /// Most characters that an error quotes of a certificate's name, and of the reason for refusing the certificate. Both can contain
@@ -22,7 +22,7 @@ pub(super) struct Certificate {
     pub(super) subject: Vec<u8>,
     /// The subject's common name. Empty if it has none.
     pub(super) common_name: String,
-    pub(super) period: Period,
+    pub(super) period: ValidityPeriod,
     pub(super) key: PublicKey,
     /// Whether the certificate is X.509 version 3. Earlier versions have no extensions.
     pub(super) is_version_3: bool,
@@ -188,7 +188,7 @@ impl Certificate {
             issuer: fields.issuer.encoded.to_vec(),
             subject: fields.subject.encoded.to_vec(),
             common_name,
-            period: Period::parse(fields.validity.content).ok_or("has an invalid date")?,
+            period: ValidityPeriod::parse(fields.validity.content).ok_or("has an invalid date")?,
             key: PublicKey::parse(fields.key)?,
             is_version_3: fields.version == 2,
             extensions: Extensions::parse(fields.extensions)?,

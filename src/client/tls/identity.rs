@@ -18,7 +18,7 @@ use urd_base::tls::Settings;
 use super::ciphers::{self, crypto_provider};
 use super::error::{Error, Flaw, TlsFileCause, TlsFileRole, Warning};
 use super::pem;
-use super::period::{CertificateTime, Period};
+use super::period::{CertificateTime, ValidityPeriod};
 use super::rules::Rules;
 use super::verifier::{AcceptedServers, ClientVerifier, ServerVerifier, Trusted};
 
@@ -40,7 +40,7 @@ struct File {
     role: TlsFileRole,
     path: PathBuf,
     /// The validity period of a chain's first certificate, or of each certificate of a CA file.
-    periods: Vec<Period>,
+    periods: Vec<ValidityPeriod>,
     flaw: Option<Flaw>,
 }
 

@@ -43,7 +43,7 @@ pub use self::failure::{ALERT_RECEIVED, TlsFailure};
 pub use self::identity::TlsIdentity;
 pub use self::names::CertificateNames;
 pub use self::period::{CertificateTime, OutOfDate};
-pub use self::remote::{Resolver, check_remote};
+pub use self::remote::{DnsLookups, check_remote};
 pub use self::server_name::HANDSHAKE_RECORD;
 pub use self::stream::{Encrypted, MaybeTlsStream};
 pub use self::verifier::check_client;

@@ -73,7 +73,7 @@ impl fmt::Display for CertificateTime {
 
 /// The validity period of a certificate, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Period {
+pub(super) struct ValidityPeriod {
     pub(super) not_before: CertificateTime,
     pub(super) not_after: CertificateTime,
 }
@@ -87,7 +87,7 @@ pub enum OutOfDate {
     NotYetValid(CertificateTime),
 }
 
-impl Period {
+impl ValidityPeriod {
     /// Parses the content of a certificate's field `validity`: two times. `None` if one is invalid.
     pub(super) fn parse(validity: &[u8]) -> Option<Self> {
         let mut times = DerReader::new(validity);

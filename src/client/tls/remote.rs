@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use super::names::CertificateNames;
 
 /// Functions for DNS lookups. They block.
-pub struct Resolver<Forward, Reverse> {
+pub struct DnsLookups<Forward, Reverse> {
     pub forward: Forward,
     pub reverse: Reverse,
 }
@@ -19,7 +19,7 @@ pub struct Resolver<Forward, Reverse> {
 pub fn check_remote<Forward, Reverse>(
     names: &CertificateNames,
     remote: IpAddr,
-    resolver: &Resolver<Forward, Reverse>,
+    resolver: &DnsLookups<Forward, Reverse>,
 ) -> Result<(), String>
 where
     Forward: Fn(&str) -> io::Result<Vec<IpAddr>>,
@@ -78,7 +78,7 @@ mod tests {
             addresses: addresses.iter().map(|address| address.parse().unwrap()).collect(),
         };
         let known: IpAddr = "10.0.0.1".parse().unwrap();
-        let resolver = Resolver {
+        let resolver = DnsLookups {
             forward: |name: &str| match name {
                 "node.example.com" => Ok(vec![known]),
                 _ => Err(io::Error::other("no such host")),

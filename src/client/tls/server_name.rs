@@ -29,7 +29,7 @@ const HIDDEN_NAME_TYPE: [u8; 2] = [0xff, 0x75];
 const BUFFERED_HELLO_BYTES_MAX: usize = 8 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Hello {
+pub(super) enum ClientHelloScan {
     /// The `ClientHello` has not arrived completely.
     Incomplete,
     /// The server name is valid or missing, or the `ClientHello` is malformed and left for `rustls` to refuse.
@@ -39,10 +39,13 @@ pub(super) enum Hello {
 
 /// Changes the extension type of an invalid server name (SNI) in a `ClientHello`, so that `rustls` ignores the name instead of
 /// refusing the handshake. `records` are the TLS records received so far: the message may span several.
-pub(super) fn hide_invalid_name(records: &mut [u8]) -> Hello {
+pub(super) fn hide_invalid_name(records: &mut [u8]) -> ClientHelloScan {
     // Stop waiting for more bytes once too many are buffered, and leave the message to `rustls`.
-    let if_incomplete =
-        if records.len() < BUFFERED_HELLO_BYTES_MAX { Hello::Incomplete } else { Hello::Unchanged };
+    let if_incomplete = if records.len() < BUFFERED_HELLO_BYTES_MAX {
+        ClientHelloScan::Incomplete
+    } else {
+        ClientHelloScan::Unchanged
+    };
     let mut message = Vec::new();
     let mut fragment_ranges = Vec::new();
     let mut record_start = 0;
@@ -57,7 +60,7 @@ pub(super) fn hide_invalid_name(records: &mut [u8]) -> Hello {
         let is_expected =
             major_version == 3 && matches!(kind, HANDSHAKE_RECORD | CHANGE_CIPHER_SPEC_RECORD);
         if !is_expected || !(1..BUFFERED_HELLO_BYTES_MAX).contains(&length) {
-            return Hello::Unchanged;
+            return ClientHelloScan::Unchanged;
         }
         let fragment = record_start + RECORD_HEAD_BYTES..record_start + RECORD_HEAD_BYTES + length;
         let Some(bytes) = records.get(fragment.clone()) else { return if_incomplete };
@@ -73,7 +76,7 @@ pub(super) fn hide_invalid_name(records: &mut [u8]) -> Hello {
     let Some((offset_in_message, _)) =
         find_extension(&message, SERVER_NAME_TYPE).filter(|(_, value)| is_invalid(value))
     else {
-        return Hello::Unchanged;
+        return ClientHelloScan::Unchanged;
     };
     // Overwrite the 2 bytes of the extension's type, which may be in different records.
     for (position, type_byte) in
@@ -83,7 +86,7 @@ pub(super) fn hide_invalid_name(records: &mut [u8]) -> Hello {
             *byte = type_byte;
         }
     }
-    Hello::Hidden
+    ClientHelloScan::Hidden
 }
 
 /// Whether `message` needs no more bytes: it has a whole `ClientHello`, or is a handshake message of another type.

@@ -23,7 +23,7 @@ use super::certificate::Certificate;
 use super::failure::TlsFailure;
 use super::names::CertificateNames;
 use super::period::CertificateTime;
-use super::server_name::{self, HANDSHAKE_RECORD, Hello};
+use super::server_name::{self, ClientHelloScan, HANDSHAKE_RECORD};
 
 const RECEIVE_BYTES: usize = 32 * 1024;
 /// Decrypted bytes that `rustls` may keep before they must be read.
@@ -214,7 +214,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
             return Err(invalid_data_error(NOT_TLS));
         }
         let hello = server_name::hide_invalid_name(&mut hello_records);
-        if hello == Hello::Incomplete {
+        if hello == ClientHelloScan::Incomplete {
             self.partial_hello = Some(hello_records);
             return Ok(());
         }
@@ -223,7 +223,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         // repeats the name in a second `ClientHello`, so intercept that one too.
         let is_retry_requested =
             self.tls.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest);
-        let awaits_second_hello = hello == Hello::Hidden && is_first_hello && is_retry_requested;
+        let awaits_second_hello =
+            hello == ClientHelloScan::Hidden && is_first_hello && is_retry_requested;
         self.partial_hello = if awaits_second_hello { Some(Vec::new()) } else { None };
         Ok(())
     }

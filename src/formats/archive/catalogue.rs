@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 pub use super::file_name::{
-    ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId, Standing, UNNAMED,
+    ArchiveFile, ArchiveFileKind, Moment, SeriesDescent, SeriesId, Standing, UNNAMED,
 };
 pub use super::link::EntryLink;
 use super::series::sort_key;

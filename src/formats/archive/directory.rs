@@ -14,7 +14,7 @@ use urd_base::ownership;
 use urd_wal::disk::make_directory;
 
 use super::catalogue::Catalogue;
-use super::file::{ArchiveOwner, Error};
+use super::file::{ArchiveFileError, ArchiveOwner};
 use super::file_name::{ArchiveFile, NOT_ENCRYPTED, SeriesId};
 use super::output::DraftFile;
 use super::uploader::{ArchiveStorage, FileTransfer, ListingScope};
@@ -39,7 +39,7 @@ pub enum OpenArchiveError {
     OtherOwner { directory: PathBuf, theirs: ArchiveOwner, own: ArchiveOwner },
     /// An I/O error in the directory, or an unreadable `owner.json`.
     #[error("{_0}{}", ownership::explain(_1, _0))]
-    Unusable(#[source] Error, PathBuf),
+    Unusable(#[source] ArchiveFileError, PathBuf),
 }
 
 /// The content of `owner.json`.
@@ -65,7 +65,10 @@ impl ArchiveDirectory {
     pub fn open(path: &Path, owner: ArchiveOwner) -> Result<Self, OpenArchiveError> {
         let unusable = |action| {
             move |source| {
-                OpenArchiveError::Unusable(Error::io(action, path)(source), path.to_owned())
+                OpenArchiveError::Unusable(
+                    ArchiveFileError::io(action, path)(source),
+                    path.to_owned(),
+                )
             }
         };
         make_directory(path).map_err(unusable("make the archive directory"))?;
@@ -129,24 +132,28 @@ impl ArchiveStorage for ArchiveDirectory {
         NOT_ENCRYPTED
     }
 
-    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error> {
-        self.list_files(scope).map_err(Error::io("list", &self.path))
+    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, ArchiveFileError> {
+        self.list_files(scope).map_err(ArchiveFileError::io("list", &self.path))
     }
 
     /// Writes a whole file durably, first under a temporary name and without preallocation. Returns its size in bytes.
-    fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
+    fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, ArchiveFileError> {
         let mut draft = DraftFile::begin(&self.path, *file, 0)?;
         draft.write(bytes)?;
         draft.finish()
     }
 
-    fn begin(&mut self, file: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error> {
+    fn begin(
+        &mut self,
+        file: &ArchiveFile,
+        bytes: u64,
+    ) -> Result<Box<dyn FileTransfer>, ArchiveFileError> {
         Ok(Box::new(DraftFile::begin(&self.path, *file, bytes)?))
     }
 
-    fn remove(&mut self, file: &ArchiveFile) -> Result<(), Error> {
+    fn remove(&mut self, file: &ArchiveFile) -> Result<(), ArchiveFileError> {
         let path = self.path.join(file.name());
-        files::remove_if_present(&path).map_err(Error::io("remove", &path))
+        files::remove_if_present(&path).map_err(ArchiveFileError::io("remove", &path))
     }
 
     /// Stores the name of `newest` in the file `last`, so that a restore notices missing files.
@@ -158,14 +165,18 @@ impl ArchiveStorage for ArchiveDirectory {
 }
 
 /// Reads from `owner.json` which member has last archived to `directory`. `None` if that file is missing.
-fn read_owner(directory: &Path) -> Result<Option<ArchiveOwner>, Error> {
+fn read_owner(directory: &Path) -> Result<Option<ArchiveOwner>, ArchiveFileError> {
     let path = directory.join(OWNER_FILE);
-    let bytes = files::if_present(fs::read(&path)).map_err(Error::io("read", &path))?;
+    let bytes = files::if_present(fs::read(&path)).map_err(ArchiveFileError::io("read", &path))?;
     let Some(bytes) = bytes else { return Ok(None) };
     let record: Record =
-        serde_json::from_slice(&bytes).map_err(|error| Error::damaged(&path, error))?;
+        serde_json::from_slice(&bytes).map_err(|error| ArchiveFileError::damaged(&path, error))?;
     if record.format > OWNER_FORMAT {
-        return Err(Error::Newer { file: path, found: record.format, known: OWNER_FORMAT });
+        return Err(ArchiveFileError::Newer {
+            file: path,
+            found: record.format,
+            known: OWNER_FORMAT,
+        });
     }
     Ok(Some(ArchiveOwner {
         cluster: ClusterId(record.cluster_id),

@@ -38,7 +38,7 @@ pub(super) const END_BYTES: usize = 52;
 
 /// Why a file of an archive cannot be read or written.
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum ArchiveFileError {
     #[error("{action} {}: {source}", file.display())]
     Io { action: &'static str, file: PathBuf, source: io::Error },
     #[error("{}: damaged: {what}", file.display())]
@@ -56,7 +56,7 @@ pub enum Error {
     Newer { file: PathBuf, found: u32, known: u32 },
 }
 
-impl Error {
+impl ArchiveFileError {
     /// Turns an error of the system into one that names the file.
     pub(super) fn io(action: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { action, file: file.to_owned(), source }
@@ -139,21 +139,25 @@ pub(super) fn decode_head(
     head: &[u8; HEAD_BYTES],
     file: &ArchiveFile,
     path: &Path,
-) -> Result<ArchiveOwner, Error> {
+) -> Result<ArchiveOwner, ArchiveFileError> {
     // Offsets: magic 0, format 8, kind 12, cluster 16, member 24, tag 32, first index 40, CRC 48.
     if head[..8] != MAGIC {
-        return Err(Error::damaged(path, "it does not begin as a file of an archive"));
+        return Err(ArchiveFileError::damaged(path, "it does not begin as a file of an archive"));
     }
     let format = u32_at(head, 8);
     if format > FORMAT {
-        return Err(Error::Newer { file: path.to_owned(), found: format, known: FORMAT });
+        return Err(ArchiveFileError::Newer {
+            file: path.to_owned(),
+            found: format,
+            known: FORMAT,
+        });
     }
     if u32_at(head, 48) != crc32fast::hash(&head[..48]) {
-        return Err(Error::damaged(path, "the checksum of its head is wrong"));
+        return Err(ArchiveFileError::damaged(path, "the checksum of its head is wrong"));
     }
     let from_head = (u32_at(head, 12), u64_at(head, 32), Index(u64_at(head, 40)));
     if from_head != (kind_number(file.kind), head_tag(file), file.first_index) {
-        return Err(Error::damaged(path, "its head does not fit its name"));
+        return Err(ArchiveFileError::damaged(path, "its head does not fit its name"));
     }
     Ok(ArchiveOwner { cluster: ClusterId(u64_at(head, 16)), member: MemberId(u64_at(head, 24)) })
 }

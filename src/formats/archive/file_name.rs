@@ -139,7 +139,7 @@ impl Standing {
 
 /// Where a series comes from. Each of its bases repeats it, because older files expire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Descent {
+pub struct SeriesDescent {
     /// The timeline that the series' timeline has left.
     pub parent: Option<Timeline>,
     /// The parent's last entry that the series' timeline has too.
@@ -171,7 +171,7 @@ pub struct ArchiveFile {
     pub public_keys_checksum: u32,
     pub standing: Standing,
     /// Only a base has one.
-    pub descent: Descent,
+    pub descent: SeriesDescent,
 }
 
 impl ArchiveFile {
@@ -211,7 +211,7 @@ impl ArchiveFile {
         match self.kind {
             ArchiveFileKind::Log => format!("{common}-{previous_link}.{LOG}"),
             ArchiveFileKind::Base => {
-                let Descent { parent, branch, followed_number, began_at } = self.descent;
+                let SeriesDescent { parent, branch, followed_number, began_at } = self.descent;
                 let parent = parent.map_or(0, |parent| parent.0);
                 format!(
                     "{common}-{previous_link}-{parent:x}-{branch}-{followed_number:x}-{}.{BASE}",
@@ -294,7 +294,7 @@ impl NameFields<'_> {
         file.standing = Standing::ALL.into_iter().find(|it| it.letter() == letter)?;
         file.previous_link = EntryLink(self.next_hexadecimal()?);
         if kind == ArchiveFileKind::Base {
-            file.descent = Descent {
+            file.descent = SeriesDescent {
                 parent: Timeline::unless_zero(self.next_hexadecimal()?),
                 branch: Index(self.next_decimal()?),
                 followed_number: self.next_hexadecimal_u32()?,

@@ -7,7 +7,7 @@ use urd_base::ids::Index;
 use urd_base::limits::MIB;
 
 use super::file::{
-    ArchiveOwner, ArchivedEntry, END_BYTES, Error, HEAD_BYTES, batch_length, decode_end,
+    ArchiveFileError, ArchiveOwner, ArchivedEntry, END_BYTES, HEAD_BYTES, batch_length, decode_end,
     decode_head, decode_record,
 };
 use super::file_name::ArchiveFile;
@@ -31,10 +31,10 @@ impl ArchiveReader {
         path: PathBuf,
         mut input: Box<dyn Input>,
         file: &ArchiveFile,
-    ) -> Result<(Self, ArchiveOwner), Error> {
+    ) -> Result<(Self, ArchiveOwner), ArchiveFileError> {
         let file_bytes =
             input.seek(SeekFrom::End(0)).and_then(|bytes| input.rewind().map(|()| bytes));
-        let file_bytes = file_bytes.map_err(|error| Error::reading(&path, error))?;
+        let file_bytes = file_bytes.map_err(|error| ArchiveFileError::reading(&path, error))?;
         let mut reader =
             Self { path, input: BufReader::with_capacity(MIB, input), unread_bytes: file_bytes };
         let owner = decode_head(&reader.read_array()?, file, &reader.path)?;
@@ -42,30 +42,34 @@ impl ArchiveReader {
     }
 
     /// Counts the next `bytes` bytes as read. Fails if the file does not have them.
-    fn count_as_read(&mut self, bytes: u64) -> Result<(), Error> {
+    fn count_as_read(&mut self, bytes: u64) -> Result<(), ArchiveFileError> {
         self.unread_bytes =
             self.unread_bytes.checked_sub(bytes).ok_or_else(|| self.damaged("it is cut short"))?;
         Ok(())
     }
 
     /// Reads the next `N` bytes. Fails if the file does not have them.
-    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], ArchiveFileError> {
         self.count_as_read(N as u64)?;
         let mut bytes = [0; N];
-        self.input.read_exact(&mut bytes).map_err(|error| Error::reading(&self.path, error))?;
+        self.input
+            .read_exact(&mut bytes)
+            .map_err(|error| ArchiveFileError::reading(&self.path, error))?;
         Ok(bytes)
     }
 
     /// Reads `length` bytes. Allocates memory only if the file has them.
-    fn read_bytes(&mut self, length: u32) -> Result<Vec<u8>, Error> {
+    fn read_bytes(&mut self, length: u32) -> Result<Vec<u8>, ArchiveFileError> {
         self.count_as_read(length.into())?;
         let mut bytes = vec![0; length as usize];
-        self.input.read_exact(&mut bytes).map_err(|error| Error::reading(&self.path, error))?;
+        self.input
+            .read_exact(&mut bytes)
+            .map_err(|error| ArchiveFileError::reading(&self.path, error))?;
         Ok(bytes)
     }
 
     /// The next chunk of a base snapshot; `None` after the last one.
-    pub(super) fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Error> {
+    pub(super) fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, ArchiveFileError> {
         if self.unread_bytes == 0 {
             return Ok(None);
         }
@@ -74,19 +78,21 @@ impl ArchiveReader {
     }
 
     /// Checks that the last chunk of a base snapshot ends where the file ends. Reads only the chunks' lengths.
-    pub(super) fn check_chunk_lengths(&mut self) -> Result<(), Error> {
+    pub(super) fn check_chunk_lengths(&mut self) -> Result<(), ArchiveFileError> {
         loop {
             let length = u32::from_le_bytes(self.read_array()?);
             self.count_as_read(length.into())?;
             if self.unread_bytes == 0 {
                 return Ok(());
             }
-            self.input.seek_relative(length.into()).map_err(Error::io("read", &self.path))?;
+            self.input
+                .seek_relative(length.into())
+                .map_err(ArchiveFileError::io("read", &self.path))?;
         }
     }
 
-    pub(super) fn damaged(&self, what: impl ToString) -> Error {
-        Error::damaged(&self.path, what)
+    pub(super) fn damaged(&self, what: impl ToString) -> ArchiveFileError {
+        ArchiveFileError::damaged(&self.path, what)
     }
 }
 
@@ -110,10 +116,14 @@ pub(super) struct LogReader {
 
 impl LogReader {
     /// Checks the trailer of the log `file`, of which `source` has read the header.
-    pub(super) fn new(mut source: ArchiveReader, file: &ArchiveFile) -> Result<Self, Error> {
+    pub(super) fn new(
+        mut source: ArchiveReader,
+        file: &ArchiveFile,
+    ) -> Result<Self, ArchiveFileError> {
         // Count the trailer now, so that only the records remain unread.
         source.count_as_read(END_BYTES as u64)?;
-        let trailer = read_trailer(&mut source.input).map_err(Error::io("read", &source.path))?;
+        let trailer =
+            read_trailer(&mut source.input).map_err(ArchiveFileError::io("read", &source.path))?;
         let Some((record_count, (end, _))) = decode_end(&trailer) else {
             return Err(source.damaged("it does not end as a log of an archive"));
         };
@@ -129,7 +139,7 @@ impl LogReader {
     }
 
     /// The next raft entry of the archived log file; `None` after the last one.
-    pub(super) fn next_record(&mut self) -> Result<Option<ArchivedEntry>, Error> {
+    pub(super) fn next_record(&mut self) -> Result<Option<ArchivedEntry>, ArchiveFileError> {
         if self.records_left == 0 {
             // After the number of records that the trailer declares, no bytes may remain, and its last index must be reached.
             return match (self.source.unread_bytes, self.next_index.0) {

@@ -43,7 +43,7 @@ mod tests;
 
 pub use archiver::{ArchiveDestination, ArchiveOptions, Archiver};
 pub use directory::{ArchiveDirectory, OpenArchiveError};
-pub use file::{ArchiveOwner, Error};
+pub use file::{ArchiveFileError, ArchiveOwner};
 pub use queue::ArchiveQueue;
 pub use source::ArchiveSource;
 pub use status::ArchiveStatus;

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use urd_base::files::{create_private, remove_if_present, sync_path};
 use urd_base::limits::MIB;
 
-use super::file::Error;
+use super::file::ArchiveFileError;
 use super::file_name::{ArchiveFile, ArchiveFileKind};
 use super::uploader::{FileTransfer, TransferProgress};
 
@@ -37,11 +37,12 @@ impl DraftFile {
         directory: &Path,
         file: ArchiveFile,
         expected_bytes: u64,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self, ArchiveFileError> {
         let name = if file.kind == ArchiveFileKind::Base { BASE_DRAFT } else { LOG_DRAFT };
         let draft_path = directory.join(name);
         // Only the file's owner may read it, because the archive contains password hashes.
-        let created = create_private(&draft_path).map_err(Error::io("create", &draft_path))?;
+        let created =
+            create_private(&draft_path).map_err(ArchiveFileError::io("create", &draft_path))?;
         let draft = Self {
             directory: directory.to_owned(),
             file,
@@ -59,15 +60,17 @@ impl DraftFile {
                 expected_bytes,
             )
         {
-            return Err(Error::io("reserve space for", &draft.draft_path)(errno.into()));
+            return Err(ArchiveFileError::io("reserve space for", &draft.draft_path)(errno.into()));
         }
         Ok(draft)
     }
 
     /// Appends `bytes`, and syncs every few MiB, so that a WAL write on the same disk never waits for a whole file.
-    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), ArchiveFileError> {
         for chunk in bytes.chunks(MIB) {
-            self.writer.write_all(chunk).map_err(Error::io("write", &self.draft_path))?;
+            self.writer
+                .write_all(chunk)
+                .map_err(ArchiveFileError::io("write", &self.draft_path))?;
             self.written_bytes += chunk.len() as u64;
             self.unsynced_bytes += chunk.len() as u64;
             if self.unsynced_bytes >= SYNC_INTERVAL_BYTES {
@@ -77,31 +80,32 @@ impl DraftFile {
         Ok(())
     }
 
-    fn sync(&mut self) -> Result<(), Error> {
+    fn sync(&mut self) -> Result<(), ArchiveFileError> {
         self.unsynced_bytes = 0;
         let synced = self.writer.flush().and_then(|()| self.writer.get_ref().sync_data());
-        synced.map_err(Error::io("make durable", &self.draft_path))
+        synced.map_err(ArchiveFileError::io("make durable", &self.draft_path))
     }
 
     /// Syncs a complete archive file, and gives it its final name. Returns the file's length.
-    pub(super) fn finish(&mut self) -> Result<u64, Error> {
+    pub(super) fn finish(&mut self) -> Result<u64, ArchiveFileError> {
         self.sync()?;
         let directory = &self.directory;
-        let io_error = |action| Error::io(action, &self.draft_path);
+        let io_error = |action| ArchiveFileError::io(action, &self.draft_path);
         // Releases preallocated space that was not used.
         self.writer.get_ref().set_len(self.written_bytes).map_err(io_error("cut"))?;
         self.writer.get_ref().sync_all().map_err(io_error("make durable"))?;
         fs::rename(&self.draft_path, directory.join(self.file.name()))
             .map_err(io_error("rename"))?;
         self.has_final_name = true;
-        sync_path(directory).map_err(Error::io("make durable the names in", directory))?;
+        sync_path(directory)
+            .map_err(ArchiveFileError::io("make durable the names in", directory))?;
         Ok(self.written_bytes)
     }
 }
 
 impl FileTransfer for DraftFile {
     /// Writes the next part of the file. The last one also syncs the file, and gives it its final name.
-    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error> {
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError> {
         self.write(part)?;
         if is_last {
             self.finish().map(TransferProgress::Whole)

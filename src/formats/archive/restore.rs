@@ -11,7 +11,7 @@ use urd_wal::disk::Disk;
 
 use super::catalogue::{ArchiveFile, ArchiveFileKind, Moment, NotArchived, RestoreTarget, UNNAMED};
 use super::choice::choose;
-use super::file::{self, ArchiveOwner, ArchivedEntry, UNKNOWN_REVISION};
+use super::file::{ArchiveFileError, ArchiveOwner, ArchivedEntry, UNKNOWN_REVISION};
 use super::input::{ArchiveReader, LogReader};
 use super::time::UtcTime;
 use super::{ArchiveSource, link, output};
@@ -23,7 +23,7 @@ pub enum RestoreError {
     NotArchived(#[from] NotArchived),
     /// A file of the archive cannot be read.
     #[error(transparent)]
-    File(#[from] file::Error),
+    File(#[from] ArchiveFileError),
     /// The base snapshot is damaged, or the files of the restored store cannot be written.
     #[error(transparent)]
     Storage(#[from] EngineError),
@@ -93,7 +93,7 @@ fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
         });
         match checked {
             // Skip a file that is gone: the running member has removed it as expired since the listing.
-            Err(file::Error::Io { source, .. })
+            Err(ArchiveFileError::Io { source, .. })
                 if source.kind() == std::io::ErrorKind::NotFound => {}
             checked => checked?,
         }
@@ -189,7 +189,7 @@ impl<D: Disk> Restored<D> {
                 }
                 // Write a checkpoint once many changes are in memory.
                 if self.store.engine().is_write_buffer_full() {
-                    self.store.settle(&self.disk).await?;
+                    self.store.run_all_jobs(&self.disk).await?;
                 }
             }
         }
@@ -201,7 +201,7 @@ impl<D: Disk> Restored<D> {
         &self,
         archive: &ArchiveSource,
         log: &ArchiveFile,
-    ) -> Result<LogReader, file::Error> {
+    ) -> Result<LogReader, ArchiveFileError> {
         let (source, owner) = archive.open_reader(log)?;
         let reader = LogReader::new(source, log)?;
         if owner != self.owner {

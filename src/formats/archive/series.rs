@@ -9,7 +9,7 @@ use std::fmt::Display;
 use thiserror::Error;
 use urd_base::ids::{Index, Revision};
 
-use super::file_name::{ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId, Standing};
+use super::file_name::{ArchiveFile, ArchiveFileKind, Moment, SeriesDescent, SeriesId, Standing};
 use super::link::EntryLink;
 use super::time::UtcTime;
 
@@ -176,7 +176,7 @@ impl Series {
 
     /// Where the series comes from, as the name of its oldest base (a snapshot) records it. `None` if it has no base, or has the
     /// numbered names of releases up to 0.2.0.
-    pub fn descent(&self) -> Option<Descent> {
+    pub fn descent(&self) -> Option<SeriesDescent> {
         let base =
             self.files.iter().find(|it| it.kind == ArchiveFileKind::Base && !it.is_numbered());
         base.map(|base| base.descent)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::bucket::{BucketAddress, BucketListing, PrivateKey, read_identities};
 use super::catalogue::{ArchiveFile, Catalogue, NotArchived, RestorableSpan, Standing};
 use super::choice::{SeriesChoice, choose, needs_name_error};
-use super::file::{ArchiveOwner, Error};
+use super::file::{ArchiveFileError, ArchiveOwner};
 use super::input::{ArchiveReader, Input};
 use super::last;
 
@@ -35,10 +35,12 @@ impl ArchiveSource {
     }
 
     /// Opens the archive at `location`, a directory or a bucket's URL. `identity_file` has the private keys to decrypt it.
-    pub fn open(location: &Path, identity_file: Option<&Path>) -> Result<Self, Error> {
+    pub fn open(location: &Path, identity_file: Option<&Path>) -> Result<Self, ArchiveFileError> {
         let private_keys = identity_file.map(read_identities).transpose()?.unwrap_or_default();
         if let Some(url) = location.to_str().filter(|text| Self::is_url(text)) {
-            let invalid = |reason| Error::io("use", Path::new("the URL"))(io::Error::other(reason));
+            let invalid = |reason| {
+                ArchiveFileError::io("use", Path::new("the URL"))(io::Error::other(reason))
+            };
             let listing = BucketListing::of(&BucketAddress::parse(url).map_err(invalid)?)?;
             return Ok(Self {
                 backend: Backend::Bucket(Box::new(listing), private_keys),
@@ -49,8 +51,8 @@ impl ArchiveSource {
         // A stopping member writes the name of its newest archive file to the file `last`. Read that before listing the
         // directory: otherwise it could name a file that is newer than the listing, and so seems to be missing.
         let recorded_newest = last::read(location);
-        let catalogue =
-            Catalogue::read(location).map_err(Error::io("read the archive", location))?;
+        let catalogue = Catalogue::read(location)
+            .map_err(ArchiveFileError::io("read the archive", location))?;
         Ok(Self {
             backend: Backend::Directory(location.to_owned(), catalogue),
             recorded_newest,
@@ -119,13 +121,13 @@ impl ArchiveSource {
     pub(super) fn open_reader(
         &self,
         file: &ArchiveFile,
-    ) -> Result<(ArchiveReader, ArchiveOwner), Error> {
+    ) -> Result<(ArchiveReader, ArchiveOwner), ArchiveFileError> {
         let (path, input) = self.open_file(file)?;
         ArchiveReader::open(path, input, file)
     }
 
     /// Opens `file`. Returns its path or URL for error messages, and its content, which is decrypted if necessary.
-    fn open_file(&self, file: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), Error> {
+    fn open_file(&self, file: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), ArchiveFileError> {
         match &self.backend {
             Backend::Directory(directory, _) => read_file(directory, file),
             Backend::Bucket(listing, private_keys) => listing.open(file, private_keys),
@@ -133,7 +135,9 @@ impl ArchiveSource {
                 let path = PathBuf::from(file.name());
                 match files.iter().find(|(other, _)| other == file) {
                     Some((_, bytes)) => Ok((path, Box::new(Cursor::new(bytes.clone())))),
-                    None => Err(Error::io("open", &path)(io::ErrorKind::NotFound.into())),
+                    None => {
+                        Err(ArchiveFileError::io("open", &path)(io::ErrorKind::NotFound.into()))
+                    }
                 }
             }
         }
@@ -141,8 +145,11 @@ impl ArchiveSource {
 }
 
 /// Opens `file` in `directory`. Returns its path and its content.
-fn read_file(directory: &Path, file: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), Error> {
+fn read_file(
+    directory: &Path,
+    file: &ArchiveFile,
+) -> Result<(PathBuf, Box<dyn Input>), ArchiveFileError> {
     let path = directory.join(file.name());
-    let opened = File::open(&path).map_err(Error::io("open", &path))?;
+    let opened = File::open(&path).map_err(ArchiveFileError::io("open", &path))?;
     Ok((path, Box::new(opened)))
 }

@@ -3,11 +3,11 @@
 //! | bucket | key | value |
 //! |---|---|---|
 //! | `key` | [`ChangeKey`] | [`KeyValue`]; of a deletion, only its key |
-//! | `lease` | id | [`Lease`] |
+//! | `lease` | id | [`EtcdLease`] |
 //! | `auth` | `authEnabled`; `authRevision` | 1 or 0 in one byte; [`number`] |
 //! | `authUsers`, `authRoles` | name | `authpb.User`, `authpb.Role` |
 //! | `alarm` | `etcdserverpb.AlarmMember` | nothing |
-//! | `members` | [`member_key`] | [`Member`] as JSON |
+//! | `members` | [`member_key`] | [`EtcdMember`] as JSON |
 //! | `members_removed` | [`member_key`] | `removed` |
 //! | `cluster` | `clusterVersion`; `downgrade` | `3.6.0`; JSON |
 //! | `meta` | see [`meta`] | |
@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb;
 
-use super::{Error, hex};
+use super::{EtcdFileError, hex};
 
 /// The bucket with all changes of all keys, in the order of revisions.
 pub const KEY: &str = "key";
@@ -74,8 +74,8 @@ pub mod meta {
 }
 
 /// The error for a record that cannot be decoded.
-pub fn refused(bucket: &'static str, key: &[u8], reason: impl ToString) -> Error {
-    Error::Record { bucket, key: hex(key), reason: reason.to_string() }
+pub fn refused(bucket: &'static str, key: &[u8], reason: impl ToString) -> EtcdFileError {
+    EtcdFileError::Record { bucket, key: hex(key), reason: reason.to_string() }
 }
 
 /// Decodes a big-endian `u64`. `None` unless `value` has exactly 8 bytes.
@@ -130,7 +130,7 @@ impl ChangeKey {
 pub(super) fn decode_change<'a>(
     key: &[u8],
     value: &'a [u8],
-) -> Result<(ChangeKey, KeyValue<'a>), Error> {
+) -> Result<(ChangeKey, KeyValue<'a>), EtcdFileError> {
     let change_key = ChangeKey::decode(key).ok_or_else(|| refused(KEY, key, "not a revision"))?;
     let record =
         KeyValue::decode(value).ok_or_else(|| refused(KEY, key, "not a KeyValue message"))?;
@@ -181,7 +181,7 @@ fn take_number(message: &mut &[u8]) -> Option<i64> {
 
 /// etcd's `leasepb.Lease`.
 #[derive(Clone, PartialEq, Message)]
-pub struct Lease {
+pub struct EtcdLease {
     #[prost(int64, tag = "1")]
     pub id: i64,
     /// The granted TTL in seconds.
@@ -204,7 +204,7 @@ pub fn member_id(key: &[u8]) -> Option<u64> {
 /// A member in etcd's JSON: a value of the bucket `members`, and an item of the peers' page `/members`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Member {
+pub struct EtcdMember {
     pub id: u64,
     #[serde(rename = "peerURLs", deserialize_with = "list_or_null")]
     pub peer_urls: Vec<String>,
@@ -220,7 +220,7 @@ pub struct Member {
     pub client_urls: Vec<String>,
 }
 
-impl From<&etcdserverpb::Member> for Member {
+impl From<&etcdserverpb::Member> for EtcdMember {
     fn from(member: &etcdserverpb::Member) -> Self {
         Self {
             id: member.id,
@@ -298,11 +298,12 @@ mod tests {
     #[test]
     fn members_are_as_go_writes_them() {
         let json = r#"{"id":9,"peerURLs":["http://localhost:2380"],"name":"a","clientURLs":["http://localhost:2379"]}"#;
-        let member: Member = serde_json::from_str(json).expect("a member");
+        let member: EtcdMember = serde_json::from_str(json).expect("a member");
         assert_eq!(serde_json::to_string(&member).expect("JSON"), json);
-        let member: Member = serde_json::from_str(r#"{"id":9,"peerURLs":null,"isLearner":true}"#)
-            .expect("a learner");
-        assert_eq!(member, Member { id: 9, is_learner: true, ..Member::default() });
+        let member: EtcdMember =
+            serde_json::from_str(r#"{"id":9,"peerURLs":null,"isLearner":true}"#)
+                .expect("a learner");
+        assert_eq!(member, EtcdMember { id: 9, is_learner: true, ..EtcdMember::default() });
         assert_eq!(
             member_id(member_key(0x8E9E_05C5_2164_694D).as_bytes()),
             Some(0x8E9E_05C5_2164_694D)

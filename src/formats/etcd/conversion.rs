@@ -14,7 +14,7 @@ use urd_store::load::{ImportedTables, Loader, Orphans};
 
 use super::bolt::read::Database;
 use super::buckets::{self, meta};
-use super::{Error, restore};
+use super::{EtcdFileError, restore};
 
 /// A store that has the first changes of a database.
 #[derive(Debug)]
@@ -50,11 +50,11 @@ pub struct CopiedChanges {
 pub enum ConversionFailure {
     /// A new conversion has to begin, with these orphans.
     Outdated(Orphans),
-    Invalid(Error),
+    Invalid(EtcdFileError),
 }
 
-impl From<Error> for ConversionFailure {
-    fn from(error: Error) -> Self {
+impl From<EtcdFileError> for ConversionFailure {
+    fn from(error: EtcdFileError) -> Self {
         Self::Invalid(error)
     }
 }
@@ -93,7 +93,11 @@ impl Conversion {
 
     /// Copies the changes after the last added one from etcd's bucket `key`: about `budget_bytes`, and at least one if there is
     /// any.
-    pub fn read(&self, database: &Database, budget_bytes: usize) -> Result<CopiedChanges, Error> {
+    pub fn read(
+        &self,
+        database: &Database,
+        budget_bytes: usize,
+    ) -> Result<CopiedChanges, EtcdFileError> {
         let position = restore::position(database, 0)?;
         let finished_compaction =
             restore::compaction_revision(database, meta::FINISHED_COMPACTION)?;
@@ -142,7 +146,7 @@ impl Conversion {
             unread = after_record;
             key.clone_into(&mut self.last_change_key);
             let Some(change) = restore::change(key, value)? else { continue };
-            self.loader.add::<Error>(&change).map_err(Error::from)?;
+            self.loader.add::<EtcdFileError>(&change).map_err(EtcdFileError::from)?;
             // This revision may have further changes, so only the one before is complete.
             self.complete_revision = self.complete_revision.max(Revision(change.revision.0 - 1));
         }
@@ -154,7 +158,7 @@ impl Conversion {
 
     /// Checks that each live key has its lease. `contents` must come from the same state of the database as the last changes.
     pub fn check_leases(&self, contents: &ImportedTables) -> Result<(), ConversionFailure> {
-        let orphans = self.loader.find_orphans(contents).map_err(Error::from)?;
+        let orphans = self.loader.find_orphans(contents).map_err(EtcdFileError::from)?;
         orphans.map_or(Ok(()), |it| Err(ConversionFailure::Outdated(it)))
     }
 
@@ -165,6 +169,6 @@ impl Conversion {
         let contents = restore::contents(database)?;
         self.check_leases(&contents)?;
         let position = restore::position(database, 0)?;
-        Ok(self.loader.finish(&contents, &position).map_err(Error::from)?)
+        Ok(self.loader.finish(&contents, &position).map_err(EtcdFileError::from)?)
     }
 }

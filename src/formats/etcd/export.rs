@@ -21,7 +21,7 @@ use urd_proto::etcdserverpb::AlarmType;
 use urd_store::lease::Lease;
 use urd_store::{ChangeBlock, ChangePlace, Checked, Damage, ExportedTable, HistoryMeasure, View};
 
-use super::bolt::write::{Bucket, ENTRIES_MAX, Layout, Leaf, LeafPage, PAGE_BYTES};
+use super::bolt::write::{ENTRIES_MAX, Layout, Leaf, LeafPage, NewBucket, PAGE_BYTES};
 use super::buckets::{self, ChangeKey};
 use super::history;
 
@@ -158,7 +158,7 @@ impl ExportPlan {
     /// Turns the computed page sizes into the snapshot's encoder. Panics unless [`ExportPlan::step`] has returned true.
     pub fn finish(self) -> EtcdExport {
         assert!(self.next_bucket == self.buckets.len(), "the snapshot is measured");
-        let buckets = self.buckets.iter().map(|it| Bucket { name: it.name, leaves: &it.leaves });
+        let buckets = self.buckets.iter().map(|it| NewBucket { name: it.name, leaves: &it.leaves });
         let layout = Layout::new(&Vec::from_iter(buckets));
         let mut planned_leaves = VecDeque::new();
         for PlannedBucket { source, leaves, .. } in self.buckets {
@@ -235,7 +235,7 @@ fn etcd_value<'a>(table: ExportedTable, key: &[u8], record: &'a [u8]) -> Cow<'a,
     }
     let Lease { ttl, remaining: remaining_ttl, .. } = Lease::read(record);
     let id = buckets::number(key).unwrap_or_default().cast_signed();
-    Cow::Owned(buckets::Lease { id, ttl, remaining_ttl }.encode_to_vec())
+    Cow::Owned(buckets::EtcdLease { id, ttl, remaining_ttl }.encode_to_vec())
 }
 
 /// Encodes a view of the store as an etcd snapshot file, one chunk at a time.
@@ -374,7 +374,7 @@ fn auth_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
 /// The keys and values of etcd's bucket `members`: each member's id in hexadecimal, and the member as JSON.
 fn member_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     let members = view.members().iter().map(|member| {
-        let value = buckets::Member::from(member);
+        let value = buckets::EtcdMember::from(member);
         let value = serde_json::to_vec(&value).expect("invariant: numbers and texts");
         (buckets::member_key(member.id).into(), value)
     });

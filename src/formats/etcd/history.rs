@@ -14,7 +14,7 @@ use urd_base::ids::{Index, Revision};
 use urd_base::limits::NUMBER_MAX;
 use urd_store::{Store, View};
 
-use super::Error;
+use super::EtcdFileError;
 use super::bolt::read::Database;
 use super::buckets::{self, URD_HISTORY, refused};
 
@@ -33,7 +33,7 @@ pub struct Taken {
 impl Taken {
     /// Reads from Urd's bucket `urdHistory` the timeline, index and revision at which a snapshot was taken. `None` for a snapshot
     /// of etcd, or of a cluster without a history (an origin and a timeline).
-    pub fn read(database: &Database) -> Result<Option<Self>, Error> {
+    pub fn read(database: &Database) -> Result<Option<Self>, EtcdFileError> {
         let Some(history) = database.get(URD_HISTORY, HISTORY)? else { return Ok(None) };
         let history = ClusterHistory::decode(history);
         let number = |key| {
@@ -51,7 +51,7 @@ impl Taken {
 
 /// Gives a store that was built from `database` a new timeline, which branches where the snapshot was taken. It is pending until
 /// the members agree on its number. Does nothing if the snapshot records no timeline.
-pub fn restore(database: &Database, store: &mut Store) -> Result<(), Error> {
+pub fn restore(database: &Database, store: &mut Store) -> Result<(), EtcdFileError> {
     let Some(Taken { history, index, revision }) = Taken::read(database)? else { return Ok(()) };
     if history.timeline == Timeline::PENDING {
         // The data are those of a restore that has never started, so they have their branch already.

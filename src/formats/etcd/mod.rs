@@ -39,7 +39,7 @@ pub mod wal;
 
 /// Why a file of etcd cannot be read. The caller adds the path.
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum EtcdFileError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// An etcd has the file locked, and writes to it.
@@ -121,7 +121,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-impl From<Box<Damage>> for Error {
+impl From<Box<Damage>> for EtcdFileError {
     fn from(damage: Box<Damage>) -> Self {
         Self::Store(damage.into())
     }

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use urd_base::files::{create_new_private, if_present, parent, sync_path, write_and_sync};
 use urd_store::View;
-use urd_store::v2::Node;
+use urd_store::v2::EventNode;
 
 use super::export::ExportPlan;
-use super::snap::{self, Snapshot};
+use super::snap::{self, EtcdRaftSnapshot};
 use super::v2::{self, request::member_path};
-use super::wal::message::{ConfState, Entry, HardState, Owner, Position};
+use super::wal::message::{ConfState, HardState, Owner, Position, WalEntry};
 use super::wal::write::{EtcdLogWriter, file_name};
 
 /// Length of the hash at the end of a snapshot. A member's database has none.
@@ -24,7 +24,7 @@ const HASH_BYTES: u64 = 32;
 
 /// Reasons why no data directory was made.
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum EtcdDirectoryError {
     /// The path for the new data directory exists, and is not an empty directory.
     #[error("{} is not an empty directory: choose one that does not exist yet, or is empty", .0.display())]
     Taken(PathBuf),
@@ -41,12 +41,17 @@ pub struct RaftState {
     /// The id of the candidate that the member voted for in its current term, or 0.
     pub vote: u64,
     /// The raft entries after the last one that the store has applied.
-    pub tail: Vec<Entry>,
+    pub tail: Vec<WalEntry>,
 }
 
 /// Atomically writes an etcd data directory for member `owner` of a new cluster. `view` has the data and that cluster's members,
 /// without learners. With `has_v2` the v2 keys are written too, which etcd 3.6 rejects.
-pub fn write(view: &View, owner: Owner, has_v2: bool, directory: &Path) -> Result<(), Error> {
+pub fn write(
+    view: &View,
+    owner: Owner,
+    has_v2: bool,
+    directory: &Path,
+) -> Result<(), EtcdDirectoryError> {
     let raft = RaftState { owner, term: view.term().0, vote: 0, tail: Vec::new() };
     write_with(view, &raft, has_v2, directory)
 }
@@ -58,16 +63,16 @@ pub fn write_with(
     raft: &RaftState,
     has_v2: bool,
     directory: &Path,
-) -> Result<(), Error> {
+) -> Result<(), EtcdDirectoryError> {
     // Removes a trailing slash.
     let directory = directory.components().as_path();
     if !is_missing_or_empty(directory) {
-        return Err(Error::Taken(directory.to_owned()));
+        return Err(EtcdDirectoryError::Taken(directory.to_owned()));
     }
     let mut incomplete_path = directory.as_os_str().to_owned();
     incomplete_path.push(".incomplete");
     let incomplete_path = PathBuf::from(incomplete_path);
-    let to_error = |source| Error::Io { path: directory.to_owned(), source };
+    let to_error = |source| EtcdDirectoryError::Io { path: directory.to_owned(), source };
     // Remove the `.incomplete` directory that an interrupted attempt to write this etcd data directory may have left.
     if_present(fs::remove_dir_all(&incomplete_path)).map_err(to_error)?;
     let written = write_member_files(view, raft, has_v2, &incomplete_path)
@@ -109,7 +114,8 @@ fn write_member_files(
     // The log records an empty snapshot at index 0 first, and then the real one.
     log.snapshot(Position::default(), &[]);
     log.snapshot_with_conf_state(position, &conf_state);
-    let snapshot = Snapshot { position, data: v2_json.into() }.encode_with_conf_state(conf_state);
+    let snapshot =
+        EtcdRaftSnapshot { position, data: v2_json.into() }.encode_with_conf_state(conf_state);
     create_synced(&snap_dir.join(snap::file_name(position)), &snapshot)?;
     for entry in &raft.tail {
         log.entry(entry);
@@ -131,10 +137,10 @@ fn write_database(view: &View, path: &Path) -> io::Result<()> {
 }
 
 /// The cluster's membership as nodes of etcd's v2 store, which is where etcd 3.4 reads it from.
-fn membership_nodes(view: &View) -> Vec<Node> {
+fn membership_nodes(view: &View) -> Vec<EventNode> {
     let directory = |path: &str| {
         let key = path.trim_end_matches('/').to_owned();
-        Node { key, dir: true, created_index: 1, modified_index: 1, ..Node::default() }
+        EventNode { key, dir: true, created_index: 1, modified_index: 1, ..EventNode::default() }
     };
     let mut nodes = vec![directory(&format!("{}/members", v2::CLUSTER))];
     for member in view.members().iter() {
@@ -147,7 +153,7 @@ fn membership_nodes(view: &View) -> Vec<Node> {
         }
         for (node_name, value) in [("attributes", attributes), ("raftAttributes", raft_attributes)]
         {
-            nodes.push(Node {
+            nodes.push(EventNode {
                 key: member_path(member.id, node_name),
                 value: Some(value.to_string().into()),
                 dir: false,
@@ -160,7 +166,9 @@ fn membership_nodes(view: &View) -> Vec<Node> {
     // The directory of the removed members exists only if there is one.
     nodes.extend(removed.first().map(|_| directory(&removed_path)));
     nodes.extend(
-        removed.iter().map(|id| Node { dir: false, ..directory(&format!("{removed_path}/{id}")) }),
+        removed
+            .iter()
+            .map(|id| EventNode { dir: false, ..directory(&format!("{removed_path}/{id}")) }),
     );
     nodes
 }
@@ -184,6 +192,9 @@ mod tests {
         let owner = Owner { member: 1, cluster: 1 };
         write(&store.view(), owner, false, &place).unwrap();
         assert!(place.join("member/snap/db").exists());
-        assert!(matches!(write(&store.view(), owner, false, &place), Err(Error::Taken(_))));
+        assert!(matches!(
+            write(&store.view(), owner, false, &place),
+            Err(EtcdDirectoryError::Taken(_))
+        ));
     }
 }

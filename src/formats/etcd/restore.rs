@@ -17,9 +17,9 @@ use urd_proto::etcdserverpb::AlarmMember;
 use urd_store::load::{ImportedChange, ImportedTables, LoadError, LoadPosition};
 use urd_store::{KeyRecord, Store, StoredValue};
 
-use super::Error;
+use super::EtcdFileError;
 use super::bolt::read::Database;
-use super::buckets::{self, ChangeKey, KeyValue, Lease, auth, meta, refused};
+use super::buckets::{self, ChangeKey, EtcdLease, KeyValue, auth, meta, refused};
 
 /// The lowest raft index of a restored store. Index 1 means a new cluster without data.
 const INDEX_MIN: u64 = 2;
@@ -33,25 +33,25 @@ pub fn build(
     database: &Database,
     bump: u64,
     mut after_change: impl FnMut(&mut Engine) -> io::Result<()>,
-) -> Result<Store, Error> {
+) -> Result<Store, EtcdFileError> {
     let position = position(database, bump)?;
     let bucket = database.bucket(buckets::KEY.as_bytes())?;
     let changes = || {
         let entries = bucket.into_iter().flat_map(|bucket| bucket.entries());
         entries.filter_map(|entry| entry.and_then(|(key, value)| change(key, value)).transpose())
     };
-    let after_change = |engine: &mut Engine| after_change(engine).map_err(Error::Write);
+    let after_change = |engine: &mut Engine| after_change(engine).map_err(EtcdFileError::Write);
     Ok(contents(database)?.build(&position, changes, Engine::new(), after_change)?)
 }
 
 /// Builds a store in memory from the contents of an etcd database. `bump` is added to the newest revision.
-pub fn read(database: &Database, bump: u64) -> Result<Store, Error> {
+pub fn read(database: &Database, bump: u64) -> Result<Store, EtcdFileError> {
     build(database, bump, |_| Ok(()))
 }
 
-impl From<LoadError<Error>> for Error {
+impl From<LoadError<EtcdFileError>> for EtcdFileError {
     /// Converts an error of loading a store. A refused change is reported as damage of its record in etcd's bucket `key`.
-    fn from(failure: LoadError<Error>) -> Self {
+    fn from(failure: LoadError<EtcdFileError>) -> Self {
         match failure {
             LoadError::Other(error) => error,
             LoadError::Store(fault) => Self::Store(fault),
@@ -65,9 +65,9 @@ impl From<LoadError<Error>> for Error {
 }
 
 /// Reads the database's leases, alarms, users, roles and v2 keys into tables for a new store.
-pub fn contents(database: &Database) -> Result<ImportedTables, Error> {
+pub fn contents(database: &Database) -> Result<ImportedTables, EtcdFileError> {
     let mut tables = ImportedTables::default();
-    for Lease { id, ttl, remaining_ttl } in messages(database, buckets::LEASE)? {
+    for EtcdLease { id, ttl, remaining_ttl } in messages(database, buckets::LEASE)? {
         tables.lease(LeaseId(id), ttl, remaining_ttl);
     }
     for alarm in records(database, buckets::ALARM, |key, _| decode::<AlarmMember>(key))? {
@@ -82,7 +82,7 @@ pub fn contents(database: &Database) -> Result<ImportedTables, Error> {
 }
 
 /// Returns (whether authentication is enabled, the auth revision). The revision is 0 if the database has none.
-pub fn auth(database: &Database) -> Result<(bool, u64), Error> {
+pub fn auth(database: &Database) -> Result<(bool, u64), EtcdFileError> {
     let revision = database.get(buckets::AUTH, auth::REVISION)?.and_then(buckets::number);
     Ok((database.get(buckets::AUTH, auth::ENABLED)? == Some(&[1]), revision.unwrap_or(0)))
 }
@@ -91,7 +91,7 @@ pub fn auth(database: &Database) -> Result<(bool, u64), Error> {
 pub fn messages<M: Message + Default>(
     database: &Database,
     name: &'static str,
-) -> Result<Vec<M>, Error> {
+) -> Result<Vec<M>, EtcdFileError> {
     records(database, name, |_, value| decode(value))
 }
 
@@ -100,7 +100,7 @@ pub(super) fn records<T, E: ToString>(
     database: &Database,
     name: &'static str,
     mut read: impl FnMut(&[u8], &[u8]) -> Result<T, E>,
-) -> Result<Vec<T>, Error> {
+) -> Result<Vec<T>, EtcdFileError> {
     let Some(bucket) = database.bucket(name.as_bytes())? else { return Ok(Vec::new()) };
     let records = bucket.entries().map(|entry| {
         let (key, value) = entry?;
@@ -114,7 +114,10 @@ fn decode<M: Message + Default>(message: &[u8]) -> Result<M, &'static str> {
 }
 
 /// Decodes a record of etcd's bucket `key`. `None` for the keyless placeholder that a restore with `--bump-revision` writes.
-pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<ImportedChange<'a>>, Error> {
+pub fn change<'a>(
+    key: &[u8],
+    value: &'a [u8],
+) -> Result<Option<ImportedChange<'a>>, EtcdFileError> {
     let (change_key, record) = buckets::decode_change(key, value)?;
     if record.key.is_empty() {
         return Ok(None);
@@ -131,7 +134,7 @@ pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<ImportedChange<'
 }
 
 /// The database's raft index, term and revisions as etcd reads them at its start, with `bump` added to the newest revision.
-pub fn position(database: &Database, bump: u64) -> Result<LoadPosition, Error> {
+pub fn position(database: &Database, bump: u64) -> Result<LoadPosition, EtcdFileError> {
     let meta_number = |key: &[u8]| match database.get(buckets::META, key)? {
         Some(value) => buckets::number(value)
             .filter(|number| *number <= RECEIVED_NUMBER_MAX)
@@ -150,7 +153,7 @@ pub fn position(database: &Database, bump: u64) -> Result<LoadPosition, Error> {
     if bump > 0 {
         let bumped = revision.0.checked_add_unsigned(bump);
         let bumped = bumped.filter(|it| it.cast_unsigned() <= RECEIVED_NUMBER_MAX);
-        revision = Revision(bumped.ok_or(Error::BumpTooFar(RECEIVED_NUMBER_MAX))?);
+        revision = Revision(bumped.ok_or(EtcdFileError::BumpTooFar(RECEIVED_NUMBER_MAX))?);
         compacted = Some(revision);
     }
     Ok(LoadPosition {
@@ -166,7 +169,7 @@ pub fn position(database: &Database, bump: u64) -> Result<LoadPosition, Error> {
 pub(super) fn compaction_revision(
     database: &Database,
     key: &[u8],
-) -> Result<Option<Revision>, Error> {
+) -> Result<Option<Revision>, EtcdFileError> {
     let Some(value) = database.get(buckets::META, key)? else { return Ok(None) };
     main_revision(value).map(Some).map_err(|reason| refused(buckets::META, key, reason))
 }
@@ -182,12 +185,12 @@ fn main_revision(encoded: &[u8]) -> Result<Revision, &'static str> {
 }
 
 /// The members in a database.
-pub fn members(database: &Database) -> Result<Vec<buckets::Member>, Error> {
+pub fn members(database: &Database) -> Result<Vec<buckets::EtcdMember>, EtcdFileError> {
     records(database, buckets::MEMBERS, |_, value| serde_json::from_slice(value))
 }
 
 /// The highest revision in the database's bucket `key`, or 0 if that is empty or missing.
-fn newest_revision(database: &Database) -> Result<Revision, Error> {
+fn newest_revision(database: &Database) -> Result<Revision, EtcdFileError> {
     let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(Revision(0)) };
     let Some((key, _)) = bucket.last()? else { return Ok(Revision(0)) };
     main_revision(key).map_err(|reason| refused(buckets::KEY, key, reason))

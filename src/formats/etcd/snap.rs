@@ -17,7 +17,7 @@ const SUFFIX: &str = ".snap";
 
 /// Why a `.snap` file cannot be read.
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum SnapFileError {
     #[error(transparent)]
     Io(#[from] Unreadable),
     #[error("{}: damaged: {reason}", path.display())]
@@ -26,14 +26,14 @@ pub enum Error {
 
 /// The content of a `.snap` file.
 #[derive(Clone, PartialEq, Message)]
-pub struct File {
+pub struct SnapFile {
     #[prost(uint64, required, tag = "1")]
     checksum: u64,
     #[prost(bytes = "bytes", required, tag = "2")]
     pub message: Bytes,
 }
 
-impl File {
+impl SnapFile {
     pub fn new(message: Bytes) -> Self {
         Self { checksum: crc32c::crc32c(&message).into(), message }
     }
@@ -59,16 +59,16 @@ struct Metadata {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct EtcdRaftSnapshot {
     pub position: Position,
     /// v2's store as JSON.
     pub data: Bytes,
 }
 
-impl Snapshot {
+impl EtcdRaftSnapshot {
     /// Decodes the bytes of a `.snap` file, and verifies its CRC. The error says what is wrong with the file.
     pub fn decode(file: Bytes) -> Result<Self, &'static str> {
-        let file = File::decode(file).map_err(|_| "not a protobuf message, or cut short")?;
+        let file = SnapFile::decode(file).map_err(|_| "not a protobuf message, or cut short")?;
         if file.message.is_empty() {
             return Err("it is empty");
         }
@@ -92,7 +92,7 @@ impl Snapshot {
         let Position { index, term } = self.position;
         let metadata = Metadata { conf_state, index, term };
         let message = Bytes::from(RaftSnapshot { data: self.data, metadata }.encode_to_vec());
-        File::new(message).encode_to_vec()
+        SnapFile::new(message).encode_to_vec()
     }
 }
 
@@ -105,17 +105,17 @@ pub fn file_name(position: Position) -> String {
 pub fn newest(
     directory: &Path,
     positions: &[Position],
-) -> Result<(Option<Snapshot>, Vec<Error>), Error> {
+) -> Result<(Option<EtcdRaftSnapshot>, Vec<SnapFileError>), SnapFileError> {
     let mut skipped_errors = Vec::new();
     // The names are `TERM-INDEX.snap` and terms never decrease, so reverse order tries the newest file first.
     for path in list_files(directory, |name| name.ends_with(SUFFIX))?.into_iter().rev() {
-        match Snapshot::decode(map_file(&path)?) {
+        match EtcdRaftSnapshot::decode(map_file(&path)?) {
             Ok(snapshot) if positions.contains(&snapshot.position) => {
                 return Ok((Some(snapshot), skipped_errors));
             }
             // Skip a `.snap` file that the WAL does not record as committed: etcd has crashed between writing the two.
             Ok(_) => {}
-            Err(reason) => skipped_errors.push(Error::Damaged { path, reason }),
+            Err(reason) => skipped_errors.push(SnapFileError::Damaged { path, reason }),
         }
     }
     Ok((None, skipped_errors))
@@ -131,14 +131,14 @@ mod tests {
 
     #[test]
     fn a_snapshot_survives_its_file() {
-        let snapshot = Snapshot { position: POSITION, data: "{}".into() };
+        let snapshot = EtcdRaftSnapshot { position: POSITION, data: "{}".into() };
         let file = Bytes::from(snapshot.clone().encode(vec![1, 2]));
-        assert_eq!(Snapshot::decode(file.clone()).as_ref(), Ok(&snapshot));
+        assert_eq!(EtcdRaftSnapshot::decode(file.clone()).as_ref(), Ok(&snapshot));
         for at in 0..file.len() {
-            Snapshot::decode(file.slice(..at)).unwrap_err();
+            EtcdRaftSnapshot::decode(file.slice(..at)).unwrap_err();
             let mut damaged = file.to_vec();
             damaged[at] ^= 1;
-            assert_ne!(Snapshot::decode(damaged.into()).as_ref(), Ok(&snapshot), "{at}");
+            assert_ne!(EtcdRaftSnapshot::decode(damaged.into()).as_ref(), Ok(&snapshot), "{at}");
         }
     }
 
@@ -146,7 +146,7 @@ mod tests {
     fn the_newest_one_that_is_sound_and_in_the_log_counts() {
         let directory = tempfile::tempdir().unwrap();
         let write = |position: Position, change: u8| {
-            let mut file = Snapshot { position, data: "{}".into() }.encode(vec![1]);
+            let mut file = EtcdRaftSnapshot { position, data: "{}".into() }.encode(vec![1]);
             *file.last_mut().unwrap() ^= change;
             fs::write(directory.path().join(file_name(position)), file).unwrap();
         };

@@ -8,10 +8,11 @@ use std::collections::HashSet;
 use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use crc32c::crc32c_append;
 use serde::Serialize;
+use urd_base::ids::Revision;
 
 use super::bolt::read::Database;
 use super::buckets::{self, meta};
-use super::{Error, hex};
+use super::{EtcdFileError, hex};
 
 /// Every database's length is a multiple of this.
 const SECTOR_BYTES: usize = 512;
@@ -32,12 +33,15 @@ pub fn has_hash(database: &Database) -> bool {
 }
 
 /// Checks the hash at the end of a snapshot. Reads the whole file.
-pub fn verify(database: &Database) -> Result<(), Error> {
+pub fn verify(database: &Database) -> Result<(), EtcdFileError> {
     let (bytes, expected) = split(database.file_bytes());
-    let expected = expected.ok_or(Error::NoHash)?;
+    let expected = expected.ok_or(EtcdFileError::NoHash)?;
     let found = digest(&SHA256, bytes);
     if found.as_ref() != expected {
-        return Err(Error::WrongHash { found: hex(found.as_ref()), expected: hex(expected) });
+        return Err(EtcdFileError::WrongHash {
+            found: hex(found.as_ref()),
+            expected: hex(expected),
+        });
     }
     Ok(())
 }
@@ -45,11 +49,11 @@ pub fn verify(database: &Database) -> Result<(), Error> {
 /// A database's status, as `etcdutl snapshot status` prints it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Status {
+pub struct DatabaseStatus {
     /// CRC-32C of all buckets' names, keys and values.
     pub hash: u32,
     /// The revision of the newest key change in the database.
-    pub revision: i64,
+    pub revision: Revision,
     /// Count of live keys.
     pub total_key: u64,
     /// Size of the database in bytes: all of its bbolt pages, used or free.
@@ -58,9 +62,9 @@ pub struct Status {
     pub version: String,
 }
 
-impl Status {
+impl DatabaseStatus {
     /// Computes the status by reading the whole database.
-    pub fn of(database: &Database) -> Result<Self, Error> {
+    pub fn of(database: &Database) -> Result<Self, EtcdFileError> {
         let mut status = Self { total_size: database.database_bytes(), ..Self::default() };
         let mut live_keys = HashSet::new();
         for bucket in database.buckets() {
@@ -72,7 +76,7 @@ impl Status {
                 status.hash = crc32c_append(crc32c_append(status.hash, key), value);
                 if is_key_bucket {
                     let (change_key, record) = buckets::decode_change(key, value)?;
-                    status.revision = change_key.main.0;
+                    status.revision = change_key.main;
                     if change_key.is_deletion {
                         live_keys.remove(record.key);
                     } else {

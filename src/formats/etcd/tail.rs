@@ -12,14 +12,18 @@ use urd_store::lease::LeaseChange;
 use urd_store::{Checked, Store};
 
 use super::import::request;
-use super::wal::message::{Entry, Position};
+use super::wal::message::{Position, WalEntry};
 
 /// Applies the entry at `position` to the store, and returns an entry of etcd with the same effect. `None` if that would take
 /// more than one request of etcd, or would change users, members or v2's keys.
 ///
 /// # Panics
 /// If the entry does not follow the store's last one.
-pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Checked<Option<Entry>> {
+pub fn translate(
+    store: &mut Store,
+    position: Position,
+    batch: &Batch,
+) -> Checked<Option<WalEntry>> {
     let Position { index, term } = position;
     let revision_before = store.revision();
     let outcomes = store.apply(Index(index), Term(term), batch)?;
@@ -55,7 +59,7 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Checke
         },
         _ => return Ok(None),
     };
-    Ok(Some(Entry { kind: Entry::REQUEST, term, index, data: data.into() }))
+    Ok(Some(WalEntry { kind: WalEntry::REQUEST, term, index, data: data.into() }))
 }
 
 /// Whether etcd must repeat a request that the store has accepted. `has_changed_keys`: its entry has made a revision. etcd

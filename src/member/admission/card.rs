@@ -31,7 +31,7 @@ pub struct Card {
 
 /// Why two members must not exchange messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mismatch {
+pub enum CardMismatch {
     /// They have different logs. `None` is a log that has no id yet.
     History { own: Option<LogId>, other: Option<LogId> },
     /// They have one log, and different entries at `index`, or before it.
@@ -57,12 +57,12 @@ impl Card {
         own_id: MemberId,
         peer_id: MemberId,
         peer_card: &Self,
-    ) -> Result<(), Mismatch> {
+    ) -> Result<(), CardMismatch> {
         if !may_be_same_log(self.log, peer_card.log) {
-            return Err(Mismatch::History { own: self.log, other: peer_card.log });
+            return Err(CardMismatch::History { own: self.log, other: peer_card.log });
         }
         if let Some(index) = self.marks.fork(&peer_card.marks) {
-            return Err(Mismatch::Fork { index });
+            return Err(CardMismatch::Fork { index });
         }
         // A mismatch in the disk of one of the two is only remembered, since a `Split` over a third member takes precedence.
         let mut verdict = Ok(());
@@ -72,11 +72,11 @@ impl Card {
                 continue;
             }
             if member == own_id {
-                verdict = Err(Mismatch::Disk { member, known: peer_knows, found: self_knows });
+                verdict = Err(CardMismatch::Disk { member, known: peer_knows, found: self_knows });
             } else if member == peer_id {
-                verdict = Err(Mismatch::Disk { member, known: self_knows, found: peer_knows });
+                verdict = Err(CardMismatch::Disk { member, known: self_knows, found: peer_knows });
             } else {
-                return Err(Mismatch::Split { member, own: self_knows, other: peer_knows });
+                return Err(CardMismatch::Split { member, own: self_knows, other: peer_knows });
             }
         }
         verdict
@@ -143,7 +143,7 @@ pub(super) fn describe_log(log: Option<LogId>) -> String {
     log.map_or_else(|| "data without an origin".to_owned(), |log| log.to_string())
 }
 
-impl Mismatch {
+impl CardMismatch {
     /// Explains to an operator why this member, `own`, and `peer` exchange no messages, and how to go on. A disk is the id of a
     /// data directory.
     #[must_use]

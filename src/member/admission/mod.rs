@@ -31,7 +31,7 @@ pub mod rejoin;
 #[cfg(test)]
 mod tests;
 
-pub use self::card::{Card, Mismatch};
+pub use self::card::{Card, CardMismatch};
 pub use self::marks::TermMarks;
 pub use self::messages::{AdmissionRequest, AdmissionResponse, Founder, RunningMember};
 pub use self::newcomer::{

@@ -116,14 +116,14 @@ fn both_members_judge_their_cards_alike() {
     for log in [None, Some(other)] {
         assert!(matches!(
             judge(&card(Some(LOG), &[]), &card(log, &[])),
-            Err(Mismatch::History { .. })
+            Err(CardMismatch::History { .. })
         ));
     }
-    let replaced = Mismatch::Disk { member: MemberId(2), known: DiskId(2), found: DiskId(7) };
+    let replaced = CardMismatch::Disk { member: MemberId(2), known: DiskId(2), found: DiskId(7) };
     assert_eq!(judge(&card(None, &[(2, 2)]), &card(None, &[(2, 7)])), Err(replaced));
     assert!(matches!(
         judge(&card(None, &[(3, 3)]), &card(None, &[(3, 7)])),
-        Err(Mismatch::Split { .. })
+        Err(CardMismatch::Split { .. })
     ));
 }
 

@@ -439,7 +439,7 @@ fn a_held_lease_expires_only_after_its_release() {
     let mut bench = Bench::new();
     let step = |step| Command::Mirror(mirror::MirrorRequest { step: Some(step) });
     let release = |leases, ends_hold| step(Step::Release(mirror::Release { leases, ends_hold }));
-    let set = (1..=3).map(|id| mirror::Lease { id, ttl: 20, remaining: 0 }).collect();
+    let set = (1..=3).map(|id| mirror::MirroredLease { id, ttl: 20, remaining: 0 }).collect();
     for next in [
         Step::Begin(mirror::Begin { cluster_id: 1 }),
         Step::Copied(mirror::Copied {}),

@@ -22,7 +22,7 @@ const FIRST: (u64, u64) = (1, 1);
 const ELECTION_TICKS: usize = 10;
 
 /// A test member with the id 1, which runs raft-rs without Urd's driver.
-struct Member {
+struct RawMember {
     node: RawNode<EntryWindow>,
 }
 
@@ -35,7 +35,7 @@ struct Unsaved {
     read_states: Vec<ReadState>,
 }
 
-impl Member {
+impl RawMember {
     fn new(voters: &[u64], learners: &[u64]) -> Self {
         let hard_state = HardState { term: FIRST.1, commit: FIRST.0, ..HardState::default() };
         let mut window = EntryWindow::new(Index(FIRST.0), Term(FIRST.1));
@@ -136,7 +136,7 @@ fn the_version_was_checked() {
 /// Urd's driver applies committed entries unchecked, relying on raft-rs to return only those that are durable on this member.
 #[test]
 fn committed_entries_come_only_once_they_are_durable_here() {
-    let mut leader = Member::leader();
+    let mut leader = RawMember::leader();
     leader.node.propose(Vec::new(), b"data".to_vec()).unwrap();
     let unsaved = leader.next();
     let last = leader.node.raft.raft_log.last_index();
@@ -152,7 +152,7 @@ fn committed_entries_come_only_once_they_are_durable_here() {
 /// Urd's driver overwrites raft-rs' random election timeout after each step and tick, so that a seed reproduces a simulation.
 #[test]
 fn an_election_begins_after_the_timeout_that_was_set() {
-    let mut member = Member::new(&[1, 2, 3], &[]);
+    let mut member = RawMember::new(&[1, 2, 3], &[]);
     let timeout = ELECTION_TICKS + 3;
     member.node.raft.set_randomized_election_timeout(timeout);
     for _ in 1..timeout {
@@ -166,7 +166,7 @@ fn an_election_begins_after_the_timeout_that_was_set() {
 /// raft-rs keeps a deposed leader's unsent messages. So Urd's driver drops the `MsgSnapshot`s among them, which may be outdated.
 #[test]
 fn messages_of_an_earlier_leadership_stay_queued() {
-    let mut leader = Member::leader();
+    let mut leader = RawMember::leader();
     leader.node.propose(Vec::new(), b"data".to_vec()).unwrap();
     let appends = leader.queued(MessageType::MsgAppend);
     let term = leader.node.raft.term + 1;
@@ -179,7 +179,7 @@ fn messages_of_an_earlier_leadership_stay_queued() {
 /// `Driver::forget_leader` relies on this.
 #[test]
 fn a_follower_without_a_leader_grants_pre_votes_and_keeps_its_term() {
-    let mut member = Member::new(&[1, 2, 3], &[]);
+    let mut member = RawMember::new(&[1, 2, 3], &[]);
     member.step(response(MessageType::MsgHeartbeat));
     member.save();
     let (index, term) = FIRST;
@@ -197,7 +197,7 @@ fn a_follower_without_a_leader_grants_pre_votes_and_keeps_its_term() {
 /// The driver writes a term's mark into the new leader's empty entry, and into the queued appends (`marking`).
 #[test]
 fn the_first_entry_of_a_term_can_be_changed_until_the_next_ready() {
-    let raft = &Member::elected().node.raft;
+    let raft = &RawMember::elected().node.raft;
     let first = Entry { index: FIRST.0 + 1, term: raft.term, ..Entry::default() };
     assert_eq!(raft.raft_log.unstable.entries, std::slice::from_ref(&first));
     assert!(raft.msgs.iter().all(|append| append.entries.last() == Some(&first)));
@@ -209,7 +209,7 @@ fn the_first_entry_of_a_term_can_be_changed_until_the_next_ready() {
 /// The driver holds a sole voter's appends back until its vote is durable.
 #[test]
 fn a_sole_voter_sends_appends_before_its_vote_is_durable() {
-    let mut member = Member::new(&[1], &[2]);
+    let mut member = RawMember::new(&[1], &[2]);
     member.node.campaign().unwrap();
     assert_eq!(member.node.raft.state, StateRole::Leader);
     let unsaved = member.next();
@@ -220,7 +220,7 @@ fn a_sole_voter_sends_appends_before_its_vote_is_durable() {
 #[test]
 #[should_panic(expected = "left == right")]
 fn a_sole_voter_that_campaigns_with_entries_that_are_not_durable_panics() {
-    let mut leader = Member::new(&[1], &[]);
+    let mut leader = RawMember::new(&[1], &[]);
     leader.node.campaign().unwrap();
     leader.next();
     let term = leader.node.raft.term + 1;
@@ -231,7 +231,7 @@ fn a_sole_voter_that_campaigns_with_entries_that_are_not_durable_panics() {
 #[test]
 #[should_panic(expected = "unexpected error getting unapplied entries")]
 fn a_campaign_after_a_snapshot_that_is_not_durable_panics() {
-    let mut member = Member::new(&[1, 2], &[]);
+    let mut member = RawMember::new(&[1, 2], &[]);
     member.node.step(snapshot(9, 2, conf(&[1, 2], &[]))).unwrap();
     member.node.mut_store().restart(Index(9), Term(2));
     member.next();
@@ -250,7 +250,7 @@ fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_con
         ((1, 1), both(), false),
         ((9, 2), conf(&[2], &[]), false),
     ] {
-        let mut member = Member::new(&[1, 2], &[]);
+        let mut member = RawMember::new(&[1, 2], &[]);
         let mut append = Message { term: 2, ..response(MessageType::MsgAppend) };
         (append.index, append.log_term) = FIRST;
         append.set_entries((2..=5).map(|index| entry(index, 2)).collect());
@@ -275,7 +275,7 @@ fn snapshot(index: u64, term: u64, conf: ConfState) -> Message {
 /// only after the follower has responded to an append or heartbeat of this term, and those do wait for the vote.
 #[test]
 fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
-    let mut leader = Member::leader();
+    let mut leader = RawMember::leader();
     let last = leader.node.raft.raft_log.last_index();
     let term = leader.node.raft.term;
     leader.node.mut_store().shrink(Index(last), 0, 0);
@@ -292,10 +292,10 @@ fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
 /// first.
 #[test]
 fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_term() {
-    let mut follower = Member::new(&[1, 2, 3], &[]);
+    let mut follower = RawMember::new(&[1, 2, 3], &[]);
     follower.node.read_index(b"context".to_vec());
     assert!(!follower.node.has_ready());
-    let mut leader = Member::elected();
+    let mut leader = RawMember::elected();
     leader.save();
     leader.node.read_index(b"context".to_vec());
     assert!(!leader.node.has_ready());
@@ -304,7 +304,7 @@ fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_t
 /// Urd's driver never reuses a read index context: raft-rs would take a late response to the old read as confirming the new one.
 #[test]
 fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
-    let mut leader = Member::leader();
+    let mut leader = RawMember::leader();
     let context = Bytes::from_static(b"context");
     for _ in 0..2 {
         leader.node.read_index(context.to_vec());
@@ -317,11 +317,11 @@ fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
 /// A removed member runs until the others know that its removal is committed. It learns that from their responses' commit index.
 #[test]
 fn a_response_tells_the_leader_what_its_sender_knows_to_be_committed() {
-    let mut follower = Member::new(&[1, 2], &[]);
+    let mut follower = RawMember::new(&[1, 2], &[]);
     let commit = FIRST.0;
     follower.node.step(Message { term: 1, commit, ..response(MessageType::MsgHeartbeat) }).unwrap();
     assert_eq!(follower.node.raft.msgs.last().unwrap().commit, commit);
-    let mut leader = Member::leader();
+    let mut leader = RawMember::leader();
     leader.step(Message { commit: 2, ..response(MessageType::MsgHeartbeatResponse) });
     assert_eq!(leader.progress(2).committed_index, 2);
 }
@@ -329,7 +329,7 @@ fn a_response_tells_the_leader_what_its_sender_knows_to_be_committed() {
 /// While its disk stalls, a leader calls raft-rs' `ping` instead of `tick`, so that it sends heartbeats and does not step down.
 #[test]
 fn a_ping_sends_heartbeats_without_a_check_of_the_quorum() {
-    let mut leader = Member::leader();
+    let mut leader = RawMember::leader();
     for _ in 0..3 * ELECTION_TICKS {
         leader.node.ping();
     }
@@ -345,7 +345,7 @@ fn a_ping_sends_heartbeats_without_a_check_of_the_quorum() {
 /// A removed leader stays in its own raft-rs configuration until it leaves, because raft-rs would otherwise drop its proposals.
 #[test]
 fn a_leader_outside_of_its_configuration_takes_no_proposals() {
-    let mut leader = Member::leader();
+    let mut leader = RawMember::leader();
     let removal = ConfChangeSingle {
         change_type: raft::eraftpb::ConfChangeType::RemoveNode,
         node_id: 1,
@@ -359,7 +359,7 @@ fn a_leader_outside_of_its_configuration_takes_no_proposals() {
 /// Urd's driver proposes by passing a `MsgPropose` to `step`. `RawNode::propose` takes a `Vec`, which would copy the data.
 #[test]
 fn a_proposal_that_is_stepped_is_not_copied() {
-    let mut leader = Member::leader();
+    let mut leader = RawMember::leader();
     let data = Bytes::from(vec![7; 100]);
     let mut proposal = Message { from: 1, ..Message::default() };
     proposal.set_msg_type(MessageType::MsgPropose);
@@ -371,7 +371,7 @@ fn a_proposal_that_is_stepped_is_not_copied() {
 /// raft-rs accepts messages of term 0, and gives missing entries that term. So `message::decode` must refuse term 0 from peers.
 #[test]
 fn messages_of_term_0_and_missing_entries_pass_for_good_ones() {
-    let mut member = Member::new(&[1, 2], &[]);
+    let mut member = RawMember::new(&[1, 2], &[]);
     member.node.step(response(MessageType::MsgHeartbeat)).unwrap();
     assert_eq!(member.node.raft.leader_id, 2);
     assert!(member.node.raft.raft_log.match_term(FIRST.0 + 5, 0));

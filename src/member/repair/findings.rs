@@ -2,7 +2,7 @@
 
 use raft::eraftpb::HardState;
 use urd_base::coverage::RarePath;
-use urd_base::ids::{Index, Term};
+use urd_base::ids::{Index, Revision, Term};
 use urd_engine::{EngineError, StoreSalvage};
 use urd_store::storage;
 use urd_store::{Stamp, Store};
@@ -12,15 +12,15 @@ use urd_wal::{Offline, OpenError, salvage};
 use super::files::{RepairFiles, Setback, disk_setback};
 use super::log::Tail;
 use super::marker::Marker;
-use super::pieces::{Pieces, WantedPiece};
+use super::pieces::{SalvagedPieces, WantedPiece};
 use crate::raft::{entry, replay};
 
-pub(super) struct Findings {
+pub(super) struct RepairFindings {
     /// Index and term of the store's last entry, or a description of the store's damage.
     pub(super) store: Result<Stamp, String>,
     pub(super) log: LogState,
     /// The revision of a damaged record in the store's history, if no peer has sent an intact copy of it.
-    pub(super) lost_revision: Option<u64>,
+    pub(super) lost_revision: Option<Revision>,
 }
 
 pub(super) enum LogState {
@@ -86,7 +86,7 @@ impl LogState {
     }
 }
 
-impl Findings {
+impl RepairFindings {
     /// Describes the damage that was found in the store and in the log. `None` if both are intact.
     pub(super) fn describe_damage(&self) -> Option<String> {
         let log_damage = match &self.log {
@@ -120,18 +120,18 @@ impl Findings {
     }
 }
 
-/// Reads the files of the store and the log. Returns their damage, and the intact records and entries (`Pieces`), which this
-/// member and others can use for a repair.
+/// Reads the files of the store and the log. Returns their damage, and the intact records and entries (`SalvagedPieces`), which
+/// this member and others can use for a repair.
 pub(super) async fn examine<D: Disk>(
     files: &RepairFiles<D>,
-) -> Result<(Findings, Pieces), Setback> {
+) -> Result<(RepairFindings, SalvagedPieces), Setback> {
     if Marker::find(&files.store).await? == Some(Marker::Replace) {
         let damage =
             "this member's data are marked to be replaced (the file repair.replace)".to_owned();
         RarePath::RepairResumed.mark();
         let store = Err(damage.clone());
         let log = LogState::Lost { damage };
-        return Ok((Findings { store, log, lost_revision: None }, Pieces::default()));
+        return Ok((RepairFindings { store, log, lost_revision: None }, SalvagedPieces::default()));
     }
     let store = examine_store(&files.store).await?;
     let salvaged = salvage::salvage(&files.log, files.known_end).await.map_err(disk_setback)?;
@@ -148,9 +148,11 @@ pub(super) async fn examine<D: Disk>(
             None => LogState::Lost { damage },
         },
     };
-    let pieces =
-        Pieces { store: StoreSalvage::open(&files.store).await.ok(), log: salvaged.fragments };
-    Ok((Findings { store: store_end, log, lost_revision: None }, pieces))
+    let pieces = SalvagedPieces {
+        store: StoreSalvage::open(&files.store).await.ok(),
+        log: salvaged.fragments,
+    };
+    Ok((RepairFindings { store: store_end, log, lost_revision: None }, pieces))
 }
 
 /// The readable entries at the end of a damaged log. `None` unless they reach its end, and have a hard state that fits them.
@@ -227,7 +229,7 @@ mod tests {
     use super::*;
 
     /// Examines a founding member that has no checkpoint yet. Its log has one entry, at `index`.
-    async fn examine_founder(index: u64) -> Findings {
+    async fn examine_founder(index: u64) -> RepairFindings {
         let files = RepairFiles {
             store: MemoryDisk::new(4096),
             log: MemoryDisk::new(4096),

@@ -39,12 +39,12 @@ use urd_wal::disk::Disk;
 
 use self::files::disk_setback;
 pub use self::files::{RepairFiles, Setback};
-use self::findings::{Findings, LogState};
+use self::findings::{LogState, RepairFindings};
 use self::marker::Marker;
-pub use self::pieces::{Offer, Pieces, WantedPiece};
+pub use self::pieces::{Offer, SalvagedPieces, WantedPiece};
 pub use self::restarts::{DamagedMember, RepairCause, RestartFacts, StartStage};
 pub(super) use self::serving::SnapshotOffers;
-use urd_base::ids::{Index, MemberId};
+use urd_base::ids::{Index, MemberId, Revision};
 use urd_store::Store;
 use urd_store::storage;
 
@@ -73,8 +73,8 @@ pub trait RepairServices {
 /// A repair of a member's files: the damage that was found, and the data that other members have sent so far.
 pub struct Repair<D> {
     files: RepairFiles<D>,
-    findings: Findings,
-    intact_pieces: Rc<Pieces>,
+    findings: RepairFindings,
+    intact_pieces: Rc<SalvagedPieces>,
     /// The damaged records that a rebuild of the store needs from peers, or why it cannot be rebuilt. `None` until examined.
     missing_records: Option<Checked<Vec<urd_engine::ChangeId>>>,
     records_from_peers: Replacements,
@@ -99,7 +99,7 @@ impl<D: Disk> Repair<D> {
     }
 
     /// The intact data that this member can send to other members during its repair.
-    pub fn pieces(&self) -> Rc<Pieces> {
+    pub fn pieces(&self) -> Rc<SalvagedPieces> {
         Rc::clone(&self.intact_pieces)
     }
 
@@ -225,7 +225,7 @@ impl<D: Disk> Repair<D> {
             if !self.records_from_peers.contains_key(id) {
                 let Some(record) = ask_peers_in_turn(services, WantedPiece::Change(*id)).await
                 else {
-                    self.findings.lost_revision = Some(id.revision);
+                    self.findings.lost_revision = Some(Revision(id.revision.cast_signed()));
                     return Ok(());
                 };
                 RarePath::RepairByRecords.mark();

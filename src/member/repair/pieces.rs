@@ -76,12 +76,12 @@ impl Offer {
 
 /// The undamaged records and log entries in the files of a member under repair.
 #[derive(Default)]
-pub struct Pieces {
+pub struct SalvagedPieces {
     pub(super) store: Option<StoreSalvage>,
     pub(super) log: Vec<Fragment>,
 }
 
-impl Pieces {
+impl SalvagedPieces {
     /// The record or log entry that a repair asks for, if it is intact here. A member under repair sends no snapshots.
     pub fn get(&self, wanted: WantedPiece) -> Option<Bytes> {
         match wanted {

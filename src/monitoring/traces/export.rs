@@ -16,11 +16,11 @@ use tonic::Status as Failure;
 use urd_base::queue::WriterQueue;
 use urd_client::call::EndpointConnection;
 use urd_client::connect::{Connector, ServerAddress};
-use urd_config::traces::Options;
+use urd_config::traces::TraceOptions;
 
 use super::otlp::{
-    Attribute, EXPORT, ExportRequest, ExportResponse, Resource, ResourceSpans, Scope, ScopeSpans,
-    Span,
+    Attribute, EXPORT, ExportRequest, ExportResponse, InstrumentationScope, Resource,
+    ResourceSpans, ScopeSpans, Span,
 };
 
 /// Most traced calls in the export queue. This limit and `BATCH_SPANS_MAX` (spans per request) are OpenTelemetry's defaults.
@@ -51,7 +51,7 @@ impl Exporter {
     /// Starts the thread that sends spans to the collector, and counts them in `counts`. That thread calls `on_thread_start`
     /// first. The connection has no TLS, and is made lazily, so the collector need not be reachable yet.
     pub(super) fn start(
-        options: &Options,
+        options: &TraceOptions,
         counts: Arc<SpanCounts>,
         on_thread_start: impl FnOnce() + Send + 'static,
     ) -> io::Result<Self> {
@@ -101,7 +101,7 @@ impl Exporter {
 }
 
 /// The OpenTelemetry resource that names this process in all its spans: the service, and the instance if one is configured.
-fn describe_service(options: &Options) -> Resource {
+fn describe_service(options: &TraceOptions) -> Resource {
     let mut attributes = vec![Attribute::text("service.name", &options.service)];
     attributes
         .extend(options.instance.as_ref().map(|id| Attribute::text("service.instance.id", id)));
@@ -160,7 +160,10 @@ impl Collector {
         may_retry: bool,
     ) {
         let count = spans.len() as u64;
-        let scope = Scope { name: "urd".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };
+        let scope = InstrumentationScope {
+            name: "urd".to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+        };
         let scopes = vec![ScopeSpans { scope: Some(scope), spans }];
         let resources = vec![ResourceSpans { resource: Some(self.resource.clone()), scopes }];
         let request = ExportRequest { resources };

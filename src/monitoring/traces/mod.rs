@@ -22,7 +22,7 @@ mod tests;
 use std::io;
 use std::sync::Arc;
 
-use urd_config::traces::{MILLION, Options};
+use urd_config::traces::{MILLION, TraceOptions};
 use urd_rpc::Call;
 use urd_rpc::observed::CallObserver;
 
@@ -45,7 +45,7 @@ impl Tracer {
     /// # Errors
     /// The thread cannot be started, or the collector's address is invalid.
     pub fn start(
-        options: &Options,
+        options: &TraceOptions,
         counts: Arc<SpanCounts>,
         on_thread_start: impl FnOnce() + Send + 'static,
     ) -> io::Result<Arc<Self>> {

@@ -189,7 +189,7 @@ fn a_stream_may_mix_compressed_and_plain_messages() {
     }
     assert_eq!(assembler.finish().unwrap(), [7; 900][..]);
 
-    let mut deframer = Deframer::new(Encoding::Gzip);
+    let mut deframer = GrpcDeframer::new(Encoding::Gzip);
     deframer.push(&[compressed, &frame(0, b"plain"), compressed].concat());
     let mut next = || deframer.next(BYTES_MAX).unwrap().unwrap();
     assert_eq!((next().len(), next(), next().len()), (900, Bytes::from_static(b"plain"), 900));

@@ -27,22 +27,22 @@ use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use urd_rpc::fair::{HeldMemory, MemoryBudget, charge_until_dropped};
-use urd_rpc::gateway::{Backlog, OneAtATime, body_bytes_max, streams_requests};
+use urd_rpc::gateway::{ConnectionBacklog, OneAtATime, body_bytes_max, streams_requests};
 use urd_rpc::responses::plain;
-use urd_rpc::{Body, Pieces, Service};
+use urd_rpc::{Body, BodyPieces, Service};
 
 use super::connections::Connections;
 use super::control::{ConnectionPhase, Control};
 use super::gateway;
 use super::options::{Allowance, Options};
 use super::served::ServedConnection;
-use super::transport::{Http1Io, Transport};
+use super::transport::{ClientTransport, Http1Io};
 
 /// Largest head of a request, as in Go's servers.
 const REQUEST_HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// Serves an HTTP/1.1 connection until it ends. After a websocket handshake, serves the websocket on the same socket.
-pub(super) async fn serve<S: Service>(transport: &Transport, served: &ServedConnection<S>) {
+pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &ServedConnection<S>) {
     let ServedConnection { connections, control, .. } = served;
     control.enter_phase(ConnectionPhase::Http1Idle, connections.current_tick());
     let handler =
@@ -80,7 +80,7 @@ fn hyper_builder() -> http1::Builder {
 /// Handles the requests that `hyper` reads from one connection.
 struct Handler<'a, S> {
     served: &'a ServedConnection<S>,
-    backlog: Rc<dyn Backlog>,
+    backlog: Rc<dyn ConnectionBacklog>,
     /// The request of a websocket handshake, which is served once `hyper` has answered the handshake and released the socket.
     websocket_request: Cell<Option<Request<()>>>,
 }
@@ -142,7 +142,7 @@ struct IncomingPieces {
     body: Incoming,
 }
 
-impl Pieces for IncomingPieces {
+impl BodyPieces for IncomingPieces {
     /// The next chunk of a streamed request body. Trailers are skipped.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         loop {

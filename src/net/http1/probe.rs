@@ -18,7 +18,7 @@ use super::{ResponseBody, hyper_builder, read_whole_body};
 
 /// The client's end of an in-memory HTTP/1.1 connection, for fuzzing. [`serve`] has the server's end.
 #[derive(Clone, Default)]
-pub struct Client {
+pub struct ProbeClient {
     wire: Rc<RefCell<Wire>>,
 }
 
@@ -31,7 +31,7 @@ struct Wire {
     to_client: Vec<u8>,
 }
 
-impl Client {
+impl ProbeClient {
     /// Sends `bytes` from the fuzzer's client over the in-memory connection.
     pub fn send(&self, bytes: &[u8]) {
         let mut wire = self.wire.borrow_mut();
@@ -55,7 +55,7 @@ impl Client {
 
 /// Runs the HTTP/1.1 server on the in-memory connection of `client`, until that connection ends.
 pub fn serve<S: Service>(
-    client: &Client,
+    client: &ProbeClient,
     service: Rc<S>,
     message_bytes_max: usize,
 ) -> impl Future<Output = ()> + 'static {

@@ -28,12 +28,12 @@ use urd_base::waker::WakerSlot;
 use urd_rpc::fair::{HeldMemory, MemoryBudget};
 use urd_rpc::gateway::{OneAtATime, body_bytes_max, streams_requests};
 use urd_rpc::responses::with_status;
-use urd_rpc::{Body, Pieces, Service};
+use urd_rpc::{Body, BodyPieces, Service};
 
 use crate::control::Control;
 use crate::options::Allowance;
 use crate::served::ServedConnection;
-use crate::transport::{Http1Io, Transport};
+use crate::transport::{ClientTransport, Http1Io};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
 const RFC_6455_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -105,7 +105,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<HeaderValue> {
 /// Serves the JSON gateway over a websocket whose handshake is complete. The client's messages are the body of `request`,
 /// and each line of the response is sent as a message.
 pub(super) async fn serve<S: Service>(
-    transport: &Transport,
+    transport: &ClientTransport,
     served: &ServedConnection<S>,
     request: Request<()>,
 ) {
@@ -181,7 +181,7 @@ impl Requests {
     }
 }
 
-impl Pieces for Requests {
+impl BodyPieces for Requests {
     /// The client's next websocket message, as a piece of the request body. The body never ends.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let was_full = !self.has_space();
@@ -204,7 +204,7 @@ enum ResponseProgress<'a> {
 }
 
 struct Socket<'a> {
-    transport: &'a Transport,
+    transport: &'a ClientTransport,
     protocol: WebSocketContext,
     requests: Requests,
     response: ResponseProgress<'a>,
@@ -326,14 +326,14 @@ fn has_completed(result: Result<(), Error>) -> Result<bool, ConnectionEnded> {
 
 /// The socket for `tungstenite`, during one poll of the connection's task.
 struct Stream<'a, 'b> {
-    transport: &'a Transport,
+    transport: &'a ClientTransport,
     context: &'a mut Context<'b>,
     /// Bytes read from the socket, for the memory budget.
     received_bytes: usize,
 }
 
 impl<'a, 'b> Stream<'a, 'b> {
-    fn new(transport: &'a Transport, context: &'a mut Context<'b>) -> Self {
+    fn new(transport: &'a ClientTransport, context: &'a mut Context<'b>) -> Self {
         Self { transport, context, received_bytes: 0 }
     }
 }

@@ -18,15 +18,15 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_proto::http2::frame::ErrorCode;
 use urd_rpc::fair::HeldMemory;
-use urd_rpc::gateway::Backlog;
+use urd_rpc::gateway::ConnectionBacklog;
 use urd_rpc::slow::SlowCall;
 use urd_rpc::status::DEADLINE_EXCEEDED;
 use urd_rpc::{
-    Call, CallEvent, Cancelled, ClientInfo, Code, Credentials, Encoded, Frames, Method, Pieces,
+    BodyPieces, Call, CallEvent, Cancelled, ClientInfo, Code, Credentials, Encoded, Frames, Method,
     Proven, Reply, ReplyStream, Respond, Status,
 };
 
-use super::head::Metadata;
+use super::head::CallMetadata;
 use super::session::Session;
 use super::stream::{CallState, ResponseEnd};
 use crate::connections::{Connections, Expire};
@@ -156,10 +156,10 @@ impl Calls {
         self: &Rc<Self>,
         slot: usize,
         method: Method,
-        metadata: Metadata,
+        metadata: CallMetadata,
         message: Bytes,
     ) -> Call {
-        let Metadata { needs_leader, token, is_from_gateway, parent, version } = metadata;
+        let CallMetadata { needs_leader, token, is_from_gateway, parent, version } = metadata;
         let start = self.connections.statistics().count_call_start(method, version, message.len());
         self.mark_in_service(slot, message.len());
         let reply = Box::new(CallResponder {
@@ -209,7 +209,7 @@ impl Calls {
         &self,
         slot: usize,
         head: &http::response::Parts,
-        mut pieces: Box<dyn Pieces>,
+        mut pieces: Box<dyn BodyPieces>,
     ) {
         self.session().begin_http(slot, head);
         self.wake_connection();
@@ -242,7 +242,7 @@ impl Calls {
     fn poll_piece(
         &self,
         slot: usize,
-        pieces: &mut dyn Pieces,
+        pieces: &mut dyn BodyPieces,
         context: &mut Context<'_>,
     ) -> Poll<Option<Bytes>> {
         if ready!(self.poll_ready(slot, context)).is_err() {
@@ -288,7 +288,7 @@ impl Calls {
     }
 }
 
-impl Backlog for Calls {
+impl ConnectionBacklog for Calls {
     fn under_way(&self) -> usize {
         self.requests_in_service.get()
     }

@@ -51,7 +51,7 @@ impl Flood {
 }
 
 #[derive(Debug)]
-pub(super) struct Guard {
+pub(super) struct FloodGuard {
     limits: FloodLimits,
     second: u64,
     idle_frames_in_second: u32,
@@ -61,7 +61,7 @@ pub(super) struct Guard {
     ping_strikes: u32,
 }
 
-impl Guard {
+impl FloodGuard {
     pub(super) fn new(limits: FloodLimits) -> Self {
         Self {
             limits,
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn idle_frames_have_a_budget_for_each_second() {
-        let mut guard = Guard::new(LIMITS);
+        let mut guard = FloodGuard::new(LIMITS);
         for second in 1..4 {
             guard.set_second(second);
             assert!((0..3).all(|_| guard.count_idle_frame().is_ok()));
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn the_budget_of_resets_allows_a_burst_and_refills_slowly() {
-        let mut guard = Guard::new(LIMITS);
+        let mut guard = FloodGuard::new(LIMITS);
         assert!((0..5).all(|_| guard.count_reset().is_ok()));
         for second in 1..4 {
             guard.set_second(second);
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn the_third_early_ping_ends_the_connection() {
-        let mut guard = Guard::new(LIMITS);
+        let mut guard = FloodGuard::new(LIMITS);
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         assert!(
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_bandwidth_ping_is_free_and_clears_strikes() {
-        let mut guard = Guard::new(LIMITS);
+        let mut guard = FloodGuard::new(LIMITS);
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         assert!((0..100).all(|_| guard.check_ping(begin, true, true).is_ok()));
@@ -190,10 +190,10 @@ mod tests {
 
     #[test]
     fn without_calls_a_client_may_ping_every_two_hours() {
-        let mut guard = Guard::new(LIMITS);
+        let mut guard = FloodGuard::new(LIMITS);
         let begin = Instant::now();
         let at = |minutes: u64| begin + Duration::from_secs(60 * minutes);
-        let ping = |guard: &mut Guard, minute| guard.check_ping(at(minute), false, false);
+        let ping = |guard: &mut FloodGuard, minute| guard.check_ping(at(minute), false, false);
         assert!([0, 121, 242].into_iter().all(|minute| ping(&mut guard, minute).is_ok()));
         assert!([300, 360].into_iter().all(|minute| ping(&mut guard, minute).is_ok()));
         assert_eq!(ping(&mut guard, 400), Err(Flood::Pings));

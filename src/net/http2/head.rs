@@ -12,7 +12,7 @@ use http::{HeaderName, HeaderValue, Method as HttpMethod, Request, StatusCode, U
 use urd_proto::http2::hpack::HeaderFields;
 use urd_rpc::counters::ClientVersion;
 use urd_rpc::trace_parent::TraceParent;
-use urd_rpc::{Code, Method, Secret, Status};
+use urd_rpc::{Code, Method, Redacted, Status};
 
 use crate::grpc::{self, Encoding};
 
@@ -22,7 +22,7 @@ pub(super) struct MalformedHeaders;
 
 #[derive(Debug)]
 pub(super) enum RequestTarget {
-    Call(Method, Metadata),
+    Call(Method, CallMetadata),
     /// An invalid gRPC call, with the HTTP status that Go's gRPC uses.
     Refused(StatusCode, Status),
     /// A request for a gRPC method's path without gRPC's content type. It gets HTTP status 415.
@@ -32,11 +32,11 @@ pub(super) enum RequestTarget {
 
 /// Metadata of a gRPC call that etcd uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Metadata {
+pub(super) struct CallMetadata {
     /// From the header `hasleader`: the client wants an error instead of waiting for a leader.
     pub(super) needs_leader: bool,
     /// The user's auth token, from the header `token`, or else from `authorization`.
-    pub(super) token: Option<Secret<Bytes>>,
+    pub(super) token: Option<Redacted<Bytes>>,
     /// Whether the header `grpcgateway-accept` is set. The caller is then a gateway, and its certificate does not name the user.
     pub(super) is_from_gateway: bool,
     /// The client's tracing span, from the header `traceparent`.
@@ -154,12 +154,12 @@ impl<'a> KnownHeaders<'a> {
     }
 
     /// The gRPC metadata that etcd uses, from a call's headers. The header `grpcgateway-accept` marks a call from a gateway.
-    fn metadata(&self) -> Metadata {
+    fn metadata(&self) -> CallMetadata {
         let token = self.token.or(self.authorization);
         let version = std::str::from_utf8(self.client_version.unwrap_or_default());
-        Metadata {
+        CallMetadata {
             needs_leader: self.needs_leader == Some(b"true"),
-            token: token.map(|token| Secret(Bytes::copy_from_slice(token))),
+            token: token.map(|token| Redacted(Bytes::copy_from_slice(token))),
             is_from_gateway: self.grpcgateway_accept.is_some(),
             parent: self.trace_parent.and_then(TraceParent::parse),
             version: version.unwrap_or_default().into(),
@@ -279,7 +279,7 @@ mod tests {
     fn path_and_content_type_identify_a_call() {
         let head = with(&[("grpc-timeout", "5S"), ("content-length", "12")]).unwrap();
         assert!(
-            matches!(head.target, RequestTarget::Call(Method::Put, metadata) if metadata == Metadata::default())
+            matches!(head.target, RequestTarget::Call(Method::Put, metadata) if metadata == CallMetadata::default())
         );
         assert_eq!(head.timeout, Some(Duration::from_secs(5)));
         assert_eq!(head.content_length, Some(12));
@@ -290,7 +290,7 @@ mod tests {
             matches!(head.target, RequestTarget::Call(Method::Put, metadata) if metadata.needs_leader)
         );
         let head = with(&[("authorization", "b"), ("token", "a")]).unwrap();
-        let token = Some(Secret(Bytes::from_static(b"a")));
+        let token = Some(Redacted(Bytes::from_static(b"a")));
         assert!(matches!(head.target, RequestTarget::Call(_, metadata) if metadata.token == token));
         let head = with(&[("content-type", "application/json")]).unwrap();
         assert!(matches!(head.target, RequestTarget::Unsupported));

@@ -39,13 +39,13 @@ use urd_base::error::Unavailable;
 use urd_base::race::after;
 use urd_proto::http2::frame::PREFACE;
 use urd_rpc::responses::plain;
-use urd_rpc::{Body, Code, Method, NOT_READY_TEXT, Pieces, Scope, Service, Status};
+use urd_rpc::{Body, BodyPieces, Code, Method, NOT_READY_TEXT, Scope, Service, Status};
 use urd_runtime as runtime;
 
 use self::calls::Calls;
 use self::failure::Http2Failure;
-use self::guard::{FloodLimits, Guard};
-use self::head::{Metadata, RequestTarget};
+use self::guard::{FloodGuard, FloodLimits};
+use self::head::{CallMetadata, RequestTarget};
 use self::sender::Sender;
 use self::session::{Session, SessionEvent, Shutdown};
 use super::acks::AckAge;
@@ -58,15 +58,18 @@ use super::options::{
 };
 use super::served::ServedConnection;
 use super::statistics::increase;
-use super::transport::Transport;
+use super::transport::ClientTransport;
 
 /// Serves a connection that has sent HTTP/2's preface, until it ends. Leaves its last frames, such as a GOAWAY with the
 /// client's error, in `transport` for the caller to send.
-pub(super) async fn serve<S: Service>(transport: &Transport, served: Rc<ServedConnection<S>>) {
+pub(super) async fn serve<S: Service>(
+    transport: &ClientTransport,
+    served: Rc<ServedConnection<S>>,
+) {
     let ServedConnection { client, connections, control, .. } = &*served;
     let options = connections.options();
     control.enter_phase(ConnectionPhase::Http2, connections.current_tick());
-    let guard = Guard::new(FloodLimits {
+    let guard = FloodGuard::new(FloodLimits {
         idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
         // A client may reset all its calls at once, and some reset a stream twice. Allow a burst of two such rounds.
         reset_burst_max: RESETS_PER_SECOND.max(options.streams_max.saturating_mul(4)),
@@ -125,7 +128,7 @@ enum Greeting {
 }
 
 struct Connection<'a, S> {
-    transport: &'a Transport,
+    transport: &'a ClientTransport,
     control: &'a Rc<Control>,
     connections: &'a Rc<Connections>,
     calls: &'a Rc<Calls>,
@@ -152,7 +155,7 @@ struct IncomingPieces {
     id: u32,
 }
 
-impl Pieces for IncomingPieces {
+impl BodyPieces for IncomingPieces {
     /// The next bytes of a streamed non-gRPC request body. The body ends early if its stream was reset or its response has ended.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if !self.calls.awaits_response(self.slot, self.id) {
@@ -420,7 +423,7 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    fn start_call(&self, slot: usize, method: Method, metadata: Metadata, message: Bytes) {
+    fn start_call(&self, slot: usize, method: Method, metadata: CallMetadata, message: Bytes) {
         let call = self.calls.start(slot, method, metadata, message);
         self.served.service.call(call);
     }
@@ -437,7 +440,7 @@ impl<S: Service> Connection<'_, S> {
         let request = Request::from_parts(parts, body);
         let served = Rc::clone(self.served);
         runtime::spawn_local(async move {
-            // Race the response with a reset of the stream, which yields `None`. `calls` is the request's `Backlog`.
+            // Race the response with a reset of the stream, which yields `None`. `calls` is the request's backlog.
             let response =
                 async { Some(served.respond(request, Rc::<Calls>::clone(&calls)).await) };
             let cancelled =

@@ -12,11 +12,11 @@ use urd_rpc::status::DEADLINE_EXCEEDED;
 use urd_rpc::{Code, Encoded, Method, Status};
 
 use super::failure::Http2Failure;
-use super::guard::{FloodLimits, Guard};
+use super::guard::{FloodGuard, FloodLimits};
 use super::head::RequestTarget;
 use super::session::{Session, SessionEvent};
 use super::stream::ResponseEnd;
-use crate::grpc::{Assembler, Deframer, Encoding};
+use crate::grpc::{Assembler, Encoding, GrpcDeframer};
 use crate::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
 
 /// Extracts a unary call's gRPC message, maybe gzipped, from the body chunks `pieces`. `Err` is the status for the client.
@@ -36,7 +36,7 @@ pub fn unframe_stream<'a>(
     pieces: impl Iterator<Item = &'a [u8]>,
     bytes_max: usize,
 ) -> (Vec<Bytes>, Option<Status>) {
-    let mut deframer = Deframer::new(Encoding::Gzip);
+    let mut deframer = GrpcDeframer::new(Encoding::Gzip);
     let mut messages = Vec::new();
     for piece in pieces {
         deframer.push(piece);
@@ -75,7 +75,7 @@ pub struct Probe {
 impl Probe {
     /// Creates the server side of an HTTP/2 connection, as if the client's preface had been received.
     pub fn new(streams_max: u32, message_bytes_max: usize) -> Self {
-        let guard = Guard::new(FloodLimits {
+        let guard = FloodGuard::new(FloodLimits {
             idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
             reset_burst_max: RESETS_PER_SECOND,
             resets_per_second: RESETS_PER_SECOND,

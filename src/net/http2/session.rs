@@ -31,12 +31,12 @@ use urd_rpc::fair::MemoryPressure;
 use urd_rpc::{Code, Status, gateway};
 
 use super::failure::{Http2Failure, frame_size_error, protocol_error};
-use super::guard::Guard;
+use super::guard::FloodGuard;
 use super::head::{self, Http2RequestHead, RequestTarget};
 use super::incoming::{Incoming, check_frame_length, reuse_fields};
 use super::sender::Sender;
 use super::stream::{CallState, Http2Stream, IncomingRequest, ReceiveWindow, ResponseState};
-use crate::grpc::{Assembler, Deframer};
+use crate::grpc::{Assembler, GrpcDeframer};
 use crate::options::{Allowance, CONNECTION_WINDOW_BYTES, HEADER_LIST_BYTES, STREAM_WINDOW_BYTES};
 
 /// Payloads of the server's pings, by which it recognizes the acknowledgements.
@@ -80,7 +80,7 @@ pub(super) struct Session {
     /// The newest stream that the client has opened.
     last_stream_id: u32,
     receive_window: ReceiveWindow,
-    pub(super) guard: Guard,
+    pub(super) guard: FloodGuard,
     pub(super) shutdown: Shutdown,
     /// The client has sent GOAWAY.
     pub(super) has_client_sent_goaway: bool,
@@ -102,7 +102,7 @@ pub(super) struct Session {
 
 impl Session {
     /// A session that begins after the client's preface. Writes the server's settings.
-    pub(super) fn new(streams_max: u32, message_bytes_max: usize, guard: Guard) -> Self {
+    pub(super) fn new(streams_max: u32, message_bytes_max: usize, guard: FloodGuard) -> Self {
         let mut sender = Sender::new();
         let mut settings = Vec::new();
         for (name, value) in [
@@ -420,10 +420,10 @@ impl Session {
         };
         let streamed_body = match &target {
             RequestTarget::Call(method, _) if method.streams_requests() => {
-                Some(Deframer::new(encoding))
+                Some(GrpcDeframer::new(encoding))
             }
             RequestTarget::Http(parts) if gateway::streams_requests(parts.uri.path()) => {
-                Some(Deframer::plain())
+                Some(GrpcDeframer::plain())
             }
             _ => None,
         };

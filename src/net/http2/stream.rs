@@ -10,7 +10,7 @@ use urd_rpc::Status;
 
 use super::head::RequestTarget;
 use crate::deadline;
-use crate::grpc::{Assembler, Deframer, Encoding};
+use crate::grpc::{Assembler, Encoding, GrpcDeframer};
 
 /// A receive window (RFC 9113, section 5.2): the bytes that the client may send before the next window update.
 #[derive(Clone, Copy, Debug)]
@@ -62,14 +62,14 @@ pub(super) struct IncomingRequest {
     /// Bytes of the body that `content-length` has announced and that have not arrived. `None` without that header.
     pub(super) missing_content_bytes: Option<u64>,
     /// For a streaming request: the received messages that the service has not read yet.
-    pub(super) streamed_body: Option<Deframer>,
+    pub(super) streamed_body: Option<GrpcDeframer>,
     /// The client has sent the whole request.
     pub(super) ended: bool,
 }
 
 impl IncomingRequest {
     pub(super) fn buffered_bytes(&self) -> usize {
-        self.body.len() + self.streamed_body.as_ref().map_or(0, Deframer::len)
+        self.body.len() + self.streamed_body.as_ref().map_or(0, GrpcDeframer::len)
     }
 }
 
@@ -149,7 +149,7 @@ impl Http2Stream {
     /// Registers the task to be woken when more of the request arrives.
     pub(super) fn wait_for_request(&mut self, context: &Context<'_>) {
         // The body of a non-gRPC request is read by another task than the one that sends the response.
-        let is_plain = self.request.streamed_body.as_ref().is_some_and(Deframer::is_plain);
+        let is_plain = self.request.streamed_body.as_ref().is_some_and(GrpcDeframer::is_plain);
         let waker = if is_plain { &mut self.call.body_reader_waker } else { &mut self.call.waker };
         waker.register(context.waker());
     }

@@ -24,7 +24,7 @@ use http::{HeaderMap, Method as HttpMethod, Request, Response, Version};
 use urd_rpc::cors::Origins;
 use urd_rpc::gateway::GatewaySettings;
 use urd_rpc::{
-    Body, Call, Code, Encoded, Method, Pieces, Reply, ReplyStream, Scope, Service, Status,
+    Body, BodyPieces, Call, Code, Encoded, Method, Reply, ReplyStream, Scope, Service, Status,
 };
 use urd_runtime::{self as runtime, TcpStream};
 
@@ -120,7 +120,7 @@ struct ToyPieces {
     sent: usize,
 }
 
-impl Pieces for ToyPieces {
+impl BodyPieces for ToyPieces {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if self.sent < self.toy.pieces.get() {
             self.sent += 1;

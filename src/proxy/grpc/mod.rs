@@ -30,7 +30,7 @@ use urd_net as net;
 use urd_rpc::Scope;
 use urd_system::certificate::own_certificate;
 
-pub use self::settings::{ProxySettings, Resolver};
+pub use self::settings::{ProxySettings, RegistrationSettings};
 
 pub struct GrpcProxy {
     /// For each listener: the services that it offers, its address, and whether it uses TLS.

@@ -18,7 +18,7 @@ use urd_rpc::{Code, Encoded, Method, Status};
 
 use super::cache::Cache;
 use super::settings::ProxySettings;
-use super::users::Users;
+use super::users::TokenUsers;
 use super::watch::hub::ProxyWatchHub;
 
 /// The cluster's encoded keep-alive response, or the error that ended the stream to the cluster.
@@ -37,7 +37,7 @@ pub struct Proxy {
     /// The tasks that forward lease keep-alives, by auth token. The key `None` is for clients without a token.
     pub(super) renewal_senders: RefCell<HashMap<Option<Bytes>, mpsc::WeakUnboundedSender<Renewal>>>,
     pub(super) cache: RefCell<Cache>,
-    pub(super) users: RefCell<Users>,
+    pub(super) users: RefCell<TokenUsers>,
     /// True once the proxy is shutting down, and must end its gRPC streams.
     is_draining: watch::Receiver<bool>,
     /// Counters of the gRPC calls that the proxy serves.

@@ -17,13 +17,13 @@ use urd_rpc::{Method, Status};
 use urd_runtime as runtime;
 
 use super::proxy::{Proxy, decode_response};
-use super::settings::Resolver;
+use super::settings::RegistrationSettings;
 
 /// Pause before the proxy tries again to register its address under `--resolver-prefix`.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Keeps this proxy registered under `--resolver-prefix`: writes its key again after an error or an expired lease.
-pub(super) async fn stay_registered(proxy: Rc<Proxy>, resolver: Resolver) {
+pub(super) async fn stay_registered(proxy: Rc<Proxy>, resolver: RegistrationSettings) {
     loop {
         match register_until_expiry(&proxy, &resolver).await {
             Ok(()) => tracing::warn!("the lease of this proxy has expired; registering again"),
@@ -36,8 +36,11 @@ pub(super) async fn stay_registered(proxy: Rc<Proxy>, resolver: Resolver) {
 }
 
 /// Registers this proxy under a lease, and keeps the lease alive. Returns `Ok` when the lease has expired.
-async fn register_until_expiry(proxy: &Proxy, resolver: &Resolver) -> Result<(), Status> {
-    let Resolver { prefix, ttl } = resolver;
+async fn register_until_expiry(
+    proxy: &Proxy,
+    resolver: &RegistrationSettings,
+) -> Result<(), Status> {
+    let RegistrationSettings { prefix, ttl } = resolver;
     let grant = LeaseGrantRequest { ttl: i64::from(*ttl), id: 0 };
     let lease: LeaseGrantResponse = call_cluster(proxy, Method::LeaseGrant, &grant).await?;
     let address = &proxy.settings.advertised_address;
@@ -67,7 +70,7 @@ async fn register_until_expiry(proxy: &Proxy, resolver: &Resolver) -> Result<(),
 /// The proxies that are registered under `--resolver-prefix`, as the members of a `MemberList` response.
 pub(super) async fn registered_proxies(
     proxy: &Proxy,
-    resolver: &Resolver,
+    resolver: &RegistrationSettings,
 ) -> Result<Vec<Member>, Status> {
     let prefix = format!("{}/", resolver.prefix);
     // `0` is the byte after `/`, so the range has all keys under `PREFIX/`.

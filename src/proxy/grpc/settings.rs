@@ -4,7 +4,7 @@ use super::namespace::Namespace;
 
 /// How proxies register in the cluster's keys to appear in `MemberList`: `--resolver-prefix` and `--resolver-ttl`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Resolver {
+pub struct RegistrationSettings {
     /// Prefix of the keys with which proxies register. Not empty.
     pub prefix: String,
     /// TTL of a proxy's registration in seconds, after which a stopped proxy leaves the list of members.
@@ -21,7 +21,7 @@ pub struct ProxySettings {
     pub advertised_address: String,
     pub namespace: Namespace,
     /// The key prefix and TTL with which proxies register to appear in `MemberList`. `None`: no other proxies are listed.
-    pub resolver: Option<Resolver>,
+    pub resolver: Option<RegistrationSettings>,
     /// `--experimental-serializable-ordering`: a serializable read never returns an older revision than earlier responses.
     pub is_read_order_enforced: bool,
 }

@@ -25,7 +25,7 @@ pub enum WatchIdentity {
 }
 
 #[derive(Default)]
-pub(super) struct Users {
+pub(super) struct TokenUsers {
     user_by_token: HashMap<Bytes, String>,
     /// The tokens in `user_by_token`, oldest first.
     tokens_by_age: VecDeque<Bytes>,
@@ -33,7 +33,7 @@ pub(super) struct Users {
     accepted_token_by_user: HashMap<String, Bytes>,
 }
 
-impl Users {
+impl TokenUsers {
     /// Remembers which user a token belongs to, from an `Authenticate` request and its response.
     pub(super) fn record_login(&mut self, request: &Bytes, response: &Bytes) {
         let request = AuthenticateRequest::decode(request.clone());
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn all_tokens_of_a_user_have_the_same_identity() {
-        let mut users = Users::default();
+        let mut users = TokenUsers::default();
         let request = AuthenticateRequest { name: "app".into(), password: "secret".into() };
         for token in ["one", "two"] {
             let response = AuthenticateResponse { token: token.into(), ..Default::default() };

@@ -16,7 +16,7 @@ pub struct GatewayConnection {
     pub message_bytes_max: usize,
     /// The memory budget to which responses are charged until the client's connection has taken them.
     pub memory: Arc<MemoryBudget>,
-    pub backlog: Rc<dyn Backlog>,
+    pub backlog: Rc<dyn ConnectionBacklog>,
 }
 
 impl GatewayConnection {
@@ -34,17 +34,17 @@ pub fn body_bytes_max(message_bytes: usize) -> usize {
 }
 
 /// The requests and responses that wait on a connection.
-pub trait Backlog {
+pub trait ConnectionBacklog {
     /// Number of requests of the client's connection that have no response yet.
     fn under_way(&self) -> usize;
     /// Whether so many bytes are queued for the client's connection that a large response has to wait.
     fn congested(&self) -> bool;
 }
 
-/// The `Backlog` of an HTTP/1.1 connection, which serves one request at a time and so is never congested.
+/// The `ConnectionBacklog` of an HTTP/1.1 connection, which serves one request at a time and so is never congested.
 pub struct OneAtATime;
 
-impl Backlog for OneAtATime {
+impl ConnectionBacklog for OneAtATime {
     fn under_way(&self) -> usize {
         1
     }

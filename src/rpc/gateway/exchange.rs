@@ -17,13 +17,13 @@ use bytes::{Bytes, BytesMut};
 use http::{Response, StatusCode};
 use urd_base::waker::WakerSlot;
 
-use super::connection::{Backlog, GatewayConnection};
+use super::connection::{ConnectionBacklog, GatewayConnection};
 use super::errors;
 use super::json::method_type;
 use super::large::JsonWriter;
 use super::requests::JsonRequests;
-use super::routes::Route;
-use crate::body::{Body, Pieces};
+use super::routes::GatewayRoute;
+use crate::body::{Body, BodyPieces};
 use crate::encoded::Encoded;
 use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure, charge_until_dropped};
 use crate::method::Streaming;
@@ -43,7 +43,7 @@ const WHOLE_BUDGET_DIVISOR: usize = 32;
 
 /// The state of one call of the gateway, shared by the service's reply and the HTTP response.
 pub(super) struct Exchange {
-    route: &'static Route,
+    route: &'static GatewayRoute,
     memory: Arc<MemoryBudget>,
     state: RefCell<State>,
 }
@@ -75,7 +75,7 @@ struct State {
 impl Exchange {
     /// Creates the service's end and the HTTP client's end of a call. `requests` is set if the method streams its requests.
     pub(super) fn begin(
-        route: &'static Route,
+        route: &'static GatewayRoute,
         requests: Option<JsonRequests>,
         connection: &GatewayConnection,
     ) -> (GatewayReply, ClientEnd) {
@@ -152,7 +152,7 @@ pub(super) struct GatewayReply {
     exchange: Rc<Exchange>,
     requests: Option<JsonRequests>,
     connection: u64,
-    backlog: Rc<dyn Backlog>,
+    backlog: Rc<dyn ConnectionBacklog>,
     /// The parts so far of a response message that is small enough to be converted to JSON at once.
     small_message: Option<SmallMessage>,
 }
@@ -423,7 +423,7 @@ struct ResponsePieces {
     is_cut_off: bool,
 }
 
-impl Pieces for ResponsePieces {
+impl BodyPieces for ResponsePieces {
     /// The next chunk of the HTTP body. `client_end` is the end of the call at which the service's response arrives.
     /// A stream that fails ends with a line of JSON that has the error. A unary call has pieces only for one large message: an
     /// error before that message was sent as the HTTP status, and one within it aborts the response.

@@ -28,18 +28,18 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, header};
 
-pub use self::connection::{Backlog, GatewayConnection, OneAtATime, body_bytes_max};
+pub use self::connection::{ConnectionBacklog, GatewayConnection, OneAtATime, body_bytes_max};
 pub use self::errors::{error_line, refusal, refuse};
 use self::exchange::{ClientEnd, Exchange};
 use self::requests::JsonRequests;
-use self::routes::Route;
+use self::routes::GatewayRoute;
 use super::body::Body;
 use super::call::{Call, ClientInfo, Credentials};
 use super::cors::Origins;
 use super::responses::plain;
 use super::status::{Code, Status};
 use super::trace_parent::TraceParent;
-use crate::Secret;
+use crate::Redacted;
 
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
@@ -70,7 +70,7 @@ fn strip_version_prefix(path: &str) -> Option<&str> {
     if is_clean { Some(relative) } else { None }
 }
 
-fn find_route(path: &str) -> Option<&'static Route> {
+fn find_route(path: &str) -> Option<&'static GatewayRoute> {
     routes::find(strip_version_prefix(path)?)
 }
 
@@ -144,7 +144,7 @@ fn credentials(headers: &HeaderMap, client: &Rc<ClientInfo>) -> Credentials {
     let token = grpc_metadata(headers, "token")
         .or_else(|| headers.get(header::AUTHORIZATION))
         .or_else(|| grpc_metadata(headers, "authorization"));
-    let token = token.map(|token| Secret(Bytes::copy_from_slice(token.as_bytes())));
+    let token = token.map(|token| Redacted(Bytes::copy_from_slice(token.as_bytes())));
     Credentials { token, client: client.without_common_name() }
 }
 

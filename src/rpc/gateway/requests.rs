@@ -11,7 +11,7 @@ use urd_base::error::Unavailable;
 use super::connection::{GatewayConnection, body_bytes_max};
 use super::json::read_request;
 use crate::Method;
-use crate::body::{Body, Pieces};
+use crate::body::{Body, BodyPieces};
 use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure};
 use crate::status::{Status, too_large};
 

@@ -7,7 +7,7 @@ use super::json;
 use crate::Method;
 use crate::status::Status;
 
-pub(super) struct Route {
+pub(super) struct GatewayRoute {
     pub(super) method: Method,
     /// Converts a response from protobuf, and appends the JSON to the buffer.
     pub(super) write_response: fn(Bytes, &mut Vec<u8>) -> Result<(), Status>,
@@ -16,10 +16,10 @@ pub(super) struct Route {
 macro_rules! routes {
     ($($path:literal $(| $alias:literal)? $method:ident $response:ty)+) => {
         /// The gRPC method and the conversion of its responses for a gateway path without its prefix `/v3/`, such as `kv/put`.
-        pub(super) fn find(path: &str) -> Option<&'static Route> {
+        pub(super) fn find(path: &str) -> Option<&'static GatewayRoute> {
             Some(match path {
                 $($path $(| $alias)? => const {
-                    &Route { method: Method::$method, write_response: json::write_response::<$response> }
+                    &GatewayRoute { method: Method::$method, write_response: json::write_response::<$response> }
                 },)+
                 _ => return None,
             })

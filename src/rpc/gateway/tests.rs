@@ -16,7 +16,7 @@ use super::*;
 use crate::encoded::Encoded;
 use crate::reply::ReplyStream;
 use crate::responses::JSON;
-use crate::{Method, Pieces};
+use crate::{BodyPieces, Method};
 
 const BYTES_MAX: usize = 1 << 20;
 
@@ -245,7 +245,7 @@ fn a_stream_that_ends_within_a_message_is_cut_off() {
 #[test]
 fn a_reply_has_the_backlog_of_its_connection() {
     struct Busy;
-    impl Backlog for Busy {
+    impl ConnectionBacklog for Busy {
         fn under_way(&self) -> usize {
             7000
         }
@@ -329,7 +329,7 @@ fn headers_are_metadata() {
         }
         let made = RefCell::new(None);
         ask(request, |call| {
-            let token = call.credentials.token.map(|Secret(token)| token);
+            let token = call.credentials.token.map(|Redacted(token)| token);
             *made.borrow_mut() = Some((token, call.needs_leader));
         });
         made.take().unwrap()
@@ -357,7 +357,7 @@ fn a_certificate_proves_no_user() {
 #[derive(Default)]
 struct Sent(Rc<RefCell<Vec<Option<&'static str>>>>);
 
-impl Pieces for Sent {
+impl BodyPieces for Sent {
     fn poll_piece(&mut self, _: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut pieces = self.0.borrow_mut();
         if pieces.is_empty() {
@@ -367,7 +367,7 @@ impl Pieces for Sent {
     }
 }
 
-fn next_line(pieces: &mut dyn Pieces) -> Poll<Option<String>> {
+fn next_line(pieces: &mut dyn BodyPieces) -> Poll<Option<String>> {
     let mut context = Context::from_waker(Waker::noop());
     let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     pieces.poll_piece(&mut context).map(|piece| piece.map(text))
@@ -378,7 +378,7 @@ fn next_request(stream: &mut dyn ReplyStream) -> Poll<Option<Result<Bytes, Statu
 }
 
 /// A stream after its first response: the service's end, and the body.
-fn open(path: &str, body: Body) -> (Box<dyn ReplyStream>, Box<dyn Pieces>) {
+fn open(path: &str, body: Body) -> (Box<dyn ReplyStream>, Box<dyn BodyPieces>) {
     let stream = RefCell::new(None);
     let response = ask(Request::post(path).body(body).unwrap(), |call| {
         let mut reply = call.reply.stream();

@@ -17,11 +17,11 @@ pub(super) const GATHERED_COMPLETIONS_MAX: usize = 64;
 
 /// The number of the period in which a socket was last counted.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Period(u64);
+pub(super) struct CountingPeriod(u64);
 
 /// Counts the busy sockets of a ring.
 pub(super) struct BusySockets {
-    period: Cell<Period>,
+    period: Cell<CountingPeriod>,
     period_start: Cell<Instant>,
     /// Sockets that have received in this period.
     count_this_period: Cell<u32>,
@@ -36,7 +36,7 @@ impl BusySockets {
     /// one.
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            period: Cell::new(Period(1)),
+            period: Cell::new(CountingPeriod(1)),
             period_start: Cell::new(now),
             count_this_period: Cell::new(0),
             count_last_period: Cell::new(0),
@@ -45,7 +45,7 @@ impl BusySockets {
     }
 
     /// Counts a socket that has received as busy, once in each period. The socket keeps `last_counted_period`.
-    pub(super) fn record_receive(&self, last_counted_period: &mut Period) {
+    pub(super) fn record_receive(&self, last_counted_period: &mut CountingPeriod) {
         self.has_received_since_sleep.set(true);
         if *last_counted_period != self.period.get() {
             *last_counted_period = self.period.get();
@@ -63,7 +63,7 @@ impl BusySockets {
             // After a long sleep the count is out of date.
             self.count_last_period.set(if period_age < 2 * PERIOD { busy_count } else { 0 });
             self.period_start.set(now);
-            self.period.set(Period(self.period.get().0 + 1));
+            self.period.set(CountingPeriod(self.period.get().0 + 1));
         }
         if !self.has_received_since_sleep.take() || self.count_last_period.get() < BUSY_SOCKETS_MIN
         {
@@ -81,7 +81,7 @@ mod tests {
     fn only_many_sockets_that_keep_receiving_are_gathered() {
         let mut now = Instant::now();
         let counter = BusySockets::new(now);
-        let mut sockets = [Period::default(); 1000];
+        let mut sockets = [CountingPeriod::default(); 1000];
         let mut delay_after = |busy: usize, time: Duration| {
             for _ in 0..10 {
                 for socket in &mut sockets[..busy] {

@@ -23,7 +23,7 @@ use rustix::net::{RecvFlags, recv};
 use urd_base::waker::WakerSlot;
 
 use super::buffers::{BUFFER_BYTES, BUFFER_GROUP_ID, FilledBuffer, ReceiveBuffers};
-use super::crowd::Period;
+use super::crowd::CountingPeriod;
 use super::queue::{RequestOwner, Ring, RingRequestKey, Urgency};
 
 /// A socket that has more unread buffers than this stops its multishot receive.
@@ -67,7 +67,7 @@ struct State {
     burst_bytes: usize,
     reader_waker: WakerSlot,
     is_closed: bool,
-    last_counted_period: Period,
+    last_counted_period: CountingPeriod,
 }
 
 impl Inbound {

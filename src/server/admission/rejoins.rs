@@ -10,22 +10,22 @@ use tokio::sync::Mutex;
 use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_base::ids::MemberId;
 use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
-use urd_peer::{DiskRecords, Transport};
+use urd_peer::{DiskRecords, PeerTransport};
 use urd_proto::etcdserverpb::MemberRemoveRequest;
 use urd_rpc::reply::response_to;
 use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
 
 use super::roster::Roster;
-use crate::shard::Shard;
+use crate::shard::ServerShard;
 use crate::start::member_list;
 
 /// The leader's side of `--auto-rejoin`.
 pub struct Rejoins {
-    shard: Rc<Shard>,
+    shard: Rc<ServerShard>,
     roster: Rc<Roster>,
     /// Whether this member has `--auto-rejoin`. Without it, it only records a member's first disk.
     may_replace_members: bool,
-    pub transport: OnceCell<Weak<Transport>>,
+    pub transport: OnceCell<Weak<PeerTransport>>,
     /// Below `Feature::Histories`: the learners for the members that this leader has removed, by their peer URLs.
     learners_to_add: RefCell<HashMap<Vec<String>, MemberAdd>>,
     /// Held while a request is handled.
@@ -36,7 +36,7 @@ impl Rejoins {
     /// Creates the service for processes that ask to come back with an empty disk. `may_replace_members` is this member's
     /// `--auto-rejoin`: as the leader it may then replace their former member. Without it, it only records the disk of a member
     /// that had none.
-    pub fn new(shard: &Rc<Shard>, roster: &Rc<Roster>, may_replace_members: bool) -> Self {
+    pub fn new(shard: &Rc<ServerShard>, roster: &Rc<Roster>, may_replace_members: bool) -> Self {
         Self {
             shard: Rc::clone(shard),
             roster: Rc::clone(roster),

@@ -23,7 +23,7 @@ use urd_member::admission::{
     NewcomerRole, NewcomerStep, RunningMember, Wait,
 };
 use urd_member::peer_request::PeerRequestKind;
-use urd_peer::{Anonymous, Handler, PeerRefusal, ResponseFuture, SnapshotReader, Transport};
+use urd_peer::{Anonymous, Handler, PeerRefusal, PeerTransport, ResponseFuture, SnapshotReader};
 use urd_runtime as runtime;
 use urd_system::SystemError;
 use urd_system::stop::Stop;
@@ -35,7 +35,7 @@ use crate::listeners::listen::{self, Listeners, Listening};
 use crate::listeners::peer_port;
 use crate::start::context::StartContext;
 use crate::start::member_list::MemberList;
-use crate::start::resolver::Resolver;
+use crate::start::resolver::CachingResolver;
 use crate::start::{bootstrap, discovery, options};
 
 pub const STATUS: &str = "asking the other members of the cluster";
@@ -168,7 +168,7 @@ impl Session {
         });
         // The seed (0) is for the jitter of reconnections, and this transport only accepts connections.
         let options = options::transport_options(&self.config, identity, 0, &self.certificate);
-        let transport = Transport::start(options, Rc::clone(&service) as _, Rc::new(Anonymous));
+        let transport = PeerTransport::start(options, Rc::clone(&service) as _, Rc::new(Anonymous));
         let accept_tasks = peer_port::accept_all(listeners, &transport, None);
         let decided = self.decide(&service).await;
         peer_port::stop_accepting(accept_tasks).await;
@@ -277,7 +277,11 @@ impl Session {
     }
 
     fn find_own_id(&self, running: &RunningMember) -> Result<MemberId, RunError> {
-        bootstrap::find_own_id(&member_list_of(running), &self.config, &Resolver::new(&self.stop))
+        bootstrap::find_own_id(
+            &member_list_of(running),
+            &self.config,
+            &CachingResolver::new(&self.stop),
+        )
     }
 
     /// Logs why this starting member still waits for the others, unless the wait is brief or was logged recently. With the first

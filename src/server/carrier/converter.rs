@@ -15,7 +15,7 @@ use super::child::RunningEtcd;
 use super::session::LocalReport;
 use crate::data_dir::free_bytes;
 use crate::takeover::ahead::{ConversionProgress, LiveConversion};
-use crate::takeover::{self, back};
+use crate::takeover::{self, TakeoverError, back};
 
 /// Interval at which the members and the size of etcd's database are read.
 const FACTS_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ impl<'a> Converter<'a> {
         self.convert_piece(facts.owner, is_switch_ordered).unwrap_or_else(|error| {
             self.conversion = None;
             let check_name =
-                if matches!(error, takeover::Error::NoSpace { .. }) { "space" } else { "data" };
+                if matches!(error, TakeoverError::NoSpace { .. }) { "space" } else { "data" };
             self.record_failure(check_name, error.to_string(), RETRY_AFTER);
             ConversionProgress::Idle
         })
@@ -147,7 +147,7 @@ impl<'a> Converter<'a> {
         &mut self,
         owner: Owner,
         is_switch_ordered: bool,
-    ) -> Result<ConversionProgress, takeover::Error> {
+    ) -> Result<ConversionProgress, TakeoverError> {
         let conversion = match self.conversion.take() {
             Some(conversion) => conversion,
             None => LiveConversion::begin(self.config, owner)?,

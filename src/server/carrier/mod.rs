@@ -38,8 +38,8 @@ use urd_system::{SystemError, process};
 
 use self::child::EtcdBinary;
 pub use self::child::become_etcd_if_child;
+pub use self::setup::CarrierError;
 use self::setup::CarrierSetup;
-pub use self::setup::Error;
 use self::with_etcd::EtcdEnd;
 use super::data_dir::{DataDir, has_log};
 use super::error::RunError;
@@ -73,7 +73,7 @@ impl Carrier {
     }
 
     /// Runs etcd or Urd, and switches between them, until a signal or until the program ends.
-    pub fn run(mut self) -> Result<ExitCode, Error> {
+    pub fn run(mut self) -> Result<ExitCode, CarrierError> {
         let stop = Stop::on_signals().map_err(SystemError::Signals)?;
         // The data that were converted while etcd ran. The start of Urd completes them.
         let mut converted_data = None;
@@ -87,7 +87,7 @@ impl Carrier {
         }
         // Urd has to run now, which it cannot with flags that only etcd accepts.
         if let Some(refusal) = self.0.flags_refusal.take() {
-            return Err(Error::Flags(refusal));
+            return Err(CarrierError::Flags(refusal));
         }
         let takes_over = converted_data.is_some();
         let revert_watch = with_urd::RevertWatch::new(&self.0, &stop);
@@ -142,7 +142,7 @@ impl Carrier {
 
 /// Replaces this process by a new one, which runs etcd or Urd, as the data directory decides. `failure` is the error of a switch,
 /// which the new process then does not try again. After a stop signal, returns instead.
-fn restart(stop: &Stop, failure: Option<&dyn std::error::Error>) -> Result<ExitCode, Error> {
+fn restart(stop: &Stop, failure: Option<&dyn std::error::Error>) -> Result<ExitCode, CarrierError> {
     let mut command = process::again();
     if let Some(error) = failure {
         tracing::error!("the switch has failed, and the member goes on as before: {error}");
@@ -153,5 +153,5 @@ fn restart(stop: &Stop, failure: Option<&dyn std::error::Error>) -> Result<ExitC
     }
     // Let the logging thread write its queued lines.
     process::wait_for_last_lines();
-    Err(Error::Restart(command.exec()))
+    Err(CarrierError::Restart(command.exec()))
 }

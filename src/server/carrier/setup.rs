@@ -21,7 +21,7 @@ pub(super) struct CarrierSetup {
 }
 
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum CarrierError {
     #[error(transparent)]
     Run(#[from] RunError),
     #[error("cannot run the carried etcd {}: {source}", path.display())]
@@ -33,7 +33,7 @@ pub enum Error {
     Flags(String),
 }
 
-impl From<SystemError> for Error {
+impl From<SystemError> for CarrierError {
     fn from(error: SystemError) -> Self {
         Self::Run(error.into())
     }

@@ -13,7 +13,7 @@ use urd_system::stop::{POLL_INTERVAL, Stop};
 use super::agent::{Advice, Agent, SWITCH_DELAY, Switch};
 use super::converter::Converter;
 use super::session::LocalReport;
-use super::setup::{CarrierSetup, Error};
+use super::setup::{CarrierError, CarrierSetup};
 use super::{checks, peers};
 use crate::takeover;
 use crate::takeover::ahead::{ConversionProgress, LiveConversion};
@@ -37,9 +37,9 @@ struct Shared {
 }
 
 /// Runs etcd as a child, and converts its data meanwhile. Returns when etcd ends, or after killing it for the switch to Urd.
-pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
+pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierError> {
     let config = &setup.config;
-    let etcd_error = |source| Error::Etcd { path: setup.etcd.path.clone(), source };
+    let etcd_error = |source| CarrierError::Etcd { path: setup.etcd.path.clone(), source };
     // The version is only reported. An etcd that cannot run fails at its start below.
     let etcd_version = setup.etcd.version().unwrap_or_default();
     let log_check =

@@ -113,7 +113,7 @@ impl RevertWatch {
 
 /// Converts the data of the stopped member back to etcd's files. If its log has entries that only Urd can commit, changes nothing
 /// and returns `Ok`, so that the next process runs Urd once more.
-pub(super) fn revert(config: &Config, switch: Switch) -> Result<(), back::Error> {
+pub(super) fn revert(config: &Config, switch: Switch) -> Result<(), back::RevertError> {
     tracing::info!("{STATUS}");
     let _probes = start::answer_probes(config, STATUS);
     let (_lock, member) = RevertedMember::read(config)?;
@@ -127,7 +127,7 @@ pub(super) fn revert(config: &Config, switch: Switch) -> Result<(), back::Error>
         Ok(kept_urd_dir) => {
             tracing::info!(kept = ?kept_urd_dir, "the data directory is etcd's again")
         }
-        Err(back::Error::Uncommitted(index)) => {
+        Err(back::RevertError::Uncommitted(index)) => {
             tracing::warn!(index, "an entry may be uncommitted: starting Urd again to settle it");
         }
         Err(error) => return Err(error),

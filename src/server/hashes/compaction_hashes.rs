@@ -1,7 +1,7 @@
 //! Hashes of the last compacted revisions, as the data were before the compaction. As in etcd, a member still answers
 //! `HashKV` for these revisions, so that members can be compared there much later.
 //!
-//! Hashing takes longer the larger the data are. So a background thread, which gives way to the shards, hashes the view
+//! Hashing takes longer the larger the data are. So a background thread, which yields to the shards, hashes the view
 //! that was published with the compaction. The hashes are in memory only. A compaction is not hashed if `HASHES_MAX` others are
 //! already waiting, or if there are more than `STORE_BYTES_MAX` of data: reading them would cost more than the compaction itself.
 

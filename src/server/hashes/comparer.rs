@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use urd_base::ids::{MemberId, Revision};
 use urd_member::peer_request::{HistoryHash, PeerRequestKind};
-use urd_peer::Transport;
+use urd_peer::PeerTransport;
 use urd_runtime as runtime;
 use urd_store::View;
 
@@ -20,7 +20,7 @@ const PEER_APPLY_DELAY: Duration = Duration::from_millis(200);
 pub struct Comparer {
     pub own_id: MemberId,
     pub request_timeout: Duration,
-    pub transport: Rc<Transport>,
+    pub transport: Rc<PeerTransport>,
     pub hasher: Rc<Hasher>,
 }
 

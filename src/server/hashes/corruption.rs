@@ -24,7 +24,7 @@ use urd_system::stop::Stop;
 
 use super::comparer::Comparer;
 use crate::repair::divergence;
-use crate::shard::Shard;
+use crate::shard::ServerShard;
 use crate::tasks::response_log::log_response;
 
 /// The revision at which a corruption check compares the members' hashes.
@@ -35,7 +35,7 @@ enum CheckedRevision {
 }
 
 /// Starts the periodic checks of `--corrupt-check-time` and `--compact-hash-check-time`, unless their interval is zero.
-pub fn start(shard: &Rc<Shard>, comparer: &Comparer, stop: &Stop, config: &Config) {
+pub fn start(shard: &Rc<ServerShard>, comparer: &Comparer, stop: &Stop, config: &Config) {
     let checks = [
         (CheckedRevision::Newest, config.corrupt_check_time),
         (CheckedRevision::Compacted, config.compact_hash_check_time),
@@ -56,7 +56,7 @@ pub fn start(shard: &Rc<Shard>, comparer: &Comparer, stop: &Stop, config: &Confi
 
 /// While this member leads, compares the members' hashes in each `interval`, at the newest or the last compacted revision.
 async fn check_periodically(
-    shard: Rc<Shard>,
+    shard: Rc<ServerShard>,
     comparer: Comparer,
     stop: Stop,
     checked_revision: CheckedRevision,
@@ -88,7 +88,7 @@ async fn check_periodically(
 /// Compares the members' hashes at `revision`. A member that differs from a majority replaces its data. Without a majority, or if
 /// that member refuses, it gets the alarm CORRUPT. Returns whether all members could be compared.
 async fn compare_and_act(
-    shard: &Rc<Shard>,
+    shard: &Rc<ServerShard>,
     comparer: &Comparer,
     stop: &Stop,
     view: &View,
@@ -122,7 +122,7 @@ async fn request_replacement(comparer: &Comparer, member: MemberId) -> bool {
 }
 
 /// Proposes the alarm CORRUPT for `member`, after which the cluster refuses writes.
-fn raise_corrupt_alarm(shard: &Rc<Shard>, member: MemberId) {
+fn raise_corrupt_alarm(shard: &Rc<ServerShard>, member: MemberId) {
     let request = AlarmRequest {
         action: AlarmAction::Activate.into(),
         member_id: member.0,

@@ -13,14 +13,14 @@ use futures_util::future::join_all;
 use urd_api::node::{StateAccess, linearizable};
 use urd_base::ids::{Index, MemberId, Revision};
 use urd_member::repair::RepairCause;
-use urd_peer::Transport;
+use urd_peer::PeerTransport;
 use urd_runtime::sleep;
 use urd_store::View;
 
 use super::comparer::{Comparer, OwnHash};
 use crate::error::RunError;
 use crate::repair::divergence;
-use crate::shard::Shard;
+use crate::shard::ServerShard;
 use crate::tasks::member_reports;
 use crate::tasks::publish::lists_name_and_client_urls;
 
@@ -72,7 +72,7 @@ impl StorePosition {
 /// # Errors
 /// This member's data differ from those of other members.
 pub async fn run(
-    shard: &Rc<Shard>,
+    shard: &Rc<ServerShard>,
     comparer: &Comparer,
     startup_view: View,
 ) -> Result<(), RunError> {
@@ -85,7 +85,7 @@ pub async fn run(
 /// Repeats the comparison with the peers until a majority or all members have taken part, or the attempts are used up. Restarts
 /// the process if most voters agree on other data. `None` if the check is skipped.
 async fn compare_until_conclusive(
-    shard: &Rc<Shard>,
+    shard: &Rc<ServerShard>,
     comparer: &Comparer,
     startup_view: View,
 ) -> Option<Tally> {
@@ -161,7 +161,7 @@ fn judge(own_id: MemberId, tally: Tally) -> Result<(), RunError> {
 
 /// Waits until this member is connected to a majority of the voters in `view`, or to the leader. A known leader is not enough:
 /// its entries can arrive before both directions are connected, and only fully connected peers are asked for their hash.
-async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
+async fn await_majority(shard: &ServerShard, transport: &PeerTransport, view: &View) {
     let own_id = shard.host().shared.identity.member;
     let is_connected = |id: MemberId| id == own_id || transport.connected_since(id).is_some();
     while !view.members().has_majority(is_connected)
@@ -172,7 +172,7 @@ async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
 }
 
 /// Waits until this member has caught up with a leader, and returns this member's newest published view.
-async fn await_caught_up_view(shard: &Rc<Shard>) -> View {
+async fn await_caught_up_view(shard: &Rc<ServerShard>) -> View {
     loop {
         let has_joined = {
             let published = shard.published();

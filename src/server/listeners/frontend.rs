@@ -13,14 +13,14 @@ use urd_net::{self as net, ListenerOptions};
 use urd_runtime::{self as runtime, Task, TcpStream};
 
 use crate::mesh::ToShard;
-use crate::shard::{Shard, ShardService, start_shard};
+use crate::shard::{ServerShard, ShardService, start_shard};
 
 /// Interval at which a shard adds the counters of its connections to the member's metrics.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A shard together with its client connections.
 pub struct Frontend {
-    shard: Rc<Shard>,
+    shard: Rc<ServerShard>,
     service: Rc<ShardService>,
     connections: Rc<net::Connections>,
     /// The tasks that accept connections for this shard alone.
@@ -29,7 +29,7 @@ pub struct Frontend {
 
 impl Frontend {
     /// Starts the tasks of `shard`, and prepares it to serve connections and to count them in the metrics.
-    pub fn start(shard: Rc<Shard>, options: net::Options) -> Rc<Self> {
+    pub fn start(shard: Rc<ServerShard>, options: net::Options) -> Rc<Self> {
         start_shard(&shard);
         let connections = net::Connections::new(options);
         // Register this shard's counters of calls with the member's metrics.

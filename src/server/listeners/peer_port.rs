@@ -12,7 +12,7 @@ use urd_base::limits;
 use urd_client::tls::TlsIdentity;
 use urd_net::accept;
 use urd_net::{self as net, ListenerOptions};
-use urd_peer::{self as peer, PROTOCOL, PeerStream, Transport};
+use urd_peer::{self as peer, PROTOCOL, PeerStream, PeerTransport};
 use urd_runtime::{self as runtime, Task, TcpStream};
 
 use super::frontend::Frontend;
@@ -27,7 +27,7 @@ const PEEK_PAUSE: Duration = Duration::from_millis(10);
 
 struct PeerPort {
     options: ListenerOptions,
-    transport: Rc<Transport>,
+    transport: Rc<PeerTransport>,
     /// Serves HTTP on this port. With `None`, HTTP is not served.
     frontend: Option<Rc<Frontend>>,
     /// Each TLS handshake holds a permit.
@@ -38,7 +38,7 @@ struct PeerPort {
 /// members. The `frontend` serves HTTP; without one, such connections are closed.
 pub fn accept_all(
     listeners: Vec<Listening>,
-    transport: &Rc<Transport>,
+    transport: &Rc<PeerTransport>,
     frontend: Option<&Rc<Frontend>>,
 ) -> Vec<Task<()>> {
     let accept_tasks = listeners.into_iter().map(|(bound, options)| {

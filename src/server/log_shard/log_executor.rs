@@ -15,7 +15,7 @@ use urd_config::Config;
 use urd_formats::archive::ArchiveQueue;
 use urd_member::admission::DiskRecord;
 use urd_member::{FailoverSettings, Member, MemberEnd, MemberSettings, Quota, WorkBounds, raft};
-use urd_peer::Transport;
+use urd_peer::PeerTransport;
 use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_runtime::{self as runtime, Task};
 use urd_store::View;
@@ -43,10 +43,10 @@ use crate::mesh::port::{Port, post_to_all};
 use crate::mesh::uplink::Uplink;
 use crate::mesh::{LogShardEnd, ToShard};
 use crate::repair::scrubber::Scrubber;
-use crate::shard::{MemberShared, Shard, new_shard};
+use crate::shard::{MemberShared, ServerShard, new_shard};
 use crate::start::claim::IdentityClaim;
 use crate::start::early_probes::EarlyProbes;
-use crate::start::open_data::{MemberDriver, OpenedData};
+use crate::start::open_data::{OpenedData, ServerDriver};
 use crate::start::supervisor::LogShardReport;
 use crate::start::{member_list, options};
 use crate::tasks::{auto_compaction, member_reports, migration, publish, root_password, sampling};
@@ -150,8 +150,8 @@ impl LogExecutor {
         &self,
         inbox: Rc<Inbox>,
         ports: &Rc<[Port]>,
-        transport: Rc<Transport>,
-        driver: &MemberDriver,
+        transport: Rc<PeerTransport>,
+        driver: &ServerDriver,
         disk: &runtime::Disk,
         roster: Rc<Roster>,
     ) -> ServerWorld {
@@ -191,7 +191,7 @@ impl LogExecutor {
     /// Writes the file that has the random ids of this member's raft log and of each member's data directory (its disk), from
     /// the file's former content and the ids in the store. With the returned `Roster`, handshakes refuse a peer that has another
     /// log, or another disk than before.
-    fn open_roster(&self, driver: &MemberDriver) -> Result<Rc<Roster>, RunError> {
+    fn open_roster(&self, driver: &ServerDriver) -> Result<Rc<Roster>, RunError> {
         let own_id = self.shared.identity.member;
         let state_dir = self.config.state_dir();
         let record = DiskRecord::of_running(
@@ -211,7 +211,7 @@ impl LogExecutor {
     }
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
-    fn start_proposing(&self, local_shard: &Rc<Shard>) {
+    fn start_proposing(&self, local_shard: &Rc<ServerShard>) {
         let compacting = auto_compaction::run(Rc::clone(local_shard), self.config.auto_compaction);
         runtime::spawn_local(compacting).detach();
         let own_member = self.shared.startup.advertised.clone();
@@ -221,7 +221,7 @@ impl LogExecutor {
 
     /// Warns if bootstrap flags such as `--initial-cluster` have changed since the member's first start. The new values are
     /// ignored, which may explain why this member has no leader.
-    fn warn_of_changed_flags(&self, driver: &MemberDriver) {
+    fn warn_of_changed_flags(&self, driver: &ServerDriver) {
         let flags = &self.claim.first_flags;
         let own_id = self.shared.identity.member;
         // A log that ends at the bootstrap index has no entry of any leader: this member has never been in a quorum.
@@ -239,7 +239,7 @@ impl LogExecutor {
     fn peer_service(
         &self,
         inbox: &Rc<Inbox>,
-        local_shard: &Rc<Shard>,
+        local_shard: &Rc<ServerShard>,
         disk: &runtime::Disk,
         hasher: &Rc<Hasher>,
         roster: &Rc<Roster>,
@@ -264,8 +264,8 @@ impl LogExecutor {
         &mut self,
         service: PeerService,
         frontend: &Rc<Frontend>,
-        driver: &MemberDriver,
-    ) -> (Rc<Transport>, Vec<Task<()>>) {
+        driver: &ServerDriver,
+    ) -> (Rc<PeerTransport>, Vec<Task<()>>) {
         let own_id = self.shared.identity.member;
         let options = options::transport_options(
             &self.config,
@@ -275,7 +275,7 @@ impl LogExecutor {
         );
         let rejoins = Rc::clone(&service.rejoins);
         let roster = Rc::clone(&service.roster);
-        let transport = Transport::start(options, Rc::new(service), roster);
+        let transport = PeerTransport::start(options, Rc::new(service), roster);
         // The transport owns the service, so the service refers back to it only weakly.
         rejoins.transport.get_or_init(|| Rc::downgrade(&transport));
         // A member that joins has no members in its store yet, so it uses the list that the running cluster has sent.
@@ -292,7 +292,7 @@ impl LogExecutor {
     }
 
     /// Builds the part that compares this member's `HashKV` with those of its peers.
-    fn comparer(&self, transport: &Rc<Transport>, hasher: Rc<Hasher>) -> Comparer {
+    fn comparer(&self, transport: &Rc<PeerTransport>, hasher: Rc<Hasher>) -> Comparer {
         Comparer {
             own_id: self.shared.identity.member,
             request_timeout: self.shared.limits.request_timeout(),
@@ -302,7 +302,7 @@ impl LogExecutor {
     }
 
     /// Starts the tasks that look for damaged files, and for data that differ between members.
-    fn start_checks(&self, local_shard: &Rc<Shard>, comparer: &Comparer, inbox: &Rc<Inbox>) {
+    fn start_checks(&self, local_shard: &Rc<ServerShard>, comparer: &Comparer, inbox: &Rc<Inbox>) {
         corruption::start(local_shard, comparer, &self.stop, &self.config);
         let scrubber = Scrubber {
             shard: Rc::clone(local_shard),
@@ -360,7 +360,7 @@ impl LogExecutor {
 /// Runs the initial corruption check, if `startup_view` is given: compares that view, taken at the start, with the other members'
 /// data. Returns only if the check fails. If it passes, sets `has_passed` and stays pending.
 async fn run_initial_check(
-    shard: &Rc<Shard>,
+    shard: &Rc<ServerShard>,
     comparer: &Comparer,
     startup_view: Option<View>,
     has_passed: &Cell<bool>,

@@ -24,7 +24,7 @@ use urd_base::random;
 use urd_member::raft::message::snapshot_message;
 use urd_member::repair::RepairCause;
 use urd_member::{MemberEvent, PeerEvent, snapshots};
-use urd_peer::{SnapshotReader, Transport};
+use urd_peer::{PeerTransport, SnapshotReader};
 use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::storage::{EngineError, SnapshotExport};
@@ -59,7 +59,7 @@ pub struct SnapshotReceiver {
 /// Sends snapshots to members that lag.
 pub struct SnapshotSender {
     pub inbox: Rc<Inbox>,
-    pub transport: Rc<Transport>,
+    pub transport: Rc<PeerTransport>,
     /// The directory of the store.
     pub disk: runtime::Disk,
     pub restarter: Arc<Restarter>,

@@ -21,7 +21,7 @@ use urd_member::{
     CompletedLogWrite, Measurement, MemberEvent, PassResults, PeerConnection, PeerEvent, RequestId,
     ShardResponse, Ticket, World,
 };
-use urd_peer::Transport;
+use urd_peer::PeerTransport;
 use urd_rpc::slow::SlowCallDetails;
 use urd_runtime as runtime;
 use urd_store::View;
@@ -47,7 +47,7 @@ pub struct ServerWorld {
     pub shared: Arc<MemberShared>,
     /// The channel to each shard, in the order of the shards' numbers.
     pub ports: Rc<[Port]>,
-    pub transport: Rc<Transport>,
+    pub transport: Rc<PeerTransport>,
     pub roster: Rc<Roster>,
     pub state_dir: PathBuf,
     pub snapshots: Rc<SnapshotSender>,

@@ -29,7 +29,7 @@ use crate::clock::unix_seconds;
 use crate::data_dir::StoredIdentity;
 use crate::hashes::comparer::Comparer;
 use crate::log_shard::inbox::Inbox;
-use crate::shard::Shard;
+use crate::shard::ServerShard;
 use crate::tasks::member_reports;
 
 /// The file whose modification time records the last scrub. If it is not empty, no scrub has run yet, and the time is that of the
@@ -43,7 +43,7 @@ const PAGE_RECHECKS_MAX: u32 = 512;
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Scrubber {
-    pub shard: Rc<Shard>,
+    pub shard: Rc<ServerShard>,
     pub comparer: Comparer,
     pub inbox: Rc<Inbox>,
     pub config: Config,

@@ -17,11 +17,13 @@ use urd_formats::archive;
 use urd_member::MemberEnd;
 use urd_member::peer_request::{PeerRequest, PeerRequestKind};
 use urd_member::repair::marker::Marker;
-use urd_member::repair::{Pieces, Repair, RepairFiles, RepairServices, Setback, WantedPiece};
+use urd_member::repair::{
+    Repair, RepairFiles, RepairServices, SalvagedPieces, Setback, WantedPiece,
+};
 use urd_member::snapshots::{self, ArrivedSnapshot};
 use urd_peer::{
-    self as peer, Anonymous, DiskRecords, Handler, PeerRefusal, RefusalReason, ResponseFuture,
-    SnapshotReader, Transport,
+    self as peer, Anonymous, DiskRecords, Handler, PeerRefusal, PeerTransport, RefusalReason,
+    ResponseFuture, SnapshotReader,
 };
 use urd_proto::etcdserverpb::Member;
 use urd_rpc::Scope;
@@ -190,8 +192,11 @@ impl Session {
         // Other damaged members may ask this one for its intact pieces meanwhile.
         let service =
             Rc::new(RepairService { pieces: repair.pieces(), ..RepairService::default() });
-        let transport =
-            Transport::start(self.options.clone(), Rc::clone(&service) as _, self.disk_records()?);
+        let transport = PeerTransport::start(
+            self.options.clone(),
+            Rc::clone(&service) as _,
+            self.disk_records()?,
+        );
         let accept_tasks = peer_port::accept_all(listeners, &transport, None);
         let repair_peers = RepairPeers {
             own_id: self.options.member,
@@ -302,7 +307,7 @@ impl Session {
 /// Serves peers during a repair: accepts snapshots, sends intact data to other damaged members, and drops raft's messages.
 #[derive(Default)]
 struct RepairService {
-    pieces: Rc<Pieces>,
+    pieces: Rc<SalvagedPieces>,
     /// The newest incoming snapshot: its sender, its header, and the reader of its chunks.
     incoming_snapshot: RefCell<Option<(MemberId, Bytes, SnapshotReader)>>,
     is_removed: Cell<bool>,
@@ -347,7 +352,7 @@ impl Handler for RepairService {
 /// The other members, from which a repair gets intact data.
 struct RepairPeers {
     own_id: MemberId,
-    transport: Rc<Transport>,
+    transport: Rc<PeerTransport>,
     service: Rc<RepairService>,
     /// The store's directory.
     disk: runtime::Disk,

@@ -33,19 +33,19 @@ pub use self::shared::MemberShared;
 use super::mesh::uplink::Uplink;
 
 /// The state of one executor that serves clients.
-pub type Shard = urd_api::shard::Shard<ServerHost>;
+pub type ServerShard = urd_api::shard::Shard<ServerHost>;
 
 /// Creates the shard with number `id`. Call [`start_shard`] to start its tasks.
-pub fn new_shard(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Rc<Shard> {
+pub fn new_shard(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Rc<ServerShard> {
     // Give each shard another seed, so that the shards choose different lease ids.
     let seed = SplitMix64::new(shared.startup.lease_id_seed.wrapping_add(id as u64)).draw();
     let state = new_shard_state(id, &shared);
-    Shard::new(ServerHost::new(id, shared, uplink), state, seed)
+    ServerShard::new(ServerHost::new(id, shared, uplink), state, seed)
 }
 
 /// Spawns a shard's own tasks, and two more: one lets large reads run slice by slice, and one measures how long responses take to
 /// be sent.
-pub fn start_shard(shard: &Rc<Shard>) {
+pub fn start_shard(shard: &Rc<ServerShard>) {
     shard.start();
     shard.spawn(slices::grant_turns(Rc::clone(shard)));
     let task_shard = Rc::clone(shard);
@@ -77,7 +77,7 @@ fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
 }
 
 /// A shard as its connections see it.
-pub struct ShardService(pub Rc<Shard>);
+pub struct ShardService(pub Rc<ServerShard>);
 
 impl Service for ShardService {
     fn call(self: &Rc<Self>, call: Call) {

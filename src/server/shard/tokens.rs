@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use urd_api::auth::SimpleToken;
-use urd_rpc::Secret;
+use urd_rpc::Redacted;
 use urd_store::auth::{Auth, TokenChange};
 
 /// The tokens that `changes` create, and whether they invalidate all earlier tokens. `auth` has the users after the changes.
@@ -20,7 +20,7 @@ pub fn created_by(
             TokenChange::Login { user, token } => {
                 // Create no token for a user that was deleted after the login.
                 if let Some(hash) = auth.user(&user).map(|user| user.password_hash().clone()) {
-                    tokens.push(Arc::new(SimpleToken::new(Secret(token), user, hash, now)));
+                    tokens.push(Arc::new(SimpleToken::new(Redacted(token), user, hash, now)));
                 }
             }
             // The user was deleted or has a new password. Older tokens become invalid because they store an outdated password

@@ -16,7 +16,7 @@ use urd_wal::LogEntries;
 use urd_wal::disk::ReadDisk;
 
 use super::member_list::{MemberList, peer_urls};
-use super::resolver::Resolver;
+use super::resolver::CachingResolver;
 use crate::data_dir::StoredIdentity;
 use crate::error::RunError;
 
@@ -64,7 +64,7 @@ pub fn of_new_cluster(config: &Config) -> StoredIdentity {
 pub fn find_own_id(
     running: &MemberList,
     config: &Config,
-    resolver: &Resolver,
+    resolver: &CachingResolver,
 ) -> Result<MemberId, RunError> {
     let flag_members = &config.initial_cluster.members;
     let invalid = |reason: String| RunError::Join { cluster: running.to_string(), reason };

@@ -15,7 +15,7 @@ use super::context::StartContext;
 use super::discovery;
 use super::first_flags::FirstFlags;
 use super::member_list::MemberList;
-use super::resolver::Resolver;
+use super::resolver::CachingResolver;
 use crate::admission::session::{self, Decision};
 use crate::admission::{disk_file, forcing};
 use crate::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
@@ -118,7 +118,7 @@ impl IdentityClaim {
             // A member that cannot listen must not register at the discovery cluster, where it would take another one's place.
             drop(listen::open(Scope::Peers, config, start.certificates, start.stop)?);
         }
-        let resolver = Resolver::new(start.stop);
+        let resolver = CachingResolver::new(start.stop);
         let config = &discovery::with_discovered_cluster(config, &resolver, start.stop)?;
         let flags_check =
             config.validate_first_start(|urls, others| resolver.are_same(urls, others));
@@ -181,9 +181,11 @@ fn join_or_found(
 /// Waits for a peer's list of members, which a member needs that has joined the cluster and has no data yet.
 fn await_members(config: &Config, start: StartContext<'_>) -> Result<MemberList, RunError> {
     let config = match config.discovery {
-        Some(Discovery::Dns(_)) => {
-            discovery::with_discovered_cluster(config, &Resolver::new(start.stop), start.stop)?
-        }
+        Some(Discovery::Dns(_)) => discovery::with_discovered_cluster(
+            config,
+            &CachingResolver::new(start.stop),
+            start.stop,
+        )?,
         // Without DNS discovery, a joining member finds its peers by `--initial-cluster`: `--discovery-token` works only for a
         // new cluster.
         _ => config.clone(),

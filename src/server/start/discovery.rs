@@ -17,7 +17,7 @@ use urd_runtime as runtime;
 use urd_system::stop::Stop;
 
 use super::member_list::{MemberList, peer_address};
-use super::resolver::Resolver;
+use super::resolver::CachingResolver;
 use crate::admission::wire;
 use crate::error::RunError;
 
@@ -30,7 +30,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// The members cannot be found, or a signal ended the start.
 pub fn with_discovered_cluster(
     config: &Config,
-    resolver: &Resolver,
+    resolver: &CachingResolver,
     stop: &Stop,
 ) -> Result<Config, RunError> {
     match &config.discovery {

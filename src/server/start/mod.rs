@@ -52,7 +52,7 @@ use super::repair::restart::Restarter;
 use super::repair::session;
 use super::shard::{MemberShared, new_shard};
 use super::takeover::ahead::LiveConversion;
-use super::takeover::{self, TakeOver};
+use super::takeover::{self, LockedEtcdData};
 use super::tasks::observers::CallMonitors;
 use super::tasks::{archiving, migration};
 
@@ -230,12 +230,12 @@ fn start(
 fn open_data_dir<'a>(
     config: &'a Config,
     stop: &Stop,
-) -> Result<(DataDir, Option<TakeOver<'a>>), RunError> {
+) -> Result<(DataDir, Option<LockedEtcdData<'a>>), RunError> {
     let mut data_dir = lock_data_dir(config, stop)?;
     // A killed process may have left a take-over from etcd, or a revert to it, half done.
     takeover::finish_interrupted(config)?;
     if contents::is_of_etcd(config, &data_dir) {
-        return Ok((data_dir, Some(TakeOver::open(config, stop)?)));
+        return Ok((data_dir, Some(LockedEtcdData::open(config, stop)?)));
     }
     contents::prepare(config, &mut data_dir)?;
     Ok((data_dir, None))
@@ -245,7 +245,7 @@ fn open_data_dir<'a>(
 /// while that etcd still ran.
 fn obtain_data(
     config: &Config,
-    take_over: Option<TakeOver<'_>>,
+    take_over: Option<LockedEtcdData<'_>>,
     converted_data: Option<LiveConversion>,
     start: StartContext<'_>,
 ) -> Result<(), RunError> {

@@ -27,7 +27,7 @@ use urd_store::Store;
 use urd_store::storage;
 use urd_wal::disk::plain::PlainDisk;
 
-pub use self::error::Error;
+pub use self::error::NewMemberError;
 use super::{bootstrap, contents};
 use crate::admission::disk_file;
 use crate::data_dir::{
@@ -49,18 +49,18 @@ pub struct NewMemberTarget {
 ///
 /// # Errors
 /// One of the directories has files, or cannot be listed.
-pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error> {
+pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), NewMemberError> {
     require_empty(data_dir, contents::names_blocking_restore(data_dir)?)?;
     let Some(wal_dir) = wal_dir else { return Ok(()) };
     require_empty(wal_dir, contents::log_names_blocking_restore(data_dir, wal_dir)?)
 }
 
 /// Fails if there are `names`, the entries of `directory` that prevent a restore.
-fn require_empty(directory: &Path, names: Vec<String>) -> Result<(), Error> {
+fn require_empty(directory: &Path, names: Vec<String>) -> Result<(), NewMemberError> {
     if names.is_empty() {
         return Ok(());
     }
-    Err(Error::NotEmpty { directory: directory.to_owned(), names })
+    Err(NewMemberError::NotEmpty { directory: directory.to_owned(), names })
 }
 
 /// A data directory that is being made. If it is dropped before [`NewMember::finish`], its files are removed.
@@ -77,7 +77,7 @@ impl NewMember {
     ///
     /// # Errors
     /// `--data-dir` or `--wal-dir` has files, or another process is building there.
-    pub fn begin(target: NewMemberTarget) -> Result<Self, Error> {
+    pub fn begin(target: NewMemberTarget) -> Result<Self, NewMemberError> {
         check_place(&target.data_dir, target.wal_dir.as_deref())?;
         let target_dir = &target.data_dir;
         // Build in the innermost directory that exists: it may be a mount point, which a rename cannot replace.
@@ -118,7 +118,7 @@ impl NewMember {
     ///
     /// # Errors
     /// `build` fails, or the disk does.
-    pub fn build<E: From<Error>>(
+    pub fn build<E: From<NewMemberError>>(
         &self,
         build: impl FnOnce(&mut dyn FnMut(&mut Engine) -> io::Result<()>) -> Result<Store, E>,
     ) -> Result<Store, E> {
@@ -137,7 +137,7 @@ impl NewMember {
     }
 
     /// The directory of the future store, for the engine's jobs.
-    pub fn disk(&self) -> Result<PlainDisk, Error> {
+    pub fn disk(&self) -> Result<PlainDisk, NewMemberError> {
         let directory = self.engine_dir();
         Ok(PlainDisk::open(&directory).map_err(|source| io_error("open", &directory, source))?)
     }
@@ -146,12 +146,12 @@ impl NewMember {
     ///
     /// # Errors
     /// For example, the disk is full.
-    pub fn finish(self, mut store: Store) -> Result<(), Error> {
+    pub fn finish(self, mut store: Store) -> Result<(), NewMemberError> {
         let members = &self.target.identity.initial_members;
         store
             .begin_cluster(&members.iter().map(bootstrap::to_member_message).collect::<Vec<_>>())?;
         // This marks the data as restored, so that the members agree on their new cluster at their first start.
-        disk_file::write_restored::<Error>(&self.locked_build_dir.state_dir(), &store)?;
+        disk_file::write_restored::<NewMemberError>(&self.locked_build_dir.state_dir(), &store)?;
         let hard_state =
             HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
         self.finish_with(Some(store), &hard_state, &[])
@@ -167,7 +167,7 @@ impl NewMember {
         store: Option<Store>,
         hard_state: &HardState,
         entries: &[Entry],
-    ) -> Result<(), Error> {
+    ) -> Result<(), NewMemberError> {
         let new_log_dir = self.log_directory();
         data_dir::create_private_dir(&new_log_dir)?;
         // `--wal-dir` may still have the log of a former member of this data directory.
@@ -208,7 +208,7 @@ impl NewMember {
 
     /// Writes a checkpoint of `store`; `None` removes the store's files. Returns whether the data have records that
     /// Urd's first release cannot read.
-    async fn write_checkpoint(&self, store: Option<Store>) -> Result<bool, Error> {
+    async fn write_checkpoint(&self, store: Option<Store>) -> Result<bool, NewMemberError> {
         let disk = self.disk()?;
         let Some(mut store) = store else {
             urd_engine::remove(&disk, CHECKPOINT_FILE).await?;
@@ -226,12 +226,12 @@ impl NewMember {
         hard_state: &HardState,
         entries: &[Entry],
         log_directory: &Path,
-    ) -> Result<(), Error> {
+    ) -> Result<(), NewMemberError> {
         let applied = store.as_ref().map_or(Index(0), Store::applied);
         let needs_newer_release = self.write_checkpoint(store).await?;
-        write_log(log_directory, applied, hard_state, entries)
-            .await
-            .map_err(|reason| Error::Log { directory: log_directory.to_owned(), reason })?;
+        write_log(log_directory, applied, hard_state, entries).await.map_err(|reason| {
+            NewMemberError::Log { directory: log_directory.to_owned(), reason }
+        })?;
         self.locked_build_dir.write_first_identity(&self.target.identity)?;
         // Urd's first release cannot read this checkpoint, and must ask for an upgrade instead of reporting damage.
         if needs_newer_release {
@@ -241,7 +241,7 @@ impl NewMember {
     }
 
     /// Renames the finished temporary directory to `--data-dir`. If that exists, moves only the member's directories into it.
-    fn install(&self) -> Result<(), Error> {
+    fn install(&self) -> Result<(), NewMemberError> {
         let target_dir = &self.target.data_dir;
         let rename = |from: &Path, to: &Path| {
             fs::rename(from, to).map_err(|source| io_error("move to its place", to, source))
@@ -251,7 +251,7 @@ impl NewMember {
             // A member may have appeared meanwhile. Without one, the directory has only what a first start has left.
             if data_dir::has_member(&state) {
                 let names = vec![MEMBER.to_owned()];
-                return Err(Error::NotEmpty { directory: target_dir.clone(), names });
+                return Err(NewMemberError::NotEmpty { directory: target_dir.clone(), names });
             }
             data_dir::create_private_dir(&snap_dir(target_dir))?;
             data_dir::remove(&state)?;
@@ -344,7 +344,10 @@ mod tests {
             NewMember::begin(target(data_dir)).unwrap().finish(store()).unwrap();
             assert_made(data_dir, &log_dir(data_dir, None));
             assert_eq!(names(data_dir), ["member"]);
-            assert!(matches!(NewMember::begin(target(data_dir)), Err(Error::NotEmpty { .. })));
+            assert!(matches!(
+                NewMember::begin(target(data_dir)),
+                Err(NewMemberError::NotEmpty { .. })
+            ));
         }
         assert_eq!(names(directory.path()), ["empty", "new"]);
     }
@@ -385,7 +388,7 @@ mod tests {
         NewMember::begin(target.clone()).unwrap().finish(store()).unwrap();
         fs::remove_dir_all(data_dir.join(MEMBER)).unwrap();
         let other = check_place(&directory.path().join("other"), Some(&wal_dir));
-        assert!(matches!(other, Err(Error::NotEmpty { .. })));
+        assert!(matches!(other, Err(NewMemberError::NotEmpty { .. })));
         check_place(&data_dir, Some(&wal_dir)).unwrap();
         NewMember::begin(target).unwrap().finish(store()).unwrap();
         assert_made(&data_dir, &wal_dir);
@@ -411,13 +414,13 @@ mod tests {
         let data_dir = directory.path().join("data");
         let member = NewMember::begin(target(&data_dir)).unwrap();
         let other = NewMember::begin(target(&data_dir));
-        assert!(matches!(other, Err(Error::DataDir(DataDirError::InUse(_)))));
+        assert!(matches!(other, Err(NewMemberError::DataDir(DataDirError::InUse(_)))));
         drop(member);
         assert_eq!(names(directory.path()), [""; 0]);
         let member = NewMember::begin(target(&data_dir)).unwrap();
         let failed = member.build(|after_change| {
             after_change(&mut Engine::new()).unwrap();
-            Err(Error::Log { directory: PathBuf::new(), reason: "no store".to_owned() })
+            Err(NewMemberError::Log { directory: PathBuf::new(), reason: "no store".to_owned() })
         });
         assert!(failed.is_err());
         drop(member);

@@ -26,11 +26,11 @@ use crate::tasks::archiving::ArchiveFeed;
 const LOG_OPEN_ATTEMPTS: usize = 20;
 const LOG_OPEN_RETRY: Duration = Duration::from_millis(100);
 
-pub type MemberDriver = member::MemberDriver<runtime::Disk>;
+pub type ServerDriver = member::MemberDriver<runtime::Disk>;
 
 /// A member's opened log and store, after the log's replay: the raft driver that owns both, and the store's directory.
 pub struct OpenedData {
-    pub driver: MemberDriver,
+    pub driver: ServerDriver,
     pub disk: runtime::Disk,
 }
 

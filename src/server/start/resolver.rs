@@ -16,13 +16,13 @@ const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Resolves host names, and remembers their addresses.
-pub struct Resolver {
+pub struct CachingResolver {
     stop: Stop,
     deadline: Instant,
     cached_addresses: RefCell<HashMap<String, Vec<IpAddr>>>,
 }
 
-impl Resolver {
+impl CachingResolver {
     /// A resolver whose lookups give up after [`LOOKUPS_TIMEOUT`] from now, or after a signal.
     pub fn new(stop: &Stop) -> Self {
         Self {
@@ -181,7 +181,7 @@ mod tests {
     /// Needs no DNS: the address of `infra1` is known already.
     #[test]
     fn names_are_resolved_if_texts_differ() {
-        let resolver = Resolver::new(&Stop::default());
+        let resolver = CachingResolver::new(&Stop::default());
         resolver
             .cached_addresses
             .borrow_mut()
@@ -199,7 +199,8 @@ mod tests {
 
     #[test]
     fn urls_are_found_among_some_that_do_not_resolve() {
-        let resolver = Resolver { deadline: Instant::now(), ..Resolver::new(&Stop::default()) };
+        let resolver =
+            CachingResolver { deadline: Instant::now(), ..CachingResolver::new(&Stop::default()) };
         resolver
             .cached_addresses
             .borrow_mut()
@@ -213,7 +214,8 @@ mod tests {
 
     #[test]
     fn the_error_has_the_name_that_cannot_be_resolved() {
-        let resolver = Resolver { deadline: Instant::now(), ..Resolver::new(&Stop::default()) };
+        let resolver =
+            CachingResolver { deadline: Instant::now(), ..CachingResolver::new(&Stop::default()) };
         let one = urls(&["http://unknown.invalid:1"]);
         let other = urls(&["http://10.0.0.1:1"]);
         let reason = resolver.are_same(&one, &other).unwrap_err();

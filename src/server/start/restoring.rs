@@ -10,14 +10,14 @@ use urd_config::{ClusterState, Config};
 use urd_formats::archive::catalogue::{self, NotArchived};
 use urd_formats::archive::{ArchiveSource, UtcTime, restore};
 use urd_formats::etcd::bolt::read::Database;
-use urd_formats::etcd::{self, history, snapshot};
+use urd_formats::etcd::{self, EtcdFileError, history, snapshot};
 use urd_store::Store;
 use urd_wal::disk::plain::PlainDisk;
 
 use super::bootstrap;
 use super::context::StartContext;
-use super::new_member::{self, NewMember, NewMemberTarget};
-use super::resolver::Resolver;
+use super::new_member::{NewMember, NewMemberError, NewMemberTarget};
+use super::resolver::CachingResolver;
 use crate::admission::session;
 use crate::data_dir::io_error;
 use crate::error::RunError;
@@ -45,7 +45,7 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     }
     // A backup that cannot be opened is an error only now: a member that joins does not need it.
     let backup = backup?;
-    let resolver = Resolver::new(stop);
+    let resolver = CachingResolver::new(stop);
     config.validate_first_start(|urls, others| resolver.are_same(urls, others))?;
     let target = NewMemberTarget {
         data_dir: config.data_dir.clone(),
@@ -106,8 +106,8 @@ fn restore_error(error: impl Error) -> RunError {
     RunError::Restore(error.to_string())
 }
 
-impl From<new_member::Error> for RunError {
-    fn from(error: new_member::Error) -> Self {
+impl From<NewMemberError> for RunError {
+    fn from(error: NewMemberError) -> Self {
         restore_error(error)
     }
 }
@@ -179,9 +179,9 @@ fn from_archive(
 
 /// Builds the store of the new `member` from a snapshot in etcd's format, after verifying its hash. `file` is only for errors.
 fn from_snapshot(member: &NewMember, database: &Database, file: &str) -> Result<Store, RunError> {
-    let file_error = |error: etcd::Error| RunError::Restore(format!("{file}: {error}"));
+    let file_error = |error: EtcdFileError| RunError::Restore(format!("{file}: {error}"));
     if !snapshot::has_hash(database) {
-        return Err(file_error(etcd::Error::NoHash));
+        return Err(file_error(EtcdFileError::NoHash));
     }
     snapshot::verify(database).map_err(file_error)?;
     // The 0 leaves the snapshot's revision as it is.

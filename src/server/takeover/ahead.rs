@@ -13,15 +13,15 @@ use urd_formats::etcd::bolt::live;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::conversion::{Conversion, ConversionFailure};
 use urd_formats::etcd::wal::message::Owner;
-use urd_formats::etcd::{self, import, restore};
+use urd_formats::etcd::{EtcdFileError, import, restore};
 use urd_store::Store;
 use urd_store::load::Orphans;
 use urd_wal::disk::plain::PlainDisk;
 
-use super::error::Error;
+use super::error::TakeoverError;
 use super::files::TakeOverPaths;
 use crate::data_dir::{etcd_paths, free_bytes};
-use crate::start::new_member::{self, NewMember};
+use crate::start::new_member::{NewMember, NewMemberError};
 
 /// The size of the pieces halves whenever etcd commits during a read, and grows back to this.
 const PIECE_BYTES_MAX: usize = 4 << 20;
@@ -61,13 +61,17 @@ pub enum ConversionProgress {
 }
 
 impl LiveConversion {
-    pub fn begin(config: &Config, owner: Owner) -> Result<Self, Error> {
+    pub fn begin(config: &Config, owner: Owner) -> Result<Self, TakeoverError> {
         Self::begin_with(TakeOverPaths::of(config), owner, Orphans::default())
     }
 
     /// Begins to convert a running etcd's database into a new member with the ids of `owner`. `orphans` are the keys that an
     /// earlier attempt has found to name a missing lease; they are kept without one.
-    fn begin_with(paths: TakeOverPaths, owner: Owner, orphans: Orphans) -> Result<Self, Error> {
+    fn begin_with(
+        paths: TakeOverPaths,
+        owner: Owner,
+        orphans: Orphans,
+    ) -> Result<Self, TakeoverError> {
         let new_member = paths.begin_building(owner)?;
         Ok(Self {
             disk: new_member.disk()?,
@@ -92,7 +96,7 @@ impl LiveConversion {
     }
 
     /// Converts the next changes of the running etcd's database. The conversion begins again if a compaction has outdated it.
-    pub fn step(mut self) -> Result<(Self, ConversionProgress), Error> {
+    pub fn step(mut self) -> Result<(Self, ConversionProgress), TakeoverError> {
         match self.add_piece() {
             Ok(progress) => Ok((self, progress)),
             Err(ConversionFailure::Invalid(error)) => Err(self.invalid_database_error(error)),
@@ -138,7 +142,7 @@ impl LiveConversion {
     }
 
     /// Runs the storage engine's next checkpoint, merge or compaction, if one is due. Only checkpoints run unless `may_merge`.
-    pub fn run_job(&mut self, may_merge: bool) -> Result<ConversionProgress, Error> {
+    pub fn run_job(&mut self, may_merge: bool) -> Result<ConversionProgress, TakeoverError> {
         let path = self.paths.member_dir.clone();
         // The running etcd shares the disk, so the conversion fails before it takes the space that etcd needs.
         let reserved_bytes = RESERVED_BYTES + self.database_bytes / 10;
@@ -146,7 +150,7 @@ impl LiveConversion {
         if free < reserved_bytes {
             // The files of the failed conversion are removed, so their space counts as free in the error.
             let free = free + self.conversion.engine().statistics().bytes;
-            return Err(Error::NoSpace {
+            return Err(TakeoverError::NoSpace {
                 path,
                 free,
                 needed: self.database_bytes.max(free) + reserved_bytes,
@@ -164,12 +168,12 @@ impl LiveConversion {
         }) else {
             return Ok(ConversionProgress::Idle);
         };
-        engine.finish(block_on(job.run(&self.disk))).map_err(new_member::Error::from)?;
+        engine.finish(block_on(job.run(&self.disk))).map_err(NewMemberError::from)?;
         Ok(ConversionProgress::Busy)
     }
 
     /// Removes the large files of earlier take-overs and reverts now, while etcd still serves.
-    pub fn remove_earlier_data(&self) -> Result<(), Error> {
+    pub fn remove_earlier_data(&self) -> Result<(), TakeoverError> {
         Ok(self.paths.remove_earlier_data()?)
     }
 
@@ -193,7 +197,7 @@ impl LiveConversion {
     /// Calls `read` with the database of the running etcd. `None` if that fails, or if etcd has committed meanwhile.
     pub fn read_live_database<T>(
         config: &Config,
-        read: impl FnOnce(&Database) -> Result<T, etcd::Error>,
+        read: impl FnOnce(&Database) -> Result<T, EtcdFileError>,
     ) -> Option<T> {
         live::read(&etcd_paths::database(&config.data_dir), read).ok().flatten()
     }
@@ -202,7 +206,7 @@ impl LiveConversion {
         etcd_paths::database(&self.paths.data_dir)
     }
 
-    fn invalid_database_error(&self, error: etcd::Error) -> Error {
-        import::Error::database(&self.database_path(), error).into()
+    fn invalid_database_error(&self, error: EtcdFileError) -> TakeoverError {
+        import::ImportError::database(&self.database_path(), error).into()
     }
 }

@@ -36,11 +36,11 @@ const REVERTED_REVISION_FILE: &str = "reverted-revision";
 
 /// Why a member's data were not converted back to etcd's files.
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum RevertError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    Write(#[from] new_member::Error),
+    Write(#[from] new_member::EtcdDirectoryError),
     #[error(transparent)]
     Log(#[from] Fatal),
     #[error("{0}")]
@@ -94,10 +94,10 @@ impl RevertedMember {
 
     /// Locks and reads the files of a member that this process has just run. Applies the committed entries of its log to the
     /// store, in memory.
-    pub(crate) fn read(config: &Config) -> Result<(DataDir, Self), Error> {
-        let unreadable = |error: &dyn std::error::Error| Error::Unreadable(error.to_string());
+    pub(crate) fn read(config: &Config) -> Result<(DataDir, Self), RevertError> {
+        let unreadable = |error: &dyn std::error::Error| RevertError::Unreadable(error.to_string());
         let data_dir = DataDir::open_existing(&config.data_dir)?;
-        let identity = data_dir.stored_identity()?.ok_or(Error::NoData)?;
+        let identity = data_dir.stored_identity()?.ok_or(RevertError::NoData)?;
         let engine = block_on(urd_engine::read(&ReadOnlyDisk::new(config.engine_dir())));
         let mut store =
             Store::open(engine.map_err(|it| unreadable(&it))?).map_err(|it| unreadable(&it))?;
@@ -152,7 +152,7 @@ impl Revert {
     ///
     /// # Errors
     /// A file cannot be moved.
-    pub fn recover_and_check_reverted(&self) -> Result<bool, Error> {
+    pub fn recover_and_check_reverted(&self) -> Result<bool, RevertError> {
         self.paths.finish_interrupted()?;
         let has_member = has_member(&urd_config::state_dir(&self.paths.data_dir));
         Ok(!has_member && etcd_paths::find_data(&self.paths.data_dir).is_some())
@@ -161,8 +161,12 @@ impl Revert {
     /// Replaces Urd's files by a data directory for etcd. Returns the directory in which Urd's files are kept.
     ///
     /// # Errors
-    /// Fails with an [`enum@Error`] if the member's files cannot be replaced.
-    pub fn run(&self, member: RevertedMember, options: RevertOptions) -> Result<PathBuf, Error> {
+    /// Fails with a [`RevertError`] if the member's files cannot be replaced.
+    pub fn run(
+        &self,
+        member: RevertedMember,
+        options: RevertOptions,
+    ) -> Result<PathBuf, RevertError> {
         let state = urd_config::state_dir(&self.paths.data_dir);
         if let Some(etcd_data) = etcd_paths::find_data(&self.paths.data_dir) {
             return Err(DataDirError::BesideMember { state, other: etcd_data }.into());
@@ -197,12 +201,12 @@ impl Revert {
 
     /// Writes a data directory for etcd beside Urd's files: the store as its database, and the possibly uncommitted entries as
     /// its log. An entry that etcd's log has no form for is an error, unless `options` allow cutting the log there.
-    fn export(&self, member: RevertedMember, options: RevertOptions) -> Result<(), Error> {
+    fn export(&self, member: RevertedMember, options: RevertOptions) -> Result<(), RevertError> {
         let RevertedMember { identity, hard_state, mut store, tail } = member;
         // Take the view first: translating the uncommitted entries applies them to the store.
         let view = store.view();
         if view.members().is_empty() || view.migration_record().is_some() {
-            return Err(Error::NoData);
+            return Err(RevertError::NoData);
         }
         let HardState { term, vote, .. } = hard_state;
         let mut etcd_raft_state =
@@ -213,7 +217,7 @@ impl Revert {
             match tail::translate(&mut store, position, &batch)? {
                 Some(entry) => etcd_raft_state.tail.push(entry),
                 None if options.drops_uncommitted => break,
-                None => return Err(Error::Uncommitted(position.index)),
+                None => return Err(RevertError::Uncommitted(position.index)),
             }
         }
         Ok(new_member::write_with(
@@ -237,7 +241,7 @@ fn owner(identity: &StoredIdentity) -> Owner {
     Owner { member: identity.member_id, cluster: identity.cluster_id }
 }
 
-impl From<Box<Damage>> for Error {
+impl From<Box<Damage>> for RevertError {
     fn from(damage: Box<Damage>) -> Self {
         Self::Log(damage.into())
     }

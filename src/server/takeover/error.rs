@@ -3,16 +3,16 @@
 use std::path::PathBuf;
 
 use thiserror::Error;
-use urd_formats::etcd::import;
+use urd_formats::etcd::import::ImportError;
 use urd_store::Damage;
 
 use crate::data_dir::DataDirError;
-use crate::start::new_member::error::Error as BuildError;
+use crate::start::new_member::error::NewMemberError;
 
 const MEGABYTE: u64 = 1_000_000;
 
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum TakeoverError {
     #[error(
         "an etcd still runs on the data directory {0}: stop it, and start again. Nothing was changed"
     )]
@@ -37,34 +37,34 @@ pub enum Error {
     #[error("cannot take over the data of etcd: the log in {0} does not name its member")]
     NoOwner(PathBuf),
     #[error("cannot take over the data of etcd, which are unchanged: {0}")]
-    Read(Box<import::Error>),
+    Read(Box<ImportError>),
     #[error("cannot take over the data of etcd, which are unchanged: {0}")]
-    Write(Box<BuildError>),
+    Write(Box<NewMemberError>),
 }
 
-impl From<import::Error> for Error {
-    fn from(error: import::Error) -> Self {
+impl From<ImportError> for TakeoverError {
+    fn from(error: ImportError) -> Self {
         match error {
-            import::Error::NoLog(path) => Self::NoLog(path),
+            ImportError::NoLog(path) => Self::NoLog(path),
             error => Self::Read(Box::new(error)),
         }
     }
 }
 
-impl From<BuildError> for Error {
-    fn from(error: BuildError) -> Self {
+impl From<NewMemberError> for TakeoverError {
+    fn from(error: NewMemberError) -> Self {
         Self::Write(Box::new(error))
     }
 }
 
-impl From<DataDirError> for Error {
+impl From<DataDirError> for TakeoverError {
     fn from(error: DataDirError) -> Self {
-        BuildError::from(error).into()
+        NewMemberError::from(error).into()
     }
 }
 
-impl From<Box<Damage>> for Error {
+impl From<Box<Damage>> for TakeoverError {
     fn from(damage: Box<Damage>) -> Self {
-        BuildError::from(damage).into()
+        NewMemberError::from(damage).into()
     }
 }

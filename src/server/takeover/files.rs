@@ -25,7 +25,7 @@ use crate::data_dir::{
     DataDirError, StoredIdentity, create_private_dir, etcd_paths, flat, has_log, io_error,
     log_move, names, remove, rename, sync,
 };
-use crate::start::new_member::{self, NewMember, NewMemberTarget};
+use crate::start::new_member::{NewMember, NewMemberError, NewMemberTarget};
 
 const BUILD_DIR: &str = ".takeover";
 const BUILT_STATE_DIR: &str = "urd.new";
@@ -121,7 +121,7 @@ impl TakeOverPaths {
 
     /// Begins a data directory for the converted data, in place of any partly converted one. `owner` has the ids of etcd's member
     /// and its cluster, which the new member keeps.
-    pub(super) fn begin_building(&self, owner: Owner) -> Result<NewMember, new_member::Error> {
+    pub(super) fn begin_building(&self, owner: Owner) -> Result<NewMember, NewMemberError> {
         self.remove_partial_conversion()?;
         let identity = StoredIdentity::new(owner.cluster, owner.member, Vec::new());
         NewMember::begin(NewMemberTarget { data_dir: self.build_dir(), wal_dir: None, identity })

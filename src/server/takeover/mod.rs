@@ -55,16 +55,16 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_config::Config;
 use urd_formats::etcd::bolt::read::Database;
-use urd_formats::etcd::import::{self, Continuation, EtcdFiles};
+use urd_formats::etcd::import::{Continuation, EtcdFiles, ImportError};
 use urd_formats::etcd::wal::EtcdLog;
 use urd_formats::etcd::wal::message::Owner;
-use urd_formats::etcd::{self, restore};
+use urd_formats::etcd::{EtcdFileError, restore};
 use urd_member::raft::entry;
 use urd_store::Store;
 use urd_system::stop::Stop;
 
 use self::ahead::LiveConversion;
-pub use self::error::Error;
+pub use self::error::TakeoverError;
 use self::files::TakeOverPaths;
 use self::unused::RaftEnd;
 use super::admission::disk_file;
@@ -91,12 +91,12 @@ pub(super) fn check_log_replay(config: &Config, stop: &Stop) -> Result<(), RunEr
         return Ok(());
     }
     // This waits for an etcd that is still ending.
-    let _locked = TakeOver::open(config, stop)?;
-    let source =
-        EtcdFiles::open_lazily(&config.data_dir, Some(&paths.etcd_log())).map_err(Error::from)?;
+    let _locked = LockedEtcdData::open(config, stop)?;
+    let source = EtcdFiles::open_lazily(&config.data_dir, Some(&paths.etcd_log()))
+        .map_err(TakeoverError::from)?;
     source
         .resume(&mut Store::new(), unix_nanoseconds(), config.max_learners)
-        .map_err(Error::from)?;
+        .map_err(TakeoverError::from)?;
     Ok(())
 }
 
@@ -107,20 +107,20 @@ pub(super) fn etcd_ids(config: &Config) -> Option<Owner> {
 }
 
 /// The data of a stopped etcd, locked so that no etcd can start on them during their conversion.
-pub(super) struct TakeOver<'a> {
+pub(super) struct LockedEtcdData<'a> {
     config: &'a Config,
     paths: TakeOverPaths,
     /// etcd's open database. Its file lock keeps etcd from starting.
     database: Database,
 }
 
-impl<'a> TakeOver<'a> {
+impl<'a> LockedEtcdData<'a> {
     /// Locks etcd's database. If an etcd still holds the lock, waits for a while, since that etcd may be shutting down.
     pub(super) fn open(config: &'a Config, stop: &Stop) -> Result<Self, RunError> {
         let paths = TakeOverPaths::of(config);
         let path = etcd_paths::database(&config.data_dir);
         if !path.exists() {
-            return Err(Error::NoDatabase { path, log: paths.etcd_log() }.into());
+            return Err(TakeoverError::NoDatabase { path, log: paths.etcd_log() }.into());
         }
         // Refuse a log of Urd beside etcd's data, and one of another data directory in `--wal-dir`.
         let default_log = urd_config::log_dir(&config.data_dir, None);
@@ -133,15 +133,17 @@ impl<'a> TakeOver<'a> {
             log_owner::check_free(log, &config.data_dir)?;
         }
         let log_once = Once::new();
-        let should_retry = |error: &etcd::Error| {
-            let etcd::Error::InUse = error else { return false };
+        let should_retry = |error: &EtcdFileError| {
+            let EtcdFileError::InUse = error else { return false };
             log_once.call_once(|| tracing::info!(?path, "waiting for etcd to stop"));
             true
         };
         match stop.retry(limits::LOCK_TIMEOUT, || Database::open_lazily(&path), should_retry)? {
             Ok(database) => Ok(Self { config, paths, database }),
-            Err(etcd::Error::InUse) => Err(Error::EtcdRuns(config.data_dir.clone()).into()),
-            Err(source) => Err(Error::from(import::Error::database(&path, source)).into()),
+            Err(EtcdFileError::InUse) => {
+                Err(TakeoverError::EtcdRuns(config.data_dir.clone()).into())
+            }
+            Err(source) => Err(TakeoverError::from(ImportError::database(&path, source)).into()),
         }
     }
 
@@ -173,7 +175,11 @@ impl<'a> TakeOver<'a> {
     /// Builds Urd's files beside etcd's, with the same ids, term and vote. Committed entries go into the checkpoint, and later
     /// ones into the log. `converted_data` has the keys that were converted while etcd still ran; without it, all are converted
     /// now.
-    fn build(&self, converted_data: Option<LiveConversion>, stop: &Stop) -> Result<(), Error> {
+    fn build(
+        &self,
+        converted_data: Option<LiveConversion>,
+        stop: &Stop,
+    ) -> Result<(), TakeoverError> {
         // `open` reads the whole database, which is needless if most of it is converted already.
         let open = if converted_data.is_some() { EtcdFiles::open_lazily } else { EtcdFiles::open };
         let source = open(&self.config.data_dir, Some(&self.paths.etcd_log()))?;
@@ -185,7 +191,7 @@ impl<'a> TakeOver<'a> {
         let (_, last_entry) = source.end()?;
         let own_id = MemberId(source.log.owner.member);
         if own_id == MemberId(0) {
-            return Err(Error::NoOwner(self.paths.etcd_log()));
+            return Err(TakeoverError::NoOwner(self.paths.etcd_log()));
         }
         let (new_member, mut store) = match converted_data.and_then(|it| it.finish(&source)) {
             Some(converted) => converted,
@@ -221,7 +227,7 @@ impl<'a> TakeOver<'a> {
         );
         let entries = tail.into_iter().map(|(position, batch)| {
             entry::of_batch(position.index, position.term, batch).map_err(|error| {
-                import::Error::Entry { index: position.index, reason: error.to_string() }
+                ImportError::Entry { index: position.index, reason: error.to_string() }
             })
         });
         let entries = entries.collect::<Result<Vec<_>, _>>()?;
@@ -230,7 +236,11 @@ impl<'a> TakeOver<'a> {
     }
 
     /// Builds a store from the whole database of etcd. Fails before it fills the disk, and after a signal.
-    fn convert(&self, source: &EtcdFiles, stop: &Stop) -> Result<(NewMember, Store), Error> {
+    fn convert(
+        &self,
+        source: &EtcdFiles,
+        stop: &Stop,
+    ) -> Result<(NewMember, Store), TakeoverError> {
         let member = self.paths.begin_building(source.log.owner)?;
         let usable_bytes = self.usable_bytes()?;
         let store = member.build(|checkpoint_if_full| {
@@ -246,10 +256,10 @@ impl<'a> TakeOver<'a> {
                 }
             });
             built.map_err(|error| match error {
-                etcd::Error::Write(cause) if cause.kind() == io::ErrorKind::StorageFull => {
+                EtcdFileError::Write(cause) if cause.kind() == io::ErrorKind::StorageFull => {
                     self.no_space_error()
                 }
-                error => import::Error::database(&source.path, error).into(),
+                error => ImportError::database(&source.path, error).into(),
             })
         })?;
         Ok((member, store))
@@ -262,7 +272,7 @@ impl<'a> TakeOver<'a> {
         end: &RaftEnd,
         member: &NewMember,
         store: &mut Store,
-    ) -> Result<(), Error> {
+    ) -> Result<(), TakeoverError> {
         let Some(record) = end.former_disk_record(&self.paths.reverted_urd_dir())? else {
             return Ok(());
         };
@@ -275,11 +285,15 @@ impl<'a> TakeOver<'a> {
 
     /// Free disk space that the conversion of etcd's data may fill. The space that it needs cannot be checked in advance, because
     /// etcd's database file may consist mostly of free pages.
-    fn usable_bytes(&self) -> Result<u64, Error> {
+    fn usable_bytes(&self) -> Result<u64, TakeoverError> {
         let log = self.config.log_dir();
         let log_bytes = u64::from(limits::SEGMENT_BYTES) + RESERVED_BYTES;
         if self.is_log_on_other_device() && free_bytes(&log) < log_bytes {
-            return Err(Error::NoSpace { free: free_bytes(&log), path: log, needed: log_bytes });
+            return Err(TakeoverError::NoSpace {
+                free: free_bytes(&log),
+                path: log,
+                needed: log_bytes,
+            });
         }
         free_bytes(&self.paths.member_dir)
             .checked_sub(self.reserved_bytes())
@@ -299,14 +313,14 @@ impl<'a> TakeOver<'a> {
     }
 
     /// The error for a conversion that has run out of disk space, with an estimate of the space that it needs.
-    fn no_space_error(&self) -> Error {
+    fn no_space_error(&self) -> TakeoverError {
         // Remove the incomplete store first, so that its space counts as free.
         self.paths.remove_partial_conversion().ok();
         let path = self.paths.member_dir.clone();
         let free = free_bytes(&path);
         let needed = self.database.database_bytes() + self.reserved_bytes();
         // With many small keys, Urd's files are larger than etcd's database. Never report a `needed` that would fit in `free`.
-        Error::NoSpace { path, free, needed: needed.max(free + self.reserved_bytes()) }
+        TakeoverError::NoSpace { path, free, needed: needed.max(free + self.reserved_bytes()) }
     }
 }
 

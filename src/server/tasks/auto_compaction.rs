@@ -17,7 +17,7 @@ use urd_runtime as runtime;
 use urd_store::command::CommandKind;
 
 use super::response_log::log_response;
-use crate::shard::Shard;
+use crate::shard::ServerShard;
 
 /// Periodic compaction samples the store's revision this many times per retention period, or per hour if the period is longer.
 const SAMPLES_PER_COMPACTION: u32 = 10;
@@ -27,7 +27,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Proposes the compactions of `--auto-compaction-mode` while this member leads, for as long as the executor runs.
-pub async fn run(shard: Rc<Shard>, mode: AutoCompaction) {
+pub async fn run(shard: Rc<ServerShard>, mode: AutoCompaction) {
     let Some(mut schedule) = CompactionSchedule::new(mode) else { return };
     loop {
         runtime::sleep(schedule.interval).await;

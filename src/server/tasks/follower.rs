@@ -23,7 +23,7 @@ use urd_store::command::CommandKind;
 use urd_store::mirror::{MirrorRequest, Step};
 
 use crate::clock::unix_seconds;
-use crate::shard::{MemberShared, Shard};
+use crate::shard::{MemberShared, ServerShard};
 
 type Outcome = Result<(), String>;
 
@@ -94,7 +94,7 @@ impl MigratingMember for MemberAccess {
 
 /// Starts the thread that copies from etcd, and proposes the copied changes to raft until the member stops. Snapshots downloaded
 /// from etcd are stored in `snapshot_dir`.
-pub async fn run(shard: Rc<Shard>, client: Client, snapshot_dir: PathBuf) {
+pub async fn run(shard: Rc<ServerShard>, client: Client, snapshot_dir: PathBuf) {
     let (proposals, mut proposal_receiver) = mpsc::unbounded_channel();
     let member_access = MemberAccess { shared: Arc::clone(&shard.host().shared), proposals };
     let cpus = shard.host().shared.shards.cpus.clone();

@@ -11,7 +11,7 @@ use prost::Message as _;
 use urd_api::member_report::{MemberReport, Reported, UpkeepReport};
 use urd_base::ids::MemberId;
 use urd_member::peer_request::PeerRequestKind;
-use urd_peer::Transport;
+use urd_peer::PeerTransport;
 use urd_runtime as runtime;
 
 use crate::clock::unix_nanoseconds;
@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A task that requests the members' status reports while the web console is open.
-pub async fn run(shared: Arc<MemberShared>, transport: Rc<Transport>) {
+pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
     loop {
         runtime::tick(INTERVAL).await;
         // The console sets this flag each time that it reads the reports.
@@ -33,7 +33,7 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<Transport>) {
 }
 
 /// Requests the status reports of all members, and caches them for the web console.
-pub async fn refresh(shared: &MemberShared, transport: &Transport) -> Arc<Vec<Reported>> {
+pub async fn refresh(shared: &MemberShared, transport: &PeerTransport) -> Arc<Vec<Reported>> {
     let own_entry = Reported { member: shared.identity.member, report: Ok(own_report(shared)) };
     let published = shared.publication.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
@@ -47,7 +47,7 @@ pub async fn refresh(shared: &MemberShared, transport: &Transport) -> Arc<Vec<Re
 }
 
 /// Requests the report of `member`. Earlier releases do not know this request, and respond with an error.
-pub async fn request(transport: &Transport, member: MemberId) -> Result<MemberReport, String> {
+pub async fn request(transport: &PeerTransport, member: MemberId) -> Result<MemberReport, String> {
     let response =
         transport.request(member, PeerRequestKind::Report as u8, Bytes::new(), TIMEOUT).await;
     let body = response.map_err(|error| error.to_string())?;

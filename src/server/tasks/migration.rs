@@ -20,7 +20,7 @@ use urd_store::{Checked, View};
 use super::follower;
 use crate::data_dir::MIGRATED;
 use crate::error::RunError;
-use crate::shard::Shard;
+use crate::shard::ServerShard;
 
 /// Starts a client for the etcd of `--migrate-from`. `None` without that flag, or if the flag is ignored.
 ///
@@ -43,7 +43,7 @@ pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
 ///
 /// # Errors
 /// The data are not from a migration, or the marker file `migrated` cannot be written.
-pub fn begin(shard: &Rc<Shard>, view: &View, state_dir: &Path) -> Result<(), RunError> {
+pub fn begin(shard: &Rc<ServerShard>, view: &View, state_dir: &Path) -> Result<(), RunError> {
     let migration = &shard.host().shared.migration;
     check_and_mark(migration, view, state_dir)?;
     // The hold on etcd's leases outlasts the migration: the copied leases must not expire here while etcd may still renew them.

@@ -14,7 +14,7 @@ use urd_rpc::reply::response_to;
 use urd_runtime as runtime;
 use urd_store::command::CommandKind;
 
-use crate::shard::Shard;
+use crate::shard::ServerShard;
 
 /// Pause between attempts to publish this member's name and client URLs.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -28,7 +28,7 @@ pub fn lists_name_and_client_urls(published: &Published, own_member: &Member) ->
 
 /// While this member starts, proposes its name and client URLs (`own_member`) whenever its record in the member list differs. One
 /// check is not enough: entries that it applies while it catches up may set the name of an earlier start.
-pub async fn run(shard: Rc<Shard>, own_member: Member) {
+pub async fn run(shard: Rc<ServerShard>, own_member: Member) {
     while shard.is_starting() {
         let published = shard.published();
         // A joining member must wait until it is in its own list of members before it publishes its name and URLs.

@@ -16,7 +16,7 @@ use urd_api::node::{LogAccess, StateAccess};
 use urd_api::v3::auth::{encode, hash};
 use urd_config::Config;
 use urd_proto::etcdserverpb as pb;
-use urd_rpc::Secret;
+use urd_rpc::Redacted;
 use urd_rpc::reply::{callback, response_to};
 use urd_rpc::status::Status;
 use urd_runtime as runtime;
@@ -25,7 +25,7 @@ use urd_store::auth::{AuthRequest, ROOT};
 use urd_store::command::CommandKind;
 
 use crate::error::RunError;
-use crate::shard::{MemberShared, Shard};
+use crate::shard::{MemberShared, ServerShard};
 
 /// Interval at which a starting member checks whether it can enable authentication.
 const START_INTERVAL: Duration = Duration::from_millis(20);
@@ -36,7 +36,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The file has no usable password. This is only a warning if `view` has authentication enabled.
-pub fn begin(shard: &Rc<Shard>, view: &View, config: &Config) -> Result<(), RunError> {
+pub fn begin(shard: &Rc<ServerShard>, view: &View, config: &Config) -> Result<(), RunError> {
     let Some(path) = &config.auth.root_password_file else { return Ok(()) };
     match read_root_password(path) {
         Ok(password) => runtime::spawn_local(run(Rc::clone(shard), password)).detach(),
@@ -57,7 +57,7 @@ pub fn must_enable_auth(shared: &MemberShared) -> bool {
 }
 
 /// Enables authentication with `password` for `root` whenever it is disabled, for as long as the member runs.
-async fn run(shard: Rc<Shard>, password: Secret<String>) {
+async fn run(shard: Rc<ServerShard>, password: Redacted<String>) {
     loop {
         // A failure does not count if another member has enabled authentication meanwhile.
         if must_enable_auth(&shard.host().shared)
@@ -73,7 +73,10 @@ async fn run(shard: Rc<Shard>, password: Secret<String>) {
 }
 
 /// Creates or replaces the user `root`, and enables authentication, in one raft entry.
-async fn enable_auth(shard: &Rc<Shard>, Secret(password): &Secret<String>) -> Result<(), Status> {
+async fn enable_auth(
+    shard: &Rc<ServerShard>,
+    Redacted(password): &Redacted<String>,
+) -> Result<(), Status> {
     let hashed_password = hash(shard, password.clone()).await?;
     let mut root_user_messages = Vec::new();
     for request in root_user_requests(hashed_password) {

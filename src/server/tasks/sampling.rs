@@ -8,7 +8,7 @@ use std::sync::Arc;
 use urd_api::member_report::{MemberReport, Reported};
 use urd_api::samples::{INTERVAL, LoadSample};
 use urd_base::ids::MemberId;
-use urd_peer::Transport;
+use urd_peer::PeerTransport;
 use urd_runtime as runtime;
 
 use super::member_reports;
@@ -16,7 +16,7 @@ use crate::clock::unix_nanoseconds;
 use crate::shard::MemberShared;
 
 /// A task that samples request rates and write latencies for the web console.
-pub async fn run(shared: Arc<MemberShared>, transport: Rc<Transport>) {
+pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
     let own_id = shared.identity.member;
     let mut previous_reports = Arc::new(vec![Reported {
         member: own_id,

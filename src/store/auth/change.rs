@@ -22,7 +22,7 @@ use super::request::{AuthRequest, Authenticate, TokenChange};
 use super::state::{Auth, ROOT, Role, User};
 use crate::failure::RequestFailure;
 use crate::keys;
-use crate::mirror::Users;
+use crate::mirror::MirroredUsers;
 
 /// Applies a request of the Auth API, such as adding a user. The caller's permission must already be checked. Adds logins and
 /// token invalidations to `token_changes`.
@@ -40,7 +40,7 @@ pub(crate) fn replace(
     engine: &mut Engine,
     auth: &mut Arc<Auth>,
     token_changes: &mut Vec<TokenChange>,
-    request: &Users,
+    request: &MirroredUsers,
 ) -> Result<(), RequestFailure> {
     let new_auth = decode_copied(request)?;
     if new_auth == **auth {
@@ -64,7 +64,7 @@ pub(crate) fn replace(
 
 /// Decodes the users and roles that a migration copies from another cluster. Fails with `MirrorMismatch` if they are invalid, or
 /// if the auth revision is 0: it begins at 1.
-fn decode_copied(request: &Users) -> Result<Auth, Rejected> {
+fn decode_copied(request: &MirroredUsers) -> Result<Auth, Rejected> {
     let mut auth = Auth::default();
     auth.is_enabled = request.is_enabled;
     auth.revision = request.revision;

@@ -28,6 +28,6 @@ pub(super) mod state;
 
 pub(super) use change::{apply, replace};
 pub(super) use permit::permit;
-pub use request::{AuthRequest, Authenticate, Response, TokenChange};
+pub use request::{AuthRequest, Authenticate, TokenChange};
 pub use state::{Auth, Caller, ROOT, Role, User};
 pub(super) use state::{is_valid_record, status_record};

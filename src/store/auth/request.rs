@@ -7,7 +7,7 @@ use urd_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
     AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest, ResponseHeader,
+    AuthUserRevokeRoleRequest,
 };
 
 /// A request of etcd's Auth service that goes through the log. `password` is always empty; `hashed_password` has the bcrypt
@@ -55,14 +55,6 @@ pub struct Authenticate {
     /// [`AuthOldRevision`](urd_base::error::Rejected::AuthOldRevision), and the proposer verifies the password again.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
-}
-
-/// The response to any auth request in the log. It has only a header, so it decodes as any of etcd's auth response types. For a
-/// login, the API layer adds the token.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Response {
-    #[prost(message, optional, tag = "1")]
-    pub header: Option<ResponseHeader>,
 }
 
 /// A login, or a change that invalidates tokens. Each member that keeps tokens updates them accordingly.

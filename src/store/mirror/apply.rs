@@ -15,17 +15,18 @@ use urd_engine::{Checked, Engine};
 
 use super::staging::{accept_changes, drop_staged_parts};
 use super::{
-    Begin, Clear, Compaction, End, Failover, Finish, Hold, Leases, Mirror, MirrorRequest, Phase,
-    Release, SetPhase, Snapshot, Source, Step, TakeOver, UnwrittenChanges, checked_revision,
+    Begin, Clear, End, Finish, Hold, Leases, Mirror, MirrorRequest, MirroredCompaction, Phase,
+    Release, SetPhase, Source, SourceSnapshot, StandbyFailover, Step, TakeOver, UnwrittenChanges,
+    checked_revision,
 };
 use crate::auth;
-use crate::change_id::ChangeId;
+use crate::change_id::MvccChangeId;
 use crate::compactions::Compactions;
 use crate::failure::RequestFailure;
 use crate::history::Identify;
 use crate::keys::{self, HOLD_KEY, MIRROR_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
-use crate::meta::Meta;
+use crate::meta::StoreMeta;
 use crate::mvcc::{KeyWriter, Scratch};
 use crate::record::KeyRecord;
 use crate::state::StoreState;
@@ -205,7 +206,11 @@ impl Migrator<'_> {
 
     /// Ends a migration whose source is lost, maybe with changes that were never copied. Raises the revision, and compacts all
     /// earlier ones, so that each watch fails and no client keeps a lost change in its cache.
-    fn fail_over(&mut self, mirror: &mut Mirror, request: Failover) -> Result<(), RequestFailure> {
+    fn fail_over(
+        &mut self,
+        mirror: &mut Mirror,
+        request: StandbyFailover,
+    ) -> Result<(), RequestFailure> {
         let is_complete = mirror.phase() != Phase::Copying && mirror.revision == request.revision;
         if !is_complete {
             return Err(Rejected::MirrorMismatch.into());
@@ -238,7 +243,7 @@ impl Migrator<'_> {
         }
         let mut leases = TableScan::new(self.engine, keys::LEASES_BEGIN, keys::parse_lease_key)?;
         let has_leases = leases.try_next()?.is_some();
-        if self.state.meta.revision != Meta::default().revision
+        if self.state.meta.revision != StoreMeta::default().revision
             || has_leases
             || self.state.auth.has_changed()
         {
@@ -255,8 +260,12 @@ impl Migrator<'_> {
 
     /// Records the revisions of the source's snapshot whose keys are copied next. Fails if they do not fit the data copied so
     /// far.
-    fn begin_snapshot(&mut self, mirror: &mut Mirror, request: Snapshot) -> Result<(), Rejected> {
-        let Snapshot { revision, compacted } = request;
+    fn begin_snapshot(
+        &mut self,
+        mirror: &mut Mirror,
+        request: SourceSnapshot,
+    ) -> Result<(), Rejected> {
+        let SourceSnapshot { revision, compacted } = request;
         let is_valid = super::checked_revision(revision).is_some() && compacted <= revision;
         let is_copying = mirror.phase() == Phase::Copying;
         if !is_copying || !is_valid || !mirror.can_continue_from(request) {
@@ -288,7 +297,7 @@ impl Migrator<'_> {
         {
             // Each copied change, put or deletion, is charged like the deletion of a key.
             spend(work, work::DELETED_KEY_COST + change.key.len() + change.value.len());
-            let change_id = ChangeId { main: Revision(change.revision), sub: change.sub };
+            let change_id = MvccChangeId { main: Revision(change.revision), sub: change.sub };
             // Version 0 means a deletion.
             if change.version == 0 {
                 writer.write_copied(change_id, &change.key, None)?;
@@ -335,7 +344,11 @@ impl Migrator<'_> {
     }
 
     /// Repeats a compaction of the source. Fails while its snapshot is being copied, or if that revision is not copied yet.
-    fn copy_compaction(&mut self, mirror: &Mirror, request: Compaction) -> Result<(), Rejected> {
+    fn copy_compaction(
+        &mut self,
+        mirror: &Mirror,
+        request: MirroredCompaction,
+    ) -> Result<(), Rejected> {
         if mirror.phase() == Phase::Copying || request.revision > mirror.revision {
             return Err(Rejected::MirrorMismatch);
         }
@@ -420,7 +433,7 @@ fn record_source(engine: &mut Engine, source: &Source) -> Result<(), RequestFail
 /// Creates, updates and removes leases as a migration's source has them. New ones count as granted at raft index `index`. A lease
 /// that still has keys here stays, until a later request lists it again.
 fn copy_leases(engine: &mut Engine, index: Index, request: &Leases) -> Result<(), RequestFailure> {
-    let is_valid = |lease: &super::Lease| {
+    let is_valid = |lease: &super::MirroredLease| {
         lease.id != Lease::NONE.0
             && (1..=LEASE_TTL_MAX).contains(&lease.ttl)
             && (0..=lease.ttl).contains(&lease.remaining)
@@ -428,7 +441,7 @@ fn copy_leases(engine: &mut Engine, index: Index, request: &Leases) -> Result<()
     if !request.set.iter().all(is_valid) {
         return Err(Rejected::MirrorMismatch.into());
     }
-    for &super::Lease { id, ttl, remaining } in &request.set {
+    for &super::MirroredLease { id, ttl, remaining } in &request.set {
         let id = LeaseId(id);
         let granted = lease::find(engine, id)?.map_or(index, |lease| lease.granted);
         lease::insert(engine, id, &Lease { ttl, remaining, granted })?;

@@ -65,7 +65,7 @@ pub struct Mirror {
     /// Counts the attempts to switch over from etcd: how often the phase became [`Phase::Switching`].
     #[prost(uint32, tag = "9")]
     pub switches: u32,
-    /// Whether the source's users are copied, so that it is known if authentication is enabled. See [`Users::is_marked`].
+    /// Whether the source's users are copied, so that it is known if authentication is enabled. See [`MirroredUsers::is_marked`].
     #[prost(bool, tag = "10")]
     pub has_users: bool,
     /// Number of stored parts of a revision that spans several entries. They are applied when the last part arrives.
@@ -101,7 +101,7 @@ pub enum Step {
     Begin(Begin),
     /// Begins to copy a snapshot of the source cluster: records its newest and its compacted revision. Its keys follow.
     #[prost(message, tag = "2")]
-    Snapshot(Snapshot),
+    Snapshot(SourceSnapshot),
     #[prost(message, tag = "3")]
     Changes(Changes),
     /// Ends the copying phase: all changes of the source's snapshot have been applied.
@@ -111,10 +111,10 @@ pub enum Step {
     Leases(Leases),
     /// Replaces all users and roles.
     #[prost(message, tag = "6")]
-    Users(Users),
+    Users(MirroredUsers),
     /// Compacts the copy to the revision to which the source has compacted.
     #[prost(message, tag = "7")]
-    Compaction(Compaction),
+    Compaction(MirroredCompaction),
     /// Removes the data copied from the source cluster, so that copying can start over.
     #[prost(message, tag = "8")]
     Clear(Clear),
@@ -131,7 +131,7 @@ pub enum Step {
     Release(Release),
     /// Ends the migration without contacting the source cluster. Needs `Feature::Failover`.
     #[prost(message, tag = "13")]
-    Failover(Failover),
+    Failover(StandbyFailover),
     /// Records the history of the source cluster. Needs `Feature::Histories`.
     #[prost(message, tag = "14")]
     Source(Source),
@@ -180,7 +180,7 @@ pub struct Begin {
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Snapshot {
+pub struct SourceSnapshot {
     #[prost(int64, tag = "1")]
     pub revision: i64,
     /// The compacted revision of the source cluster's snapshot, negative if there was no compaction.
@@ -191,7 +191,7 @@ pub struct Snapshot {
 impl Mirror {
     /// Whether copying can resume from the source's new `snapshot`: true unless the source has compacted changes that are not
     /// copied yet. If false, the copied data must be [cleared](Step::Clear) first.
-    pub fn can_continue_from(&self, snapshot: Snapshot) -> bool {
+    pub fn can_continue_from(&self, snapshot: SourceSnapshot) -> bool {
         let is_nothing_copied = self.revision == 0;
         // The source has not compacted since the snapshot from which the last copying began.
         let has_no_new_compaction = snapshot.compacted <= self.snapshot_compacted;
@@ -277,7 +277,7 @@ pub struct Copied {}
 pub struct Leases {
     /// The source cluster's leases to create or update in the copy.
     #[prost(message, repeated, tag = "1")]
-    pub set: Vec<Lease>,
+    pub set: Vec<MirroredLease>,
     /// Ids of leases that the source no longer has. A lease that still has keys in the copy stays until a later step lists it
     /// again.
     #[prost(int64, repeated, tag = "2")]
@@ -285,7 +285,7 @@ pub struct Leases {
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Lease {
+pub struct MirroredLease {
     #[prost(int64, tag = "1")]
     pub id: i64,
     /// The granted TTL, in seconds.
@@ -298,7 +298,7 @@ pub struct Lease {
 
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
-pub struct Users {
+pub struct MirroredUsers {
     #[prost(bool, tag = "1")]
     pub is_enabled: bool,
     #[prost(uint64, tag = "2")]
@@ -314,9 +314,9 @@ pub struct Users {
 }
 
 /// Prints a summary of the copied users, without their password hashes.
-impl std::fmt::Debug for Users {
+impl std::fmt::Debug for MirroredUsers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Users")
+        f.debug_struct("MirroredUsers")
             .field("is_enabled", &self.is_enabled)
             .field("revision", &self.revision)
             .field("users", &self.users.len())
@@ -327,7 +327,7 @@ impl std::fmt::Debug for Users {
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Compaction {
+pub struct MirroredCompaction {
     #[prost(int64, tag = "1")]
     pub revision: i64,
 }
@@ -364,7 +364,7 @@ pub struct Finish {
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Failover {
+pub struct StandbyFailover {
     /// The last revision copied from the source cluster before the failover. Must equal [`Mirror::revision`].
     #[prost(int64, tag = "1")]
     pub revision: i64,
@@ -390,7 +390,7 @@ pub enum End {
     #[prost(message, tag = "2")]
     Finish(Finish),
     #[prost(message, tag = "3")]
-    Failover(Failover),
+    Failover(StandbyFailover),
 }
 
 impl From<End> for Step {

@@ -9,17 +9,17 @@ use urd_base::limits::NUMBER_MAX;
 use urd_engine::{Checked, Engine};
 
 use super::{Change, Changes, Mirror, checked_revision};
-use crate::change_id::ChangeId;
+use crate::change_id::MvccChangeId;
 use crate::failure::RequestFailure;
 use crate::keys;
-use crate::meta::Meta;
+use crate::meta::StoreMeta;
 use crate::value::ValueForm;
 
 /// Validates key changes from a migration's source, records the progress, and returns the changes to write. Those of a
 /// revision that spans several requests are kept back until its last request.
 pub(super) fn accept_changes(
     engine: &mut Engine,
-    meta: &mut Meta,
+    meta: &mut StoreMeta,
     mirror: &mut Mirror,
     request: &Changes,
 ) -> Result<Vec<Change>, RequestFailure> {
@@ -102,9 +102,9 @@ fn are_valid_changes(after: Revision, changes: &[Change]) -> bool {
     if checked_revision(after.0).is_none() {
         return false;
     }
-    let mut last_id = ChangeId { main: after, sub: u32::MAX };
+    let mut last_id = MvccChangeId { main: after, sub: u32::MAX };
     changes.iter().all(|change| {
-        let id = ChangeId { main: Revision(change.revision), sub: change.sub };
+        let id = MvccChangeId { main: Revision(change.revision), sub: change.sub };
         let is_in_order = id > last_id;
         last_id = id;
         let is_valid_put =

@@ -44,7 +44,7 @@ fn commands() -> Vec<Command> {
         Command::MemberUpdate(MemberUpdateRequest { id: 3, peer_ur_ls: vec!["u".to_owned()] }),
         Command::MemberPublish(Member { id: 4, name: "n".to_owned(), ..Member::default() }),
         Command::V2(v2::V2Request {
-            action: v2::Action::CompareAndSwap.into(),
+            action: v2::WriteAction::CompareAndSwap.into(),
             path: "/a/b".to_owned(),
             value: "v".into(),
             dir: true,
@@ -67,7 +67,7 @@ fn commands() -> Vec<Command> {
             revision: 7,
         })),
         Command::Mirror(mirror::MirrorRequest {
-            step: Some(mirror::Step::Compaction(mirror::Compaction { revision: 7 })),
+            step: Some(mirror::Step::Compaction(mirror::MirroredCompaction { revision: 7 })),
         }),
     ]
 }

@@ -3,9 +3,9 @@
 use urd_base::ids::{LeaseId, Revision};
 use urd_engine::Engine;
 
-use crate::change_id::ChangeId;
+use crate::change_id::MvccChangeId;
 use crate::compactions::Compactions;
-use crate::meta::Meta;
+use crate::meta::StoreMeta;
 use crate::mvcc::append;
 use crate::record::KeyRecord;
 use crate::state::StoreState;
@@ -15,11 +15,11 @@ use crate::{Store, StoreFault, StoredValue, check, keys};
 /// A store with one key: created in revision 2, changed in 3, deleted in 4 and created again in 5.
 struct Bench {
     engine: Engine,
-    meta: Meta,
+    meta: StoreMeta,
 }
 
-fn meta() -> Meta {
-    Meta { revision: Revision(9), ..Meta::default() }
+fn meta() -> StoreMeta {
+    StoreMeta { revision: Revision(9), ..StoreMeta::default() }
 }
 
 impl Bench {
@@ -61,8 +61,8 @@ impl Bench {
     }
 }
 
-fn at(main: i64) -> ChangeId {
-    ChangeId::first_of(Revision(main))
+fn at(main: i64) -> MvccChangeId {
+    MvccChangeId::first_of(Revision(main))
 }
 
 #[track_caller]
@@ -163,16 +163,16 @@ fn unreadable_records_are_found() {
 /// Numbers are checked before anything is added to them.
 #[test]
 fn numbers_out_of_range_are_refused() {
-    let sound = Meta { compacted: Revision(4), finished_compaction: Revision(3), ..meta() };
-    assert_eq!(Meta::decode(&sound.encode()), Some(sound));
+    let sound = StoreMeta { compacted: Revision(4), finished_compaction: Revision(3), ..meta() };
+    assert_eq!(StoreMeta::decode(&sound.encode()), Some(sound));
     for wrong in [
-        Meta { revision: Revision(0), ..meta() },
-        Meta { revision: Revision(i64::MAX), ..meta() },
-        Meta { compacted: Revision(10), ..sound },
-        Meta { finished_compaction: Revision(5), ..sound },
-        Meta { finished_compaction: Revision(-2), ..sound },
+        StoreMeta { revision: Revision(0), ..meta() },
+        StoreMeta { revision: Revision(i64::MAX), ..meta() },
+        StoreMeta { compacted: Revision(10), ..sound },
+        StoreMeta { finished_compaction: Revision(5), ..sound },
+        StoreMeta { finished_compaction: Revision(-2), ..sound },
     ] {
-        assert_eq!(Meta::decode(&wrong.encode()), None, "{wrong:?}");
+        assert_eq!(StoreMeta::decode(&wrong.encode()), None, "{wrong:?}");
         let mut engine = Engine::new();
         engine.insert(keys::META_KEY, &wrong.encode()).unwrap();
         let Err(fault) = Store::open(engine) else { panic!("{wrong:?}") };

@@ -11,7 +11,7 @@ use super::{Feed, ok, put, range, txn_of};
 use crate::Store;
 use crate::command::{Batch, BatchBuilder, Command, DecodeError};
 use crate::dictionary::DICTIONARY;
-use crate::tree::Format;
+use crate::tree::TreeFormat;
 
 fn long_put(key: &str, value: Bytes) -> PutRequest {
     PutRequest { value, ..put(key, "") }
@@ -137,7 +137,7 @@ fn a_checkpoint_with_compressed_values_has_another_format() {
         ok(feed.apply(&command));
         let view = feed.view();
         let mut store = feed.reopen(&disk);
-        formats.push(Format::of(&view));
+        formats.push(TreeFormat::of(&view));
         assert_eq!(store.check(), []);
         let restored = store.publish();
         assert_eq!(
@@ -145,7 +145,7 @@ fn a_checkpoint_with_compressed_values_has_another_format() {
             view.range(&range("a", "z")).unwrap()
         );
         assert_eq!(restored.hash_kv(Revision(0)).unwrap(), view.hash_kv(Revision(0)).unwrap());
-        assert_eq!(Format::of(&restored), Format::of(&view));
+        assert_eq!(TreeFormat::of(&restored), TreeFormat::of(&view));
     }
-    assert_eq!(formats, [Format::V1, Format::V3, Format::V3]);
+    assert_eq!(formats, [TreeFormat::V1, TreeFormat::V3, TreeFormat::V3]);
 }

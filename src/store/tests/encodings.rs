@@ -3,12 +3,12 @@
 use urd_base::ids::{LeaseId, Revision};
 
 use crate::StoredValue;
-use crate::change_id::ChangeId;
+use crate::change_id::MvccChangeId;
 use crate::keys;
 use crate::record::KeyRecord;
 
-fn change(main: i64, sub: u32) -> ChangeId {
-    ChangeId { main: Revision(main), sub }
+fn change(main: i64, sub: u32) -> MvccChangeId {
+    MvccChangeId { main: Revision(main), sub }
 }
 
 #[test]

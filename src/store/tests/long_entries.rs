@@ -140,13 +140,13 @@ fn deletions_and_leases_with_many_keys_take_bounded_slices_and_one_revision() {
 
 #[test]
 fn a_directory_of_v2_is_removed_in_bounded_slices() {
-    let request = |action: v2::Action, path: &str| v2::V2Request {
+    let request = |action: v2::WriteAction, path: &str| v2::V2Request {
         action: action.into(),
         path: path.to_owned(),
         history: 10,
         ..v2::V2Request::default()
     };
-    let deletion = v2::V2Request { recursive: true, ..request(v2::Action::Delete, "/d") };
+    let deletion = v2::V2Request { recursive: true, ..request(v2::WriteAction::Delete, "/d") };
     let expiry = v2::Expiry { cutoff: i64::MAX, nodes_max: 5, history: 10 };
     for command in [Command::V2(deletion), Command::V2Expiry(expiry)] {
         let mut feed = Feed::new();
@@ -154,10 +154,10 @@ fn a_directory_of_v2_is_removed_in_bounded_slices() {
         ok(feed.apply(&Command::V2(v2::V2Request {
             dir: true,
             expiration,
-            ..request(v2::Action::Set, "/d")
+            ..request(v2::WriteAction::Set, "/d")
         })));
         for number in 0..KEYS {
-            ok(feed.apply(&Command::V2(request(v2::Action::Set, &format!("/d/{number}")))));
+            ok(feed.apply(&Command::V2(request(v2::WriteAction::Set, &format!("/d/{number}")))));
         }
         let (_, slices) = apply_bounded(&mut feed, &command);
         assert!(slices >= KEYS * DELETED_KEY_COST / WORK, "{command:?}: {slices}");

@@ -14,11 +14,12 @@ use super::{Feed, assert_sound, bytes, compact, delete, ok, put, range, txn_of};
 use crate::command::{Batch, BatchBuilder, Command, DecodeError};
 use crate::history::Identify;
 use crate::mirror::{
-    Begin, Change, Changes, Clear, Compaction, Copied, End, Failover, Finish, Lease, Leases,
-    MirrorRequest, Phase, Release, SetPhase, Settled, Snapshot, Source, Step, TakeOver, Users,
+    Begin, Change, Changes, Clear, Copied, End, Finish, Leases, MirrorRequest, MirroredCompaction,
+    MirroredLease, MirroredUsers, Phase, Release, SetPhase, Settled, Source, SourceSnapshot,
+    StandbyFailover, Step, TakeOver,
 };
 use crate::record::LiveKeyValue;
-use crate::tree::Format;
+use crate::tree::TreeFormat;
 use crate::{CommandOutcome, CommandResponse, View, auth, validate};
 
 const CLUSTER: u64 = 0xcdf8_181e_3277_30f3;
@@ -97,10 +98,10 @@ fn copy_changes(source: &View, copy: &mut Feed) {
     ok(copy.apply(&step(Step::Changes(changes))));
     let now = ttls(source);
     let before = ttls(&copy.view());
-    let set = now.iter().map(|(&id, &ttl)| Lease { id, ttl, remaining: 0 }).collect();
+    let set = now.iter().map(|(&id, &ttl)| MirroredLease { id, ttl, remaining: 0 }).collect();
     let gone = before.into_keys().filter(|id| !now.contains_key(id)).collect();
     ok(copy.apply(&step(Step::Leases(Leases { set, gone }))));
-    let compaction = Compaction { revision: source.compacted().0 };
+    let compaction = MirroredCompaction { revision: source.compacted().0 };
     ok(copy.apply(&step(Step::Compaction(compaction))));
 }
 
@@ -108,7 +109,7 @@ fn copy_changes(source: &View, copy: &mut Feed) {
 fn follower() -> Feed {
     let mut copy = Feed::new();
     ok(copy.apply(&begin()));
-    ok(copy.apply(&step(Step::Snapshot(Snapshot { revision: 1, compacted: -1 }))));
+    ok(copy.apply(&step(Step::Snapshot(SourceSnapshot { revision: 1, compacted: -1 }))));
     ok(copy.apply(&step(Step::Copied(Copied {}))));
     assert_eq!(copy.store.migration_record().map(|mirror| mirror.phase()), Some(Phase::Following));
     copy
@@ -166,7 +167,8 @@ fn copy_until(source: &View, copy: &mut Feed, until: i64, rng: &mut fastrand::Rn
 }
 
 fn leases_of(source: &View) -> Command {
-    let set = ttls(source).into_iter().map(|(id, ttl)| Lease { id, ttl, remaining: 0 }).collect();
+    let set =
+        ttls(source).into_iter().map(|(id, ttl)| MirroredLease { id, ttl, remaining: 0 }).collect();
     step(Step::Leases(Leases { set, gone: Vec::new() }))
 }
 
@@ -190,7 +192,7 @@ fn a_copied_snapshot_gives_the_data_that_requests_give() {
             let view = source.view();
             let revision = view.revision().0;
             let compacted = view.compacted().0;
-            let snapshot = Snapshot { revision, compacted };
+            let snapshot = SourceSnapshot { revision, compacted };
             if !copy.store.migration_record().expect("it copies").can_continue_from(snapshot) {
                 let refused = copy.apply(&step(Step::Snapshot(snapshot)));
                 assert_eq!(refused, Err(Rejected::MirrorMismatch));
@@ -232,7 +234,7 @@ fn deleted_keys_stay_deleted_if_they_are_copied_after_a_compaction() {
         let mut copy = follower();
         ok(copy.apply(&step(Step::Changes(changes(1, vec![version(2, 0, "old")])))));
         ok(copy.apply(&step(Step::Clear(Clear { up_to: 0, is_last: true }))));
-        let snapshot = Snapshot { revision: 100, compacted: 100 };
+        let snapshot = SourceSnapshot { revision: 100, compacted: 100 };
         ok(copy.apply(&step(Step::Snapshot(snapshot))));
         let mut apply = |change: Change, may_compact: bool| {
             let after = copy.store.migration_record().expect("it copies").revision;
@@ -277,7 +279,7 @@ fn copied_values_can_be_compressed() {
     ok(copy.apply(&step(Step::Changes(changes(1, vec![change])))));
     let read = copy.view().range(&range("a", "")).unwrap().expect("it is there");
     assert_eq!(read.kvs[0].value, value);
-    assert_eq!(Format::of(&copy.store.publish()), Format::V3);
+    assert_eq!(TreeFormat::of(&copy.store.publish()), TreeFormat::V3);
     let mut entry = BatchBuilder::default();
     entry.append_command(&step(Step::Changes(changes(2, vec![damaged]))));
     assert_eq!(Batch::decode(entry.finish()), Err(DecodeError::Value));
@@ -393,7 +395,7 @@ fn clients_write_only_before_and_after_a_migration() {
 #[test]
 fn copied_leases_are_held_until_they_are_released() {
     let mut copy = follower();
-    let set = [7, 8].map(|id| Lease { id, ttl: 60, remaining: 0 }).to_vec();
+    let set = [7, 8].map(|id| MirroredLease { id, ttl: 60, remaining: 0 }).to_vec();
     ok(copy.apply(&step(Step::Leases(Leases { set, gone: Vec::new() }))));
     ok(copy.apply(&set_phase(Phase::Switching)));
     ok(copy.apply(&step(Step::Settled(Settled {}))));
@@ -433,7 +435,7 @@ fn a_take_over_branches_from_the_source_or_changes_nothing() {
     }
     ok(copy.apply(&step(Step::Source(Source::new(&source, Index(50))))));
     assert_sound(&copy.view());
-    let lost = |revision| take_over(End::Failover(Failover { revision, raised: 100 }));
+    let lost = |revision| take_over(End::Failover(StandbyFailover { revision, raised: 100 }));
     assert_eq!(copy.apply(&lost(1)), Err(Rejected::MirrorMismatch));
     assert_eq!(copy.view().members().history(), Some(&own));
 
@@ -478,7 +480,7 @@ fn a_lease_stays_until_its_keys_are_deleted() {
     let leased = Change { lease: 7, ..version(2, 0, "a") };
     ok(copy.apply(&step(Step::Changes(changes(1, vec![leased])))));
     assert_eq!(ttls(&copy.view())[&7], urd_base::limits::LEASE_TTL_MAX, "not known yet");
-    let set = vec![Lease { id: 7, ttl: 60, remaining: 5 }];
+    let set = vec![MirroredLease { id: 7, ttl: 60, remaining: 5 }];
     ok(copy.apply(&step(Step::Leases(Leases { set, gone: Vec::new() }))));
     assert_eq!(
         copy.view().lease(LeaseId(7)).unwrap().map(|it| (it.ttl, it.remaining)),
@@ -506,7 +508,7 @@ fn users_and_roles_are_replaced_as_a_whole() {
     let reader = authpb::Role { name: bytes("reader"), key_permission };
     let users = |users: Vec<authpb::User>, revision, is_enabled| {
         let roles = vec![reader.clone()];
-        step(Step::Users(Users { is_enabled, revision, users, roles, is_marked: true }))
+        step(Step::Users(MirroredUsers { is_enabled, revision, users, roles, is_marked: true }))
     };
     let mut copy = follower();
     let root = user("root", "1", "root");
@@ -528,9 +530,9 @@ fn users_and_roles_are_replaced_as_a_whole() {
 fn the_first_release_does_not_open_a_checkpoint_of_a_migration() {
     let mut copy = Feed::new();
     copy.view();
-    assert_eq!(Format::of(&copy.store.publish()), Format::V1);
+    assert_eq!(TreeFormat::of(&copy.store.publish()), TreeFormat::V1);
     let mut copy = follower();
     copy.view();
-    assert_eq!(Format::of(&copy.store.publish()), Format::V2);
+    assert_eq!(TreeFormat::of(&copy.store.publish()), TreeFormat::V2);
     assert_eq!(ok(copy.apply(&begin())), CommandResponse::Mirror);
 }

@@ -20,9 +20,11 @@ use urd_engine::EngineError;
 
 use super::build::{Build, Piece};
 use super::cell::{CellKey, CellValue, OverflowRef};
-use super::damage::{Damage, Mismatch, ensure, quote_key};
+use super::damage::{PageMismatch, TreeDamage, ensure, quote_key};
 use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, verify_trailer};
-use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_OVERFLOW, Kind, LEAF_KEY_BYTES_MAX, Node};
+use super::page::{
+    BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_OVERFLOW, LEAF_KEY_BYTES_MAX, PageKind, TreeNode,
+};
 use super::page_id::PageId;
 use super::run::{
     OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, OVERFLOW_VERSION_AT, overflow_page_count,
@@ -42,9 +44,9 @@ const PAGES_RESERVED: u64 = 1 << 14;
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
     #[error(transparent)]
-    Page(#[from] Damage),
+    Page(#[from] TreeDamage),
     #[error(transparent)]
-    Stream(#[from] Mismatch),
+    Stream(#[from] PageMismatch),
 }
 
 #[derive(Default)]
@@ -99,7 +101,7 @@ impl Assembly {
                 Ok(build.finish(header.stamp, header.format))
             }
             _ => {
-                let error = Mismatch::new("the rest of the stream", "no more chunks");
+                let error = PageMismatch::new("the rest of the stream", "no more chunks");
                 Err(self.refusal(self.input.offset, &error.into()))
             }
         }
@@ -113,20 +115,20 @@ impl Assembly {
     }
 
     /// Checks that a received snapshot chunk has the expected sequence number, and is not too long.
-    fn check_chunk(&self, chunk: &[u8]) -> Result<(), Mismatch> {
+    fn check_chunk(&self, chunk: &[u8]) -> Result<(), PageMismatch> {
         let Some(number) = chunk.first_chunk::<CHUNK_NUMBER_BYTES>() else {
-            return Err(Mismatch::new("a chunk", format!("{} bytes", chunk.len())));
+            return Err(PageMismatch::new("a chunk", format!("{} bytes", chunk.len())));
         };
         let number = u64::from_le_bytes(*number);
         if number != self.next_chunk_number {
-            return Err(Mismatch::new(
+            return Err(PageMismatch::new(
                 format!("chunk {}", self.next_chunk_number),
                 format!("chunk {number}"),
             ));
         }
         if chunk.len() > CHUNK_BYTES {
             let expected = format!("a chunk up to {CHUNK_BYTES} bytes");
-            return Err(Mismatch::new(expected, chunk.len()));
+            return Err(PageMismatch::new(expected, chunk.len()));
         }
         Ok(())
     }
@@ -147,7 +149,7 @@ impl Assembly {
         if self.has_trailer {
             return match self.input.bytes.is_empty() {
                 true => Ok(false),
-                false => Err(Mismatch::new("nothing after the end", "more").into()),
+                false => Err(PageMismatch::new("nothing after the end", "more").into()),
             };
         }
         // Copy the checksum first: taking the trailer adds the trailer's own bytes to it.
@@ -156,9 +158,11 @@ impl Assembly {
         check_trailer(&trailer, tree.pages, checksum)?;
         let records_in_header = tree.header.records;
         if tree.build.records != records_in_header {
-            return Err(
-                Mismatch::new(format!("{records_in_header} records"), tree.build.records).into()
-            );
+            return Err(PageMismatch::new(
+                format!("{records_in_header} records"),
+                tree.build.records,
+            )
+            .into());
         }
         self.has_trailer = true;
         Ok(true)
@@ -170,12 +174,12 @@ fn check_trailer(
     trailer: &[u8],
     pages: u64,
     mut checksum: crc32fast::Hasher,
-) -> Result<(), Mismatch> {
+) -> Result<(), PageMismatch> {
     let expected_start = stream::encode_trailer(pages);
     if !trailer.starts_with(&expected_start) {
         let show = |bytes: &[u8]| bytes.escape_ascii().to_string();
         let found = show(&trailer[..END_CRC_AT]);
-        return Err(Mismatch::new(
+        return Err(PageMismatch::new(
             format!("the end after {pages} pages, {}", show(&expected_start)),
             found,
         ));
@@ -185,7 +189,7 @@ fn check_trailer(
     let found = u32_at(trailer, END_CRC_AT);
     if expected != found {
         let show = |crc| format!("a stream of checksum {crc:08x}");
-        return Err(Mismatch::new(show(expected), show(found)));
+        return Err(PageMismatch::new(show(expected), show(found)));
     }
     Ok(())
 }
@@ -214,7 +218,7 @@ impl ExpectedPage {
 struct OpenNode {
     /// The page's id in the tree of the member that sends the snapshot.
     page: PageId,
-    node: Box<Node>,
+    node: Box<TreeNode>,
     /// Index of the page's cell that is being verified.
     cell_index: usize,
     /// Whether the key at `cell_index` of this B+tree page has been received and checked.
@@ -230,8 +234,8 @@ impl OpenNode {
     /// The longest key that a cell of this page stores inline.
     fn inline_key_bytes_max(&self) -> usize {
         match self.node.kind() {
-            Kind::Leaf => LEAF_KEY_BYTES_MAX,
-            Kind::Branch => BRANCH_KEY_BYTES_MAX,
+            PageKind::Leaf => LEAF_KEY_BYTES_MAX,
+            PageKind::Branch => BRANCH_KEY_BYTES_MAX,
         }
     }
 }
@@ -252,16 +256,16 @@ struct IncomingTree {
 impl IncomingTree {
     /// Checks the numbers in a snapshot's header, and expects the root page next. The bounds keep later additions from
     /// overflowing.
-    fn new(header: Header) -> Result<IncomingTree, Mismatch> {
+    fn new(header: Header) -> Result<IncomingTree, PageMismatch> {
         let Stamp { index, term } = header.stamp;
         for (what, number) in [("version", header.version), ("index", index.0), ("term", term.0)] {
             if number > RECEIVED_NUMBER_MAX {
                 let expected = format!("{what}: up to {RECEIVED_NUMBER_MAX}");
-                return Err(Mismatch::new(expected, number));
+                return Err(PageMismatch::new(expected, number));
             }
         }
         if !(1..=DEPTH_MAX as u64).contains(&header.depth) {
-            return Err(Mismatch::new(format!("a depth up to {DEPTH_MAX}"), header.depth));
+            return Err(PageMismatch::new(format!("a depth up to {DEPTH_MAX}"), header.depth));
         }
         Ok(IncomingTree {
             expected_page: Some(ExpectedPage::Node(header.root)),
@@ -274,7 +278,11 @@ impl IncomingTree {
     }
 
     /// Verifies `bytes` as the page that `expected_page` describes, and determines which page must follow.
-    fn receive_page(&mut self, expected_page: ExpectedPage, bytes: &[u8]) -> Result<(), Damage> {
+    fn receive_page(
+        &mut self,
+        expected_page: ExpectedPage,
+        bytes: &[u8],
+    ) -> Result<(), TreeDamage> {
         match expected_page {
             ExpectedPage::Node(page) => self.receive_node(page, bytes)?,
             ExpectedPage::Key(overflow) => self.receive_long_key(overflow, bytes)?,
@@ -285,7 +293,7 @@ impl IncomingTree {
     }
 
     /// Verifies a received leaf or branch, and pushes it on `stack`, where it waits for the pages that it refers to.
-    fn receive_node(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
+    fn receive_node(&mut self, page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
         self.verify_and_count(page, bytes)?;
         let body = bytes.first_chunk().expect("invariant: a page is longer than its body");
         let node = untrusted::validate_node(page, body)?;
@@ -293,16 +301,16 @@ impl IncomingTree {
         let depth = self.stack.len() as u64 + 1;
         // All leaves, and only leaves, are at the depth that the header names. `expected` is for the error message.
         let (expected, is_at_right_depth) = match node.kind() {
-            Kind::Leaf => ("a branch", depth == self.header.depth),
-            Kind::Branch => ("a leaf", depth < self.header.depth),
+            PageKind::Leaf => ("a branch", depth == self.header.depth),
+            PageKind::Branch => ("a leaf", depth < self.header.depth),
         };
         ensure!(is_at_right_depth, page, format!("{expected} at depth {depth}"), "the other");
         // Only the root of an empty tree has no cells, and a root that is a branch has at least two children.
         let cells_min = match node.kind() {
-            Kind::Leaf if depth > 1 => 1,
-            Kind::Leaf => 0,
-            Kind::Branch if depth > 1 => 1,
-            Kind::Branch => 2,
+            PageKind::Leaf if depth > 1 => 1,
+            PageKind::Leaf => 0,
+            PageKind::Branch if depth > 1 => 1,
+            PageKind::Branch => 2,
         };
         ensure!(
             node.cell_count() >= cells_min,
@@ -315,7 +323,7 @@ impl IncomingTree {
     }
 
     /// Verifies the overflow pages of the current cell's long key: it must match the cell's prefix, and be next in order.
-    fn receive_long_key(&mut self, overflow: OverflowRef, bytes: &[u8]) -> Result<(), Damage> {
+    fn receive_long_key(&mut self, overflow: OverflowRef, bytes: &[u8]) -> Result<(), TreeDamage> {
         let key = self.verify_overflow(overflow, bytes)?;
         let open_node = self.stack.last_mut().expect("invariant: a page refers to the run");
         let page = open_node.page;
@@ -330,7 +338,11 @@ impl IncomingTree {
 
     /// Verifies the overflow pages of the current cell's long value, and adds the record to the new tree. The record's key is the
     /// one whose order was checked last.
-    fn receive_long_value(&mut self, overflow: OverflowRef, bytes: &[u8]) -> Result<(), Damage> {
+    fn receive_long_value(
+        &mut self,
+        overflow: OverflowRef,
+        bytes: &[u8],
+    ) -> Result<(), TreeDamage> {
         let value = self.verify_overflow(overflow, bytes)?;
         let open_node = self.stack.last_mut().expect("invariant: a page refers to the run");
         self.build.add(
@@ -347,7 +359,7 @@ impl IncomingTree {
         &mut self,
         overflow: OverflowRef,
         bytes: &'a [u8],
-    ) -> Result<&'a [u8], Damage> {
+    ) -> Result<&'a [u8], TreeDamage> {
         let page = overflow.page;
         self.verify_and_count(page, bytes)?;
         ensure!(bytes[KIND_AT] == KIND_OVERFLOW, page, "a run", format!("kind {}", bytes[KIND_AT]));
@@ -358,7 +370,7 @@ impl IncomingTree {
     }
 
     /// Fails if a page was written by a later version of the sender's copy-on-write tree than the one that the snapshot has.
-    fn check_version(&self, page: PageId, page_version: u64) -> Result<(), Damage> {
+    fn check_version(&self, page: PageId, page_version: u64) -> Result<(), TreeDamage> {
         let tree_version = self.header.version;
         ensure!(
             page_version <= tree_version,
@@ -370,7 +382,7 @@ impl IncomingTree {
     }
 
     /// Verifies the trailer of a node or of overflow pages, and counts the pages.
-    fn verify_and_count(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
+    fn verify_and_count(&mut self, page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
         verify_trailer(page, bytes).map_err(|mismatch| mismatch.at(page))?;
         self.pages += (bytes.len() / PAGE_BYTES) as u64;
         // Both the received tree and the rebuilt one must leave page ids for the bitmap of free pages.
@@ -387,7 +399,7 @@ impl IncomingTree {
 
     /// Walks the received nodes depth first, up to the next page that has not arrived, and returns that page; `None` after the
     /// last. On the way, checks the order of keys, and adds complete records to the new tree.
-    fn find_next_page(&mut self) -> Result<Option<ExpectedPage>, Damage> {
+    fn find_next_page(&mut self) -> Result<Option<ExpectedPage>, TreeDamage> {
         while let Some(open_node) = self.stack.last_mut() {
             if open_node.cell_index == open_node.node.cell_count() {
                 self.complete_node()?;
@@ -398,7 +410,7 @@ impl IncomingTree {
             {
                 return check_overflow_len(open_node.page, ExpectedPage::Key(overflow));
             }
-            if open_node.node.kind() == Kind::Branch {
+            if open_node.node.kind() == PageKind::Branch {
                 return Ok(Some(ExpectedPage::Node(open_node.node.child(open_node.cell_index))));
             }
             let record = open_node.node.record(open_node.cell_index);
@@ -417,7 +429,7 @@ impl IncomingTree {
     }
 
     /// Removes the tree node on top of `stack`, once all its children have arrived, and checks its sum of live keys.
-    fn complete_node(&mut self) -> Result<(), Damage> {
+    fn complete_node(&mut self) -> Result<(), TreeDamage> {
         let Some(OpenNode { page, node, .. }) = self.stack.pop() else { return Ok(()) };
         // The page's total of live keys must be the sum over its entries. A branch's entries were checked against its children.
         let sum = (0..node.cell_count())
@@ -441,7 +453,7 @@ impl IncomingTree {
 fn check_overflow_len(
     page: PageId,
     expected_page: ExpectedPage,
-) -> Result<Option<ExpectedPage>, Damage> {
+) -> Result<Option<ExpectedPage>, TreeDamage> {
     if let ExpectedPage::Key(overflow) | ExpectedPage::Value(overflow) = expected_page {
         let is_bounded = overflow.len as usize <= OVERFLOW_BYTES_MAX;
         ensure!(is_bounded, page, format!("a run up to {OVERFLOW_BYTES_MAX} bytes"), overflow.len);
@@ -454,15 +466,15 @@ fn check_overflow_len(
 struct KeyOrder {
     last_key: Vec<u8>,
     /// Whether `last_key` was in a leaf or in a branch. `None` before the first key.
-    last_kind: Option<Kind>,
+    last_kind: Option<PageKind>,
 }
 
 impl KeyOrder {
     /// Checks the length and the order of the key in the current cell of `open_node`, and marks it as checked. A long key cannot
     /// be checked yet: then this returns the overflow pages that must arrive first.
-    fn check_cell(&mut self, open_node: &mut OpenNode) -> Result<Option<OverflowRef>, Damage> {
+    fn check_cell(&mut self, open_node: &mut OpenNode) -> Result<Option<OverflowRef>, TreeDamage> {
         match open_node.node.key(open_node.cell_index) {
-            key if open_node.node.kind() == Kind::Branch && open_node.cell_index == 0 => {
+            key if open_node.node.kind() == PageKind::Branch && open_node.cell_index == 0 => {
                 ensure!(
                     key == CellKey::EMPTY,
                     open_node.page,
@@ -487,11 +499,11 @@ impl KeyOrder {
     }
 
     /// Checks that `key` sorts after the snapshot's previous key. Only a leaf key may equal the branch separator before it.
-    fn check_next(&mut self, open_node: &OpenNode, key: &[u8]) -> Result<(), Damage> {
+    fn check_next(&mut self, open_node: &OpenNode, key: &[u8]) -> Result<(), TreeDamage> {
         let kind = open_node.node.kind();
         let follows = match (self.last_kind, kind) {
             (None, _) => true,
-            (Some(Kind::Branch), Kind::Leaf) => key >= &self.last_key[..],
+            (Some(PageKind::Branch), PageKind::Leaf) => key >= &self.last_key[..],
             (Some(_), _) => key > &self.last_key[..],
         };
         ensure!(

@@ -7,9 +7,9 @@ use super::cell::{
     BRANCH_CELL_HEADER_BYTES, BranchCell, CellKey, CellValue, KEY_PREFIX_BYTES,
     LEAF_CELL_HEADER_BYTES, LeafCell, OVERFLOW_REF_BYTES, OverflowRef,
 };
-use super::file::{Format, META_PAGES, Meta};
+use super::file::{META_PAGES, MetaPage, TreeFormat};
 use super::layout::{FIRST_PAGE, PAGE_BYTES};
-use super::page::{BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, Kind, LEAF_KEY_BYTES_MAX, Node};
+use super::page::{BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, LEAF_KEY_BYTES_MAX, PageKind, TreeNode};
 use super::page_id::PageId;
 use super::run::{overflow_page_count, write_overflow_pages};
 use crate::meta::Stamp;
@@ -37,14 +37,14 @@ pub(super) struct Build {
 
 /// A leaf or a branch that still accepts cells.
 struct OpenPage {
-    node: Node,
+    node: TreeNode,
     /// The key that separates the page from the previous page of its level.
     separator: Vec<u8>,
 }
 
 impl OpenPage {
-    fn new(kind: Kind) -> OpenPage {
-        OpenPage { node: Node::new(kind, TREE_VERSION), separator: Vec::new() }
+    fn new(kind: PageKind) -> OpenPage {
+        OpenPage { node: TreeNode::new(kind, TREE_VERSION), separator: Vec::new() }
     }
 }
 
@@ -56,7 +56,7 @@ impl Default for Build {
             ready_offset: FIRST_PAGE.0 * PAGE_BYTES as u64,
             records: 0,
             last_key: Vec::new(),
-            open_pages: vec![OpenPage::new(Kind::Leaf)],
+            open_pages: vec![OpenPage::new(PageKind::Leaf)],
         }
     }
 }
@@ -97,7 +97,7 @@ impl Build {
     }
 
     /// Completes the tree. Returns the remaining pages and the meta page, which must be written in this order.
-    pub(super) fn finish(mut self, stamp: Stamp, format: Format) -> [Piece; 2] {
+    pub(super) fn finish(mut self, stamp: Stamp, format: TreeFormat) -> [Piece; 2] {
         // Complete the open page of each level below the root, from the leaf up. That may add a level.
         let mut level = 0;
         while level + 1 < self.open_pages.len() {
@@ -107,7 +107,7 @@ impl Build {
         let root = self.next_page();
         self.open_pages[level].node.write(root, &mut self.ready_pages);
         let free_bitmap = self.add_overflow(&empty_free_bitmap(self.next_page())).page;
-        let meta = Meta {
+        let meta = MetaPage {
             format,
             checkpoint_number: 1,
             version: TREE_VERSION,
@@ -130,7 +130,7 @@ impl Build {
         node.write(child, &mut self.ready_pages);
         let parent_level = level + 1;
         if parent_level == self.open_pages.len() {
-            self.open_pages.push(OpenPage::new(Kind::Branch));
+            self.open_pages.push(OpenPage::new(PageKind::Branch));
         }
         if !self.open_pages[parent_level].node.fits(branch_cell_bytes(&separator)) {
             self.end_page(parent_level);

@@ -6,42 +6,42 @@ use super::page_id::PageId;
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("page {page}: expected {expected}, found {found}")]
-pub(crate) struct Damage {
+pub(crate) struct TreeDamage {
     pub(super) page: PageId,
     pub(super) expected: String,
     pub(super) found: String,
 }
 
-impl Damage {
-    pub(super) fn new(page: PageId, expected: impl ToString, found: impl ToString) -> Damage {
-        Damage { page, expected: expected.to_string(), found: found.to_string() }
+impl TreeDamage {
+    pub(super) fn new(page: PageId, expected: impl ToString, found: impl ToString) -> TreeDamage {
+        TreeDamage { page, expected: expected.to_string(), found: found.to_string() }
     }
 }
 
-/// The expected and the actual value, as text, when verifying the tree's data fails. `Mismatch::at` adds the damaged page's id.
+/// The expected and the actual value, as text, when verifying the tree's data fails. `PageMismatch::at` adds the page's id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected}, found {found}")]
-pub(super) struct Mismatch {
+pub(super) struct PageMismatch {
     pub(super) expected: String,
     pub(super) found: String,
 }
 
-impl Mismatch {
-    pub(super) fn new(expected: impl ToString, found: impl ToString) -> Mismatch {
-        Mismatch { expected: expected.to_string(), found: found.to_string() }
+impl PageMismatch {
+    pub(super) fn new(expected: impl ToString, found: impl ToString) -> PageMismatch {
+        PageMismatch { expected: expected.to_string(), found: found.to_string() }
     }
 
     /// This mismatch as damage of `page`.
-    pub(super) fn at(self, page: PageId) -> Damage {
-        Damage { page, expected: self.expected, found: self.found }
+    pub(super) fn at(self, page: PageId) -> TreeDamage {
+        TreeDamage { page, expected: self.expected, found: self.found }
     }
 }
 
-/// If `$holds` is false, makes the enclosing function return a [`Damage`] error built from `$page`, `$expected` and `$found`.
+/// If `$holds` is false, makes the enclosing function return a [`TreeDamage`] error built from `$page`, `$expected` and `$found`.
 macro_rules! ensure {
     ($holds:expr, $page:expr, $expected:expr, $found:expr) => {
         if !$holds {
-            return Err(Damage::new($page, $expected, $found));
+            return Err(TreeDamage::new($page, $expected, $found));
         }
     };
 }

@@ -4,7 +4,7 @@
 use urd_engine::{CHECKPOINT_FILE, EngineError};
 use urd_wal::disk::ReadDisk;
 
-use super::file::{Format, MAGIC, META_PAGES};
+use super::file::{MAGIC, META_PAGES, TreeFormat};
 use super::layout::PAGE_BYTES;
 
 /// The last bytes of a file, in which the engine's trailer is.
@@ -24,7 +24,7 @@ pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
     // A tree begins with two meta pages. Check both, since one may be empty or torn.
     let pages: Vec<&[u8]> = file_start.as_ref().chunks(PAGE_BYTES).collect();
     let has_tree_format =
-        |page: &&[u8]| format_number(page).is_some_and(|it| it <= Format::NEWEST as u32);
+        |page: &&[u8]| format_number(page).is_some_and(|it| it <= TreeFormat::NEWEST as u32);
     let has_data_files = listed.iter().any(|file| urd_engine::is_data_file(&file.name));
     // A file that ends with the engine's trailer is a manifest, even if damage makes its format number look like a tree's.
     // Mistaking it for a tree would delete the data files that it lists.
@@ -35,7 +35,7 @@ pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
         return Ok(false);
     }
     let has_newer_format =
-        pages.first().and_then(|page| format_number(page)) > Some(Format::NEWEST as u32);
+        pages.first().and_then(|page| format_number(page)) > Some(TreeFormat::NEWEST as u32);
     // Without a tree's format number, a file that has no later one and no data files beside it still counts as a tree.
     Ok(pages.iter().any(has_tree_format) || !has_newer_format && !has_data_files)
 }

@@ -5,8 +5,8 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::damage::Damage;
-use super::file::Meta;
+use super::damage::TreeDamage;
+use super::file::MetaPage;
 use super::layout::PAGE_BYTES;
 use super::map::Shape;
 use super::open::Tree;
@@ -29,7 +29,7 @@ pub(crate) struct Export {
 impl Export {
     /// Begins the snapshot stream of `tree` with its header. The pages follow depth first, from the root.
     pub(super) fn new(tree: Tree) -> Export {
-        let Meta { format, version, root, depth, records, end, stamp, .. } = tree.meta;
+        let MetaPage { format, version, root, depth, records, end, stamp, .. } = tree.meta;
         let header = Header { format, version, root, depth, records, pages: end.0, stamp };
         let pending_pages = vec![Reference::node(header.root)];
         let mut export = Export {
@@ -57,7 +57,7 @@ impl Export {
 
     /// The exported tree's next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It may wait for the disk, so do not
     /// call it on a shard. An error means that a page of this member's own file is damaged; the export cannot continue.
-    pub(crate) fn next_chunk(&mut self) -> Result<Option<Bytes>, Damage> {
+    pub(crate) fn next_chunk(&mut self) -> Result<Option<Bytes>, TreeDamage> {
         let payload_bytes_max = self.chunk_bytes - CHUNK_NUMBER_BYTES;
         while self.unsent.len() < payload_bytes_max
             && let Some(next) = self.pending_pages.pop()
@@ -75,7 +75,7 @@ impl Export {
 
     /// Appends a node of the tree to the stream, or else the consecutive overflow pages of a long key or value. Remembers the
     /// pages that a node refers to. After the last page, ends the stream.
-    fn append_page(&mut self, reference: Reference) -> Result<(), Damage> {
+    fn append_page(&mut self, reference: Reference) -> Result<(), TreeDamage> {
         let bytes = self.tree.map.verified_pages(reference.shape, reference.page)?;
         self.exported_pages += (bytes.len() / PAGE_BYTES) as u64;
         self.checksum.update(bytes);

@@ -7,7 +7,7 @@ use std::fmt;
 use urd_base::ids::{Index, Term};
 use urd_base::numbers::{u32_at, u64_at};
 
-use super::damage::Mismatch;
+use super::damage::PageMismatch;
 use super::layout::{PAGE_BYTES, verify_trailer, write_trailer};
 use super::page_id::PageId;
 use crate::meta::Stamp;
@@ -35,7 +35,7 @@ pub(super) const META_TERM_AT: usize = 80;
 /// the records differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
-pub(crate) enum Format {
+pub(crate) enum TreeFormat {
     /// The original format, which every release reads.
     #[default]
     V1 = 1,
@@ -45,7 +45,7 @@ pub(crate) enum Format {
     V3 = 3,
 }
 
-impl Format {
+impl TreeFormat {
     /// The newest format that this release reads.
     pub(super) const NEWEST: Self = Self::V3;
     const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V3];
@@ -55,7 +55,7 @@ impl Format {
     }
 }
 
-impl fmt::Display for Format {
+impl fmt::Display for TreeFormat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         (*self as u32).fmt(f)
     }
@@ -63,9 +63,9 @@ impl fmt::Display for Format {
 
 /// The meta page of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Meta {
+pub(super) struct MetaPage {
     /// The format that a release must understand to read the records.
-    pub(super) format: Format,
+    pub(super) format: TreeFormat,
     /// Counts the file's checkpoints from 1.
     pub(super) checkpoint_number: u64,
     /// A counter that earlier releases raised each time they published the B+tree to readers. No page's version may exceed it.
@@ -85,10 +85,10 @@ pub(super) struct Meta {
 /// the checksum then matches once a known number is substituted. A newer format may change all other fields.
 pub(super) fn newer_format(page_id: PageId, page: &[u8]) -> Option<u32> {
     let format = u32_at(page, META_FORMAT_AT);
-    if !page.starts_with(&MAGIC) || format <= Format::NEWEST as u32 {
+    if !page.starts_with(&MAGIC) || format <= TreeFormat::NEWEST as u32 {
         return None;
     }
-    let is_only_damaged = Format::ALL.into_iter().any(|known_format| {
+    let is_only_damaged = TreeFormat::ALL.into_iter().any(|known_format| {
         let mut page = page.to_vec();
         page[META_FORMAT_AT..META_PAGE_BYTES_AT]
             .copy_from_slice(&(known_format as u32).to_le_bytes());
@@ -97,7 +97,7 @@ pub(super) fn newer_format(page_id: PageId, page: &[u8]) -> Option<u32> {
     if is_only_damaged { None } else { Some(format) }
 }
 
-impl Meta {
+impl MetaPage {
     /// Which of the file's two meta pages describes this checkpoint. Checkpoints alternate between them.
     pub(super) fn page_id(&self) -> PageId {
         PageId(self.checkpoint_number % META_PAGES)
@@ -135,24 +135,24 @@ impl Meta {
 
     /// Decodes and verifies the meta page that was read from page `page_id`. Checkpoints alternate between the two meta pages, so
     /// its checkpoint number must belong to that page.
-    pub(super) fn decode(page_id: PageId, page: &[u8]) -> Result<Meta, Mismatch> {
+    pub(super) fn decode(page_id: PageId, page: &[u8]) -> Result<MetaPage, PageMismatch> {
         verify_trailer(page_id, page)?;
         let magic = &page[META_MAGIC_AT..META_FORMAT_AT];
         if magic != MAGIC {
-            return Err(Mismatch::new("a meta page", magic.escape_ascii()));
+            return Err(PageMismatch::new("a meta page", magic.escape_ascii()));
         }
         let format_number = u32_at(page, META_FORMAT_AT);
-        let Some(format) = Format::from_number(format_number) else {
-            let expected = format!("format {} to {}", Format::V1, Format::NEWEST);
-            return Err(Mismatch::new(expected, format!("format {format_number}")));
+        let Some(format) = TreeFormat::from_number(format_number) else {
+            let expected = format!("format {} to {}", TreeFormat::V1, TreeFormat::NEWEST);
+            return Err(PageMismatch::new(expected, format!("format {format_number}")));
         };
         let page_bytes = u32_at(page, META_PAGE_BYTES_AT);
         if page_bytes as usize != PAGE_BYTES {
             let show = |bytes| format!("pages of {bytes} bytes");
-            return Err(Mismatch::new(show(PAGE_BYTES), show(page_bytes as usize)));
+            return Err(PageMismatch::new(show(PAGE_BYTES), show(page_bytes as usize)));
         }
         let number = |at| u64_at(page, at);
-        let meta = Meta {
+        let meta = MetaPage {
             format,
             checkpoint_number: number(META_NUMBER_AT),
             version: number(META_VERSION_AT),
@@ -165,7 +165,7 @@ impl Meta {
         };
         if meta.page_id() != page_id {
             let found = format!("checkpoint {}", meta.checkpoint_number);
-            return Err(Mismatch::new(format!("a checkpoint of page {page_id}"), found));
+            return Err(PageMismatch::new(format!("a checkpoint of page {page_id}"), found));
         }
         Ok(meta)
     }

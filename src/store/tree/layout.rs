@@ -4,7 +4,7 @@
 
 use urd_base::numbers::{u32_at, u64_at};
 
-use super::damage::Mismatch;
+use super::damage::PageMismatch;
 use super::page_id::PageId;
 
 pub(super) const PAGE_BYTES: usize = 4096;
@@ -35,22 +35,22 @@ pub(super) fn write_trailer(id: PageId, pages: &mut [u8]) {
 }
 
 /// Checks the trailer at the end of `pages`: the checksum must match, and the page id must be `id`.
-pub(super) fn verify_trailer(id: PageId, pages: &[u8]) -> Result<(), Mismatch> {
+pub(super) fn verify_trailer(id: PageId, pages: &[u8]) -> Result<(), PageMismatch> {
     let trailer_offset = pages.len() - TRAILER_BYTES;
     let (covered, crc) = pages.split_at(trailer_offset + TRAILER_CRC_AT);
     compare_checksums(crc32fast::hash(covered), u32_at(crc, 0))?;
     let stored_id = u64_at(pages, trailer_offset + TRAILER_PAGE_AT);
     if stored_id != id.0 {
-        return Err(Mismatch::new(format!("page {id}"), format!("page {stored_id}")));
+        return Err(PageMismatch::new(format!("page {id}"), format!("page {stored_id}")));
     }
     Ok(())
 }
 
-pub(super) fn compare_checksums(expected: u32, found: u32) -> Result<(), Mismatch> {
+pub(super) fn compare_checksums(expected: u32, found: u32) -> Result<(), PageMismatch> {
     if expected == found {
         return Ok(());
     }
-    Err(Mismatch::new(format!("checksum {expected:08x}"), format!("checksum {found:08x}")))
+    Err(PageMismatch::new(format!("checksum {expected:08x}"), format!("checksum {found:08x}")))
 }
 
 #[inline]

@@ -8,9 +8,11 @@ use bytes::Bytes;
 use memmap2::Mmap;
 use urd_base::numbers::{u32_at, u64_at};
 
-use super::damage::{Damage, ensure};
+use super::damage::{TreeDamage, ensure};
 use super::layout::{PAGE_BYTES, PAGES_MAX, verify_trailer};
-use super::page::{BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, Node, VERSION_AT};
+use super::page::{
+    BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, TreeNode, VERSION_AT,
+};
 use super::page_id::PageId;
 use super::run::{
     OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, OVERFLOW_VERSION_AT, overflow_page_count,
@@ -63,9 +65,9 @@ impl Map {
 
     /// The B+tree's leaf or branch in page `id`. The caller must have verified that page.
     #[allow(unsafe_code)]
-    pub(super) fn node(&self, id: PageId) -> &Node {
-        // SAFETY: `Node` is a transparent wrapper of `[u8; BODY_BYTES]`, the type that the pointer is cast from.
-        unsafe { &*std::ptr::from_ref(self.header(id).0).cast::<Node>() }
+    pub(super) fn node(&self, id: PageId) -> &TreeNode {
+        // SAFETY: `TreeNode` is a transparent wrapper of `[u8; BODY_BYTES]`, the type that the pointer is cast from.
+        unsafe { &*std::ptr::from_ref(self.header(id).0).cast::<TreeNode>() }
     }
 
     /// The key or value in the overflow pages that start at `id`. The caller must have verified those pages.
@@ -77,7 +79,7 @@ impl Map {
 
     /// The node or the overflow pages at `id`, with the trailer. Verifies the checksum, the version, and that they match `shape`.
     /// A checksum alone would accept the stale page that a lost write leaves.
-    pub(super) fn verified_pages(&self, shape: Shape, id: PageId) -> Result<&[u8], Damage> {
+    pub(super) fn verified_pages(&self, shape: Shape, id: PageId) -> Result<&[u8], TreeDamage> {
         let end = self.end();
         ensure!(id < end, id, format!("page {id} in the file"), format!("a file of {end} pages"));
         let header = self.header(id);
@@ -110,8 +112,10 @@ impl Map {
             (Shape::Overflow, KIND_OVERFLOW) | (Shape::Node, KIND_LEAF | KIND_BRANCH) => {
                 Ok(self.pages(id, page_count))
             }
-            (Shape::Overflow, _) => Err(Damage::new(id, "a run", format!("kind {kind}"))),
-            (Shape::Node, _) => Err(Damage::new(id, "a leaf or a branch", format!("kind {kind}"))),
+            (Shape::Overflow, _) => Err(TreeDamage::new(id, "a run", format!("kind {kind}"))),
+            (Shape::Node, _) => {
+                Err(TreeDamage::new(id, "a leaf or a branch", format!("kind {kind}")))
+            }
         }
     }
 

@@ -38,7 +38,7 @@ pub use downgrade::downgrade;
 pub(crate) use downgrade::export;
 pub(crate) use export::Export;
 #[cfg(test)]
-pub(crate) use file::Format;
+pub(crate) use file::TreeFormat;
 pub(crate) use receive::Receiver;
 pub use upgrade::{CheckpointFile, read_checkpoint_file};
 pub(crate) use upgrade::{convert_directory, read_directory};

@@ -4,8 +4,8 @@ use urd_base::limits::NUMBER_MAX;
 use urd_engine::EngineError;
 use urd_wal::disk::ReadDisk;
 
-use super::damage::Damage;
-use super::file::{META_PAGES, Meta, newer_format};
+use super::damage::TreeDamage;
+use super::file::{META_PAGES, MetaPage, newer_format};
 use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES};
 use super::map::Map;
 use super::page_id::PageId;
@@ -13,12 +13,12 @@ use super::page_id::PageId;
 /// An opened B+tree file, the checkpoint format of earlier releases. Call [`Tree::verify`] before any record is read.
 pub(super) struct Tree {
     pub(super) map: Map,
-    pub(super) meta: Meta,
+    pub(super) meta: MetaPage,
 }
 
 impl Tree {
     /// Builds the error for a damaged page of this tree, with the file's name and the page's offset.
-    pub(super) fn failure(&self, damage: &Damage) -> EngineError {
+    pub(super) fn failure(&self, damage: &TreeDamage) -> EngineError {
         damage_error(&self.map, damage.page.0, damage.to_string())
     }
 
@@ -64,8 +64,8 @@ pub(super) async fn open<D: ReadDisk>(
 }
 
 /// The newest valid meta page in the file. `None` if no checkpoint was completed.
-fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, EngineError> {
-    let mut newest_valid: Option<Meta> = None;
+fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<MetaPage>, EngineError> {
+    let mut newest_valid: Option<MetaPage> = None;
     let mut invalid_pages = Vec::new();
     for page_id in (0..META_PAGES).map(PageId) {
         // A meta page of zeros was never written.
@@ -76,7 +76,7 @@ fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, En
         if let Some(found) = newer_format(page_id, page) {
             return Err(EngineError::Newer { file: map.name().to_owned(), found });
         }
-        match Meta::decode(page_id, page) {
+        match MetaPage::decode(page_id, page) {
             Ok(meta)
                 if newest_valid
                     .is_none_or(|other| other.checkpoint_number < meta.checkpoint_number) =>
@@ -103,7 +103,7 @@ fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, En
 }
 
 /// Checks that a meta page's numbers are in range for a file of `file_pages` pages: even a forged page can have a valid checksum.
-fn check_meta(meta: &Meta, file_pages: PageId) -> Result<(), String> {
+fn check_meta(meta: &MetaPage, file_pages: PageId) -> Result<(), String> {
     let checkpoint = format!("checkpoint {} of {} pages", meta.checkpoint_number, meta.end);
     if meta.end > file_pages {
         return Err(format!("{checkpoint} in a file of {file_pages} pages"));

@@ -71,24 +71,24 @@ pub(super) const KIND_OVERFLOW: u8 = 3;
 /// One page of the B+tree: a leaf or a branch.
 #[derive(Clone, Copy)]
 #[repr(transparent)]
-pub(super) struct Node {
+pub(super) struct TreeNode {
     bytes: [u8; BODY_BYTES],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum PageKind {
     Leaf,
     Branch,
 }
 
-impl Node {
+impl TreeNode {
     /// An empty leaf or branch. Its cells will grow down from the end of the page. `version` is the tree's version that writes
     /// it.
-    pub(super) fn new(kind: Kind, version: u64) -> Node {
-        let mut node = Node { bytes: [0; BODY_BYTES] };
+    pub(super) fn new(kind: PageKind, version: u64) -> TreeNode {
+        let mut node = TreeNode { bytes: [0; BODY_BYTES] };
         node.bytes[KIND_AT] = match kind {
-            Kind::Leaf => KIND_LEAF,
-            Kind::Branch => KIND_BRANCH,
+            PageKind::Leaf => KIND_LEAF,
+            PageKind::Branch => KIND_BRANCH,
         };
         set_u16_at(&mut node.bytes, HEAP_START_AT, BODY_BYTES);
         node.put_u64(VERSION_AT, version);
@@ -96,13 +96,13 @@ impl Node {
     }
 
     /// Wraps a page's bytes without checking them. The caller must verify them.
-    pub(super) fn from_body(bytes: [u8; BODY_BYTES]) -> Node {
-        Node { bytes }
+    pub(super) fn from_body(bytes: [u8; BODY_BYTES]) -> TreeNode {
+        TreeNode { bytes }
     }
 
     #[inline]
-    pub(super) fn kind(&self) -> Kind {
-        if self.bytes[KIND_AT] == KIND_LEAF { Kind::Leaf } else { Kind::Branch }
+    pub(super) fn kind(&self) -> PageKind {
+        if self.bytes[KIND_AT] == KIND_LEAF { PageKind::Leaf } else { PageKind::Branch }
     }
 
     /// Number of cells in this page: a leaf's records, or a branch's children.
@@ -117,7 +117,7 @@ impl Node {
         u64_at(&self.bytes, LIVE_KEYS_AT)
     }
 
-    /// The value of the tree's publication counter (`Meta::version`) when this page was written.
+    /// The value of the tree's publication counter (`MetaPage::version`) when this page was written.
     #[inline]
     pub(super) fn version(&self) -> u64 {
         u64_at(&self.bytes, VERSION_AT)
@@ -176,20 +176,20 @@ impl Node {
     #[inline]
     fn first_keyed_cell(&self) -> usize {
         match self.kind() {
-            Kind::Leaf => 0,
-            Kind::Branch => 1,
+            PageKind::Leaf => 0,
+            PageKind::Branch => 1,
         }
     }
 
     #[inline]
     pub(super) fn record(&self, index: usize) -> LeafCell<'_> {
-        debug_assert_eq!(self.kind(), Kind::Leaf);
+        debug_assert_eq!(self.kind(), PageKind::Leaf);
         LeafCell::read(self.cell(index))
     }
 
     #[inline]
     pub(super) fn child(&self, index: usize) -> PageId {
-        debug_assert_eq!(self.kind(), Kind::Branch);
+        debug_assert_eq!(self.kind(), PageKind::Branch);
         PageId(u64_at(self.cell(index), CHILD_AT))
     }
 
@@ -197,21 +197,21 @@ impl Node {
     #[inline]
     pub(super) fn live_keys_of_cell(&self, index: usize) -> u64 {
         match self.kind() {
-            Kind::Leaf => u64::from(self.cell(index)[0] & FLAG_LIVE_KEY != 0),
-            Kind::Branch => u64_at(self.cell(index), CHILD_LIVE_KEYS_AT),
+            PageKind::Leaf => u64::from(self.cell(index)[0] & FLAG_LIVE_KEY != 0),
+            PageKind::Branch => u64_at(self.cell(index), CHILD_LIVE_KEYS_AT),
         }
     }
 
     /// Encoded length of cell `index`: its header, its key, and in a leaf its value.
     pub(super) fn cell_len(&self, index: usize) -> usize {
         let cell = self.cell(index);
-        let value_len = if self.kind() == Kind::Leaf { u16_at(cell, VALUE_LEN_AT) } else { 0 };
+        let value_len = if self.kind() == PageKind::Leaf { u16_at(cell, VALUE_LEN_AT) } else { 0 };
         self.cell_header_bytes() + u16_at(cell, KEY_LEN_AT) + value_len
     }
 
     /// Appends a record to a leaf, and updates its slot and the page's count of live user keys. There must be space.
     pub(super) fn push_record(&mut self, cell: &LeafCell<'_>) {
-        debug_assert_eq!(self.kind(), Kind::Leaf);
+        debug_assert_eq!(self.kind(), PageKind::Leaf);
         cell.write(self.push_cell(cell.len()));
         self.fill_slot_head(cell.key.inline_bytes());
         self.put_u64(LIVE_KEYS_AT, self.live_keys() + u64::from(cell.is_live_key));
@@ -219,7 +219,7 @@ impl Node {
 
     /// Appends a child to a branch, and updates its slot and the page's count of live user keys. There must be space.
     pub(super) fn push_child(&mut self, cell: &BranchCell<'_>) {
-        debug_assert_eq!(self.kind(), Kind::Branch);
+        debug_assert_eq!(self.kind(), PageKind::Branch);
         cell.write(self.push_cell(cell.len()));
         // The first child of a branch has no key.
         if self.cell_count() > self.first_keyed_cell() {
@@ -274,8 +274,8 @@ impl Node {
     #[inline]
     fn cell_header_bytes(&self) -> usize {
         match self.kind() {
-            Kind::Leaf => LEAF_CELL_HEADER_BYTES,
-            Kind::Branch => BRANCH_CELL_HEADER_BYTES,
+            PageKind::Leaf => LEAF_CELL_HEADER_BYTES,
+            PageKind::Branch => BRANCH_CELL_HEADER_BYTES,
         }
     }
 

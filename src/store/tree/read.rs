@@ -2,13 +2,13 @@
 
 use super::cell::{CellKey, CellValue};
 use super::open::Tree;
-use super::page::{Kind, Node};
+use super::page::{PageKind, TreeNode};
 
 /// An iterator over a tree's keys and values, in key order.
 pub(super) struct Cursor<'a> {
     tree: &'a Tree,
     /// The pages from the root to a leaf, each with the index of its next cell.
-    path: Vec<(&'a Node, usize)>,
+    path: Vec<(&'a TreeNode, usize)>,
 }
 
 impl Tree {
@@ -16,7 +16,7 @@ impl Tree {
     pub(super) fn records_from(&self, key: &[u8]) -> Cursor<'_> {
         let mut node = self.map.node(self.meta.root);
         let mut path = Vec::with_capacity(4);
-        while node.kind() == Kind::Branch {
+        while node.kind() == PageKind::Branch {
             // Descend into the last child whose separator is not after `key`. The path has each node's next cell to visit.
             let next_cell = self.partition_point(node, |separator| separator <= key).max(1);
             path.push((node, next_cell));
@@ -27,7 +27,7 @@ impl Tree {
     }
 
     /// Number of keys at the beginning of `node` for which `is_before` holds, by binary search.
-    fn partition_point(&self, node: &Node, is_before: impl Fn(&[u8]) -> bool) -> usize {
+    fn partition_point(&self, node: &TreeNode, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let mut low = 0;
         let mut high = node.cell_count();
         while low < high {
@@ -41,7 +41,7 @@ impl Tree {
     }
 
     /// The key of cell `index` in `node`. A long key is read from its overflow pages.
-    fn whole_key<'a>(&'a self, node: &'a Node, index: usize) -> &'a [u8] {
+    fn whole_key<'a>(&'a self, node: &'a TreeNode, index: usize) -> &'a [u8] {
         match node.key(index) {
             CellKey::Inline(key) => key,
             CellKey::Overflow { overflow, .. } => self.map.overflow_data(overflow.page),
@@ -60,7 +60,7 @@ impl<'a> Iterator for Cursor<'a> {
                 continue;
             }
             self.path.push((node, index + 1));
-            if node.kind() == Kind::Branch {
+            if node.kind() == PageKind::Branch {
                 self.path.push((self.tree.map.node(node.child(index)), 0));
                 continue;
             }

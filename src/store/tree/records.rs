@@ -16,12 +16,12 @@ use urd_base::ids::Revision;
 use urd_engine::{Checked, Damage, Engine, EngineError, EngineReader};
 
 use super::build::{Build, Piece};
-use super::file::Format;
+use super::file::TreeFormat;
 use super::open::Tree;
-use crate::change_id::ChangeId;
+use crate::change_id::MvccChangeId;
 use crate::check::{is_valid_record, unreadable_record_message};
 use crate::keys::{META_KEY, MIRROR_KEY};
-use crate::meta::Meta;
+use crate::meta::StoreMeta;
 use crate::mvcc::append;
 use crate::record::{KeyRecord, LiveKeyValue, LoadedKeyValue};
 use crate::value::{StoredValue, ValueForm};
@@ -33,13 +33,13 @@ const TOMBSTONE: &[u8] = &[1];
 /// Length of the main revision (8 bytes) and the sub revision (4 bytes) in a key of the B+tree.
 const ID_BYTES: usize = 12;
 
-fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
+fn id_bytes(id: MvccChangeId) -> impl Iterator<Item = u8> {
     id.main.0.to_be_bytes().into_iter().chain(id.sub.to_be_bytes())
 }
 
 /// The B+tree's key for one version of a user key. Zeros are escaped and `00 00` ends the user key, so that keys keep their
 /// order. The change's id is inverted, so that the newest version comes first.
-fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
+fn kv_key(key: &[u8], id: MvccChangeId) -> Vec<u8> {
     let mut encoded = Vec::with_capacity(2 * key.len() + 3 + ID_BYTES);
     encoded.push(KV_TABLE);
     for &byte in key {
@@ -53,7 +53,7 @@ fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
 }
 
 /// Decodes a record of the B+tree's table of changes by revision (`rev`) into the change's id and user key. `None` if malformed.
-fn decode_rev_record<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])> {
+fn decode_rev_record<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(MvccChangeId, &'a [u8])> {
     let (main, sub) = key.get(1..)?.split_first_chunk()?;
     let main = i64::from_be_bytes(*main);
     let sub = u32::from_be_bytes(sub.try_into().ok()?);
@@ -66,7 +66,7 @@ fn decode_rev_record<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &
     if main < 0 {
         return None;
     }
-    Some((ChangeId { main: Revision(main), sub }, value))
+    Some((MvccChangeId { main: Revision(main), sub }, value))
 }
 
 /// What a change has done to its key.
@@ -82,7 +82,7 @@ impl KeyVersion<'_> {
     fn append_to(
         &self,
         engine: &mut Engine,
-        change_id: ChangeId,
+        change_id: MvccChangeId,
         user_key: &[u8],
         metadata_buffer: &mut Vec<u8>,
     ) -> Checked<()> {
@@ -115,7 +115,7 @@ impl TreeConverter {
     /// Prepares to copy a verified tree. Fails unless the store's meta record in it has the same index and term as its meta page.
     pub(super) fn new(tree: Tree) -> Result<Self, EngineError> {
         let meta = tree.records_from(META_KEY).next().filter(|(key, _)| *key == META_KEY);
-        let meta = meta.and_then(|(_, record)| Meta::decode(record));
+        let meta = meta.and_then(|(_, record)| StoreMeta::decode(record));
         let meta = meta
             .filter(|it| (it.applied, it.term) == (tree.meta.stamp.index, tree.meta.stamp.term));
         let meta = meta.ok_or_else(|| {
@@ -197,7 +197,7 @@ impl TreeConverter {
     /// compaction would have removed it.
     fn read_version(
         &self,
-        change_id: ChangeId,
+        change_id: MvccChangeId,
         user_key: &[u8],
     ) -> Result<KeyVersion<'_>, Unreadable> {
         let wanted_key = kv_key(user_key, change_id);
@@ -205,7 +205,7 @@ impl TreeConverter {
         // Of the versions up to the compacted revision, only the newest is kept. A key's versions are stored newest first, so
         // search for that one, and see whether it is the wanted one.
         let start_key = if is_in_compaction {
-            &kv_key(user_key, ChangeId::last_of(self.interrupted_compaction))
+            &kv_key(user_key, MvccChangeId::last_of(self.interrupted_compaction))
         } else {
             &wanted_key
         };
@@ -225,7 +225,7 @@ impl TreeConverter {
     }
 }
 
-impl Format {
+impl TreeFormat {
     /// The lowest format that can hold the data of `view`. Auth data, a migration or compressed values raise it, so that releases
     /// without these features refuse the file instead of misreading it.
     pub(crate) fn of(view: &View) -> Self {
@@ -262,7 +262,7 @@ pub(super) fn build_tree<E: From<Box<Damage>>>(
         add(key, value, false)?;
     }
     add_versions_by_key(reader, tombstones, &mut add)?;
-    build.finish(view.stamp(), Format::of(view)).into_iter().try_for_each(write)
+    build.finish(view.stamp(), TreeFormat::of(view)).into_iter().try_for_each(write)
 }
 
 /// Calls `add` with the key and the value of each record of `REV_TABLE`, and false: none counts as a live key. Returns the keys
@@ -275,7 +275,7 @@ fn add_changes_by_revision<E: From<Box<Damage>>>(
     let mut tombstones = Vec::new();
     let mut cursor = view.snapshot().changes(Default::default())?;
     while let Some(change) = cursor.try_next()? {
-        let id = ChangeId::from(change.id);
+        let id = MvccChangeId::from(change.id);
         record.clear();
         // A change's record begins with `t` for a tombstone, `p` for a put, or `v` and the length for a compressed put.
         match LoadedKeyValue::of_change(&change).map(|live| live.record.value) {

@@ -7,11 +7,11 @@ use urd_base::numbers::{u32_at, u64_at};
 use urd_base::version::NEWER;
 
 use super::cell::OverflowRef;
-use super::damage::Mismatch;
-use super::file::Format;
+use super::damage::PageMismatch;
+use super::file::TreeFormat;
 use super::layout::{PAGE_BYTES, compare_checksums};
 use super::map::Shape;
-use super::page::{Kind, Node};
+use super::page::{PageKind, TreeNode};
 use super::page_id::PageId;
 use crate::meta::Stamp;
 
@@ -51,7 +51,7 @@ pub(super) const END_BYTES: usize = 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     /// The data format of the snapshot's records, which the receiving release must understand.
-    pub(super) format: Format,
+    pub(super) format: TreeFormat,
     /// The B+tree's version: a counter that earlier releases raised for each published view. No page may have a higher version.
     pub(super) version: u64,
     /// The id that the B+tree's root page has at the snapshot's sender.
@@ -83,12 +83,12 @@ impl Reference {
 }
 
 /// The children and overflow pages of a B+tree node, in the order in which they follow it in a snapshot stream.
-pub(super) fn references(node: &Node) -> impl DoubleEndedIterator<Item = Reference> + '_ {
+pub(super) fn references(node: &TreeNode) -> impl DoubleEndedIterator<Item = Reference> + '_ {
     (0..node.cell_count()).flat_map(|index| {
         let key_overflow = node.key(index).overflow().map(Reference::overflow);
         let child_or_value_overflow = match node.kind() {
-            Kind::Branch => Some(Reference::node(node.child(index))),
-            Kind::Leaf => node.record(index).value.overflow().map(Reference::overflow),
+            PageKind::Branch => Some(Reference::node(node.child(index))),
+            PageKind::Leaf => node.record(index).value.overflow().map(Reference::overflow),
         };
         key_overflow.into_iter().chain(child_or_value_overflow)
     })
@@ -122,25 +122,25 @@ impl Header {
     }
 
     /// Decodes a snapshot stream's header. Checks the versions before the checksum, so a newer format is not reported as damage.
-    pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, Mismatch> {
+    pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, PageMismatch> {
         let magic = &bytes[MAGIC_AT..FORMAT_AT];
         if magic != MAGIC {
-            return Err(Mismatch::new("the beginning of a tree", magic.escape_ascii()));
+            return Err(PageMismatch::new("the beginning of a tree", magic.escape_ascii()));
         }
         let stream_format = u32_at(bytes, FORMAT_AT);
         refuse_newer("a stream of format", FORMAT, stream_format)?;
         if stream_format != FORMAT {
-            return Err(Mismatch::new(format!("a stream of format {FORMAT}"), stream_format));
+            return Err(PageMismatch::new(format!("a stream of format {FORMAT}"), stream_format));
         }
         let format = u32_at(bytes, PAGE_FORMAT_AT);
-        refuse_newer("pages of format", Format::NEWEST as u32, format)?;
+        refuse_newer("pages of format", TreeFormat::NEWEST as u32, format)?;
         let page_bytes = u32_at(bytes, PAGE_BYTES_AT);
         if page_bytes as usize != PAGE_BYTES {
-            return Err(Mismatch::new(format!("bytes a page: {PAGE_BYTES}"), page_bytes));
+            return Err(PageMismatch::new(format!("bytes a page: {PAGE_BYTES}"), page_bytes));
         }
         compare_checksums(crc32fast::hash(&bytes[..CRC_AT]), u32_at(bytes, CRC_AT))?;
-        let format = Format::from_number(format)
-            .ok_or_else(|| Mismatch::new("pages of format 1, 2 or 3", format))?;
+        let format = TreeFormat::from_number(format)
+            .ok_or_else(|| PageMismatch::new("pages of format 1, 2 or 3", format))?;
         let number = |at| u64_at(bytes, at);
         Ok(Header {
             format,
@@ -155,11 +155,11 @@ impl Header {
 }
 
 /// Fails if the format number `found` is higher than `newest`, the highest one that this release reads.
-fn refuse_newer(what: &str, newest: u32, found: u32) -> Result<(), Mismatch> {
+fn refuse_newer(what: &str, newest: u32, found: u32) -> Result<(), PageMismatch> {
     if found <= newest {
         return Ok(());
     }
-    Err(Mismatch::new(format!("{what} {newest}"), format!("{found}, {NEWER}")))
+    Err(PageMismatch::new(format!("{what} {newest}"), format!("{found}, {NEWER}")))
 }
 
 /// Encodes the trailer of a snapshot stream with `pages` pages, except for the final checksum, which also covers these bytes.

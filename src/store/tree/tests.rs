@@ -10,9 +10,9 @@ use crate::tree::cell::{
 };
 use crate::tree::export::Export;
 use crate::tree::file::{
-    Format, MAGIC, META_DEPTH_AT, META_END_AT, META_FORMAT_AT, META_FREE_AT, META_INDEX_AT,
-    META_MAGIC_AT, META_NUMBER_AT, META_PAGE_BYTES_AT, META_PAGES, META_RECORDS_AT, META_ROOT_AT,
-    META_TERM_AT, META_VERSION_AT, Meta,
+    MAGIC, META_DEPTH_AT, META_END_AT, META_FORMAT_AT, META_FREE_AT, META_INDEX_AT, META_MAGIC_AT,
+    META_NUMBER_AT, META_PAGE_BYTES_AT, META_PAGES, META_RECORDS_AT, META_ROOT_AT, META_TERM_AT,
+    META_VERSION_AT, MetaPage, TreeFormat,
 };
 use crate::tree::layout::FIRST_PAGE;
 use crate::tree::layout::{
@@ -23,9 +23,9 @@ use crate::tree::map::Map;
 use crate::tree::open::Tree;
 use crate::tree::page::{
     BODY_BYTES, BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, CELL_COUNT_AT, COMMON_BYTES_MAX,
-    HEADER_BYTES, HEAP_START_AT, HOLES_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, Kind,
-    LEAF_KEY_BYTES_MAX, LIVE_KEYS_AT, Node, PREFIX_LEN_AT, SLOT_BYTES, SLOT_HEAD_AT,
-    SLOT_OFFSET_AT, SPLIT_HINT_AT, USABLE_BYTES, VERSION_AT,
+    HEADER_BYTES, HEAP_START_AT, HOLES_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW,
+    LEAF_KEY_BYTES_MAX, LIVE_KEYS_AT, PREFIX_LEN_AT, PageKind, SLOT_BYTES, SLOT_HEAD_AT,
+    SLOT_OFFSET_AT, SPLIT_HINT_AT, TreeNode, USABLE_BYTES, VERSION_AT,
 };
 use crate::tree::page_id::PageId;
 use crate::tree::run::{
@@ -133,7 +133,7 @@ fn fields_of_the_file() {
         ],
         TRAILER_BYTES,
     );
-    assert_eq!((MAGIC, Format::NEWEST, META_PAGES), (*b"urd-tree", Format::V3, 2));
+    assert_eq!((MAGIC, TreeFormat::NEWEST, META_PAGES), (*b"urd-tree", TreeFormat::V3, 2));
     assert_fields(
         &[
             (META_MAGIC_AT, "`urd-tree`"),
@@ -202,8 +202,8 @@ fn a_page_is_valid_only_in_its_place() {
 }
 
 /// A branch whose children are the pages 5 and 6.
-fn branch_of_two() -> Node {
-    let mut branch = Node::new(Kind::Branch, 9);
+fn branch_of_two() -> TreeNode {
+    let mut branch = TreeNode::new(PageKind::Branch, 9);
     branch.push_child(&BranchCell { key: CellKey::EMPTY, child: PageId(5), live_keys: 10 });
     branch.push_child(&BranchCell {
         key: CellKey::Inline(b"kv/m"),
@@ -226,9 +226,9 @@ fn a_separator_ends_within_its_page() {
 
 #[test]
 fn only_the_root_may_be_an_empty_leaf() {
-    let receive = |pages: &[(PageId, &Node)]| {
+    let receive = |pages: &[(PageId, &TreeNode)]| {
         let header = stream::Header {
-            format: Format::V1,
+            format: TreeFormat::V1,
             version: 9,
             root: pages[0].0,
             depth: pages.len() as u64,
@@ -243,7 +243,7 @@ fn only_the_root_may_be_an_empty_leaf() {
         }
         Assembly::default().add_chunk(&chunk)
     };
-    let empty = Node::new(Kind::Leaf, 9);
+    let empty = TreeNode::new(PageKind::Leaf, 9);
     receive(&[(PageId(5), &empty)]).unwrap();
     let error = receive(&[(PageId(7), &branch_of_two()), (PageId(5), &empty)]).unwrap_err();
     assert!(error.to_string().contains("page 5: expected 1 cells or more"), "{error}");
@@ -252,10 +252,10 @@ fn only_the_root_may_be_an_empty_leaf() {
 #[test]
 fn a_branch_without_cells_is_damage() {
     let mut file = vec![0; FIRST_PAGE.0 as usize * PAGE_BYTES];
-    Node::new(Kind::Branch, 9).write(FIRST_PAGE, &mut file);
+    TreeNode::new(PageKind::Branch, 9).write(FIRST_PAGE, &mut file);
     let map = Map::loaded("tree".to_owned(), file);
-    let meta = Meta {
-        format: Format::V1,
+    let meta = MetaPage {
+        format: TreeFormat::V1,
         checkpoint_number: 1,
         version: 9,
         root: FIRST_PAGE,
@@ -290,9 +290,9 @@ fn a_deep_tree_is_built_sent_and_received() {
         for (key, value) in &records {
             build.add(key, value, value.len() < 5000);
         }
-        let file = file_of(build.finish(Stamp::default(), Format::V2));
+        let file = file_of(build.finish(Stamp::default(), TreeFormat::V2));
         let map = Map::loaded("tree".to_owned(), file.clone());
-        let meta = Meta::decode(PageId(1), map.meta_page(PageId(1)).unwrap()).unwrap();
+        let meta = MetaPage::decode(PageId(1), map.meta_page(PageId(1)).unwrap()).unwrap();
         let tree = Tree { map, meta };
         assert_eq!((tree.verify(), meta.depth), (Ok(()), depth), "keys of {key_bytes} bytes");
         assert!(
@@ -318,7 +318,7 @@ fn dump(bytes: &[u8], parts: &[(usize, usize)]) -> String {
 
 #[test]
 fn example_leaf() {
-    let mut leaf = Node::new(Kind::Leaf, 9);
+    let mut leaf = TreeNode::new(PageKind::Leaf, 9);
     let run = OverflowRef { page: PageId(77), len: 5000 };
     let records = [
         ("kv/a", true, CellValue::Inline(b"1")),

@@ -10,17 +10,20 @@ use super::cell::{
     BRANCH_CELL_HEADER_BYTES, FLAG_KEY_OVERFLOWS, FLAG_LIVE_KEY, FLAG_VALUE_OVERFLOWS, KEY_LEN_AT,
     KEY_PREFIX_BYTES, LEAF_CELL_HEADER_BYTES, OVERFLOW_REF_BYTES, VALUE_LEN_AT,
 };
-use super::damage::{Damage, ensure, quote_key};
+use super::damage::{TreeDamage, ensure, quote_key};
 use super::layout::u16_at;
 use super::page::{
     BODY_BYTES, CELL_BYTES_MAX, CELL_COUNT_AT, COMMON_BYTES_MAX, HEADER_BYTES, HEAP_START_AT,
-    HOLES_AT, Head, KIND_AT, KIND_BRANCH, KIND_LEAF, Kind, Node, PREFIX_LEN_AT, SLOT_BYTES,
-    SLOT_OFFSET_AT, USABLE_BYTES,
+    HOLES_AT, Head, KIND_AT, KIND_BRANCH, KIND_LEAF, PREFIX_LEN_AT, PageKind, SLOT_BYTES,
+    SLOT_OFFSET_AT, TreeNode, USABLE_BYTES,
 };
 use super::page_id::PageId;
 
 /// Validates the leaf or branch in `body`, without looking at other pages. `page` is its id, for error messages.
-pub(super) fn validate_node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, Damage> {
+pub(super) fn validate_node(
+    page: PageId,
+    body: &[u8; BODY_BYTES],
+) -> Result<Box<TreeNode>, TreeDamage> {
     let kind = body[KIND_AT];
     ensure!([KIND_LEAF, KIND_BRANCH].contains(&kind), page, "a leaf or a branch", kind);
     let prefix_len = usize::from(body[PREFIX_LEN_AT]);
@@ -59,14 +62,14 @@ pub(super) fn validate_node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box
             check_branch_cell(page, bytes)?
         }
     }
-    let node = Box::new(Node::from_body(*body));
+    let node = Box::new(TreeNode::from_body(*body));
     check_layout(page, &node)?;
     check_heads(page, &node)?;
     Ok(node)
 }
 
 /// Validates the flags and lengths of a leaf page's record. `bytes` runs from the record to the end of the page.
-fn check_leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
+fn check_leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
     ensure!(bytes.len() >= LEAF_CELL_HEADER_BYTES, page, "a record", "the end of the page");
     let flags = bytes[0];
     let value_len = u16_at(bytes, VALUE_LEN_AT);
@@ -86,7 +89,7 @@ fn check_leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
 }
 
 /// Validates the flags and length of a branch page's pointer to a child. `bytes` runs from that cell to the end of the page.
-fn check_branch_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
+fn check_branch_cell(page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
     ensure!(bytes.len() >= BRANCH_CELL_HEADER_BYTES, page, "a child", "the end of the page");
     ensure!(bytes[0] & !FLAG_KEY_OVERFLOWS == 0, page, "a child's flags", bytes[0]);
     let end = BRANCH_CELL_HEADER_BYTES + checked_key_len(page, bytes)?;
@@ -96,7 +99,7 @@ fn check_branch_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
 
 /// Length of the key in a page's record (`cell`). Fails if a key that is stored in overflow pages has any other length there than
 /// its inline prefix plus the reference to those pages.
-fn checked_key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
+fn checked_key_len(page: PageId, cell: &[u8]) -> Result<usize, TreeDamage> {
     const LONG_KEY_CELL_BYTES: usize = KEY_PREFIX_BYTES + OVERFLOW_REF_BYTES;
     let key_overflows = cell[0] & FLAG_KEY_OVERFLOWS != 0;
     let len = u16_at(cell, KEY_LEN_AT);
@@ -111,10 +114,10 @@ fn checked_key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
 
 /// Checks that each key begins with the page's common prefix, and that the page's slot array has a correct copy of the four key
 /// bytes after that prefix.
-fn check_heads(id: PageId, node: &Node) -> Result<(), Damage> {
+fn check_heads(id: PageId, node: &TreeNode) -> Result<(), TreeDamage> {
     let prefix_len = node.common_prefix_len();
     // The first cell of a branch has no key.
-    let first_index = usize::from(node.kind() == Kind::Branch);
+    let first_index = usize::from(node.kind() == PageKind::Branch);
     for index in first_index..node.cell_count() {
         let key = node.key(index).inline_bytes();
         let first_key = node.key(first_index).inline_bytes();
@@ -133,7 +136,7 @@ fn check_heads(id: PageId, node: &Node) -> Result<(), Damage> {
 }
 
 /// Checks that the records (cells) of a page do not overlap, and that the page header's count of used bytes matches them.
-fn check_layout(id: PageId, node: &Node) -> Result<(), Damage> {
+fn check_layout(id: PageId, node: &TreeNode) -> Result<(), TreeDamage> {
     let mut cells: Vec<(usize, usize)> = (0..node.cell_count())
         .map(|index| (node.cell_offset(index), node.cell_len(index)))
         .collect();

@@ -1,6 +1,6 @@
 //! Verifies the pages of a tree, so that its records can be read.
 
-use super::damage::{Damage, ensure};
+use super::damage::{TreeDamage, ensure};
 use super::map::Shape;
 use super::open::Tree;
 use super::stream::references;
@@ -11,7 +11,7 @@ impl Tree {
     ///
     /// # Errors
     /// The first damage.
-    pub(super) fn verify(&self) -> Result<(), Damage> {
+    pub(super) fn verify(&self) -> Result<(), TreeDamage> {
         let mut seen = vec![false; self.map.end().0 as usize];
         let mut records = 0;
         // Each page comes with the number of levels from it down to the leaves, itself included.
@@ -23,7 +23,7 @@ impl Tree {
             if shape == Shape::Node {
                 let node = self.map.node(id);
                 untrusted::validate_node(id, node.body())?;
-                let is_leaf = node.kind() == super::page::Kind::Leaf;
+                let is_leaf = node.kind() == super::page::PageKind::Leaf;
                 ensure!(
                     is_leaf == (levels_left == 1),
                     id,

@@ -7,15 +7,15 @@ use std::task::{Poll, ready};
 use urd_engine::{Checked, Engine};
 use urd_proto::keys::prefix_end;
 
-use super::error::{Error, ErrorCode};
-use super::event::{Action as EventAction, Node, Outcome, V2Event};
+use super::error::{V2Error, V2ErrorCode};
+use super::event::{EventAction, EventNode, Outcome, V2Event};
 use super::get::{find, first_expiring};
 use super::history;
 use super::keys;
 use super::meta::{Counts, Ends, Numbers};
 use super::path::V2Path;
-use super::record::{Record, is_dir};
-use super::request::{Action, Expiry, V2Request};
+use super::record::{NodeRecord, is_dir};
+use super::request::{Expiry, V2Request, WriteAction};
 use crate::failure::{RequestFailure, separate_damage};
 use crate::work::{self, spend};
 
@@ -125,7 +125,7 @@ impl V2Progress {
                 && batch.len() < REMOVED_PER_BATCH
                 && let Some((key, value)) = records.try_next()?
             {
-                let record = Record::decode_or_panic(value);
+                let record = NodeRecord::decode_or_panic(value);
                 spend(work, work::DELETED_KEY_COST + key.len() + value.len());
                 batch.push((key.to_vec(), record.expiring_key(key)));
             }
@@ -146,14 +146,14 @@ impl V2Progress {
 
 impl Counts {
     /// The counters of successful and failed requests that `/v2/stats/store` reports for `action`.
-    fn for_action(&mut self, action: Action) -> &mut Ends {
+    fn for_action(&mut self, action: WriteAction) -> &mut Ends {
         match action {
-            Action::Set => &mut self.sets,
-            Action::Create | Action::CreateInOrder => &mut self.creates,
-            Action::Update => &mut self.updates,
-            Action::CompareAndSwap => &mut self.swaps,
-            Action::Delete => &mut self.deletes,
-            Action::CompareAndDelete => &mut self.compared_deletes,
+            WriteAction::Set => &mut self.sets,
+            WriteAction::Create | WriteAction::CreateInOrder => &mut self.creates,
+            WriteAction::Update => &mut self.updates,
+            WriteAction::CompareAndSwap => &mut self.swaps,
+            WriteAction::Delete => &mut self.deletes,
+            WriteAction::CompareAndDelete => &mut self.compared_deletes,
         }
     }
 }
@@ -170,32 +170,32 @@ struct NodeWriter<'a> {
 
 impl NodeWriter<'_> {
     /// Applies a v2 write to the node that it names, and returns its event.
-    fn apply_request(&mut self, request: &V2Request) -> Result<V2Event, RequestFailure<Error>> {
+    fn apply_request(&mut self, request: &V2Request) -> Result<V2Event, RequestFailure<V2Error>> {
         let path = request.target_path(self.next_index());
         if path.is_too_long() {
-            return Err(self.error(ErrorCode::InvalidField, "the key is too long").into());
+            return Err(self.error(V2ErrorCode::InvalidField, "the key is too long").into());
         }
         match request.action() {
             // As in etcd, this action fails on the root as on any directory, not with `RootReadOnly`.
-            Action::CompareAndDelete => self.compare_and_delete(&path, request),
-            _ if path.is_root() => Err(self.error(ErrorCode::RootReadOnly, "/").into()),
-            Action::Set => self.set(&path, request),
-            Action::Create | Action::CreateInOrder => self.create(&path, request),
-            Action::Update => self.update(&path, request),
-            Action::CompareAndSwap => self.compare_and_swap(&path, request),
-            Action::Delete => self.delete(&path, request),
+            WriteAction::CompareAndDelete => self.compare_and_delete(&path, request),
+            _ if path.is_root() => Err(self.error(V2ErrorCode::RootReadOnly, "/").into()),
+            WriteAction::Set => self.set(&path, request),
+            WriteAction::Create | WriteAction::CreateInOrder => self.create(&path, request),
+            WriteAction::Update => self.update(&path, request),
+            WriteAction::CompareAndSwap => self.compare_and_swap(&path, request),
+            WriteAction::Delete => self.delete(&path, request),
         }
     }
 
-    fn error(&self, code: ErrorCode, cause: impl Into<String>) -> Error {
-        Error::new(code, cause, self.numbers.index)
+    fn error(&self, code: V2ErrorCode, cause: impl Into<String>) -> V2Error {
+        V2Error::new(code, cause, self.numbers.index)
     }
 
     fn next_index(&self) -> u64 {
         self.numbers.index + 1
     }
 
-    fn find(&self, path: &V2Path) -> Result<Record, RequestFailure<Error>> {
+    fn find(&self, path: &V2Path) -> Result<NodeRecord, RequestFailure<V2Error>> {
         find(self.engine, path, self.numbers.index)
     }
 
@@ -204,14 +204,14 @@ impl NodeWriter<'_> {
         &mut self,
         path: &V2Path,
         request: &V2Request,
-    ) -> Result<V2Event, RequestFailure<Error>> {
+    ) -> Result<V2Event, RequestFailure<V2Error>> {
         let existing = match separate_damage(self.find(path))? {
             Ok(existing) => Some(existing),
-            Err(error) if error.code == ErrorCode::KeyNotFound && !request.refresh => None,
+            Err(error) if error.code == V2ErrorCode::KeyNotFound && !request.refresh => None,
             Err(error) => return Err(error.into()),
         };
         if existing.as_ref().is_some_and(|existing| existing.dir) {
-            return Err(self.error(ErrorCode::NotFile, path.as_str()).into());
+            return Err(self.error(V2ErrorCode::NotFile, path.as_str()).into());
         }
         let mut record = self.new_record(request);
         if let Some(existing) = &existing {
@@ -231,9 +231,9 @@ impl NodeWriter<'_> {
         &mut self,
         path: &V2Path,
         request: &V2Request,
-    ) -> Result<V2Event, RequestFailure<Error>> {
+    ) -> Result<V2Event, RequestFailure<V2Error>> {
         if self.engine.get(&keys::node(path.as_str()))?.is_some() {
-            return Err(self.error(ErrorCode::NodeExist, path.as_str()).into());
+            return Err(self.error(V2ErrorCode::NodeExist, path.as_str()).into());
         }
         self.make_directories(path)?;
         let record = self.new_record(request);
@@ -241,9 +241,9 @@ impl NodeWriter<'_> {
     }
 
     /// The record of a node that `request` creates. As in etcd, an expiration before the year 2000 is ignored.
-    fn new_record(&self, request: &V2Request) -> Record {
+    fn new_record(&self, request: &V2Request) -> NodeRecord {
         let index = self.next_index();
-        Record {
+        NodeRecord {
             dir: request.dir,
             modified: index,
             created: index,
@@ -257,10 +257,10 @@ impl NodeWriter<'_> {
         &mut self,
         path: &V2Path,
         request: &V2Request,
-    ) -> Result<V2Event, RequestFailure<Error>> {
+    ) -> Result<V2Event, RequestFailure<V2Error>> {
         let existing = self.find(path)?;
         if existing.dir && !request.value.is_empty() {
-            return Err(self.error(ErrorCode::NotFile, path.as_str()).into());
+            return Err(self.error(V2ErrorCode::NotFile, path.as_str()).into());
         }
         Ok(self.update_node(EventAction::Update, path, &existing, request)?)
     }
@@ -270,7 +270,7 @@ impl NodeWriter<'_> {
         &mut self,
         path: &V2Path,
         request: &V2Request,
-    ) -> Result<V2Event, RequestFailure<Error>> {
+    ) -> Result<V2Event, RequestFailure<V2Error>> {
         let existing = self.find_if_compare_holds(path, request)?;
         Ok(self.update_node(EventAction::CompareAndSwap, path, &existing, request)?)
     }
@@ -280,13 +280,13 @@ impl NodeWriter<'_> {
         &mut self,
         action: EventAction,
         path: &V2Path,
-        existing: &Record,
+        existing: &NodeRecord,
         request: &V2Request,
     ) -> Checked<V2Event> {
         let index = self.next_index();
         let value = if request.refresh { &existing.value } else { &request.value };
         self.remove_expiration(path, existing)?;
-        let record = Record {
+        let record = NodeRecord {
             // Updating a directory leaves its stored `modifiedIndex` unchanged, although the event reports a new one.
             modified: if existing.dir { existing.modified } else { index },
             expiration: request.expiration,
@@ -302,13 +302,13 @@ impl NodeWriter<'_> {
         &mut self,
         path: &V2Path,
         request: &V2Request,
-    ) -> Result<V2Event, RequestFailure<Error>> {
+    ) -> Result<V2Event, RequestFailure<V2Error>> {
         let existing = self.find(path)?;
         if existing.dir && !request.dir && !request.recursive {
-            return Err(self.error(ErrorCode::NotFile, path.as_str()).into());
+            return Err(self.error(V2ErrorCode::NotFile, path.as_str()).into());
         }
         if existing.dir && !request.recursive && !self.is_empty_directory(path)? {
-            return Err(self.error(ErrorCode::DirNotEmpty, path.as_str()).into());
+            return Err(self.error(V2ErrorCode::DirNotEmpty, path.as_str()).into());
         }
         Ok(self.remove_node(EventAction::Delete, path, &existing)?)
     }
@@ -318,7 +318,7 @@ impl NodeWriter<'_> {
         &mut self,
         path: &V2Path,
         request: &V2Request,
-    ) -> Result<V2Event, RequestFailure<Error>> {
+    ) -> Result<V2Event, RequestFailure<V2Error>> {
         let existing = self.find_if_compare_holds(path, request)?;
         Ok(self.remove_node(EventAction::CompareAndDelete, path, &existing)?)
     }
@@ -328,12 +328,12 @@ impl NodeWriter<'_> {
         &self,
         path: &V2Path,
         request: &V2Request,
-    ) -> Result<Record, RequestFailure<Error>> {
+    ) -> Result<NodeRecord, RequestFailure<V2Error>> {
         let existing = self.find(path)?;
         if existing.dir {
             // For the root, the error's `cause` is empty, as in etcd.
             let cause = if path.is_root() { "" } else { path.as_str() };
-            return Err(self.error(ErrorCode::NotFile, cause).into());
+            return Err(self.error(V2ErrorCode::NotFile, cause).into());
         }
         let V2Request { prev_value, prev_index, .. } = request;
         // An empty `prevValue` and a `prevIndex` of 0 match anything.
@@ -348,11 +348,11 @@ impl NodeWriter<'_> {
             (true, false) => index_mismatch(),
             (false, false) => format!("{} {}", value_mismatch(), index_mismatch()),
         };
-        Err(self.error(ErrorCode::TestFailed, cause).into())
+        Err(self.error(V2ErrorCode::TestFailed, cause).into())
     }
 
     /// Creates the missing directories above `path`.
-    fn make_directories(&mut self, path: &V2Path) -> Result<(), RequestFailure<Error>> {
+    fn make_directories(&mut self, path: &V2Path) -> Result<(), RequestFailure<V2Error>> {
         let ancestors: Vec<&str> = path.ancestors().collect();
         // Search upwards for the nearest existing directory: all of its ancestors exist too.
         let mut first_missing = ancestors.len();
@@ -360,12 +360,12 @@ impl NodeWriter<'_> {
             match self.engine.get(&keys::node(nearest))? {
                 None => first_missing -= 1,
                 Some(record) if is_dir(record) => break,
-                Some(_) => return Err(self.error(ErrorCode::NotDir, *nearest).into()),
+                Some(_) => return Err(self.error(V2ErrorCode::NotDir, *nearest).into()),
             }
         }
         let index = self.next_index();
         for directory in ancestors.into_iter().skip(first_missing) {
-            Record::implicit_directory(index).insert(self.engine, directory)?;
+            NodeRecord::implicit_directory(index).insert(self.engine, directory)?;
         }
         Ok(())
     }
@@ -376,14 +376,14 @@ impl NodeWriter<'_> {
         &mut self,
         action: EventAction,
         path: &V2Path,
-        record: &Record,
-        prev_node: Option<Node>,
+        record: &NodeRecord,
+        prev_node: Option<EventNode>,
         refresh: bool,
     ) -> Checked<V2Event> {
         record.insert(self.engine, path.as_str())?;
         // The event always reports the new index, also for an updated directory, whose record keeps the old one.
         let modified_index = self.next_index();
-        let node = Node { modified_index, ..record.to_node(path.as_str(), self.now) };
+        let node = EventNode { modified_index, ..record.to_node(path.as_str(), self.now) };
         self.add_event(action, node, prev_node, refresh)
     }
 
@@ -391,8 +391,8 @@ impl NodeWriter<'_> {
     fn add_event(
         &mut self,
         action: EventAction,
-        node: Node,
-        prev_node: Option<Node>,
+        node: EventNode,
+        prev_node: Option<EventNode>,
         refresh: bool,
     ) -> Checked<V2Event> {
         self.numbers.index += 1;
@@ -406,7 +406,7 @@ impl NodeWriter<'_> {
         &mut self,
         action: EventAction,
         path: &V2Path,
-        existing: &Record,
+        existing: &NodeRecord,
     ) -> Checked<V2Event> {
         let key = keys::node(path.as_str());
         *self.pending_contents =
@@ -414,12 +414,12 @@ impl NodeWriter<'_> {
         self.remove_expiration(path, existing)?;
         let was_there = self.engine.remove(&key)?;
         assert!(was_there, "invariant: {path} was found");
-        let node = Node {
+        let node = EventNode {
             key: path.as_str().to_owned(),
             dir: existing.dir,
             modified_index: self.next_index(),
             created_index: existing.created,
-            ..Node::default()
+            ..EventNode::default()
         };
         let prev_node = Some(existing.to_node(path.as_str(), self.now));
         self.add_event(action, node, prev_node, false)
@@ -431,7 +431,7 @@ impl NodeWriter<'_> {
     }
 
     /// Removes a node's record from the table that orders nodes by expiration, if the node has a TTL.
-    fn remove_expiration(&mut self, path: &V2Path, existing: &Record) -> Checked<()> {
+    fn remove_expiration(&mut self, path: &V2Path, existing: &NodeRecord) -> Checked<()> {
         if let Some(expiration) = existing.expiration {
             let node_key = keys::node(path.as_str());
             let was_there =

@@ -8,7 +8,7 @@ use super::history;
 use super::keys;
 use super::meta::Numbers;
 use super::path;
-use super::record::{Record, is_dir};
+use super::record::{NodeRecord, is_dir};
 use crate::keys::V2_NUMBERS_KEY;
 use crate::table_scan::TableScan;
 use crate::view::View;
@@ -17,7 +17,7 @@ use urd_engine::Checked;
 /// Whether a record of v2's tables can be read.
 pub(crate) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
     if keys::parse_node_path(key).is_some() {
-        return Record::read(value).is_some();
+        return NodeRecord::read(value).is_some();
     }
     if let Some(index) = keys::parse_history_key(key) {
         return history::decode_event(index, value).is_some();
@@ -62,7 +62,7 @@ fn check_nodes(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<u6
     while let Some((key, value)) = records.try_next()? {
         let Some(path) = keys::parse_node_path(key) else { break };
         // The fallback is never used: an earlier check has found all records decodable.
-        let record = Record::read(value).unwrap_or(Record::ROOT);
+        let record = NodeRecord::read(value).unwrap_or(NodeRecord::ROOT);
         // The roots of clients' keys (empty parent) and of users and roles (`path::AUTH`) have no record.
         if let Some((parent, _)) = path.rsplit_once('/')
             && !parent.is_empty()

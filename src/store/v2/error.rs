@@ -5,7 +5,7 @@ use crate::failure::RequestFailure;
 /// etcd's error codes and their texts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u16)]
-pub enum ErrorCode {
+pub enum V2ErrorCode {
     KeyNotFound = 100,
     TestFailed = 101,
     NotFile = 102,
@@ -25,7 +25,7 @@ pub enum ErrorCode {
     EventIndexCleared = 401,
 }
 
-impl ErrorCode {
+impl V2ErrorCode {
     pub const fn number(self) -> u16 {
         self as u16
     }
@@ -68,22 +68,22 @@ impl ErrorCode {
 /// An error of the v2 API. Applying a request gives the same error on every member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {} ({cause}) [{index}]", code.number(), code.message())]
-pub struct Error {
-    pub code: ErrorCode,
+pub struct V2Error {
+    pub code: V2ErrorCode,
     /// The field `cause` in etcd's JSON of the error; usually a node's path.
     pub cause: String,
     /// The v2 store's current index when the request failed: the field `index` in etcd's JSON of the error.
     pub index: u64,
 }
 
-impl Error {
-    pub(super) fn new(code: ErrorCode, cause: impl Into<String>, index: u64) -> Self {
+impl V2Error {
+    pub(super) fn new(code: V2ErrorCode, cause: impl Into<String>, index: u64) -> Self {
         Self { code, cause: cause.into(), index }
     }
 }
 
-impl From<Error> for RequestFailure<Error> {
-    fn from(error: Error) -> Self {
+impl From<V2Error> for RequestFailure<V2Error> {
+    fn from(error: V2Error) -> Self {
         Self::Refused(error)
     }
 }

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use super::error::Error;
+use super::error::V2Error;
 
 /// The result of applying a v2 request, which is the same on every member.
-pub type Outcome = Result<V2Event, Error>;
+pub type Outcome = Result<V2Event, V2Error>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
-pub enum Action {
+pub enum EventAction {
     Get = 0,
     Set = 1,
     Create = 2,
@@ -20,7 +20,7 @@ pub enum Action {
     Expire = 7,
 }
 
-impl Action {
+impl EventAction {
     /// The value of the field `action` in a v2 JSON response, such as `compareAndSwap`.
     pub const fn name(self) -> &'static str {
         match self {
@@ -38,7 +38,7 @@ impl Action {
 
 /// A v2 file or directory in a response or event. In the stored history, `key` and `nodes` are empty.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Node {
+pub struct EventNode {
     /// The v2 node's full path. The root has `/`, which JSON responses omit.
     #[prost(string, tag = "7")]
     pub key: String,
@@ -55,7 +55,7 @@ pub struct Node {
     pub ttl: i64,
     /// A directory's contents, sorted by name, if requested.
     #[prost(message, repeated, tag = "8")]
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<EventNode>,
     /// The v2 index at which the node was last modified; 0 for the root.
     #[prost(uint64, tag = "5")]
     pub modified_index: u64,
@@ -67,9 +67,9 @@ pub struct Node {
 /// The content of a v2 response or watch event: the action, the node that was read or changed, and its previous state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Event {
-    pub action: Action,
-    pub node: Node,
-    pub prev_node: Option<Node>,
+    pub action: EventAction,
+    pub node: EventNode,
+    pub prev_node: Option<EventNode>,
     /// The v2 store's index after this event, for the header `X-Etcd-Index`. For watchers, the index at which the event happened.
     pub index: u64,
 }
@@ -78,8 +78,8 @@ impl V2Event {
     /// Whether the node is new: HTTP status 201.
     pub fn is_created(&self) -> bool {
         match self.action {
-            Action::Create => true,
-            Action::Set => self.prev_node.is_none(),
+            EventAction::Create => true,
+            EventAction::Set => self.prev_node.is_none(),
             _ => false,
         }
     }

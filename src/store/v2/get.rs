@@ -4,12 +4,12 @@ use urd_base::limits::RANGE_SLICE_BYTES;
 use urd_engine::{Checked, EngineReader};
 use urd_proto::keys::prefix_end;
 
-use super::error::{Error, ErrorCode};
-use super::event::{Action, Node, V2Event};
+use super::error::{V2Error, V2ErrorCode};
+use super::event::{EventAction, EventNode, V2Event};
 use super::keys;
 use super::meta::Counts;
 use super::path::V2Path;
-use super::record::{Record, is_dir};
+use super::record::{NodeRecord, is_dir};
 use crate::failure::{RequestFailure, separate_damage};
 use crate::view::View;
 
@@ -19,23 +19,23 @@ pub(super) fn find(
     reader: &EngineReader,
     path: &V2Path,
     v2_index: u64,
-) -> Result<Record, RequestFailure<Error>> {
+) -> Result<NodeRecord, RequestFailure<V2Error>> {
     if path.is_root() {
-        return Ok(Record::ROOT);
+        return Ok(NodeRecord::ROOT);
     }
     if let Some(record) = reader.get(&keys::node(path.as_str()))? {
-        return Ok(Record::decode_or_panic(record));
+        return Ok(NodeRecord::decode_or_panic(record));
     }
     for ancestor in path.ancestors() {
         match reader.get(&keys::node(ancestor))? {
-            None => return Err(Error::new(ErrorCode::KeyNotFound, ancestor, v2_index).into()),
+            None => return Err(V2Error::new(V2ErrorCode::KeyNotFound, ancestor, v2_index).into()),
             Some(record) if !is_dir(record) => {
-                return Err(Error::new(ErrorCode::NotDir, ancestor, v2_index).into());
+                return Err(V2Error::new(V2ErrorCode::NotDir, ancestor, v2_index).into());
             }
             Some(_) => {}
         }
     }
-    Err(Error::new(ErrorCode::KeyNotFound, path.as_str(), v2_index).into())
+    Err(V2Error::new(V2ErrorCode::KeyNotFound, path.as_str(), v2_index).into())
 }
 
 /// The expiration (Unix nanoseconds), created index and path of the v2 node that expires first. `None` if no node has a TTL.
@@ -58,7 +58,7 @@ pub struct V2Listing {
     next_key: Vec<u8>,
     end_key: Vec<u8>,
     /// Stack of the nodes whose contents are still being read, the requested node first, each with its table key.
-    open_nodes: Vec<(Vec<u8>, Node)>,
+    open_nodes: Vec<(Vec<u8>, EventNode)>,
     /// Size of the keys and values that the listing has read so far.
     read_bytes: usize,
     read_nodes: usize,
@@ -72,7 +72,7 @@ impl V2Listing {
         path: &V2Path,
         recursive: bool,
         now: i64,
-    ) -> Checked<Result<Self, Error>> {
+    ) -> Checked<Result<Self, V2Error>> {
         let record = match separate_damage(find(view.snapshot(), path, view.v2_index()))? {
             Ok(record) => record,
             Err(error) => return Ok(Err(error)),
@@ -129,7 +129,7 @@ impl V2Listing {
                 close_directories(open_nodes, key);
                 open_nodes.push((
                     key.to_vec(),
-                    Record::decode_or_panic(value).to_node(path.as_str(), *now),
+                    NodeRecord::decode_or_panic(value).to_node(path.as_str(), *now),
                 ));
             }
             // Skip the contents of a hidden directory, and without `recursive` of any subdirectory.
@@ -141,13 +141,18 @@ impl V2Listing {
         // This closes all directories, since `end_key` lies in none of them.
         close_directories(open_nodes, end_key);
         let Some((_, node)) = open_nodes.pop() else { return Ok(None) };
-        Ok(Some(V2Event { action: Action::Get, node, prev_node: None, index: view.v2_index() }))
+        Ok(Some(V2Event {
+            action: EventAction::Get,
+            node,
+            prev_node: None,
+            index: view.v2_index(),
+        }))
     }
 }
 
 /// Pops the nodes that are not ancestors of `key` from the stack `open_nodes`, and adds each to its parent's contents. The
 /// requested node stays.
-fn close_directories(open_nodes: &mut Vec<(Vec<u8>, Node)>, key: &[u8]) {
+fn close_directories(open_nodes: &mut Vec<(Vec<u8>, EventNode)>, key: &[u8]) {
     while open_nodes.len() > 1
         && let Some((_, node)) = open_nodes.pop_if(|(node_key, _)| !keys::is_within(key, node_key))
         && let Some((_, directory)) = open_nodes.last_mut()
@@ -164,7 +169,7 @@ impl View {
         path: &V2Path,
         recursive: bool,
         now: i64,
-    ) -> Checked<Result<V2Event, Error>> {
+    ) -> Checked<Result<V2Event, V2Error>> {
         let mut listing = match V2Listing::new(self.clone(), path, recursive, now)? {
             Ok(listing) => listing,
             Err(error) => return Ok(Err(error)),

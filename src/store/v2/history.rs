@@ -8,8 +8,8 @@ use prost::Message;
 use urd_base::limits;
 use urd_engine::{Checked, Engine};
 
-use super::error::{Error, ErrorCode};
-use super::event::{Action, Node, V2Event};
+use super::error::{V2Error, V2ErrorCode};
+use super::event::{EventAction, EventNode, V2Event};
 use super::keys;
 use super::meta::Numbers;
 use super::path::{V2Path, is_hidden_below};
@@ -23,7 +23,7 @@ const EVICTIONS_PER_EVENT_MAX: u64 = 16;
 /// The fields of an event that decide which watchers it matches.
 #[derive(Clone, PartialEq, Message)]
 struct Head {
-    #[prost(enumeration = "Action", tag = "1")]
+    #[prost(enumeration = "EventAction", tag = "1")]
     action: i32,
     /// The request only refreshed the node's TTL, so watchers are not notified.
     #[prost(bool, tag = "2")]
@@ -38,9 +38,9 @@ struct Head {
 #[derive(Clone, PartialEq, Message)]
 struct Body {
     #[prost(message, optional, tag = "5")]
-    node: Option<Node>,
+    node: Option<EventNode>,
     #[prost(message, optional, tag = "6")]
-    prev_node: Option<Node>,
+    prev_node: Option<EventNode>,
 }
 
 /// Appends an event to the v2 history, and evicts old ones if there are more than `events_max`. `refresh` marks a mere refresh of
@@ -59,7 +59,8 @@ pub(super) fn append_event(
         was_dir: event.prev_node.as_ref().is_some_and(|node| node.dir),
     };
     // Store the nodes without their key, which the record has once in `Head`, and without a directory's contents.
-    let without_key = |node: &Node| Node { key: String::new(), nodes: Vec::new(), ..node.clone() };
+    let without_key =
+        |node: &EventNode| EventNode { key: String::new(), nodes: Vec::new(), ..node.clone() };
     let body = Body {
         node: Some(without_key(&event.node)),
         prev_node: event.prev_node.as_ref().map(without_key),
@@ -137,13 +138,13 @@ impl View {
     }
 
     /// Searches up to `events_max` events from v2 index `since` on for the first that matches `interest`. Fails with
-    /// [`ErrorCode::EventIndexCleared`] if the history no longer reaches back to `since`.
+    /// [`V2ErrorCode::EventIndexCleared`] if the history no longer reaches back to `since`.
     pub fn v2_event_since(
         &self,
         interest: &Interest,
         since: u64,
         events_max: usize,
-    ) -> Checked<Result<EventSearch, Error>> {
+    ) -> Checked<Result<EventSearch, V2Error>> {
         let mut search = EventSearch::NotYet;
         let next_index = self.v2_for_each_event(since, events_max, |candidate| {
             if candidate.concerns(interest) {
@@ -164,11 +165,11 @@ impl View {
         since: u64,
         events_max: usize,
         mut visit: impl FnMut(FoundEvent<'_>) -> bool,
-    ) -> Checked<Result<u64, Error>> {
+    ) -> Checked<Result<u64, V2Error>> {
         let Numbers { index: newest_index, first: oldest_index, .. } = *self.v2();
         if since < oldest_index {
             let cause = format!("the requested history has been cleared [{oldest_index}/{since}]");
-            return Ok(Err(Error::new(ErrorCode::EventIndexCleared, cause, newest_index)));
+            return Ok(Err(V2Error::new(V2ErrorCode::EventIndexCleared, cause, newest_index)));
         }
         let mut records =
             TableScan::new(self.snapshot(), &keys::history(since), keys::parse_history_key)?;
@@ -211,7 +212,7 @@ impl FoundEvent<'_> {
 
     /// Whether the event removed a directory, and so also concerns watchers of the directory's contents.
     pub fn has_removed_dir(&self) -> bool {
-        let removes = matches!(self.head.action(), Action::Delete | Action::Expire);
+        let removes = matches!(self.head.action(), EventAction::Delete | EventAction::Expire);
         removes && self.head.was_dir
     }
 
@@ -231,8 +232,8 @@ pub(super) fn decode_event(index: u64, record: &[u8]) -> Option<V2Event> {
     // One record has the fields of both protobuf messages. The nodes are stored without their key, which is in `head`.
     let head = Head::decode(record).ok()?;
     let body = Body::decode(record).ok()?;
-    let action = Action::try_from(head.action).ok()?;
-    let with_key = |node| Node { key: head.key.clone(), ..node };
+    let action = EventAction::try_from(head.action).ok()?;
+    let with_key = |node| EventNode { key: head.key.clone(), ..node };
     let node = with_key(body.node?);
     let prev_node = body.prev_node.map(with_key);
     Some(V2Event { action, node, prev_node, index })

@@ -7,12 +7,12 @@ use urd_base::limits::{RECEIVED_NUMBER_MAX, V2_HISTORY_EVENTS_DEFAULT};
 use urd_engine::{Checked, Engine};
 
 use super::apply::{AUTH_ENABLED, AUTH_IS_ENABLED, V2Progress};
-use super::event::{Action, Node, Outcome, V2Event};
+use super::event::{EventAction, EventNode, Outcome, V2Event};
 use super::history;
 use super::keys;
 use super::meta::{Counts, Numbers};
 use super::path::V2Path;
-use super::record::Record;
+use super::record::NodeRecord;
 use super::request::{Expiry, V2Request};
 use crate::table_scan::TableScan;
 use crate::view::View;
@@ -43,8 +43,8 @@ impl V2Importer<'_> {
         self.numbers.index = index;
         // The history has no gaps, so an invisible change is stored as a refresh of the root, which notifies no watcher.
         let invisible_event = || {
-            let node = Record::implicit_directory(index).to_node("/", 0);
-            V2Event { action: Action::Set, node, prev_node: None, index }
+            let node = NodeRecord::implicit_directory(index).to_node("/", 0);
+            V2Event { action: EventAction::Set, node, prev_node: None, index }
         };
         let refresh = refresh || event.is_none();
         let event = V2Event { index, ..event.unwrap_or_else(invisible_event) };
@@ -68,9 +68,9 @@ impl V2Importer<'_> {
 
     /// Adds an imported v2 node. Its directory may be added later. `node.key` is the whole path, for users and roles with the
     /// prefix of [`V2Path::auth`]. Returns false if the node is invalid or exists already.
-    pub fn put_node(&mut self, node: &Node) -> Checked<bool> {
+    pub fn put_node(&mut self, node: &EventNode) -> Checked<bool> {
         let path = V2Path::from_stored(&node.key);
-        let Node { dir, expiration, modified_index, created_index, .. } = *node;
+        let EventNode { dir, expiration, modified_index, created_index, .. } = *node;
         let is_valid_path = path.as_str() == node.key && !path.is_root() && !path.is_too_long();
         if !is_valid_path || created_index > modified_index || modified_index > self.numbers.index {
             return Ok(false);
@@ -81,7 +81,7 @@ impl V2Importer<'_> {
             self.numbers.auth_enabled = value == AUTH_IS_ENABLED;
         }
         let record =
-            Record { dir, modified: modified_index, created: created_index, expiration, value };
+            NodeRecord { dir, modified: modified_index, created: created_index, expiration, value };
         let is_new = self.engine.get(&keys::node(path.as_str()))?.is_none();
         if is_new {
             record.insert(self.engine, path.as_str())?;
@@ -105,10 +105,10 @@ impl View {
     /// Calls `visit` for all v2 nodes, hidden ones too: clients' keys first, then users and roles, each directory before its
     /// contents. Each node's key is its whole path, as in [`V2Importer::put_node`]. Only a node's `expiration` is meaningful, not
     /// its `ttl`.
-    pub fn v2_for_each_node(&self, mut visit: impl FnMut(Node)) -> Checked<()> {
+    pub fn v2_for_each_node(&self, mut visit: impl FnMut(EventNode)) -> Checked<()> {
         let mut records = TableScan::new(self.snapshot(), &keys::node("/"), keys::parse_node_path)?;
         while let Some((path, value)) = records.try_next()? {
-            visit(Record::decode_or_panic(value).to_node(&path, 0));
+            visit(NodeRecord::decode_or_panic(value).to_node(&path, 0));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! It shares the log, the entries and the engine with v3's keys, but neither sees the other's data.
 //!
-//! - [`V2Request`], [`Expiry`]: the requests in the log. [`V2Event`], [`Error`]: their results.
+//! - [`V2Request`], [`Expiry`]: the requests in the log. [`V2Event`], [`V2Error`]: their results.
 //! - `path`: names of nodes. `record`: a node's record in the tables. `meta`: the index, and other numbers.
 //! - `apply`: applies requests. `get`: reads. `history`: events for watchers.
 //! - `check`: checks the data. `import`: nodes and events from etcd's files, and for them.
@@ -31,14 +31,14 @@ pub(super) mod request;
 mod tests;
 
 pub use apply::{AUTH_ENABLED, AUTH_IS_ENABLED};
-pub use error::{Error, ErrorCode};
-pub use event::{Action as EventAction, Node, Outcome, V2Event};
+pub use error::{V2Error, V2ErrorCode};
+pub use event::{EventAction, EventNode, Outcome, V2Event};
 pub use get::V2Listing;
 pub use history::{EventSearch, FoundEvent, Interest};
 pub use import::V2Importer;
 pub use meta::{Counts, Ends};
 pub use path::V2Path;
-pub use request::{Action, Expiry, V2Request};
+pub use request::{Expiry, V2Request, WriteAction};
 
 pub(super) use apply::V2Progress;
 pub(super) use check::{check, is_valid_record};

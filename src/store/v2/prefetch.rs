@@ -4,8 +4,8 @@ use std::hint::black_box;
 use urd_engine::Checked;
 
 use super::keys;
-use super::record::Record;
-use super::request::{Action, Expiry, V2Request};
+use super::record::NodeRecord;
+use super::request::{Expiry, V2Request, WriteAction};
 use crate::table_scan::TableScan;
 use crate::view::View;
 use crate::work::spend;
@@ -46,7 +46,7 @@ impl Prefetch<'_> {
         if let Some(expiration) = request.expiration {
             // The key of an expiration has the node's created index, which only these two actions keep.
             let keeps_created_index =
-                matches!(request.action(), Action::Update | Action::CompareAndSwap);
+                matches!(request.action(), WriteAction::Update | WriteAction::CompareAndSwap);
             let created_index = if keeps_created_index { created_index } else { next_index };
             self.prefetch_record(&keys::expiring(expiration, created_index, &key))?;
         }
@@ -82,7 +82,7 @@ impl Prefetch<'_> {
                 break;
             }
             spend(&mut self.budget_bytes, LOOKUP_COST_BYTES + value.len());
-            if let Some(record) = Record::read(value) {
+            if let Some(record) = NodeRecord::read(value) {
                 // The node will also be removed from the table of expirations.
                 if let Some(expiring) = record.expiring_key(record_key) {
                     self.prefetch_record(&expiring)?;

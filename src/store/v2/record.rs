@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 use urd_engine::{Checked, Engine};
 
-use super::event::{Node, remaining_ttl};
+use super::event::{EventNode, remaining_ttl};
 use super::keys;
 
 const FLAG_DIR: u8 = 1 << 0;
@@ -20,7 +20,7 @@ const FLAG_EXPIRES: u8 = 1 << 1;
 
 /// The stored fields of a v2 file or directory. Its path is in the record's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Record {
+pub(super) struct NodeRecord {
     pub(super) dir: bool,
     pub(super) modified: u64,
     pub(super) created: u64,
@@ -29,7 +29,7 @@ pub(super) struct Record {
     pub(super) value: Bytes,
 }
 
-impl Record {
+impl NodeRecord {
     /// The record of v2's root directory `/`, which is not stored.
     pub(super) const ROOT: Self =
         Self { dir: true, modified: 0, created: 0, expiration: None, value: Bytes::new() };
@@ -90,8 +90,8 @@ impl Record {
     }
 
     /// Converts this record to the node of a v2 response, with its remaining TTL at `now` and without a directory's contents.
-    pub(super) fn to_node(&self, key: &str, now: i64) -> Node {
-        Node {
+    pub(super) fn to_node(&self, key: &str, now: i64) -> EventNode {
+        EventNode {
             key: key.to_owned(),
             value: if self.dir { None } else { Some(self.value.clone()) },
             dir: self.dir,

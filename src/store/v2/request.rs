@@ -5,7 +5,7 @@ use super::path::V2Path;
 /// The kind of a v2 write. The API layer derives it from the HTTP request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
-pub enum Action {
+pub enum WriteAction {
     /// Writes a file, or creates a directory, and replaces an existing file.
     Set = 0,
     /// Creates a file or a directory. Fails if the node exists.
@@ -21,7 +21,7 @@ pub enum Action {
     CompareAndDelete = 6,
 }
 
-impl Action {
+impl WriteAction {
     /// The write that an HTTP method asks for; `None` if the method does not write. `prev_exist` is the parameter `prevExist`,
     /// and `compares` means that the request has a `prevValue` or a `prevIndex`.
     pub fn of_method(method: &str, prev_exist: Option<bool>, compares: bool) -> Option<Self> {
@@ -44,7 +44,7 @@ impl Action {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct V2Request {
-    #[prost(enumeration = "Action", tag = "1")]
+    #[prost(enumeration = "WriteAction", tag = "1")]
     pub action: i32,
     /// The path as the client wrote it; [`V2Path::new`](super::V2Path::new) cleans it.
     #[prost(string, tag = "2")]
@@ -90,7 +90,7 @@ impl V2Request {
     pub(super) fn target_path(&self, next_index: u64) -> V2Path {
         let normalize = if self.auth { V2Path::auth } else { V2Path::new };
         match self.action() {
-            Action::CreateInOrder => normalize(&format!("{}/{next_index:020}", self.path)),
+            WriteAction::CreateInOrder => normalize(&format!("{}/{next_index:020}", self.path)),
             _ => normalize(&self.path),
         }
     }

@@ -12,7 +12,7 @@ mod scripts;
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, Term};
 
-use super::{Action, EventSearch, Expiry, Interest, Outcome, V2Event, V2Path, V2Request};
+use super::{EventSearch, Expiry, Interest, Outcome, V2Event, V2Path, V2Request, WriteAction};
 use crate::command::{Batch, BatchBuilder, Command};
 use crate::{CommandResponse, Store, View};
 
@@ -69,16 +69,16 @@ impl Feed {
     }
 }
 
-fn request(action: Action, path: &str) -> V2Request {
+fn request(action: WriteAction, path: &str) -> V2Request {
     V2Request { action: action.into(), path: path.to_owned(), ..V2Request::default() }
 }
 
 fn set(path: &str, value: &str) -> V2Request {
-    V2Request { value: value.to_owned().into(), ..request(Action::Set, path) }
+    V2Request { value: value.to_owned().into(), ..request(WriteAction::Set, path) }
 }
 
 fn delete(path: &str) -> V2Request {
-    V2Request { dir: true, recursive: true, ..request(Action::Delete, path) }
+    V2Request { dir: true, recursive: true, ..request(WriteAction::Delete, path) }
 }
 
 fn all_below(path: &str) -> Interest {
@@ -90,7 +90,7 @@ fn first_event(
     view: &View,
     interest: &Interest,
     since: u64,
-) -> Result<Option<V2Event>, super::Error> {
+) -> Result<Option<V2Event>, super::V2Error> {
     let mut next = since;
     loop {
         match view.v2_event_since(interest, next, 2).unwrap()? {

@@ -12,7 +12,7 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 use urd_client::call::causes;
-use urd_config::log::Format;
+use urd_config::log::LogFormat;
 
 use super::writer::LogQueue;
 
@@ -20,7 +20,7 @@ use super::writer::LogQueue;
 pub const FATAL: &str = "urd::fatal";
 
 /// Formats the notice of how many log lines are missing. `error` is the write error, or `None` if the outputs were too slow.
-pub(super) fn loss_notice(format: Format, lost_lines: u64, error: Option<&io::Error>) -> String {
+pub(super) fn loss_notice(format: LogFormat, lost_lines: u64, error: Option<&io::Error>) -> String {
     let mut fields = Fields::new(format);
     fields.message = match error {
         None => "log lines were lost, because the outputs are too slow",
@@ -35,7 +35,7 @@ pub(super) fn loss_notice(format: Format, lost_lines: u64, error: Option<&io::Er
 }
 
 /// Returns the line that reports a panic.
-pub(super) fn panic_notice(format: Format, info: &PanicHookInfo<'_>) -> String {
+pub(super) fn panic_notice(format: LogFormat, info: &PanicHookInfo<'_>) -> String {
     let message = info.payload_as_str().unwrap_or("panic").to_owned();
     let fields = Fields { message, ..Fields::new(format) };
     let caller = info.location().map(|location| format_caller(location.file(), location.line()));
@@ -45,7 +45,7 @@ pub(super) fn panic_notice(format: Format, info: &PanicHookInfo<'_>) -> String {
 /// A layer of `tracing` that queues a line for each event.
 pub(super) struct LineLayer {
     pub(super) queue: LogQueue,
-    pub(super) format: Format,
+    pub(super) format: LogFormat,
 }
 
 impl<S: Subscriber> Layer<S> for LineLayer {
@@ -88,7 +88,7 @@ fn format_caller(file: &str, line: u32) -> String {
 
 /// Collects the message and the fields of a `tracing` event for one log line.
 struct Fields {
-    format: Format,
+    format: LogFormat,
     message: String,
     /// All fields except the message, as the inside of a JSON object.
     fields_json: String,
@@ -97,15 +97,15 @@ struct Fields {
 }
 
 impl Fields {
-    fn new(format: Format) -> Self {
+    fn new(format: LogFormat) -> Self {
         Self { format, message: String::new(), fields_json: String::new(), log_target: None }
     }
 
     /// Appends a field with a JSON value. As in etcd's log, only console lines have spaces between fields.
     fn add(&mut self, name: &str, json_value: &str) {
         let (comma, colon) = match self.format {
-            Format::Json => (",", ":"),
-            Format::Console => (", ", ": "),
+            LogFormat::Json => (",", ":"),
+            LogFormat::Console => (", ", ": "),
         };
         if !self.fields_json.is_empty() {
             self.fields_json.push_str(comma);
@@ -139,7 +139,7 @@ impl Fields {
         let time = timestamp(SystemTime::now());
         let fields_json = &self.fields_json;
         match self.format {
-            Format::Json => {
+            LogFormat::Json => {
                 let caller = caller
                     .map(|caller| format!(r#","caller":{}"#, json_string(caller)))
                     .unwrap_or_default();
@@ -149,7 +149,7 @@ impl Fields {
                     "{{\"level\":\"{level}\",\"ts\":\"{time}\"{caller},\"msg\":{message}{comma}{fields_json}}}\n"
                 )
             }
-            Format::Console => {
+            LogFormat::Console => {
                 let caller = caller.map(|caller| format!("\t{caller}")).unwrap_or_default();
                 let fields = if fields_json.is_empty() {
                     String::new()

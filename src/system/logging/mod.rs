@@ -30,7 +30,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 use urd_base::ownership;
-use urd_config::log::{Format, Level, Options, Output, Rotation};
+use urd_config::log::{Level, LogFormat, LoggingOptions, Output, Rotation};
 
 use self::file::LogFile;
 use self::line::LineLayer;
@@ -71,7 +71,7 @@ impl Drop for Guard {
 }
 
 /// Sets up the log of the process. Panics are logged too, before the standard message about them.
-pub fn init(options: &Options) -> Result<Guard, LogError> {
+pub fn init(options: &LoggingOptions) -> Result<Guard, LogError> {
     let format = options.format;
     let outputs =
         options.outputs.iter().map(|output| open_output(output, options.rotation.as_ref()));
@@ -127,7 +127,7 @@ fn level_filter(level: Level) -> Targets {
 
 /// Installs a panic hook that logs the panic and waits until the queued lines are written. After a panic the process ends without
 /// dropping the [`Guard`], which would write them.
-fn log_panics(queue: LogQueue, format: Format) {
+fn log_panics(queue: LogQueue, format: LogFormat) {
     let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         queue.push(&line::panic_notice(format, info));

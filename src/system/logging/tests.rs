@@ -11,7 +11,7 @@ use tracing_subscriber::layer::SubscriberExt;
 
 use super::line::LineLayer;
 use super::writer::{LogQueue, QUEUED_BYTES_MAX};
-use super::{Format, Level, Output};
+use super::{Level, LogFormat, Output};
 
 /// Longer than any of these tests takes.
 const LONG: Duration = Duration::from_secs(60);
@@ -62,7 +62,7 @@ fn queue(outputs: Vec<Box<dyn Write + Send>>) -> LogQueue {
 }
 
 /// Returns the lines of the events in `log`.
-fn lines(format: Format, log: impl FnOnce()) -> String {
+fn lines(format: LogFormat, log: impl FnOnce()) -> String {
     let kept = Kept::default();
     let queue = queue(vec![Box::new(kept.clone())]);
     let subscriber =
@@ -83,7 +83,7 @@ fn json_lines_have_etcds_format() {
     }
     impl std::error::Error for Cause {}
 
-    let written = lines(Format::Json, || {
+    let written = lines(LogFormat::Json, || {
         let error: &(dyn std::error::Error + 'static) = &Cause;
         info!(number = 7, negative = -7, yes = true, ratio = 0.5, "ready to serve");
         let infinite = f64::INFINITY;
@@ -124,7 +124,7 @@ fn json_lines_have_etcds_format() {
 
 #[test]
 fn console_lines_are_columns() {
-    let written = lines(Format::Console, || {
+    let written = lines(LogFormat::Console, || {
         info!(number = 7, "first\nforged");
         error!("second");
     });
@@ -248,7 +248,7 @@ fn levels_and_outputs_have_etcds_names() {
     }
     assert!("loud".parse::<Level>().unwrap_err().starts_with("unrecognized level: \"loud\""));
     assert_eq!(
-        "xml".parse::<Format>().unwrap_err(),
+        "xml".parse::<LogFormat>().unwrap_err(),
         "unknown log format: xml, supported values json, console"
     );
     assert_eq!(Output::from("default"), Output::Stderr);

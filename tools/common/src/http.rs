@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use urd_client::connect::Connector;
-pub use urd_client::http1::{Error, HttpAnswer, HttpRequest, Timeouts};
 use urd_client::http1::{HttpAgent, HttpCause, HttpLimits, Route};
+pub use urd_client::http1::{HttpAnswer, HttpClientError, HttpRequest, Timeouts};
 
 use crate::target::EndpointTarget;
 use crate::tls::{ClientTls, first_cause};
@@ -15,7 +15,7 @@ const GET_TIMEOUTS: Timeouts =
     Timeouts { connect: Duration::from_secs(2), response: Duration::from_secs(5) };
 
 /// `GET path` at an endpoint with or without a scheme.
-pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<HttpAnswer, Error> {
+pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<HttpAnswer, HttpClientError> {
     send(endpoint, tls, HttpRequest::new("GET", path), GET_TIMEOUTS)
 }
 
@@ -26,7 +26,7 @@ pub fn send(
     tls: &ClientTls,
     mut request: HttpRequest,
     timeouts: Timeouts,
-) -> Result<HttpAnswer, Error> {
+) -> Result<HttpAnswer, HttpClientError> {
     request.headers.push(("User-Agent", "urd-tools".to_owned()));
     request.headers.push(("Connection", "close".to_owned()));
     let start_agent = || {
@@ -36,10 +36,15 @@ pub fn send(
         let connector = Connector::new(target.server, encryption);
         Ok::<_, HttpCause>(HttpAgent::start(Route::direct(connector), timeouts, HttpLimits::NONE)?)
     };
-    let agent = start_agent().map_err(|error| Error::NotSent(io::Error::other(error.to_string())));
+    let agent = start_agent()
+        .map_err(|error| HttpClientError::NotSent(io::Error::other(error.to_string())));
     agent.and_then(|agent| agent.send(request)).map_err(|error| match error {
-        Error::NotSent(cause) => Error::NotSent(io::Error::other(first_cause(&cause))),
-        Error::Broken(cause) => Error::Broken(io::Error::other(first_cause(&cause))),
+        HttpClientError::NotSent(cause) => {
+            HttpClientError::NotSent(io::Error::other(first_cause(&cause)))
+        }
+        HttpClientError::Broken(cause) => {
+            HttpClientError::Broken(io::Error::other(first_cause(&cause)))
+        }
     })
 }
 
@@ -78,7 +83,7 @@ mod tests {
     use crate::tls::HTTP_1;
 
     /// Sends a GET to a server that responds with `response` and closes the connection.
-    fn get_from(response: &'static str) -> Result<HttpAnswer, Error> {
+    fn get_from(response: &'static str) -> Result<HttpAnswer, HttpClientError> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         thread::spawn(move || {
@@ -110,7 +115,7 @@ mod tests {
             ("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nab", "the response's end is missing"),
         ] {
             let error = get_from(response).unwrap_err();
-            assert!(matches!(error, Error::Broken(_)), "{error:?}");
+            assert!(matches!(error, HttpClientError::Broken(_)), "{error:?}");
             assert_eq!(error.to_string(), text);
         }
     }
@@ -125,7 +130,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let error =
             runtime.block_on(async { send(&address, &tls, request, timeouts) }).unwrap_err();
-        assert!(matches!(error, Error::Broken(_)), "{error:?}");
+        assert!(matches!(error, HttpClientError::Broken(_)), "{error:?}");
         assert_eq!(error.to_string(), "timed out");
     }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use urd_formats::archive::catalogue::NotArchived;
 use urd_formats::archive::restore::RestoreError;
-use urd_formats::archive::{ArchiveSource, Error};
+use urd_formats::archive::{ArchiveFileError, ArchiveSource};
 use urd_store::storage;
 
 use crate::failure::{Failure, complain};
@@ -49,7 +49,7 @@ impl From<RestoreError> for Failure {
     /// Reports damage if a file of the archive is damaged or missing, or if the engine refuses the snapshot in it.
     fn from(error: RestoreError) -> Failure {
         match error {
-            RestoreError::File(Error::Damaged { .. })
+            RestoreError::File(ArchiveFileError::Damaged { .. })
             | RestoreError::NotArchived(NotArchived::Incomplete { .. })
             | RestoreError::Storage(storage::EngineError::Refused(_)) => Failure::damaged(error),
             RestoreError::Store(fault) => fault.into(),

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use futures_lite::future::block_on;
 use urd_formats::etcd::bolt::read::Database;
-use urd_formats::etcd::{self, export};
+use urd_formats::etcd::{EtcdFileError, export};
 use urd_store::Store;
 use urd_store::storage::{self, CheckpointFile};
 use urd_wal::disk::read_only::ReadOnlyDisk;
@@ -19,7 +19,7 @@ use crate::member::{Directories, OfflineMember, check_store};
 /// Opens a backup, or a member's data, as an etcd database. `accepts_loss` allows a checkpoint without its log, with a warning.
 pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure> {
     let not_etcd_error = match Database::open(file) {
-        Err(error @ etcd::Error::NotEtcd(_)) => error,
+        Err(error @ EtcdFileError::NotEtcd(_)) => error,
         opened => return opened.map_err(|error| file_failure(file, error)),
     };
     // The file is not in etcd's format. In a member of Urd, `member/snap/db` is a link to its checkpoint.
@@ -83,11 +83,11 @@ fn manifest_only_failure(file: &Path) -> Failure {
 }
 
 /// Converts an error of reading the etcd database `file` to a failure that names the file. Most such errors mean damage.
-pub(crate) fn file_failure(file: &Path, error: etcd::Error) -> Failure {
+pub(crate) fn file_failure(file: &Path, error: EtcdFileError) -> Failure {
     let text = format!("{}: {error}", file.display());
     match error {
-        etcd::Error::InUse => Failure::InUse(text),
-        etcd::Error::Io(_) | etcd::Error::BumpTooFar(_) => Failure::Unusable(text),
+        EtcdFileError::InUse => Failure::InUse(text),
+        EtcdFileError::Io(_) | EtcdFileError::BumpTooFar(_) => Failure::Unusable(text),
         _ => Failure::Damaged(vec![text]),
     }
 }

@@ -42,7 +42,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         // `u64::MAX` is the free space to assume if an earlier release's data must be converted.
         let mut store = Store::open(storage::open(disk, u64::MAX).await?)?;
         store.set_defragmenting(true);
-        // `settle` does all background work, including the defragmentation, and writes a checkpoint.
-        Ok(store.settle(disk).await?)
+        // `run_all_jobs` does all background work, including the defragmentation, and writes a checkpoint.
+        Ok(store.run_all_jobs(disk).await?)
     })
 }

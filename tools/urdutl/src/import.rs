@@ -4,8 +4,8 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use urd_formats::etcd::buckets::Member;
-use urd_formats::etcd::import::{Error, EtcdFiles, ReplayReport};
+use urd_formats::etcd::buckets::EtcdMember;
+use urd_formats::etcd::import::{EtcdFiles, ImportError, ReplayReport};
 use urd_formats::etcd::{history, restore};
 use urd_server::start::new_member::{self, NewMember};
 
@@ -59,14 +59,14 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     }
     // Load etcd's database into memory, and add nothing (0) to its revision.
     let store = restore::read(&source.database, 0);
-    let mut store = store.map_err(|error| Error::database(&source.path, error))?;
+    let mut store = store.map_err(|error| ImportError::database(&source.path, error))?;
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now_unix_ns = i64::try_from(since_epoch.as_nanos()).unwrap_or(i64::MAX);
     // Apply etcd's `.snap` file and its log on top of the database.
     let report = source.replay_log_into(&mut store, now_unix_ns)?;
     // If the database records a timeline of Urd, the new member's timeline branches from it.
     history::restore(&source.database, &mut store)
-        .map_err(|error| Error::database(&source.path, error))?;
+        .map_err(|error| ImportError::database(&source.path, error))?;
     let member =
         NewMember::begin(new_member_args(args, source.log.owner.member, &report)?.resolve()?)?;
     let view = store.view();
@@ -124,7 +124,7 @@ pub(crate) fn cluster_of_one(name: &str, urls: &str) -> String {
 
 /// The error text for an import that needs the new cluster's flags. It suggests flags for `etcd_member` alone, and shows the end
 /// of its log, by which the user can find the member with the newest data.
-fn missing_flags_message(etcd_member: Option<&Member>, report: &ReplayReport) -> String {
+fn missing_flags_message(etcd_member: Option<&EtcdMember>, report: &ReplayReport) -> String {
     let member_count = report.members.len();
     let last_entry = report.last;
     let mut text = format!(
@@ -150,9 +150,9 @@ fn missing_flags_message(etcd_member: Option<&Member>, report: &ReplayReport) ->
     text
 }
 
-impl From<Error> for Failure {
+impl From<ImportError> for Failure {
     /// Converts an error of reading etcd's files.
-    fn from(error: Error) -> Failure {
+    fn from(error: ImportError) -> Failure {
         match error.is_damage() {
             true => Failure::damaged(error),
             false => Failure::unusable(error),

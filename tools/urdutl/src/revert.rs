@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use urd_server::data_dir::DataDir;
-use urd_server::takeover::back::{self, Error, Revert, RevertOptions};
+use urd_server::takeover::back::{self, Revert, RevertError, RevertOptions};
 
 use crate::failure::{Failure, complain};
 use crate::member::{Directories, OfflineMember};
@@ -79,11 +79,11 @@ fn read_member_data(member: &OfflineMember) -> Result<back::RevertedMember, Fail
     Ok(back::RevertedMember::new(identity, &log, store)?)
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
+impl From<RevertError> for Failure {
+    fn from(error: RevertError) -> Failure {
         match error {
-            Error::DataDir(error) => error.into(),
-            Error::Log(error) => error.into(),
+            RevertError::DataDir(error) => error.into(),
+            RevertError::Log(error) => error.into(),
             error => Failure::unusable(error),
         }
     }

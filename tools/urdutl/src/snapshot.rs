@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::thread;
 
 use urd_formats::etcd::history::{self, Taken};
-use urd_formats::etcd::snapshot::{Status, has_hash, verify};
-use urd_formats::etcd::{self, restore};
-use urd_server::start::new_member::{self, NewMember};
+use urd_formats::etcd::snapshot::{DatabaseStatus, has_hash, verify};
+use urd_formats::etcd::{EtcdFileError, restore};
+use urd_server::start::new_member::{NewMember, NewMemberError};
 use urd_tools::size::show_size;
 
 use crate::backup::{self, file_failure};
@@ -71,7 +71,7 @@ fn print_status(args: &StatusArgs, format: Format, out: &mut impl Write) -> Resu
     let to_failure = |error| file_failure(&args.file, error);
     // `false` refuses a checkpoint without its log.
     let database = backup::open(&args.file, false)?;
-    let status = Status::of(&database).map_err(to_failure)?;
+    let status = DatabaseStatus::of(&database).map_err(to_failure)?;
     let mut row = status_row(&status)?;
     if args.history {
         add_history(&mut row, Taken::read(&database).map_err(to_failure)?.as_ref());
@@ -81,8 +81,8 @@ fn print_status(args: &StatusArgs, format: Format, out: &mut impl Write) -> Resu
 }
 
 /// A backup's status with etcdutl's headings and field names.
-fn status_row(status: &Status) -> std::io::Result<Row> {
-    let Status { hash, revision, total_key, total_size, version } = status;
+fn status_row(status: &DatabaseStatus) -> std::io::Result<Row> {
+    let DatabaseStatus { hash, revision, total_key, total_size, version } = status;
     let columns = vec![
         ("HASH", format!("{hash:x}")),
         ("REVISION", revision.to_string()),
@@ -136,7 +136,7 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let database = backup::open(&args.file, args.skip_hash_check)?;
     let checks_hash = !args.skip_hash_check;
     if checks_hash && !has_hash(&database) {
-        return Err(to_failure(etcd::Error::NoHash));
+        return Err(to_failure(EtcdFileError::NoHash));
     }
     let member = NewMember::begin(target)?;
     // Verify the backup in a second thread, since hashing it takes about as long as building the store.
@@ -160,8 +160,8 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     Ok(writeln!(out, "restored revision {revision} with {keys} keys to {data_dir}")?)
 }
 
-impl From<new_member::Error> for Failure {
-    fn from(error: new_member::Error) -> Failure {
+impl From<NewMemberError> for Failure {
+    fn from(error: NewMemberError) -> Failure {
         Failure::unusable(error)
     }
 }

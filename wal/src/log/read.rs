@@ -2,7 +2,7 @@
 
 use super::Log;
 use crate::disk::{Disk, ReadDisk};
-use crate::error::{Damage, ReadError, file_error};
+use crate::error::{LogDamage, ReadError, file_error};
 use crate::format::{Frame, FrameKind, LogPosition, SegmentHeader};
 use crate::index::{EntryLocation, EntryLocations};
 use crate::segment;
@@ -147,8 +147,8 @@ fn verified_payload<'b>(
     location: &EntryLocation,
     salt: u32,
     bytes: &'b [u8],
-) -> Result<&'b [u8], Damage> {
-    let damage = |found: String| Damage {
+) -> Result<&'b [u8], LogDamage> {
+    let damage = |found: String| LogDamage {
         file: disk.path(&segment::segment_name(location.segment)),
         offset: u64::from(location.offset),
         found,

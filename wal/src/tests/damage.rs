@@ -30,7 +30,7 @@ fn try_open(disk: &MemoryDisk) -> Result<(Log<MemoryDisk>, Recovered), OpenError
     block_on(Log::open(disk.clone(), options()))
 }
 
-fn damage(disk: &MemoryDisk) -> crate::Damage {
+fn damage(disk: &MemoryDisk) -> crate::LogDamage {
     match try_open(disk) {
         Err(OpenError::Damaged(damage)) => damage,
         Err(error) => panic!("{error}"),

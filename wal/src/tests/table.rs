@@ -9,7 +9,7 @@ use crate::format::{
     Encoder, FrameKind, LogPosition, SegmentHeader, SegmentId, StartFrame, WriteHead, WriteStamp,
 };
 use crate::recover::{
-    self, DECISION_TABLE, Findings, LaterWrites, NextSegmentLink, RecoveryVerdict,
+    self, DECISION_TABLE, LaterWrites, NextSegmentLink, RecoveryVerdict, TailFindings,
 };
 use crate::scan::TrailingBytes;
 
@@ -34,7 +34,7 @@ fn every_case_has_exactly_one_row() {
     for place in PLACES {
         for next in NEXTS {
             for later in LATERS {
-                let case = Findings { trailing: place, next_link: next, later_writes: later };
+                let case = TailFindings { trailing: place, next_link: next, later_writes: later };
                 let rows: Vec<_> = DECISION_TABLE.iter().filter(|row| row.covers(case)).collect();
                 assert_eq!(rows.len(), 1, "{case:?}");
                 assert_eq!(rows[0].why, case.decision_row().why);
@@ -222,7 +222,7 @@ fn each_scenario_reaches_its_row() {
         let (case, _) = recover::findings_at_end(&scan);
         assert_eq!(
             case,
-            Findings { trailing: place, next_link: next, later_writes: later },
+            TailFindings { trailing: place, next_link: next, later_writes: later },
             "{name}"
         );
         assert_eq!(case.decision_row().verdict, verdict, "{name}");

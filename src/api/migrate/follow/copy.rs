@@ -11,11 +11,13 @@ use urd_base::ids::Revision;
 use urd_base::version::Feature;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::buckets::{self, ChangeKey, refused};
-use urd_formats::etcd::{Error, restore, snapshot};
+use urd_formats::etcd::{EtcdFileError, restore, snapshot};
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::KeyRecord;
-use urd_store::mirror::{Change, Clear, Copied, Lease, Mirror, Snapshot, Step, Users};
+use urd_store::mirror::{
+    Change, Clear, Copied, Mirror, MirroredLease, MirroredUsers, SourceSnapshot, Step,
+};
 use urd_store::watch::{CHANGE_COST_BYTES, for_each_change};
 
 use super::entries::{ChangeEntries, lease_steps};
@@ -82,7 +84,7 @@ impl<M: MigratingMember> Follower<M> {
         // Use the compacted revision that etcd has recorded (-1: none). The snapshot's oldest change does not show it, since
         // changes from before a compaction may remain.
         let compacted = position.compacted.map_or(-1, |revision| revision.0);
-        let snapshot = Snapshot { revision: position.revision.0, compacted };
+        let snapshot = SourceSnapshot { revision: position.revision.0, compacted };
         tracing::info!(
             revision = snapshot.revision,
             compacted,
@@ -125,7 +127,7 @@ impl<M: MigratingMember> Follower<M> {
     /// Replaces this cluster's users and roles by those in a snapshot of etcd.
     pub(super) async fn copy_users(&self, database: &Database) -> Result<(), Interruption> {
         let (is_enabled, revision) = restore::auth(database)?;
-        let users = Users {
+        let users = MirroredUsers {
             is_enabled,
             // Auth revisions begin at 1. The store rejects 0, which means a snapshot without one.
             revision: revision.max(1),
@@ -166,7 +168,7 @@ impl<M: MigratingMember> Follower<M> {
 }
 
 /// Decodes a record of etcd's bucket `key` as a put or a deletion. `None` if the record has no user key.
-fn decode_change(key: &[u8], value: &[u8]) -> Result<Option<Change>, Error> {
+fn decode_change(key: &[u8], value: &[u8]) -> Result<Option<Change>, EtcdFileError> {
     let Some(change) = restore::change(key, value)? else { return Ok(None) };
     let Revision(revision) = change.revision;
     let sub = u32::try_from(change.sub)
@@ -181,9 +183,12 @@ fn decode_change(key: &[u8], value: &[u8]) -> Result<Option<Change>, Error> {
 }
 
 /// The leases in a snapshot of etcd, each with its whole TTL left (`remaining` is 0). The store rejects a TTL below 1.
-fn read_leases(database: &Database) -> Result<Vec<Lease>, Error> {
-    let leases = restore::messages::<buckets::Lease>(database, buckets::LEASE)?;
-    let to_copied_lease =
-        |lease: buckets::Lease| Lease { id: lease.id, ttl: lease.ttl.max(1), remaining: 0 };
+fn read_leases(database: &Database) -> Result<Vec<MirroredLease>, EtcdFileError> {
+    let leases = restore::messages::<buckets::EtcdLease>(database, buckets::LEASE)?;
+    let to_copied_lease = |lease: buckets::EtcdLease| MirroredLease {
+        id: lease.id,
+        ttl: lease.ttl.max(1),
+        remaining: 0,
+    };
     Ok(leases.into_iter().map(to_copied_lease).collect())
 }

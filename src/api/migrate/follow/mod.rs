@@ -35,7 +35,7 @@ use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::version::Feature;
 use urd_client::Client;
-use urd_formats::etcd;
+use urd_formats::etcd::EtcdFileError;
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::mirror::{Begin, Change, Phase, Step};
@@ -120,7 +120,7 @@ enum Interruption {
     #[error("{0}")]
     Refused(String),
     #[error("snapshot of etcd: {0}")]
-    Snapshot(#[from] etcd::Error),
+    Snapshot(#[from] EtcdFileError),
     #[error("file {path} for the snapshot of etcd: {error}")]
     File { path: PathBuf, error: std::io::Error },
 }

@@ -20,7 +20,7 @@ use urd_base::limits::LEASE_TTL_MAX;
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::auth::ROOT;
-use urd_store::mirror::{Compaction, Lease, Phase, Settled, Step};
+use urd_store::mirror::{MirroredCompaction, MirroredLease, Phase, Settled, Step};
 use urd_store::{Checked, View};
 
 use super::entries::lease_steps;
@@ -119,7 +119,7 @@ impl<M: MigratingMember> Follower<M> {
                 false => unreadable = middle,
             }
         }
-        self.propose_all([Step::Compaction(Compaction { revision: readable.0 })]).await
+        self.propose_all([Step::Compaction(MirroredCompaction { revision: readable.0 })]).await
     }
 
     /// Compares this cluster's leases with etcd's, and copies the differences. `is_last_comparison`: etcd's writes are stopped
@@ -138,7 +138,7 @@ impl<M: MigratingMember> Follower<M> {
             // A lease exists at etcd if it has a granted TTL, even with no time left: with writes stopped, etcd cannot revoke it.
             match Some(times.granted_ttl).filter(|ttl| *ttl > 0) {
                 Some(ttl) if local_ttls.get(&id) != Some(&ttl) => {
-                    updated.push(Lease { id: id.0, ttl, remaining: 0 });
+                    updated.push(MirroredLease { id: id.0, ttl, remaining: 0 });
                 }
                 Some(_) => {}
                 None if local_ttls.contains_key(&id) => removed_ids.push(id.0),

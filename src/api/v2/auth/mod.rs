@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use model::{GUEST, MalformedAuthJson, ROOT, V2Role, V2User, conflict};
 use urd_rpc::responses;
-use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action};
+use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, WriteAction};
 use urd_store::{Checked, View};
 
 use super::refusal::{V2Refusal, V2Result, into_cluster_response, refusal};
@@ -130,7 +130,7 @@ async fn serve_enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
         }
         _ => "false",
     };
-    records::propose_write(node, Action::Set, AUTH_ENABLED, enabled_value, 0).await?;
+    records::propose_write(node, WriteAction::Set, AUTH_ENABLED, enabled_value, 0).await?;
     ok_empty()
 }
 

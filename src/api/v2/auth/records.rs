@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use urd_store::v2::{self, Action, ErrorCode, V2Path};
+use urd_store::v2::{self, V2ErrorCode, V2Path, WriteAction};
 use urd_store::{Checked, View};
 
 use super::model::{ROOT, V2Role, V2User};
@@ -61,7 +61,7 @@ pub(super) async fn create<N: LogAccess>(
     record: &str,
 ) -> Result<bool, V2Refusal> {
     let path = record_path(directory, name).ok_or_else(V2Refusal::internal)?;
-    propose_write(node, Action::Create, &path, record, 0).await
+    propose_write(node, WriteAction::Create, &path, record, 0).await
 }
 
 /// Replaces a stored user or role. False if its modified index is no longer `modified_index`.
@@ -73,7 +73,7 @@ pub(super) async fn replace<N: LogAccess>(
     modified_index: u64,
 ) -> Result<bool, V2Refusal> {
     let path = record_path(directory, name).ok_or_else(V2Refusal::internal)?;
-    propose_write(node, Action::CompareAndSwap, &path, record, modified_index).await
+    propose_write(node, WriteAction::CompareAndSwap, &path, record, modified_index).await
 }
 
 /// Removes a stored user or role. False if it does not exist.
@@ -83,14 +83,14 @@ pub(super) async fn remove<N: LogAccess>(
     name: &str,
 ) -> Result<bool, V2Refusal> {
     let Some(path) = record_path(directory, name) else { return Ok(false) };
-    propose_write(node, Action::Delete, &path, "", 0).await
+    propose_write(node, WriteAction::Delete, &path, "", 0).await
 }
 
 /// Proposes a write of a record: a user, a role, or whether authentication is enabled. `prev_index` is the modified index that
 /// `CompareAndSwap` requires. False if the action's condition fails: the record exists, is missing, or has another index.
 pub(super) async fn propose_write<N: LogAccess>(
     node: &Rc<N>,
-    action: Action,
+    action: WriteAction,
     path: &str,
     value: &str,
     prev_index: u64,
@@ -110,7 +110,9 @@ pub(super) async fn propose_write<N: LogAccess>(
     let Ok(Ok(outcome)) = node.propose_v2(request).await else { return Err(V2Refusal::internal()) };
     match outcome.map_err(|error| error.code) {
         Ok(_) => Ok(true),
-        Err(ErrorCode::NodeExist | ErrorCode::KeyNotFound | ErrorCode::TestFailed) => Ok(false),
+        Err(V2ErrorCode::NodeExist | V2ErrorCode::KeyNotFound | V2ErrorCode::TestFailed) => {
+            Ok(false)
+        }
         Err(_) => Err(V2Refusal::internal()),
     }
 }

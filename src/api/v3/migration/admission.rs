@@ -10,7 +10,7 @@ use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::AuthenticateRequest;
-use urd_rpc::Secret;
+use urd_rpc::Redacted;
 use urd_rpc::call::Call;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
@@ -73,14 +73,14 @@ type Verdict<T> = Result<Result<T, Status>, String>;
 
 /// Asks etcd whether the caller is root, while this cluster has no copy of the users. Without a token, the caller passes only if
 /// etcd has authentication disabled. The inner error is a refusal, and the outer one says why etcd did not respond.
-async fn check_root<N: Tasks>(node: &N, token: Option<Secret<Bytes>>) -> Verdict<()> {
+async fn check_root<N: Tasks>(node: &N, token: Option<Redacted<Bytes>>) -> Verdict<()> {
     // Forward the caller's token only if it is a valid, non-blank header value. Otherwise etcd would see no token, and take the
     // user from this member's client certificate.
     let is_sendable = |token: &Bytes| {
         token.iter().any(u8::is_ascii_graphic)
             && token.iter().all(|byte| (b' '..=b'~').contains(byte))
     };
-    if let Some(token) = token.map(|Secret(token)| token).filter(is_sendable) {
+    if let Some(token) = token.map(|Redacted(token)| token).filter(is_sendable) {
         // Check that the caller is root by sending `UserList` to etcd with the caller's token: only root may list users.
         return Ok(ask_etcd_as_caller(node, Method::AuthUserList, Some(token), Bytes::new())
             .await?

@@ -10,7 +10,7 @@ use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_base::version::Feature;
 use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
 use urd_rpc::status::{Code, Status};
-use urd_store::mirror::{End, Failover};
+use urd_store::mirror::{End, StandbyFailover};
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within_ask_timeout};
 use super::switch::{newest_etcd_revision, precondition_error, take_over};
@@ -41,7 +41,8 @@ pub(super) async fn finish<N: LogAccess>(
         .filter(|raised_revision| raised_revision.cast_unsigned() <= NUMBER_MAX / 2);
     let raised_revision = raised_revision.ok_or_else(invalid_bump)?;
     if !request.dry_run {
-        take_over(node, End::Failover(Failover { revision, raised: raised_revision })).await?;
+        take_over(node, End::Failover(StandbyFailover { revision, raised: raised_revision }))
+            .await?;
         node.state().migration.wait_for(|progress| progress.phase.is_none()).await;
         tracing::warn!(
             revision,

@@ -46,7 +46,7 @@ pub use self::passing::catch_up;
 pub(super) use self::passing::{forward_call, is_for_etcd};
 use super::answers::respond_in_task;
 use super::requests::decode;
-use crate::node::{ApiNode, LeaderAccess, LogAccess, StateAccess, Upkeep};
+use crate::node::{ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, StateAccess};
 
 /// Whether a call must fail during a migration, because the data that it needs are incomplete.
 pub(super) fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
@@ -103,7 +103,10 @@ async fn status<N: LeaderAccess>(node: &N, message: &Bytes) -> Result<Encoded, S
 }
 
 /// `urdctl migrate finish`. The response also counts the held leases: those that do not expire here while etcd may renew them.
-async fn finish<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
+async fn finish<N: LogAccess + MaintenanceAccess>(
+    node: &Rc<N>,
+    message: &Bytes,
+) -> Result<Encoded, Status> {
     let request: urdpb::FinishRequest = decode(message)?;
     let response = match request.source_lost {
         true => lost::finish(node, request).await?,

@@ -38,7 +38,9 @@ use super::super::maintenance;
 use super::alarms;
 use super::common::{NO_CLIENT, why_incomplete};
 use crate::migrate::watchers;
-use crate::node::{LogAccess, StateAccess, Tasks, Upkeep, fail_if_damaged, with_timeout};
+use crate::node::{
+    LogAccess, MaintenanceAccess, StateAccess, Tasks, fail_if_damaged, with_timeout,
+};
 use crate::quota;
 
 /// Timeout of switching writes from etcd to this cluster. If the switching member stops midway, the leader undoes the switch.
@@ -57,7 +59,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// `urdctl migrate finish`: runs the checks, and then switches the writes from etcd to this cluster. A switch that fails is
 /// undone, so that etcd takes writes again.
-pub(super) async fn finish<N: LogAccess + Upkeep>(
+pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     is_dry_run: bool,
 ) -> Result<FinishResponse, Status> {
@@ -140,7 +142,7 @@ async fn give_up<N: LogAccess>(
 }
 
 /// Compares `HashKV` here and at etcd, at the last copied `revision`. Returns the hash (0 on failure), and the verdict.
-async fn compare_hashes_after_switch<N: Upkeep>(
+async fn compare_hashes_after_switch<N: MaintenanceAccess>(
     node: &Rc<N>,
     client: &Client,
     revision: Revision,
@@ -158,7 +160,7 @@ async fn compare_hashes_after_switch<N: Upkeep>(
 /// Stops etcd's writes, waits until the copy is complete, and ends the migration. `alarm_member_id` is the made-up member id of
 /// the alarms that stop etcd. With `compares_hashes`, `HashKV` must agree first. After an error the caller has to undo the
 /// switch.
-async fn switch<N: LogAccess + Upkeep>(
+async fn switch<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     client: &Client,
     alarm_member_id: u64,
@@ -290,7 +292,7 @@ pub(super) async fn newest_etcd_revision(
 }
 
 /// Compares `HashKV` of etcd and of this cluster at a revision that both have. Returns the hash if they agree.
-async fn compare_hashes<N: Upkeep>(
+async fn compare_hashes<N: MaintenanceAccess>(
     node: &Rc<N>,
     client: &Client,
     revision: Revision,
@@ -333,7 +335,7 @@ fn is_equal(local: &HashKvResponse, etcd: &HashKvResponse) -> bool {
 }
 
 /// Runs `HashKV` at `revision` (0: the newest) on this member and on etcd. Returns the responses in that order.
-async fn hash_both<N: Upkeep>(
+async fn hash_both<N: MaintenanceAccess>(
     node: &Rc<N>,
     client: &Client,
     revision: Revision,
@@ -353,7 +355,7 @@ pub(super) fn precondition_error(reason: &str) -> Status {
 }
 
 /// Runs the checks that `urdctl migrate finish` needs to pass. Returns their results, and the time that hashing the data took.
-async fn run_checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Duration) {
+async fn run_checks<N: MaintenanceAccess>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Duration) {
     let mut checks = Vec::new();
     let mut hash_time = Duration::ZERO;
     let mut add_check = |name: &str, result: Result<String, String>| {
@@ -462,7 +464,7 @@ fn has_leases<N: StateAccess>(node: &N) -> Result<bool, Status> {
 }
 
 /// The check of this cluster before a switch from etcd: it needs a leader, and a connection to each member.
-fn check_own_members<N: Upkeep>(node: &N) -> Result<String, String> {
+fn check_own_members<N: MaintenanceAccess>(node: &N) -> Result<String, String> {
     let published = node.published();
     let member_count = published.view.members().iter().count();
     let peers = node.upkeep().peer_traffic();

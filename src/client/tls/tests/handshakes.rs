@@ -20,7 +20,7 @@ use super::pipe::{End, pipe};
 use crate::tls::authority::{Authority, CertificateRequest, Issued, self_signed};
 use crate::tls::certificate::Certificate;
 use crate::tls::extensions::Purpose;
-use crate::tls::server_name::{self, Hello};
+use crate::tls::server_name::{self, ClientHelloScan};
 use crate::tls::{MaybeTlsStream, Settings, TlsIdentity, TlsVersion, chain, pem};
 
 type Ends = (io::Result<MaybeTlsStream<End>>, io::Result<MaybeTlsStream<End>>);
@@ -368,7 +368,7 @@ fn an_invalid_server_name_is_hidden_in_records_of_any_size() {
     let mut client = ClientConnection::new(Files::new().identity("a").client(), name).unwrap();
     let mut valid = Vec::new();
     client.write_tls(&mut valid).unwrap();
-    assert_eq!(server_name::hide_invalid_name(&mut valid), Hello::Unchanged);
+    assert_eq!(server_name::hide_invalid_name(&mut valid), ClientHelloScan::Unchanged);
     let mut message = valid[5..].to_vec();
     let hyphen = message.windows(10).position(|it| it == b"example-1x").unwrap() + 7;
     message[hyphen] = b':';
@@ -376,9 +376,12 @@ fn an_invalid_server_name_is_hidden_in_records_of_any_size() {
         let record = |part: &[u8]| [&[22, 3, 1, 0, part.len() as u8], part].concat();
         let mut records: Vec<u8> = message.chunks(size).flat_map(record).collect();
         for end in (0..records.len()).step_by(97) {
-            assert_eq!(server_name::hide_invalid_name(&mut records[..end]), Hello::Incomplete);
+            assert_eq!(
+                server_name::hide_invalid_name(&mut records[..end]),
+                ClientHelloScan::Incomplete
+            );
         }
-        assert_eq!(server_name::hide_invalid_name(&mut records), Hello::Hidden);
+        assert_eq!(server_name::hide_invalid_name(&mut records), ClientHelloScan::Hidden);
         let hidden: Vec<u8> = records.chunks(5 + size).flat_map(|it| it[5..].to_vec()).collect();
         assert!(hidden != message && *server_name::with_name_restored(&hidden) == *message);
     }
@@ -398,7 +401,7 @@ fn hiding_a_name_changes_nothing_else_in_damaged_records() {
             sent[random.usize(5..valid.len())] = random.u8(..);
         }
         let mut records = sent.clone();
-        if server_name::hide_invalid_name(&mut records) == Hello::Hidden {
+        if server_name::hide_invalid_name(&mut records) == ClientHelloScan::Hidden {
             hidden += 1;
             records.splice(5.., server_name::with_name_restored(&records[5..]).into_owned());
         }

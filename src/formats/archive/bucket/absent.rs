@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use crate::archive::catalogue::{ArchiveFile, Catalogue};
-use crate::archive::file::Error;
+use crate::archive::file::ArchiveFileError;
 use crate::archive::input::Input;
 use crate::archive::uploader::ArchiveStorage;
 
@@ -42,8 +42,8 @@ impl Recipients {
 
 pub(super) enum PrivateKey {}
 
-pub(super) fn read_identities(path: &Path) -> Result<Vec<PrivateKey>, Error> {
-    Err(Error::io("use", path)(io::Error::other(ABSENT)))
+pub(super) fn read_identities(path: &Path) -> Result<Vec<PrivateKey>, ArchiveFileError> {
+    Err(ArchiveFileError::io("use", path)(io::Error::other(ABSENT)))
 }
 
 pub(super) struct BucketListing {
@@ -52,7 +52,7 @@ pub(super) struct BucketListing {
 }
 
 impl BucketListing {
-    pub(super) fn of(address: &BucketAddress) -> Result<Self, Error> {
+    pub(super) fn of(address: &BucketAddress) -> Result<Self, ArchiveFileError> {
         match *address {}
     }
 
@@ -61,7 +61,7 @@ impl BucketListing {
         &self,
         _: &ArchiveFile,
         _: &[PrivateKey],
-    ) -> Result<(PathBuf, Box<dyn Input>), Error> {
+    ) -> Result<(PathBuf, Box<dyn Input>), ArchiveFileError> {
         match self.address {}
     }
 }

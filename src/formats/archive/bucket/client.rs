@@ -37,7 +37,7 @@ use self::server::BucketServer;
 use self::xml::Element;
 use super::address::BucketAddress;
 use super::variables::Variables;
-use crate::archive::file::Error;
+use crate::archive::file::ArchiveFileError;
 
 const SIGNATURE_LIFE: Duration = Duration::from_secs(900);
 /// The error codes of servers that take the bucket's name only as a part of the host.
@@ -96,13 +96,16 @@ impl S3Request<'_> {
 }
 
 impl BucketClient {
-    pub(super) fn new(address: &BucketAddress) -> Result<Self, Error> {
+    pub(super) fn new(address: &BucketAddress) -> Result<Self, ArchiveFileError> {
         Self::with_variables(address, &Variables::of_process())
     }
 
     /// A client for the bucket at `address`. The environment `variables` supply the keys, the proxy, and parts that the address
     /// omits.
-    fn with_variables(address: &BucketAddress, variables: &Variables) -> Result<Self, Error> {
+    fn with_variables(
+        address: &BucketAddress,
+        variables: &Variables,
+    ) -> Result<Self, ArchiveFileError> {
         let build = || {
             let bucket = address.resolve(variables)?;
             Ok::<_, HttpCause>(Self {
@@ -113,7 +116,9 @@ impl BucketClient {
                 bucket,
             })
         };
-        build().map_err(io::Error::other).map_err(Error::io("use", &address.object_url("")))
+        build()
+            .map_err(io::Error::other)
+            .map_err(ArchiveFileError::io("use", &address.object_url("")))
     }
 
     /// A request for the object `name`, without a header and without a body.
@@ -142,7 +147,7 @@ impl BucketClient {
         &self,
         name_prefix: &str,
         after: Option<&str>,
-    ) -> Result<Vec<(String, u64)>, Error> {
+    ) -> Result<Vec<(String, u64)>, ArchiveFileError> {
         let objects = self.list_objects(name_prefix, after)?.into_iter();
         Ok(objects
             .filter(|it| it.name.starts_with(name_prefix))
@@ -156,7 +161,7 @@ impl BucketClient {
         &self,
         name_prefix: &str,
         after: Option<&str>,
-    ) -> Result<Vec<ListedObject>, Error> {
+    ) -> Result<Vec<ListedObject>, ArchiveFileError> {
         let request = self.request("list", name_prefix, "GET");
         let mut objects = Vec::new();
         let mut token = None::<String>;
@@ -209,12 +214,12 @@ impl BucketClient {
     }
 
     /// The object `name`, if the bucket has it. It is listed, because members need not have the right to get objects.
-    fn find(&self, name: &str) -> Result<Option<ListedObject>, Error> {
+    fn find(&self, name: &str) -> Result<Option<ListedObject>, ArchiveFileError> {
         Ok(self.list_objects(name, None)?.into_iter().find(|object| object.name == name))
     }
 
     /// Downloads a byte range of the object `name`, or less if the object ends earlier. `range` must not be empty.
-    pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
+    pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, ArchiveFileError> {
         let header = Some(("range", format!("bytes={}-{}", range.start, range.end - 1)));
         let request = S3Request { header, ..self.request("read", name, "GET") };
         let sign =
@@ -227,7 +232,7 @@ impl BucketClient {
     }
 
     /// Uploads the object `name` in one request. Succeeds only if an ETag or a listing confirms that the bucket has it.
-    pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
+    pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), ArchiveFileError> {
         let request = self.upload_request(name, bytes);
         let sign =
             |keys: &Credentials| request.sign(self.bucket.put_object(Some(keys), &request.key));
@@ -245,7 +250,7 @@ impl BucketClient {
         }
     }
 
-    pub(super) fn delete(&self, name: &str) -> Result<(), Error> {
+    pub(super) fn delete(&self, name: &str) -> Result<(), ArchiveFileError> {
         let request = self.request("remove", name, "DELETE");
         let sign =
             |keys: &Credentials| request.sign(self.bucket.delete_object(Some(keys), &request.key));
@@ -253,7 +258,7 @@ impl BucketClient {
     }
 
     /// Begins a multipart upload, and returns its id.
-    pub(super) fn begin_multipart(&self, name: &str) -> Result<String, Error> {
+    pub(super) fn begin_multipart(&self, name: &str) -> Result<String, ArchiveFileError> {
         let request = self.request("upload", name, "POST");
         let sign = |keys: &Credentials| {
             request.sign(self.bucket.create_multipart_upload(Some(keys), &request.key))
@@ -271,7 +276,7 @@ impl BucketClient {
         upload_id: &str,
         part_number: u16,
         bytes: &[u8],
-    ) -> Result<String, Error> {
+    ) -> Result<String, ArchiveFileError> {
         let request = self.upload_request(name, bytes);
         let sign = |keys: &Credentials| {
             request.sign(self.bucket.upload_part(Some(keys), &request.key, part_number, upload_id))
@@ -288,7 +293,7 @@ impl BucketClient {
         name: &str,
         upload_id: &str,
         etags: &[String],
-    ) -> Result<(), Error> {
+    ) -> Result<(), ArchiveFileError> {
         let part_etags = || etags.iter().map(String::as_str);
         let body = self
             .bucket
@@ -325,7 +330,11 @@ impl BucketClient {
     }
 
     /// Aborts a multipart upload, so that the server removes its parts.
-    pub(super) fn abort_multipart(&self, name: &str, upload_id: &str) -> Result<(), Error> {
+    pub(super) fn abort_multipart(
+        &self,
+        name: &str,
+        upload_id: &str,
+    ) -> Result<(), ArchiveFileError> {
         let request = self.request("abort the upload of", name, "DELETE");
         let sign = |keys: &Credentials| {
             request.sign(self.bucket.abort_multipart_upload(Some(keys), &request.key, upload_id))
@@ -333,9 +342,9 @@ impl BucketClient {
         self.send(&request, sign, |_| Ok(()))
     }
 
-    fn invalid_response(&self, request: &S3Request<'_>, what: &str) -> Error {
+    fn invalid_response(&self, request: &S3Request<'_>, what: &str) -> ArchiveFileError {
         let reason = io::Error::other(self.server.invalid_response(what));
-        Error::io(request.action, &self.address.object_url(request.name))(reason)
+        ArchiveFileError::io(request.action, &self.address.object_url(request.name))(reason)
     }
 
     /// Signs and sends a request, with retries, and gives a successful response to `parse_response`. An error of that function
@@ -345,7 +354,7 @@ impl BucketClient {
         request: &S3Request<'_>,
         sign: impl Fn(&Credentials) -> String,
         parse_response: impl Fn(HttpAnswer) -> Result<T, String>,
-    ) -> Result<T, Error> {
+    ) -> Result<T, ArchiveFileError> {
         let body = Bytes::copy_from_slice(request.body);
         let outcome = self.retries.run(|| {
             let url = sign(&self.keys.get()?);
@@ -359,7 +368,8 @@ impl BucketClient {
             parse_response(answer)
                 .map_err(|what| FailedAttempt::transient(self.server.invalid_response(&what)))
         });
-        outcome.map_err(Error::io(request.action, &self.address.object_url(request.name)))
+        outcome
+            .map_err(ArchiveFileError::io(request.action, &self.address.object_url(request.name)))
     }
 
     /// Decides by S3's error code whether a refused request is retried, and adds advice to the error text. Discards temporary

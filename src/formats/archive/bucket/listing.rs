@@ -9,7 +9,7 @@ use age::{DecryptError, Decryptor, Identity, IdentityFile};
 use super::BucketAddress;
 use super::client::BucketClient;
 use crate::archive::catalogue::{ArchiveFile, Catalogue};
-use crate::archive::file::Error;
+use crate::archive::file::ArchiveFileError;
 use crate::archive::input::Input;
 
 /// A key of `age` that decrypts archive objects.
@@ -33,7 +33,7 @@ pub(in crate::archive) struct BucketListing {
 }
 
 impl BucketListing {
-    pub(in crate::archive) fn of(address: &BucketAddress) -> Result<Self, Error> {
+    pub(in crate::archive) fn of(address: &BucketAddress) -> Result<Self, ArchiveFileError> {
         let client = BucketClient::new(address)?;
         let objects = client.list("", None)?;
         let catalogue = objects.iter().filter_map(|(name, _)| parse_object_name(name)).collect();
@@ -54,7 +54,7 @@ impl BucketListing {
         &self,
         file: &ArchiveFile,
         private_keys: &[PrivateKey],
-    ) -> Result<(std::path::PathBuf, Box<dyn Input>), Error> {
+    ) -> Result<(std::path::PathBuf, Box<dyn Input>), ArchiveFileError> {
         let (name, bytes) = self.object_name_and_size(file);
         let url = self.client.address.object_url(&name);
         let is_encrypted = name.ends_with(ENCRYPTED);
@@ -73,23 +73,27 @@ impl BucketListing {
         let is_given = private_keys.len() > 0;
         match Decryptor::new(object).and_then(|it| it.decrypt(private_keys)) {
             Ok(content) => Ok((url, Box::new(content))),
-            Err(DecryptError::NoMatchingKeys) => Err(Error::NoKey { file: url, is_given }),
-            Err(DecryptError::Io(error)) => Err(Error::reading(&url, error)),
-            Err(error) => Err(Error::damaged(&url, error)),
+            Err(DecryptError::NoMatchingKeys) => {
+                Err(ArchiveFileError::NoKey { file: url, is_given })
+            }
+            Err(DecryptError::Io(error)) => Err(ArchiveFileError::reading(&url, error)),
+            Err(error) => Err(ArchiveFileError::damaged(&url, error)),
         }
     }
 }
 
 /// Reads the private keys in a file that `age-keygen` has written.
-pub(in crate::archive) fn read_identities(path: &Path) -> Result<Vec<PrivateKey>, Error> {
-    let text = std::fs::read_to_string(path).map_err(Error::io("read", path))?;
+pub(in crate::archive) fn read_identities(
+    path: &Path,
+) -> Result<Vec<PrivateKey>, ArchiveFileError> {
+    let text = std::fs::read_to_string(path).map_err(ArchiveFileError::io("read", path))?;
     let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
     let file = IdentityFile::from_buffer(lines.join("\n").as_bytes()).ok();
     // Drop the parse error of `age`: it could quote a part of a private key, which must not be logged.
     let found = file.and_then(|it| it.into_identities().ok()).filter(|it| !it.is_empty());
     let reason =
         || io::Error::other("it must have private keys as age-keygen writes them, one on a line");
-    found.ok_or_else(|| Error::io("read", path)(reason()))
+    found.ok_or_else(|| ArchiveFileError::io("read", path)(reason()))
 }
 
 /// Downloads an object in blocks, so that only one block is repeated after a broken connection.
@@ -115,7 +119,7 @@ impl Read for ObjectReader {
             let block = self
                 .client
                 .get(&self.name, block_start..self.object_bytes.min(block_start + BLOCK_BYTES));
-            self.block = block.map_err(Error::into_source)?;
+            self.block = block.map_err(ArchiveFileError::into_source)?;
             self.block_start = block_start;
         }
         let read_bytes =

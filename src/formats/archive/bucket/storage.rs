@@ -9,7 +9,7 @@ use super::address::BucketAddress;
 use super::client::BucketClient;
 use super::listing::{ENCRYPTED, parse_object_name};
 use super::upload::{Recipients, Upload};
-use crate::archive::file::Error;
+use crate::archive::file::ArchiveFileError;
 use crate::archive::file_name::{ArchiveFile, NOT_ENCRYPTED};
 use crate::archive::uploader::{ArchiveStorage, FileTransfer, ListingScope, TransferProgress};
 
@@ -34,7 +34,7 @@ pub(in crate::archive) fn storage(
 
 impl Bucket {
     /// The bucket's client. It is made at its first use, so that a failure to make it is retried like a failed request.
-    fn client(&mut self) -> Result<&BucketClient, Error> {
+    fn client(&mut self) -> Result<&BucketClient, ArchiveFileError> {
         let client = match self.client.take() {
             Some(client) => client,
             None => BucketClient::new(&self.address)?,
@@ -53,7 +53,7 @@ impl ArchiveStorage for Bucket {
         self.recipients.checksum()
     }
 
-    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error> {
+    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, ArchiveFileError> {
         let (prefix, start_after) = scope.names();
         let after = if start_after.is_empty() { None } else { Some(start_after.as_str()) };
         let listed = self.client()?.list(&prefix, after)?;
@@ -64,7 +64,7 @@ impl ArchiveStorage for Bucket {
     }
 
     /// Uploads a whole file, encrypted if there are recipients. Returns the object's size in bytes.
-    fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
+    fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, ArchiveFileError> {
         let mut upload = Upload::begin(self.client()?.clone(), &self.recipients, file, 0);
         upload.write(bytes);
         upload.finish()
@@ -75,7 +75,7 @@ impl ArchiveStorage for Bucket {
         &mut self,
         file: &ArchiveFile,
         expected_bytes: u64,
-    ) -> Result<Box<dyn FileTransfer>, Error> {
+    ) -> Result<Box<dyn FileTransfer>, ArchiveFileError> {
         let client = BucketClient::new(&self.address)?;
         let recipients = self.recipients.clone();
         let file = *file;
@@ -89,7 +89,10 @@ impl ArchiveStorage for Bucket {
             }
         };
         let spawned = urd_base::thread::spawn("urd-base", upload_parts);
-        spawned.map_err(Error::io("start a thread for", &self.address.object_url(&file.name())))?;
+        spawned.map_err(ArchiveFileError::io(
+            "start a thread for",
+            &self.address.object_url(&file.name()),
+        ))?;
         Ok(Box::new(BackgroundUpload {
             part_sender: Some(part_sender),
             outcomes,
@@ -98,11 +101,15 @@ impl ArchiveStorage for Bucket {
     }
 
     /// Deletes the object of `file`, whose name has a suffix if it is encrypted. An object that is gone already is no error.
-    fn remove(&mut self, file: &ArchiveFile) -> Result<(), Error> {
+    fn remove(&mut self, file: &ArchiveFile) -> Result<(), ArchiveFileError> {
         let name =
             file.name() + if file.public_keys_checksum == NOT_ENCRYPTED { "" } else { ENCRYPTED };
         match self.client()?.delete(&name) {
-            Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(ArchiveFileError::Io { source, .. })
+                if source.kind() == io::ErrorKind::NotFound =>
+            {
+                Ok(())
+            }
             removed => removed,
         }
     }
@@ -115,7 +122,7 @@ struct Part {
 }
 
 /// Adds `part` of a file to `upload`, and sends as much as fills whole parts of S3's multipart upload. The last one completes it.
-fn upload_part(upload: &mut Upload, part: &Part) -> Result<TransferProgress, Error> {
+fn upload_part(upload: &mut Upload, part: &Part) -> Result<TransferProgress, ArchiveFileError> {
     upload.write(&part.bytes);
     if part.is_last {
         return upload.finish().map(TransferProgress::Whole);
@@ -128,7 +135,7 @@ fn upload_part(upload: &mut Upload, part: &Part) -> Result<TransferProgress, Err
 struct BackgroundUpload {
     /// `None` only while the transfer is dropped.
     part_sender: Option<Sender<Part>>,
-    outcomes: Receiver<Result<TransferProgress, Error>>,
+    outcomes: Receiver<Result<TransferProgress, ArchiveFileError>>,
     state: PartState,
 }
 
@@ -142,7 +149,7 @@ enum PartState {
 
 impl FileTransfer for BackgroundUpload {
     /// Gives `part` to the uploading thread, unless it has it already, and waits up to `PART_WAIT` for the result.
-    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error> {
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError> {
         if self.state != PartState::Sending
             && let Some(part_sender) = &self.part_sender
         {
@@ -157,7 +164,7 @@ impl FileTransfer for BackgroundUpload {
             Err(RecvTimeoutError::Timeout) => return Ok(TransferProgress::Waiting),
             Err(RecvTimeoutError::Disconnected) => {
                 let thread_ended = io::Error::new(io::ErrorKind::NotFound, "its thread has ended");
-                Err(Error::io("upload", Path::new("a base"))(thread_ended))
+                Err(ArchiveFileError::io("upload", Path::new("a base"))(thread_ended))
             }
         };
         self.state = if outcome.is_ok() { PartState::Idle } else { PartState::Failed };

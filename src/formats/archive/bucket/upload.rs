@@ -10,7 +10,7 @@ use age::{Encryptor, Recipient};
 use super::client::BucketClient;
 use super::listing::ENCRYPTED;
 use crate::archive::catalogue::ArchiveFile;
-use crate::archive::file::Error;
+use crate::archive::file::ArchiveFileError;
 
 /// Smallest part size of a multipart upload. S3 takes 10,000 parts, each but the last of at least 5 MiB.
 const PART_BYTES_MIN: u64 = 8 << 20;
@@ -126,7 +126,7 @@ impl Upload {
 
     /// Sends parts while more than a part is pending. Some object stores need all parts but the last to be equally long. May be
     /// called again after an error.
-    pub(super) fn send_full_parts(&mut self) -> Result<(), Error> {
+    pub(super) fn send_full_parts(&mut self) -> Result<(), ArchiveFileError> {
         while self.pending.0.borrow().len() > self.part_bytes {
             self.send_part(self.part_bytes)?;
         }
@@ -134,7 +134,7 @@ impl Upload {
     }
 
     /// Uploads the first `part_bytes` pending bytes as the next part. The first part begins S3's multipart upload.
-    fn send_part(&mut self, part_bytes: usize) -> Result<(), Error> {
+    fn send_part(&mut self, part_bytes: usize) -> Result<(), ArchiveFileError> {
         let (upload_id, etags) = match &mut self.multipart {
             Some(multipart) => multipart,
             none => none.insert((self.client.begin_multipart(&self.name)?, Vec::new())),
@@ -153,7 +153,7 @@ impl Upload {
     }
 
     /// Sends the pending bytes and completes the upload. Returns the object's size. May be called again after an error.
-    pub(super) fn finish(&mut self) -> Result<u64, Error> {
+    pub(super) fn finish(&mut self) -> Result<u64, ArchiveFileError> {
         if let Some(encrypting_writer) = self.encrypting_writer.take() {
             encrypting_writer.finish().expect(IN_MEMORY);
         }

@@ -4,8 +4,8 @@ use urd_base::history::{Origin, Timeline};
 use urd_base::ids::{Index, Revision};
 
 use crate::archive::catalogue::{
-    ArchiveFile, ArchiveFileKind, Catalogue, Descent, EntryLink, Moment, NotArchived,
-    RestoreTarget, SeriesId, Standing, UNNAMED,
+    ArchiveFile, ArchiveFileKind, Catalogue, EntryLink, Moment, NotArchived, RestoreTarget,
+    SeriesDescent, SeriesId, Standing, UNNAMED,
 };
 use crate::archive::choice::choose;
 use crate::archive::time::UtcTime;
@@ -25,10 +25,10 @@ fn series(
         time: UtcTime(at),
     };
     let common = ArchiveFile { series, standing, ..ArchiveFile::default() };
-    let descent = Descent {
+    let descent = SeriesDescent {
         parent: Timeline::unless_zero(parent),
         began_at: UtcTime(since),
-        ..Descent::default()
+        ..SeriesDescent::default()
     };
     let base = ArchiveFile {
         kind: ArchiveFileKind::Base,

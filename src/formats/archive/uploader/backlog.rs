@@ -13,14 +13,14 @@ use crate::archive::link::EntryLink;
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Invariant: the indexes rise in both queues. They skip entries that a full queue has dropped, or that came in a snapshot.
-pub(super) struct Backlog {
+pub(super) struct UploadBacklog {
     sizes: UploaderSizes,
     records: VecDeque<ArchivedEntry>,
     links: VecDeque<(Index, EntryLink)>,
     pub(super) memory_bytes: usize,
 }
 
-impl Backlog {
+impl UploadBacklog {
     pub(super) fn new(sizes: UploaderSizes) -> Self {
         Self { sizes, records: VecDeque::new(), links: VecDeque::new(), memory_bytes: 0 }
     }
@@ -111,11 +111,11 @@ mod tests {
     #[test]
     fn it_has_runs_of_entries_within_its_limit() {
         let mut backlog =
-            Backlog::new(UploaderSizes { backlog_bytes: 1000, ..UploaderSizes::default() });
+            UploadBacklog::new(UploaderSizes { backlog_bytes: 1000, ..UploaderSizes::default() });
         for index in [2, 3, 4, 6, 7, 8] {
             backlog.push(entry(index, &[]));
         }
-        let run = |backlog: &Backlog, index| backlog.starting_at(Index(index)).count();
+        let run = |backlog: &UploadBacklog, index| backlog.starting_at(Index(index)).count();
         assert_eq!([2, 3, 5, 6].map(|index| run(&backlog, index)), [0, 2, 0, 3]);
         backlog.drop_until(Index(6));
         assert_eq!(backlog.memory_bytes, 400);
@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn an_entry_without_a_proposal_has_a_link_only_after_another_link() {
-        let mut early = Backlog::new(UploaderSizes::default());
-        let mut late = Backlog::new(UploaderSizes::default());
+        let mut early = UploadBacklog::new(UploaderSizes::default());
+        let mut late = UploadBacklog::new(UploaderSizes::default());
         early.push(entry(2, &[7; 24]));
         for backlog in [&mut early, &mut late] {
             backlog.push(entry(3, &[]));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use urd_engine::EngineExport;
 
 use super::storage::{FileTransfer, TransferProgress};
-use crate::archive::file::{self, ArchiveOwner, Error};
+use crate::archive::file::{self, ArchiveFileError, ArchiveOwner};
 use crate::archive::file_name::ArchiveFile;
 
 /// How long a part may fail before the base is given up. The storage may have forgotten the upload.
@@ -57,7 +57,7 @@ impl BaseUpload {
         &mut self,
         part_bytes: usize,
         now: Duration,
-    ) -> Result<Option<u64>, Error> {
+    ) -> Result<Option<u64>, ArchiveFileError> {
         // Once the storage has seen a part, it must get the same bytes until it confirms them.
         if !self.is_part_offered {
             self.fill_next_part(part_bytes).inspect_err(|_| self.must_restart = true)?;
@@ -76,7 +76,7 @@ impl BaseUpload {
             }
             Err(error) => {
                 self.part_failures += 1;
-                let is_upload_gone = matches!(&error, Error::Io { source, .. } if source.kind() == ErrorKind::NotFound);
+                let is_upload_gone = matches!(&error, ArchiveFileError::Io { source, .. } if source.kind() == ErrorKind::NotFound);
                 // A part that keeps failing ends the upload, because the storage may have forgotten it.
                 let keeps_failing =
                     self.part_failures >= 3 && now >= self.last_progress_at + PART_RETRY_TIME_MAX;
@@ -88,7 +88,7 @@ impl BaseUpload {
 
     /// Appends chunks of the snapshot to `next_part`, each after its length, until it has `part_bytes`. Drops the export at its
     /// end.
-    fn fill_next_part(&mut self, part_bytes: usize) -> Result<(), Error> {
+    fn fill_next_part(&mut self, part_bytes: usize) -> Result<(), ArchiveFileError> {
         while let Some(export) = &mut self.export {
             let Some(chunk) = export.next_chunk()? else { break };
             let length =

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::storage::{ArchiveStorage, ListingScope};
 use crate::archive::catalogue::Catalogue;
-use crate::archive::file::Error;
+use crate::archive::file::ArchiveFileError;
 use crate::archive::file_name::{ArchiveFile, SeriesId};
 use crate::archive::series::{FileOrder, sort_key};
 
@@ -20,7 +20,7 @@ impl Inventory {
         &mut self,
         storage: &mut dyn ArchiveStorage,
         scope: ListingScope,
-    ) -> Result<(), Error> {
+    ) -> Result<(), ArchiveFileError> {
         let mut listed = storage.list(scope)?;
         match scope {
             ListingScope::All => *self = Self::default(),

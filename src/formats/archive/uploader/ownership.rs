@@ -2,7 +2,7 @@
 
 use urd_store::View;
 
-use super::backlog::Backlog;
+use super::backlog::UploadBacklog;
 use crate::archive::catalogue::Catalogue;
 use crate::archive::file_name::{ArchiveFile, SeriesId};
 use crate::archive::series::{RestorableSpan, Series};
@@ -32,7 +32,7 @@ pub(super) enum ResumePoint {
 /// A member's evidence about its own log.
 pub(super) struct LogEvidence<'a> {
     pub(super) view: &'a View,
-    pub(super) backlog: &'a Backlog,
+    pub(super) backlog: &'a UploadBacklog,
     /// The newest file that has been proven to be the member's own. The backlog may have forgotten its link.
     pub(super) newest_own_file: Option<&'a ArchiveFile>,
 }

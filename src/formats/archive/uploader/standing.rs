@@ -1,4 +1,4 @@
-//! Decides the [`Standing`] of new files, and the [`Descent`] of a new series.
+//! Decides the [`Standing`] of new files, and the [`SeriesDescent`] of a new series.
 
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_store::auth::{AuthRequest, ROOT};
@@ -9,7 +9,7 @@ use super::inputs::{UploaderInput, UploaderRole};
 use super::ownership::LogEvidence;
 use crate::archive::catalogue::Catalogue;
 use crate::archive::file::ArchivedEntry;
-use crate::archive::file_name::{ArchiveFile, Descent, SeriesId, Standing, UNNAMED};
+use crate::archive::file_name::{ArchiveFile, SeriesDescent, SeriesId, Standing, UNNAMED};
 use crate::archive::series::Series;
 use crate::archive::time::UtcTime;
 
@@ -123,9 +123,9 @@ pub(super) struct NewSeriesEvidence<'a> {
 impl NewSeriesEvidence<'_> {
     /// Where a series that begins at `time` comes from: the timeline that the member's data have branched off, and the newest
     /// series whose last entry the member has applied.
-    pub(super) fn descent(&self, time: UtcTime) -> Descent {
+    pub(super) fn descent(&self, time: UtcTime) -> SeriesDescent {
         let view = self.log.view;
-        let mut descent = Descent { began_at: time, ..Descent::default() };
+        let mut descent = SeriesDescent { began_at: time, ..SeriesDescent::default() };
         if let Some(branch) = view.members().history().and_then(|history| history.parent()) {
             descent.parent = Some(branch.parent);
             descent.branch = branch.index;
@@ -151,7 +151,7 @@ impl NewSeriesEvidence<'_> {
 
     /// Whether `descent`, which says where a new series comes from, refers to `series`: as the timeline that it branched off, or
     /// as the series that it follows. The numbered files of releases up to 0.2.0 count as the timeline `UNNAMED`.
-    fn is_named_in(descent: &Descent, series: &Series) -> bool {
+    fn is_named_in(descent: &SeriesDescent, series: &Series) -> bool {
         match series.id() {
             SeriesId::NUMBERED => descent.parent == Some(UNNAMED),
             id => descent.parent == Some(id.timeline) || descent.followed_number == id.number,
@@ -160,7 +160,7 @@ impl NewSeriesEvidence<'_> {
 
     /// The standing of a new series, which ranks it as the default of a restore. Data that come into an archive with other data
     /// are `Unused`, and so hide nothing, unless clients have written since or they include all of a used series.
-    pub(super) fn standing(&self, descent: &Descent) -> Checked<Standing> {
+    pub(super) fn standing(&self, descent: &SeriesDescent) -> Checked<Standing> {
         if is_store_empty(self.log.view)? {
             return Ok(Standing::Empty);
         }
@@ -180,7 +180,7 @@ impl NewSeriesEvidence<'_> {
 
     /// Whether the member's data seem to include all of `series`, so that a restore of that one would lose writes. `descent` says
     /// where the member's new series comes from.
-    fn includes_all_of(&self, series: &Series, descent: &Descent) -> bool {
+    fn includes_all_of(&self, series: &Series, descent: &SeriesDescent) -> bool {
         let view = self.log.view;
         let end = series.newest().end;
         let id = series.id();

@@ -9,7 +9,7 @@ use urd_base::limits::ARCHIVE_RETRY_MIN;
 use urd_base::random::SplitMix64;
 use urd_store::View;
 
-use super::backlog::Backlog;
+use super::backlog::UploadBacklog;
 use super::base::BaseUpload;
 use super::expiry::Removals;
 use super::inputs::{AppliedRecord, UploaderInput, UploaderRole, UploaderSettings};
@@ -19,7 +19,7 @@ use super::schedule::{DueWork, Schedule};
 use super::standing::ClientWrites;
 use super::storage::{ArchiveStorage, ListingScope};
 use crate::archive::choice::is_default;
-use crate::archive::file::Error;
+use crate::archive::file::ArchiveFileError;
 use crate::archive::file_name::{ArchiveFile, SeriesId, UNNAMED};
 use crate::archive::status::ArchiveStatus;
 use crate::archive::time::UtcTime;
@@ -33,7 +33,7 @@ pub struct Uploader {
     pub(super) settings: UploaderSettings,
     pub(super) storage: Box<dyn ArchiveStorage>,
     pub(super) status: Arc<ArchiveStatus>,
-    pub(super) backlog: Backlog,
+    pub(super) backlog: UploadBacklog,
     pub(super) inventory: Inventory,
     /// The newest file in the archive that has been proven to be this member's own.
     pub(super) newest_own_file: Option<ArchiveFile>,
@@ -66,7 +66,7 @@ impl Uploader {
         status: Arc<ArchiveStatus>,
     ) -> Self {
         Self {
-            backlog: Backlog::new(settings.sizes),
+            backlog: UploadBacklog::new(settings.sizes),
             random: SplitMix64::new(settings.seed),
             settings,
             storage,
@@ -227,7 +227,7 @@ impl Uploader {
     }
 
     /// Updates the status after a step's work, and logs when the archive begins or ceases to fail. An error schedules a retry.
-    fn record_outcome(&mut self, outcome: Result<(), Error>, now: Duration) {
+    fn record_outcome(&mut self, outcome: Result<(), ArchiveFileError>, now: Duration) {
         let Err(error) = outcome else {
             // While a failed part of a base is being sent again, a step without an error proves nothing.
             let has_recovered = self.base_upload.as_ref().is_none_or(|base| !base.is_failing());
@@ -236,7 +236,7 @@ impl Uploader {
             }
             return;
         };
-        if let Error::Store(damage) = &error {
+        if let ArchiveFileError::Store(damage) = &error {
             self.status.damage.get_or_init(|| damage.clone());
         }
         self.schedule.record_error(&self.settings, now);
@@ -250,7 +250,11 @@ impl Uploader {
 
     /// Does the due `work`: lists the archive, uploads what it lacks, updates the metrics, and plans the removal of expired
     /// files.
-    fn synchronize(&mut self, input: &UploaderInput, work: DueWork) -> Result<(), Error> {
+    fn synchronize(
+        &mut self,
+        input: &UploaderInput,
+        work: DueWork,
+    ) -> Result<(), ArchiveFileError> {
         self.schedule.record_start(work, &self.settings, input.now);
         let resume_point =
             self.list_and_locate(input, work).inspect_err(|_| self.removals.drop_waiting())?;
@@ -269,7 +273,7 @@ impl Uploader {
         &mut self,
         input: &UploaderInput,
         work: DueWork,
-    ) -> Result<ResumePoint, Error> {
+    ) -> Result<ResumePoint, ArchiveFileError> {
         let scope = self.listing_scope(work);
         if let Some(scope) = scope {
             self.inventory.refresh(&mut *self.storage, scope)?;
@@ -363,7 +367,7 @@ impl Uploader {
         input: &UploaderInput,
         resume_point: ResumePoint,
         work: DueWork,
-    ) -> Result<(), Error> {
+    ) -> Result<(), ArchiveFileError> {
         let archive_ahead_since = self.step_state.archive_ahead_since.take();
         match resume_point {
             ResumePoint::After(file) if self.is_uploader(input.role) => {
@@ -397,7 +401,7 @@ impl Uploader {
     }
 
     /// Uploads the next part of the unfinished base (a snapshot), if there is one. Records the file once it is complete.
-    fn advance_base(&mut self, input: &UploaderInput) -> Result<(), Error> {
+    fn advance_base(&mut self, input: &UploaderInput) -> Result<(), ArchiveFileError> {
         let Some(base) = &mut self.base_upload else { return Ok(()) };
         let Some(bytes) = base.send_next_part(self.settings.sizes.part_bytes, input.now)? else {
             return Ok(());
@@ -452,7 +456,7 @@ impl Uploader {
     }
 
     /// Chooses the expired files, which later steps remove. Lists their whole series again before it trusts that choice.
-    fn plan_removals(&mut self, input: &UploaderInput) -> Result<(), Error> {
+    fn plan_removals(&mut self, input: &UploaderInput) -> Result<(), ArchiveFileError> {
         self.removals.drop_waiting();
         let Some(mut expired) = self.expired(input) else { return Ok(()) };
         if let Some(first_expired) = expired.first() {

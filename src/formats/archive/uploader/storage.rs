@@ -2,7 +2,7 @@
 
 use urd_base::ids::Index;
 
-use crate::archive::file::Error;
+use crate::archive::file::ArchiveFileError;
 use crate::archive::file_name::{ArchiveFile, SeriesId};
 
 /// The files that a listing must have.
@@ -31,15 +31,19 @@ pub trait ArchiveStorage {
     fn public_keys_checksum(&self) -> u32;
 
     /// Lists complete files with their sizes in bytes.
-    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error>;
+    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, ArchiveFileError>;
 
     /// Stores a whole file, and returns its size. After an error the file may exist or not.
-    fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error>;
+    fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, ArchiveFileError>;
 
     /// Begins to store a file of about `bytes` bytes in parts.
-    fn begin(&mut self, file: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error>;
+    fn begin(
+        &mut self,
+        file: &ArchiveFile,
+        bytes: u64,
+    ) -> Result<Box<dyn FileTransfer>, ArchiveFileError>;
 
-    fn remove(&mut self, file: &ArchiveFile) -> Result<(), Error>;
+    fn remove(&mut self, file: &ArchiveFile) -> Result<(), ArchiveFileError>;
 
     /// Called once when the member stops, with the newest file that can be restored.
     fn close(&mut self, _newest: &ArchiveFile) {}
@@ -48,7 +52,7 @@ pub trait ArchiveStorage {
 /// A file that is being stored in parts. It appears only when it is complete. Dropping the transfer removes its parts.
 pub trait FileTransfer {
     /// Sends the next part. After [`TransferProgress::Waiting`] or an error, the next call must have the same arguments.
-    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error>;
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError>;
 
     /// Whether a part may be sent again after an error.
     fn can_repeat(&self) -> bool;

@@ -11,8 +11,8 @@ use super::inputs::UploaderInput;
 use super::standing::{self, NewSeriesEvidence};
 use super::steps::Uploader;
 use crate::archive::catalogue::Catalogue;
-use crate::archive::file::{self, ArchiveOwner, ArchivedEntry, Error};
-use crate::archive::file_name::{ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId};
+use crate::archive::file::{self, ArchiveFileError, ArchiveOwner, ArchivedEntry};
+use crate::archive::file_name::{ArchiveFile, ArchiveFileKind, Moment, SeriesDescent, SeriesId};
 use crate::archive::link::EntryLink;
 use crate::archive::time::UtcTime;
 
@@ -29,7 +29,7 @@ impl Uploader {
         input: &UploaderInput,
         newest: ArchiveFile,
         are_logs_due: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<(), ArchiveFileError> {
         let needs_base = self.base_upload.is_none() && self.needs_base(&newest, input.time);
         if !are_logs_due && !needs_base {
             return Ok(());
@@ -55,7 +55,7 @@ impl Uploader {
         input: &UploaderInput,
         newest: &ArchiveFile,
         has_gap: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<(), ArchiveFileError> {
         let mut base = self.describe_base(input, newest.series);
         // A restore takes the later one of two bases that end with the same entry.
         base.end.time = base.end.time.max(UtcTime(newest.end.time.0 + 1));
@@ -111,7 +111,7 @@ impl Uploader {
 
     /// Begins a new series of files with a base (a snapshot), because the member can continue none. Counts a gap if its timeline
     /// has a series already. The inventory must have all files of the archive.
-    pub(super) fn begin_series(&mut self, input: &UploaderInput) -> Result<(), Error> {
+    pub(super) fn begin_series(&mut self, input: &UploaderInput) -> Result<(), ArchiveFileError> {
         self.base_upload = None;
         // The number 0 is reserved for the files of releases up to 0.2.0.
         let number = (self.random.draw() as u32).max(1);
@@ -139,7 +139,7 @@ impl Uploader {
 
     /// Where `series` comes from, judged from the other series as for a new one. Only the names of bases (snapshots) record that,
     /// and those of `series` have all vanished, or were never completed.
-    fn recompute_descent(&self, input: &UploaderInput, series: SeriesId) -> Descent {
+    fn recompute_descent(&self, input: &UploaderInput, series: SeriesId) -> SeriesDescent {
         let mut other_series = self.inventory.catalogue.clone();
         other_series.retain(series, |_| false);
         self.new_series_evidence(input, &other_series).descent(input.time)
@@ -178,7 +178,11 @@ impl Uploader {
     }
 
     /// Begins to upload a snapshot of the member's view as the file `base`. Later steps send its parts.
-    fn begin_base(&mut self, input: &UploaderInput, base: ArchiveFile) -> Result<(), Error> {
+    fn begin_base(
+        &mut self,
+        input: &UploaderInput,
+        base: ArchiveFile,
+    ) -> Result<(), ArchiveFileError> {
         let export = input.view.export();
         let transfer = self.storage.begin(&base, export.bytes())?;
         self.base_upload = Some(BaseUpload::new(base, self.owner(), export, transfer, input.now));
@@ -191,7 +195,7 @@ impl Uploader {
         &mut self,
         input: &UploaderInput,
         mut newest: ArchiveFile,
-    ) -> Result<ArchiveFile, Error> {
+    ) -> Result<ArchiveFile, ArchiveFileError> {
         while let Some((log, bytes)) = self.encode_next_log(input, &newest)? {
             let stored_bytes = self.storage.put(&log, &bytes)?;
             self.inventory.add(log, stored_bytes);

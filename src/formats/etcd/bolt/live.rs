@@ -14,7 +14,7 @@ use bytes::Bytes;
 use urd_wal::disk::Mapped;
 
 use super::read::Database;
-use super::{Error, META_BYTES, PAGE_HEADER_BYTES};
+use super::{EtcdFileError, META_BYTES, PAGE_HEADER_BYTES};
 
 type MetaPages = [[u8; PAGE_HEADER_BYTES + META_BYTES]; 2];
 
@@ -23,14 +23,14 @@ type MetaPages = [[u8; PAGE_HEADER_BYTES + META_BYTES]; 2];
 /// milliseconds: a busy etcd commits at least ten times a second.
 pub fn read<T>(
     path: &Path,
-    read: impl FnOnce(&Database) -> Result<T, Error>,
-) -> Result<Option<T>, Error> {
+    read: impl FnOnce(&Database) -> Result<T, EtcdFileError>,
+) -> Result<Option<T>, EtcdFileError> {
     let file = File::open(path)?;
     let open = || Database::from_bytes(Bytes::from_owner(Mapped::lazily(&file)?));
     // The size of pages is fixed, so it may come from an earlier look at the file.
     let page_bytes = match open() {
         // etcd may have grown the file, and committed, since it was mapped.
-        Err(Error::CutShort { .. }) => return Ok(None),
+        Err(EtcdFileError::CutShort { .. }) => return Ok(None),
         opened => opened?.page_bytes(),
     };
     let meta_before = read_meta_pages(&file, page_bytes)?;
@@ -42,7 +42,7 @@ pub fn read<T>(
 }
 
 /// Reads the header and the content of bbolt's two meta pages, pages 0 and 1.
-fn read_meta_pages(file: &File, page_bytes: usize) -> Result<MetaPages, Error> {
+fn read_meta_pages(file: &File, page_bytes: usize) -> Result<MetaPages, EtcdFileError> {
     let mut pages: MetaPages = [[0; _]; 2];
     file.read_exact_at(&mut pages[0], 0)?;
     file.read_exact_at(&mut pages[1], page_bytes as u64)?;

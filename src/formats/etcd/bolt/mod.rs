@@ -18,7 +18,7 @@
 //! Reader and writer are our own: the crates for this format, `bbolt-rs` and `nut`, panic on damaged pages and write only to
 //! a database file on disk, never a stream.
 
-use super::Error;
+use super::EtcdFileError;
 
 pub mod live;
 pub mod read;

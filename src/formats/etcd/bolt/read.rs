@@ -15,9 +15,9 @@ use urd_base::numbers::{u32_at, u64_at};
 use urd_wal::disk::Mapped;
 
 use super::{
-    BUCKET_BYTES, ELEMENT_BYTES, Error, FLAG_BUCKET, KIND_BRANCH, KIND_LEAF, KIND_META, MAGIC,
-    META_BYTES, META_CHECKED_BYTES, PAGE_BYTES_MAX, PAGE_BYTES_MIN, PAGE_HEADER_BYTES, VERSION,
-    checksum,
+    BUCKET_BYTES, ELEMENT_BYTES, EtcdFileError, FLAG_BUCKET, KIND_BRANCH, KIND_LEAF, KIND_META,
+    MAGIC, META_BYTES, META_CHECKED_BYTES, PAGE_BYTES_MAX, PAGE_BYTES_MIN, PAGE_HEADER_BYTES,
+    VERSION, checksum,
 };
 use crate::etcd::map_file;
 
@@ -34,7 +34,7 @@ pub struct Database {
 
 impl Database {
     /// Maps the database at `path`. Bytes after its last page are allowed: a snapshot has its hash there.
-    pub fn open(path: &Path) -> Result<Self, Error> {
+    pub fn open(path: &Path) -> Result<Self, EtcdFileError> {
         let file = Self::open_locked(path)?;
         let bytes = map_file(path).map_err(|error| error.source)?;
         Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
@@ -42,33 +42,33 @@ impl Database {
 
     /// Opens a database of which few pages are needed, without reading it. In contrast, [`Database::open`] reads all pages, so
     /// that it can report an unreadable one as an error.
-    pub fn open_lazily(path: &Path) -> Result<Self, Error> {
+    pub fn open_lazily(path: &Path) -> Result<Self, EtcdFileError> {
         let file = Self::open_locked(path)?;
         let bytes = Bytes::from_owner(Mapped::lazily(&file)?);
         Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
     }
 
     /// Opens the file with a shared lock. Fails if a running etcd has it locked, and keeps etcd from opening it for writing.
-    fn open_locked(path: &Path) -> Result<File, Error> {
+    fn open_locked(path: &Path) -> Result<File, EtcdFileError> {
         let file = File::open(path)?;
         if !file.metadata()?.is_file() {
-            return Err(Error::NotEtcd("not a regular file".to_owned()));
+            return Err(EtcdFileError::NotEtcd("not a regular file".to_owned()));
         }
         // Only a held lock is an error. Other errors of `flock` are ignored: they come from file systems without locks.
         if flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
-            return Err(Error::InUse);
+            return Err(EtcdFileError::InUse);
         }
         Ok(file)
     }
 
     /// A database in memory. Fails without a valid meta page, or if `bytes` lack some of the pages that it counts.
-    pub fn from_bytes(bytes: impl Into<Bytes>) -> Result<Self, Error> {
+    pub fn from_bytes(bytes: impl Into<Bytes>) -> Result<Self, EtcdFileError> {
         let bytes = bytes.into();
         let meta = Meta::newest(&bytes)?;
         let file_bytes = bytes.len() as u64;
         let database_bytes = meta.database_bytes();
         if file_bytes < database_bytes {
-            return Err(Error::CutShort { found: file_bytes, expected: database_bytes });
+            return Err(EtcdFileError::CutShort { found: file_bytes, expected: database_bytes });
         }
         Ok(Self { bytes, meta, _lock: None })
     }
@@ -88,39 +88,41 @@ impl Database {
     }
 
     /// The bucket `name`, if the database has it.
-    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_>>, Error> {
+    pub fn bucket(&self, name: &[u8]) -> Result<Option<BucketReader<'_>>, EtcdFileError> {
         let mut elements = self.root_bucket().elements_from(name);
         match elements.next().transpose()? {
-            Some(element) if element.key == name => Bucket::of(self, &element).map(Some),
+            Some(element) if element.key == name => BucketReader::of(self, &element).map(Some),
             _ => Ok(None),
         }
     }
 
     /// The value of `key` in a bucket. `None` if the bucket or the key is missing.
-    pub fn get(&self, bucket: &str, key: &[u8]) -> Result<Option<&[u8]>, Error> {
+    pub fn get(&self, bucket: &str, key: &[u8]) -> Result<Option<&[u8]>, EtcdFileError> {
         self.bucket(bucket.as_bytes())?.map_or(Ok(None), |bucket| bucket.get(key))
     }
 
     /// All buckets with their names, sorted by name.
-    pub fn buckets(&self) -> impl Iterator<Item = Result<(&[u8], Bucket<'_>), Error>> {
+    pub fn buckets(
+        &self,
+    ) -> impl Iterator<Item = Result<(&[u8], BucketReader<'_>), EtcdFileError>> {
         self.root_bucket().elements_from(&[]).map(|element| {
             let element = element?;
-            Ok((element.key, Bucket::of(self, &element)?))
+            Ok((element.key, BucketReader::of(self, &element)?))
         })
     }
 
     /// Reads all keys of all buckets. Without this, damage may look like a missing bucket or key.
-    pub fn check(&self) -> Result<(), Error> {
+    pub fn check(&self) -> Result<(), EtcdFileError> {
         self.buckets().try_for_each(|bucket| bucket?.1.entries().try_for_each(|it| it.map(drop)))
     }
 
     /// bbolt's root bucket, which contains all other buckets.
-    fn root_bucket(&self) -> Bucket<'_> {
-        Bucket { database: self, root: Root::Page(self.meta.root) }
+    fn root_bucket(&self) -> BucketReader<'_> {
+        BucketReader { database: self, root: Root::Page(self.meta.root) }
     }
 
     /// Reads the branch or leaf page `id` with its overflow pages, and checks its header.
-    fn page(&self, id: u64) -> Result<Page<'_>, Error> {
+    fn page(&self, id: u64) -> Result<Page<'_>, EtcdFileError> {
         let page_count = self.meta.page_count;
         // Pages 0 and 1 are the meta pages.
         if id < 2 || id >= page_count {
@@ -157,9 +159,9 @@ struct Meta {
 
 impl Meta {
     /// Reads bbolt's two meta pages, and returns the newer one. If only one is valid, returns that one.
-    fn newest(file: &[u8]) -> Result<Self, Error> {
+    fn newest(file: &[u8]) -> Result<Self, EtcdFileError> {
         if file.is_empty() {
-            return Err(Error::NotEtcd("the file is empty".to_owned()));
+            return Err(EtcdFileError::NotEtcd("the file is empty".to_owned()));
         }
         let first = Self::parse_at(file, 0);
         // The second meta page's offset is the page size, which the first one stores. If the first is damaged, try all sizes.
@@ -171,7 +173,9 @@ impl Meta {
         };
         let newest = first.into_iter().chain(second).max_by_key(|meta| meta.transaction);
         newest.ok_or_else(|| {
-            Error::NotEtcd("neither page 0 nor page 1 is a valid meta page of bbolt".to_owned())
+            EtcdFileError::NotEtcd(
+                "neither page 0 nor page 1 is a valid meta page of bbolt".to_owned(),
+            )
         })
     }
 
@@ -216,7 +220,7 @@ struct Page<'a> {
 
 impl<'a> Page<'a> {
     /// Checks the header of a bbolt branch or leaf page, which has the kind at offset 8 and the number of elements at offset 10.
-    fn parse(id: u64, bytes: &'a [u8]) -> Result<Self, Error> {
+    fn parse(id: u64, bytes: &'a [u8]) -> Result<Self, EtcdFileError> {
         let (Some(kind), Some(element_count)) = (u16_at(bytes, 8), u16_at(bytes, 10)) else {
             return Err(damaged(id, "without a header".to_owned()));
         };
@@ -238,7 +242,7 @@ impl<'a> Page<'a> {
     }
 
     /// The key of the page's element `index`.
-    fn key(&self, index: usize) -> Result<&'a [u8], Error> {
+    fn key(&self, index: usize) -> Result<&'a [u8], EtcdFileError> {
         let ([first, second, third, _], bytes) = self.element_header(index);
         // A branch element begins with the key's position and length. In a leaf element, flags come before them.
         let (position, length) = if self.is_leaf { (second, third) } else { (first, second) };
@@ -254,7 +258,7 @@ impl<'a> Page<'a> {
 
     /// The key and the value of a leaf page's element `index`. The key's position counts from the element, and the value follows
     /// the key.
-    fn leaf_element(&self, index: usize) -> Result<Element<'a>, Error> {
+    fn leaf_element(&self, index: usize) -> Result<Element<'a>, EtcdFileError> {
         let ([flags, position, key_bytes, value_bytes], bytes) = self.element_header(index);
         let entry_bytes = (key_bytes as usize).saturating_add(value_bytes as usize);
         let Some(entry) = slice(bytes, position as usize, entry_bytes) else {
@@ -265,7 +269,7 @@ impl<'a> Page<'a> {
     }
 
     /// The index of the page's first key that is at or after `key`, or the number of its keys if all are before `key`.
-    fn search(&self, key: &[u8]) -> Result<usize, Error> {
+    fn search(&self, key: &[u8]) -> Result<usize, EtcdFileError> {
         let mut low = 0;
         let mut high = self.element_count;
         while low < high {
@@ -279,7 +283,7 @@ impl<'a> Page<'a> {
         Ok(low)
     }
 
-    fn damaged(&self, index: usize, reason: &str) -> Error {
+    fn damaged(&self, index: usize, reason: &str) -> EtcdFileError {
         damaged(self.id, format!("element {index}: {reason}"))
     }
 }
@@ -302,15 +306,15 @@ enum Root<'a> {
 
 /// A bucket: keys with their values.
 #[derive(Clone, Copy)]
-pub struct Bucket<'a> {
+pub struct BucketReader<'a> {
     database: &'a Database,
     root: Root<'a>,
 }
 
-impl<'a> Bucket<'a> {
+impl<'a> BucketReader<'a> {
     /// The bucket that `element` of its parent describes. The value begins with the number of the root page; 0 means that the
     /// page is stored inline, after the bucket's header.
-    fn of(database: &'a Database, element: &Element<'a>) -> Result<Self, Error> {
+    fn of(database: &'a Database, element: &Element<'a>) -> Result<Self, EtcdFileError> {
         if !element.is_bucket || element.value.len() < size_of::<u64>() {
             return Err(damaged(element.page, "a value where a bucket is expected".to_owned()));
         }
@@ -331,13 +335,13 @@ impl<'a> Bucket<'a> {
         Entries(self.elements_from(key))
     }
 
-    pub fn get(&self, key: &[u8]) -> Result<Option<&'a [u8]>, Error> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<&'a [u8]>, EtcdFileError> {
         let first = self.entries_from(key).next().transpose()?;
         Ok(first.filter(|(found, _)| *found == key).map(|(_, value)| value))
     }
 
     /// The bucket's entry with the highest key. `None` if the bucket is empty.
-    pub fn last(&self) -> Result<Option<Entry<'a>>, Error> {
+    pub fn last(&self) -> Result<Option<BucketEntry<'a>>, EtcdFileError> {
         let mut page = self.root_page()?;
         for _ in 0..DEPTH_MAX {
             let Some(last_index) = page.element_count.checked_sub(1) else { return Ok(None) };
@@ -351,7 +355,7 @@ impl<'a> Bucket<'a> {
     }
 
     /// The root page of the bucket's tree. An inline page, which is stored in the parent's value, gets the number 0.
-    fn root_page(&self) -> Result<Page<'a>, Error> {
+    fn root_page(&self) -> Result<Page<'a>, EtcdFileError> {
         match self.root {
             Root::Page(id) => self.database.page(id),
             Root::Inline(bytes) => Page::parse(0, bytes),
@@ -372,13 +376,13 @@ impl<'a> Bucket<'a> {
 }
 
 /// A key and its value.
-pub type Entry<'a> = (&'a [u8], &'a [u8]);
+pub type BucketEntry<'a> = (&'a [u8], &'a [u8]);
 
 /// The keys and values of a bucket.
 pub struct Entries<'a>(Elements<'a>);
 
 impl<'a> Iterator for Entries<'a> {
-    type Item = Result<Entry<'a>, Error>;
+    type Item = Result<BucketEntry<'a>, EtcdFileError>;
 
     /// The next key and value. A nested bucket is an error, and ends the iteration.
     fn next(&mut self) -> Option<Self::Item> {
@@ -401,13 +405,17 @@ struct Elements<'a> {
     /// The key that the iterator returned last, to check that keys ascend.
     last_key: Option<&'a [u8]>,
     /// An error of the initial seek, which the iterator returns as its first item.
-    seek_error: Option<Error>,
+    seek_error: Option<EtcdFileError>,
 }
 
 impl<'a> Elements<'a> {
     /// Descends from `root`, so that the iterator begins with the first key at or after `key`. `path` gets each page on the way,
     /// with the index of its next element to visit.
-    fn seek(&mut self, root: Result<Page<'a>, Error>, key: &[u8]) -> Result<(), Error> {
+    fn seek(
+        &mut self,
+        root: Result<Page<'a>, EtcdFileError>,
+        key: &[u8],
+    ) -> Result<(), EtcdFileError> {
         let mut page = root?;
         loop {
             let position = page.search(key)?;
@@ -425,7 +433,7 @@ impl<'a> Elements<'a> {
     }
 
     /// Reads and checks child `index` of `branch`, which must be the last page in `path`.
-    fn child_page(&self, branch: &Page<'a>, index: usize) -> Result<Page<'a>, Error> {
+    fn child_page(&self, branch: &Page<'a>, index: usize) -> Result<Page<'a>, EtcdFileError> {
         if index >= branch.element_count {
             return Err(damaged(branch.id, "a branch without elements".to_owned()));
         }
@@ -448,7 +456,7 @@ impl<'a> Elements<'a> {
     }
 
     /// The next leaf element in the order of keys. Keys must ascend, so that a damaged tree ends in an error and not in a loop.
-    fn advance(&mut self) -> Result<Option<Element<'a>>, Error> {
+    fn advance(&mut self) -> Result<Option<Element<'a>>, EtcdFileError> {
         if let Some(error) = self.seek_error.take() {
             return Err(error);
         }
@@ -477,7 +485,7 @@ impl<'a> Elements<'a> {
 }
 
 impl<'a> Iterator for Elements<'a> {
-    type Item = Result<Element<'a>, Error>;
+    type Item = Result<Element<'a>, EtcdFileError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.advance();
@@ -489,8 +497,8 @@ impl<'a> Iterator for Elements<'a> {
     }
 }
 
-fn damaged(page: u64, reason: String) -> Error {
-    Error::Page { page, reason }
+fn damaged(page: u64, reason: String) -> EtcdFileError {
+    EtcdFileError::Page { page, reason }
 }
 
 fn slice(bytes: &[u8], position: usize, length: usize) -> Option<&[u8]> {

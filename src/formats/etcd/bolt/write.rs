@@ -59,7 +59,7 @@ impl Leaf {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Bucket<'a> {
+pub struct NewBucket<'a> {
     pub name: &'static str,
     /// The bucket's leaves, sorted by key.
     pub leaves: &'a [Leaf],
@@ -76,7 +76,7 @@ pub struct Layout {
 
 impl Layout {
     /// Assigns page numbers to all pages of `buckets`, which must be sorted by name.
-    pub fn new(buckets: &[Bucket<'_>]) -> Self {
+    pub fn new(buckets: &[NewBucket<'_>]) -> Self {
         debug_assert!(buckets.is_sorted_by(|a, b| a.name < b.name));
         // The branches name the leaves, which come after them. Their size does not depend on page numbers, so measure them first.
         let branch_pages = Trees::new(buckets, 0).branches.len() / PAGE_BYTES;
@@ -113,7 +113,7 @@ struct Child<'a> {
 
 impl Trees {
     /// Numbers the leaves from the page `first_leaf` on, and writes the branches above them.
-    fn new(buckets: &[Bucket<'_>], first_leaf: u64) -> Self {
+    fn new(buckets: &[NewBucket<'_>], first_leaf: u64) -> Self {
         let mut trees = Self { branches: BytesMut::new(), roots: Vec::new(), end_page: first_leaf };
         for bucket in buckets {
             let mut level = Vec::with_capacity(bucket.leaves.len());
@@ -149,7 +149,7 @@ fn write_meta(out: &mut BytesMut, number: u64, page_count: u64) {
 }
 
 /// Writes the root bucket, a leaf that lists all buckets. `roots` has their root pages: `None` for an empty, inline bucket.
-fn write_root(out: &mut BytesMut, buckets: &[Bucket<'_>], roots: &[Option<u64>]) {
+fn write_root(out: &mut BytesMut, buckets: &[NewBucket<'_>], roots: &[Option<u64>]) {
     let mut page = LeafPage::begin_with(out, ROOT_PAGE, buckets.len(), 1);
     for (bucket, root) in buckets.iter().zip(roots) {
         page.push_entry(FLAG_BUCKET, bucket.name.as_bytes(), |value| {

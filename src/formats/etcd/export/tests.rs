@@ -210,7 +210,7 @@ fn leases_are_in_the_order_of_etcd() {
     let found: Vec<i64> = found
         .iter()
         .map(|(key, value)| {
-            let lease = buckets::Lease::decode(&value[..]).expect("a lease");
+            let lease = buckets::EtcdLease::decode(&value[..]).expect("a lease");
             assert_eq!((&key[..], lease.ttl), (&lease.id.to_be_bytes()[..], 60));
             lease.id
         })

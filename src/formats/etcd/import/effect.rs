@@ -18,7 +18,7 @@ use super::members::EtcdMembers;
 use super::request::{EntryContent, Hashing};
 use crate::etcd::buckets;
 use crate::etcd::v2::request::V2Effect;
-use crate::etcd::wal::message::{ConfChange, Entry};
+use crate::etcd::wal::message::{ConfChange, WalEntry};
 
 #[derive(Default)]
 pub(super) struct EntryEffect {
@@ -35,7 +35,7 @@ impl EntryEffect {
 
     /// The effect of an entry that has set the name and the client URLs of `member`. `None`: the entry names an unknown member.
     /// etcd keeps its members in its v2 store, so that raises v2's index.
-    fn of_attributes(member: Option<&buckets::Member>) -> Self {
+    fn of_attributes(member: Option<&buckets::EtcdMember>) -> Self {
         match member {
             Some(member) => Self {
                 v2_changes: 1,
@@ -92,9 +92,9 @@ pub(super) struct EntryDecoder {
 
 impl EntryDecoder {
     /// Translates the next entry of etcd's log into its effect on Urd's store. Drops changes of v2's data unless `has_v2`.
-    pub(super) fn decode(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
+    pub(super) fn decode(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
         let mut effect = match entry.kind {
-            Entry::CONF_CHANGE => self.change_members(entry)?,
+            WalEntry::CONF_CHANGE => self.change_members(entry)?,
             // An empty entry, which a new leader appends, changes nothing.
             _ if entry.data.is_empty() => EntryEffect::default(),
             _ => self.decode_request(entry)?,
@@ -108,7 +108,7 @@ impl EntryDecoder {
 
     /// The effect of an entry with a request. A v3 request up to `consistent_index` has none, because etcd's database has it
     /// already; `hashing`, the input for password hashes, is then `None`.
-    fn decode_request(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
+    fn decode_request(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
         let salt = [self.salt, entry.index.to_be_bytes()].concat();
         let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
         let hashing = if entry.index > self.consistent_index { Some(&hashing) } else { None };
@@ -139,7 +139,7 @@ impl EntryDecoder {
     }
 
     /// Applies a raft configuration change to the tracked members, and returns its effect: none if etcd rejects the change.
-    fn change_members(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
+    fn change_members(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
         let change = ConfChange::decode(&entry.data[..]);
         let change = change.map_err(|_| "its change of the members is not readable")?;
         let id = change.member;
@@ -159,15 +159,17 @@ impl EntryDecoder {
                 Command::MemberUpdate(MemberUpdateRequest { id, peer_ur_ls: member.peer_urls })
             }
             Some(_) if was_known => Command::MemberPromote(MemberPromoteRequest { id }),
-            Some(buckets::Member { peer_urls, is_learner, .. }) => Command::MemberAdd(MemberAdd {
-                id,
-                peer_urls,
-                is_learner,
-                // `admits_learner` has checked etcd's limit already.
-                learners_max: u64::MAX,
-                auto_promotes: false,
-                ..MemberAdd::default()
-            }),
+            Some(buckets::EtcdMember { peer_urls, is_learner, .. }) => {
+                Command::MemberAdd(MemberAdd {
+                    id,
+                    peer_urls,
+                    is_learner,
+                    // `admits_learner` has checked etcd's limit already.
+                    learners_max: u64::MAX,
+                    auto_promotes: false,
+                    ..MemberAdd::default()
+                })
+            }
         };
         Ok(EntryEffect { v2_changes, ..EntryEffect::of(command) })
     }
@@ -188,8 +190,8 @@ impl EntryDecoder {
 }
 
 /// Converts a member in etcd's JSON form to the protobuf message that Urd's store keeps.
-pub fn to_member_message(member: &buckets::Member) -> Member {
-    let buckets::Member { id, peer_urls, is_learner, name, client_urls } = member.clone();
+pub fn to_member_message(member: &buckets::EtcdMember) -> Member {
+    let buckets::EtcdMember { id, peer_urls, is_learner, name, client_urls } = member.clone();
     Member {
         id,
         name,

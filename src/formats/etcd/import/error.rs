@@ -5,10 +5,10 @@ use urd_store::Damage;
 
 use thiserror::Error;
 
-use crate::etcd::{self, snap, v2, wal};
+use crate::etcd::{self, EtcdFileError, snap, v2, wal};
 
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum ImportError {
     #[error(
         "{}: no data directory of etcd: it has no file member/snap/db. If etcd has --data-dir elsewhere, give that directory",
         .0.display()
@@ -18,13 +18,13 @@ pub enum Error {
     Io(#[from] etcd::Unreadable),
     /// The database is not readable, or a running etcd uses it.
     #[error("{}: {source}", path.display())]
-    Database { path: PathBuf, source: etcd::Error },
+    Database { path: PathBuf, source: EtcdFileError },
     /// A file of the store that is being built is damaged.
     #[error(transparent)]
     Damaged(#[from] Box<Damage>),
     /// etcd's write-ahead log cannot be read.
     #[error(transparent)]
-    Log(#[from] wal::Error),
+    Log(#[from] wal::EtcdWalError),
     /// There is no log where etcd has it by default.
     #[error(
         "{}: no log of etcd. If etcd has --wal-dir, give that directory with --from-wal-dir",
@@ -33,14 +33,14 @@ pub enum Error {
     NoLog(PathBuf),
     /// A `.snap` file is not readable.
     #[error(transparent)]
-    Snapshot(#[from] snap::Error),
+    Snapshot(#[from] snap::SnapFileError),
     /// etcd's write-ahead log begins at index `first`, and no intact `.snap` file covers the entries before it.
     #[error(
         "the log begins with entry {first}, and there is no sound .snap file that it follows{}: v2's keys are lost. Copy the \
          directory of another member",
         damaged.as_ref().map_or(String::new(), |error| format!(" ({error})"))
     )]
-    NoSnapshot { first: u64, damaged: Option<snap::Error> },
+    NoSnapshot { first: u64, damaged: Option<snap::SnapFileError> },
     /// Entries are missing: etcd's database has applied up to index `found`, but its write-ahead log begins after `expected`.
     #[error(
         "{}: the database ends with entry {found}, and the log begins after entry {expected}: they do not belong together",
@@ -65,8 +65,8 @@ pub enum Error {
     Entry { index: u64, reason: String },
 }
 
-impl Error {
-    pub fn database(path: &Path, source: etcd::Error) -> Self {
+impl ImportError {
+    pub fn database(path: &Path, source: EtcdFileError) -> Self {
         Self::Database { path: path.to_owned(), source }
     }
 
@@ -77,11 +77,12 @@ impl Error {
             | Self::Io { .. }
             | Self::NoLog(_)
             | Self::OtherCluster { .. }
-            | Self::Log(wal::Error::Io { .. } | wal::Error::Missing(_))
-            | Self::Snapshot(snap::Error::Io { .. }) => false,
-            Self::Database { source, .. } => {
-                !matches!(source, etcd::Error::Io(_) | etcd::Error::InUse | etcd::Error::NotEtcd(_))
-            }
+            | Self::Log(wal::EtcdWalError::Io { .. } | wal::EtcdWalError::Missing(_))
+            | Self::Snapshot(snap::SnapFileError::Io { .. }) => false,
+            Self::Database { source, .. } => !matches!(
+                source,
+                EtcdFileError::Io(_) | EtcdFileError::InUse | EtcdFileError::NotEtcd(_)
+            ),
             _ => true,
         }
     }

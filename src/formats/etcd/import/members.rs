@@ -5,16 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-use urd_store::v2::Node;
+use urd_store::v2::EventNode;
 
 use super::request::{Attributes, MemberAttributesSet};
-use crate::etcd::buckets::Member;
+use crate::etcd::buckets::EtcdMember;
 use crate::etcd::wal::message::ConfChange;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EtcdMembers {
     /// The members of the imported etcd cluster, by id.
-    pub members: BTreeMap<u64, Member>,
+    pub members: BTreeMap<u64, EtcdMember>,
     /// Ids of removed members. Later configuration changes that name them are ignored.
     pub removed: BTreeSet<u64>,
 }
@@ -23,14 +23,14 @@ pub struct EtcdMembers {
 #[derive(Deserialize)]
 struct Context {
     #[serde(flatten)]
-    member: Member,
+    member: EtcdMember,
     #[serde(default, rename = "isPromote")]
     is_promotion: bool,
 }
 
 impl EtcdMembers {
     /// Updates the members from a node of etcd's v2 store. `path` is relative to `/0`, where etcd keeps its cluster data.
-    pub fn read(&mut self, path: &str, node: &Node) -> Result<(), serde_json::Error> {
+    pub fn read(&mut self, path: &str, node: &EventNode) -> Result<(), serde_json::Error> {
         let parse_id = |digits| u64::from_str_radix(digits, 16).ok();
         if let Some(id) = path.strip_prefix("/removed_members/").and_then(parse_id) {
             self.removed.insert(id);
@@ -41,7 +41,7 @@ impl EtcdMembers {
         else {
             return Ok(());
         };
-        let stored: Member = serde_json::from_slice(node.value.as_deref().unwrap_or_default())?;
+        let stored: EtcdMember = serde_json::from_slice(node.value.as_deref().unwrap_or_default())?;
         let member = self.members.entry(id).or_default();
         member.id = id;
         // Each member has two nodes: `attributes` and `raftAttributes`.
@@ -56,7 +56,7 @@ impl EtcdMembers {
     }
 
     /// Sets a member's name and client URLs, and returns the member. `None` if it is unknown.
-    pub fn set_attributes(&mut self, request: MemberAttributesSet) -> Option<&Member> {
+    pub fn set_attributes(&mut self, request: MemberAttributesSet) -> Option<&EtcdMember> {
         let member = self.members.get_mut(&request.member)?;
         let attributes = request.attributes.unwrap_or_default();
         member.name = attributes.name;
@@ -65,8 +65,8 @@ impl EtcdMembers {
     }
 
     /// Sets a member's name and client URLs from the JSON of a v2 request, and returns the member. `None` if it is unknown.
-    pub(crate) fn set_attributes_from_json(&mut self, id: u64, json: &[u8]) -> Option<&Member> {
-        let Member { name, client_urls, .. } = serde_json::from_slice(json).unwrap_or_default();
+    pub(crate) fn set_attributes_from_json(&mut self, id: u64, json: &[u8]) -> Option<&EtcdMember> {
+        let EtcdMember { name, client_urls, .. } = serde_json::from_slice(json).unwrap_or_default();
         self.set_attributes(MemberAttributesSet {
             member: id,
             attributes: Some(Attributes { name, client_urls }),
@@ -101,7 +101,7 @@ impl EtcdMembers {
                 known.peer_urls = member.peer_urls
             }
             (ConfChange::ADD | ConfChange::ADD_LEARNER, None) if !is_url_taken && !is_promotion => {
-                self.members.insert(id, Member { id, ..member });
+                self.members.insert(id, EtcdMember { id, ..member });
             }
             _ => return Ok(0),
         }
@@ -150,14 +150,19 @@ mod tests {
     #[test]
     fn members_are_read_from_v2s_store() {
         let mut members = EtcdMembers::default();
-        let node = |json: &'static str| Node { value: Some(json.into()), ..Node::default() };
+        let node =
+            |json: &'static str| EventNode { value: Some(json.into()), ..EventNode::default() };
         members.read("/members/a/attributes", &node(r#"{"name":"n"}"#)).unwrap();
         members.read("/members/a/raftAttributes", &node(r#"{"peerURLs":["u"]}"#)).unwrap();
         members.read("/removed_members/b", &node("")).unwrap();
         members.read("/version", &node("3.4.0")).unwrap();
         members.read("/members/a", &node("")).unwrap();
-        let member =
-            Member { id: 10, name: "n".into(), peer_urls: vec!["u".into()], ..Member::default() };
+        let member = EtcdMember {
+            id: 10,
+            name: "n".into(),
+            peer_urls: vec!["u".into()],
+            ..EtcdMember::default()
+        };
         assert_eq!(members.members.get(&10), Some(&member));
         assert_eq!(members.removed, BTreeSet::from([11]));
     }

@@ -22,7 +22,7 @@ pub(crate) mod request;
 pub(crate) mod source;
 
 pub use effect::to_member_message;
-pub use error::Error;
+pub use error::ImportError;
 pub use replay::{Continuation, Replay, ReplayReport};
 pub use source::EtcdFiles;
 

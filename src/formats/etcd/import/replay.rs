@@ -7,16 +7,16 @@ use urd_base::ids::{Index, MemberId, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_store::Store;
 use urd_store::command::{Batch, Command};
-use urd_store::v2::{Counts, Node};
+use urd_store::v2::{Counts, EventNode};
 
 use super::effect::{EntryDecoder, EntryEffect, LearnerLimit, to_member_message};
-use super::error::Error;
+use super::error::ImportError;
 use super::members::EtcdMembers;
-use crate::etcd::buckets::Member;
-use crate::etcd::snap::Snapshot;
+use crate::etcd::buckets::EtcdMember;
+use crate::etcd::snap::EtcdRaftSnapshot;
 use crate::etcd::v2::{MalformedV2, NodeSpace, V2Contents};
 use crate::etcd::wal::EtcdLog;
-use crate::etcd::wal::message::{Entry, HardState, Position};
+use crate::etcd::wal::message::{HardState, Position, WalEntry};
 
 const MISSING_ENTRY: &str = "it is committed, and missing";
 
@@ -24,7 +24,7 @@ const MISSING_ENTRY: &str = "it is committed, and missing";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplayReport {
     /// The etcd cluster's members after the last replayed log entry, by id.
-    pub members: BTreeMap<u64, Member>,
+    pub members: BTreeMap<u64, EtcdMember>,
     /// Number of log entries after the database's consistent index that were applied to v3's data.
     pub entries: u64,
     /// The last entry of the log.
@@ -36,13 +36,13 @@ pub struct ReplayReport {
 pub struct Replay<'a> {
     pub log: &'a EtcdLog,
     /// The newest undamaged `.snap` file that etcd's WAL records at a committed index. `None` if there is no such file.
-    pub snapshot: Option<Snapshot>,
+    pub snapshot: Option<EtcdRaftSnapshot>,
     /// The index after which the log's entries are applied to v2's store.
     pub begin: u64,
     /// Index of the last raft entry that etcd has applied to its bbolt database.
     pub consistent_index: u64,
     /// The members listed in etcd's bbolt database. Left empty if the `.snap` file or the WAL gives the whole membership.
-    pub known_members: Vec<Member>,
+    pub known_members: Vec<EtcdMember>,
     /// Whether the member is known to have run etcd 3.4 or earlier, which hashes even an empty password, unlike later releases.
     pub is_before_3_5: bool,
 }
@@ -68,7 +68,7 @@ pub struct Continuation {
 impl<'a> Replay<'a> {
     /// Loads v2's keys and applies etcd's whole WAL to `store`, which already has the content of etcd's bbolt database. The
     /// remaining TTLs in v2's events are computed from `now`, in nanoseconds of Unix time.
-    pub fn apply(self, store: &mut Store, now: i64) -> Result<ReplayReport, Error> {
+    pub fn apply(self, store: &mut Store, now: i64) -> Result<ReplayReport, ImportError> {
         let entries = self.entries_to_replay()?;
         // Operators compare members by their last entries. Failed campaigns raise the hard state's term, so it is the last
         // resort.
@@ -94,7 +94,7 @@ impl<'a> Replay<'a> {
         store: &mut Store,
         now: i64,
         resumption: Resumption,
-    ) -> Result<Continuation, Error> {
+    ) -> Result<Continuation, ImportError> {
         let entries = self.entries_to_replay()?;
         let (state, _) = self.end()?;
         // Leave the empty entries of new leaders at the end of the WAL unapplied, so that they stay in Urd's raft log. A follower
@@ -119,14 +119,14 @@ impl<'a> Replay<'a> {
             let batch = import.decode(entry)?.into_batch(entry.index - 1);
             Ok((Position { index: entry.index, term: entry.term }, batch))
         });
-        Ok(Continuation { state, tail: tail.collect::<Result<_, Error>>()? })
+        Ok(Continuation { state, tail: tail.collect::<Result<_, ImportError>>()? })
     }
 
     /// The raft hard state with which the etcd member would restart, and the index and term of its last log entry.
-    pub(super) fn end(&self) -> Result<(HardState, Position), Error> {
+    pub(super) fn end(&self) -> Result<(HardState, Position), ImportError> {
         // The entries that the database or the `.snap` file has are committed, even if the log's hard state lags.
         let commit = self.log.state.commit.max(self.consistent_index).max(self.begin);
-        let invalid = |index, reason: &str| Error::Entry { index, reason: reason.to_owned() };
+        let invalid = |index, reason: &str| ImportError::Entry { index, reason: reason.to_owned() };
         let term = self.term_at(commit)?;
         let mut last = Position { index: commit, term };
         for entry in self.entries_to_replay()?.into_iter().filter(|entry| entry.index > commit) {
@@ -145,22 +145,22 @@ impl<'a> Replay<'a> {
     }
 
     /// The term of the entry `index`. Index 0, which is before the log, has term 0.
-    fn term_at(&self, index: u64) -> Result<u64, Error> {
+    fn term_at(&self, index: u64) -> Result<u64, ImportError> {
         match self.log.term(index) {
             Some(term) => Ok(term),
             None if index == 0 => Ok(0),
-            None => Err(Error::Entry { index, reason: MISSING_ENTRY.to_owned() }),
+            None => Err(ImportError::Entry { index, reason: MISSING_ENTRY.to_owned() }),
         }
     }
 
     /// The entries of etcd's log after `begin`, the index of its `.snap` file if there is one. Fails if they end before an entry
     /// that is known to be committed.
-    fn entries_to_replay(&self) -> Result<Vec<&'a Entry>, Error> {
+    fn entries_to_replay(&self) -> Result<Vec<&'a WalEntry>, ImportError> {
         let entries = self.log.entries_after(self.begin)?;
         let last_index = entries.last().map_or(self.begin, |entry| entry.index);
         let commit_index = self.log.state.commit.max(self.consistent_index);
         if last_index < commit_index {
-            return Err(Error::LogEnds { last: last_index, committed: commit_index });
+            return Err(ImportError::LogEnds { last: last_index, committed: commit_index });
         }
         Ok(entries)
     }
@@ -172,7 +172,7 @@ impl<'a> Replay<'a> {
         store: &mut Store,
         now: i64,
         resumption: Option<Resumption>,
-    ) -> Result<Import<'_>, Error> {
+    ) -> Result<Import<'_>, ImportError> {
         let Self { log, snapshot, consistent_index, known_members, is_before_3_5, .. } = self;
         let (has_v2, learners, removed) = match resumption {
             Some(it) => (it.has_v2, Some(it.learners), it.known_removed),
@@ -206,14 +206,14 @@ struct Import<'a> {
 
 impl Import<'_> {
     /// Loads v2's keys, events and members from the JSON of a `.snap` file.
-    fn load_v2(&mut self, json: &[u8]) -> Result<(), Error> {
+    fn load_v2(&mut self, json: &[u8]) -> Result<(), ImportError> {
         let V2Contents { index, events, counts, root } =
-            V2Contents::read(json).map_err(Error::V2)?;
+            V2Contents::read(json).map_err(ImportError::V2)?;
         if self.decoder.has_v2 {
             // Each added event raises v2's index by one, so begin that far below the final index.
             let index_before_events = index.saturating_sub(events.len() as u64);
             if !self.store.v2_importer().begin(index_before_events, counts)? {
-                return Err(Error::V2(MalformedV2::new(format!("its index is {index}"))));
+                return Err(ImportError::V2(MalformedV2::new(format!("its index is {index}"))));
             }
             for event in events {
                 let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
@@ -224,15 +224,15 @@ impl Import<'_> {
     }
 
     /// Imports a node of etcd's v2 store. Keys, users and roles go to Urd's store; etcd's own nodes update the tracked members.
-    fn import_node(&mut self, node: Node) -> Result<(), Error> {
+    fn import_node(&mut self, node: EventNode) -> Result<(), ImportError> {
         match NodeSpace::of(&node.key) {
             Some(NodeSpace::Store(path)) if path.is_root() || !self.decoder.has_v2 => Ok(()),
             Some(NodeSpace::Store(path)) => {
                 let key = path.as_str().to_owned();
-                if self.store.v2_importer().put_node(&Node { key, ..node })? {
+                if self.store.v2_importer().put_node(&EventNode { key, ..node })? {
                     return Ok(());
                 }
-                Err(Error::V2(MalformedV2::new(format!(
+                Err(ImportError::V2(MalformedV2::new(format!(
                     "node {path} has impossible indexes, or a path that is too long"
                 ))))
             }
@@ -240,18 +240,20 @@ impl Import<'_> {
                 .decoder
                 .members
                 .read(&path, &node)
-                .map_err(|what| Error::V2(MalformedV2::new(what))),
+                .map_err(|what| ImportError::V2(MalformedV2::new(what))),
             None => Ok(()),
         }
     }
 
-    fn decode(&mut self, entry: &Entry) -> Result<EntryEffect, Error> {
-        self.decoder.decode(entry).map_err(|reason| Error::Entry { index: entry.index, reason })
+    fn decode(&mut self, entry: &WalEntry) -> Result<EntryEffect, ImportError> {
+        self.decoder
+            .decode(entry)
+            .map_err(|reason| ImportError::Entry { index: entry.index, reason })
     }
 
     /// Applies an entry of etcd's WAL; the store rejects the same requests as etcd did. A membership change does not update the
     /// store's members here. It only raises v2's index, because etcd keeps its members in its v2 store.
-    fn apply(&mut self, entry: &Entry) -> Result<(), Error> {
+    fn apply(&mut self, entry: &WalEntry) -> Result<(), ImportError> {
         let effect = self.decode(entry)?;
         match &effect.command {
             Some(Command::V2(request)) => drop(self.store.v2_importer().apply(request)?),
@@ -272,7 +274,7 @@ impl Import<'_> {
             Some(_) => {
                 let applied = self.store.applied();
                 let batch = Batch::decode(effect.into_batch(applied.0)).map_err(|error| {
-                    Error::Entry { index: entry.index, reason: error.to_string() }
+                    ImportError::Entry { index: entry.index, reason: error.to_string() }
                 })?;
                 self.store.apply(applied.next(), self.store.term(), &batch)?;
                 self.v3_entries += 1;

@@ -9,14 +9,14 @@ use urd_base::ids::MemberId;
 use urd_store::Store;
 
 use super::effect::LearnerLimit;
-use super::error::Error;
+use super::error::ImportError;
 use super::replay::{Continuation, Replay, ReplayReport, Resumption};
-use crate::etcd::bolt::read::{Bucket, Database};
-use crate::etcd::buckets::{self, Member, cluster, meta};
-use crate::etcd::snap::{self, Snapshot};
+use crate::etcd::bolt::read::{BucketReader, Database};
+use crate::etcd::buckets::{self, EtcdMember, cluster, meta};
+use crate::etcd::snap::{self, EtcdRaftSnapshot};
 use crate::etcd::wal::message::{HardState, Position};
-use crate::etcd::wal::{self, EtcdLog};
-use crate::etcd::{self, Unreadable, restore};
+use crate::etcd::wal::{EtcdLog, EtcdWalError};
+use crate::etcd::{EtcdFileError, Unreadable, restore};
 
 /// The first version of etcd without the v2 API. From then on, a log that lacks its first entries needs no `.snap` file.
 const FIRST_WITHOUT_V2: (u64, u64) = (3, 6);
@@ -27,7 +27,7 @@ pub struct EtcdFiles {
     /// The path of the database file.
     pub path: PathBuf,
     pub log: EtcdLog,
-    snapshot: Option<Snapshot>,
+    snapshot: Option<EtcdRaftSnapshot>,
     /// Index of the last raft entry that etcd has applied to its database.
     consistent_index: u64,
     /// The raft index after which etcd's log is replayed to rebuild its v2 store: the `.snap` file's index, if there is one.
@@ -37,12 +37,12 @@ pub struct EtcdFiles {
 impl EtcdFiles {
     /// Opens the data directory `from` of a stopped member, or the folder `member` in it. `wal_dir`: the log's directory, if it
     /// is elsewhere.
-    pub fn open(from: &Path, wal_dir: Option<&Path>) -> Result<Self, Error> {
+    pub fn open(from: &Path, wal_dir: Option<&Path>) -> Result<Self, ImportError> {
         Self::open_with(from, wal_dir, Database::open)
     }
 
     /// Opens the files for a caller that needs few of the database's keys.
-    pub fn open_lazily(from: &Path, wal_dir: Option<&Path>) -> Result<Self, Error> {
+    pub fn open_lazily(from: &Path, wal_dir: Option<&Path>) -> Result<Self, ImportError> {
         Self::open_with(from, wal_dir, Database::open_lazily)
     }
 
@@ -51,20 +51,21 @@ impl EtcdFiles {
     fn open_with(
         from: &Path,
         wal_dir: Option<&Path>,
-        open_database: fn(&Path) -> Result<Database, etcd::Error>,
-    ) -> Result<Self, Error> {
+        open_database: fn(&Path) -> Result<Database, EtcdFileError>,
+    ) -> Result<Self, ImportError> {
         let member_dir = member_folder(from)?;
         let snap_dir = member_dir.join("snap");
         let path = snap_dir.join("db");
         // Open etcd's database before its log, because the database's file lock shows whether etcd is still running.
-        let database = open_database(&path).map_err(|source| Error::database(&path, source))?;
+        let database =
+            open_database(&path).map_err(|source| ImportError::database(&path, source))?;
         let log_folder = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
         let log = match EtcdLog::open(&log_folder) {
-            Err(wal::Error::Missing(path)) => return Err(Error::NoLog(path)),
-            Err(wal::Error::Io(Unreadable { path, source }))
+            Err(EtcdWalError::Missing(path)) => return Err(ImportError::NoLog(path)),
+            Err(EtcdWalError::Io(Unreadable { path, source }))
                 if source.kind() == io::ErrorKind::NotFound =>
             {
-                return Err(Error::NoLog(path));
+                return Err(ImportError::NoLog(path));
             }
             opened => opened?,
         };
@@ -76,7 +77,7 @@ impl EtcdFiles {
     }
 
     /// Finds the index at which the replay of etcd's log begins, and loads the newest committed `.snap` file, if there is one.
-    fn find_replay_start(&mut self, snap_dir: &Path) -> Result<(), Error> {
+    fn find_replay_start(&mut self, snap_dir: &Path) -> Result<(), ImportError> {
         // Entries applied to etcd's database are committed, even beyond the commit index in its log: etcd may have stopped after
         // it logged a snapshot, and before it logged the matching hard state.
         let commit_index = self.log.state.commit.max(self.consistent_index);
@@ -91,11 +92,11 @@ impl EtcdFiles {
         // Without a `.snap` file the log must begin at entry 1, unless the cluster's version has no v2 API.
         match self.log.entries_after(0) {
             Ok(_) => {}
-            Err(wal::Error::Entry { .. }) if self.is_without_v2()? => {
+            Err(EtcdWalError::Entry { .. }) if self.is_without_v2()? => {
                 self.replay_after = self.consistent_index;
             }
-            Err(wal::Error::Entry { found: first, .. }) => {
-                return Err(Error::NoSnapshot { first, damaged: damaged.pop() });
+            Err(EtcdWalError::Entry { found: first, .. }) => {
+                return Err(ImportError::NoSnapshot { first, damaged: damaged.pop() });
             }
             Err(error) => return Err(error.into()),
         }
@@ -103,7 +104,7 @@ impl EtcdFiles {
     }
 
     /// Switches to the `.snap.db` file that the leader sent, if etcd stopped before it replaced its database with that file.
-    fn switch_to_received_database(&mut self, snap_dir: &Path) -> Result<(), Error> {
+    fn switch_to_received_database(&mut self, snap_dir: &Path) -> Result<(), ImportError> {
         let database_index = self.consistent_index;
         let snapshot_index = self.replay_after;
         if database_index >= snapshot_index {
@@ -116,17 +117,22 @@ impl EtcdFiles {
             return if database_index == 0 {
                 Ok(())
             } else {
-                Err(Error::Lags { path, found: database_index, expected: snapshot_index })
+                Err(ImportError::Lags { path, found: database_index, expected: snapshot_index })
             };
         }
-        self.database = Database::open(&path).map_err(|source| Error::database(&path, source))?;
+        self.database =
+            Database::open(&path).map_err(|source| ImportError::database(&path, source))?;
         self.path = path;
         self.consistent_index = self.read_consistent_index()?.max(snapshot_index);
         Ok(())
     }
 
     /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must already be imported.
-    pub fn replay_log_into(&self, store: &mut Store, now: i64) -> Result<ReplayReport, Error> {
+    pub fn replay_log_into(
+        &self,
+        store: &mut Store,
+        now: i64,
+    ) -> Result<ReplayReport, ImportError> {
         self.check_same_cluster(|_| false)?;
         self.replay()?.apply(store, now)
     }
@@ -139,7 +145,7 @@ impl EtcdFiles {
         store: &mut Store,
         now: i64,
         learners_max: u64,
-    ) -> Result<Continuation, Error> {
+    ) -> Result<Continuation, ImportError> {
         let removed = self.member_ids(&[buckets::MEMBERS_REMOVED])?;
         // etcd logs even those additions of learners that it rejects. The members in its database show which it has accepted.
         let accepted = self.member_ids(&[buckets::MEMBERS, buckets::MEMBERS_REMOVED])?;
@@ -163,7 +169,7 @@ impl EtcdFiles {
 
     /// Fails if etcd's database and log are of different clusters: the database lists neither the member that wrote the log, nor
     /// any member id for which `is_in_log` is true.
-    fn check_same_cluster(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), Error> {
+    fn check_same_cluster(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), ImportError> {
         // Accept any members in a database that has applied no log entry yet: a restore by etcd 3.4 keeps the old cluster's.
         if self.consistent_index <= self.replay_after && !self.lacks_log_start() {
             return Ok(());
@@ -177,17 +183,17 @@ impl EtcdFiles {
         {
             return Ok(());
         }
-        Err(Error::OtherCluster { path: self.path.clone(), owner: log_member })
+        Err(ImportError::OtherCluster { path: self.path.clone(), owner: log_member })
     }
 
     /// The hard state with which the member would start, and the position of its last entry.
-    pub fn end(&self) -> Result<(HardState, Position), Error> {
+    pub fn end(&self) -> Result<(HardState, Position), ImportError> {
         self.replay()?.end()
     }
 
     /// Prepares the replay of etcd's log. If the log lacks its first entries, and no `.snap` file replaces them, the members come
     /// from the database.
-    fn replay(&self) -> Result<Replay<'_>, Error> {
+    fn replay(&self) -> Result<Replay<'_>, ImportError> {
         Ok(Replay {
             log: &self.log,
             snapshot: self.snapshot.clone(),
@@ -207,49 +213,51 @@ impl EtcdFiles {
         self.replay_after > 0 && self.snapshot.is_none()
     }
 
-    fn bucket(&self, name: &str) -> Result<Option<Bucket<'_>>, Error> {
-        self.database.bucket(name.as_bytes()).map_err(|source| Error::database(&self.path, source))
+    fn bucket(&self, name: &str) -> Result<Option<BucketReader<'_>>, ImportError> {
+        self.database
+            .bucket(name.as_bytes())
+            .map_err(|source| ImportError::database(&self.path, source))
     }
 
-    fn read_value(&self, bucket: &str, key: &[u8]) -> Result<Option<&[u8]>, Error> {
-        self.database.get(bucket, key).map_err(|source| Error::database(&self.path, source))
+    fn read_value(&self, bucket: &str, key: &[u8]) -> Result<Option<&[u8]>, ImportError> {
+        self.database.get(bucket, key).map_err(|source| ImportError::database(&self.path, source))
     }
 
     /// The index of the last entry that the database has, or 0 if it does not record one.
-    fn read_consistent_index(&self) -> Result<u64, Error> {
+    fn read_consistent_index(&self) -> Result<u64, ImportError> {
         let Some(found) = self.read_value(buckets::META, meta::CONSISTENT_INDEX)? else {
             return Ok(0);
         };
         let refused = || buckets::refused(buckets::META, meta::CONSISTENT_INDEX, "not a number");
-        buckets::number(found).ok_or_else(|| Error::database(&self.path, refused()))
+        buckets::number(found).ok_or_else(|| ImportError::database(&self.path, refused()))
     }
 
     /// The member ids in the buckets with these names, which are `members` or `members_removed`.
-    fn member_ids(&self, bucket_names: &[&'static str]) -> Result<BTreeSet<u64>, Error> {
+    fn member_ids(&self, bucket_names: &[&'static str]) -> Result<BTreeSet<u64>, ImportError> {
         let mut ids = BTreeSet::new();
         for &name in bucket_names {
             let found = restore::records(&self.database, name, |key, _| {
                 Ok::<_, Infallible>(buckets::member_id(key))
             });
-            let found = found.map_err(|source| Error::database(&self.path, source))?;
+            let found = found.map_err(|source| ImportError::database(&self.path, source))?;
             ids.extend(found.into_iter().flatten());
         }
         Ok(ids)
     }
 
-    fn is_without_v2(&self) -> Result<bool, Error> {
+    fn is_without_v2(&self) -> Result<bool, ImportError> {
         Ok(self.cluster_version()? >= FIRST_WITHOUT_V2)
     }
 
     /// Whether the member ran etcd 3.4 or earlier; false without a cluster version. A member upgraded to 3.5 may still have
     /// cluster version 3.4, and is recognized by the key `term` in its database's bucket `meta`.
-    fn is_before_3_5(&self) -> Result<bool, Error> {
+    fn is_before_3_5(&self) -> Result<bool, ImportError> {
         let has_term = self.read_value(buckets::META, meta::TERM)?.is_some();
         Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))
     }
 
     /// The major and minor number of the cluster version. Zeros if the database has none.
-    fn cluster_version(&self) -> Result<(u64, u64), Error> {
+    fn cluster_version(&self) -> Result<(u64, u64), ImportError> {
         let version = self.read_value(buckets::CLUSTER, cluster::VERSION)?;
         let version = version.and_then(|text| std::str::from_utf8(text).ok()).unwrap_or_default();
         let mut numbers = version.split('.').map_while(|number| number.parse::<u64>().ok());
@@ -257,13 +265,13 @@ impl EtcdFiles {
     }
 
     /// The members in the database.
-    fn members_in_database(&self) -> Result<Vec<Member>, Error> {
-        restore::members(&self.database).map_err(|source| Error::database(&self.path, source))
+    fn members_in_database(&self) -> Result<Vec<EtcdMember>, ImportError> {
+        restore::members(&self.database).map_err(|source| ImportError::database(&self.path, source))
     }
 }
 
 /// Finds etcd's folder `member`. `from` is the data directory, or that folder itself.
-fn member_folder(from: &Path) -> Result<PathBuf, Error> {
+fn member_folder(from: &Path) -> Result<PathBuf, ImportError> {
     for folder in [from.join("member"), from.to_owned()] {
         match folder.join("snap/db").try_exists() {
             Ok(true) => return Ok(folder),
@@ -271,5 +279,5 @@ fn member_folder(from: &Path) -> Result<PathBuf, Error> {
             Err(source) => return Err(Unreadable { path: folder, source }.into()),
         }
     }
-    Err(Error::NoMember(from.to_owned()))
+    Err(ImportError::NoMember(from.to_owned()))
 }

@@ -14,10 +14,10 @@ use urd_store::v2::V2Path;
 
 use super::effect::LearnerLimit;
 use super::replay::Resumption;
-use super::{Continuation, Error, Replay, ReplayReport};
+use super::{Continuation, ImportError, Replay, ReplayReport};
 use crate::etcd::v2::request::EtcdV2Request;
 use crate::etcd::wal::EtcdLog;
-use crate::etcd::wal::message::{ConfChange, Entry, HardState, Owner, Position};
+use crate::etcd::wal::message::{ConfChange, HardState, Owner, Position, WalEntry};
 use crate::etcd::wal::write::{EtcdLogWriter, file_name};
 
 const OWNER: Owner = Owner { member: 1, cluster: 9 };
@@ -46,18 +46,18 @@ fn log(members: u64, requests: &[Vec<u8>], commit: u64) -> EtcdLog {
         let context = format!(r#"{{"id":{id},"peerURLs":["http://{id}"]}}"#);
         let change = ConfChange { kind: ConfChange::ADD, member: id, context: context.into() };
         let data = change.encode_to_vec().into();
-        let kind = Entry::CONF_CHANGE;
-        writer.entry(&Entry { index: id, term: 1, kind, data });
+        let kind = WalEntry::CONF_CHANGE;
+        writer.entry(&WalEntry { index: id, term: 1, kind, data });
     }
     for (data, index) in requests.iter().zip(members + 1..) {
         let data = data.clone().into();
-        writer.entry(&Entry { index, term: 2, kind: Entry::REQUEST, data });
+        writer.entry(&WalEntry { index, term: 2, kind: WalEntry::REQUEST, data });
     }
     writer.state(HardState { term: 2, vote: 1, commit });
     EtcdLog::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap()
 }
 
-fn apply(log: &EtcdLog, consistent_index: u64) -> Result<(Store, ReplayReport), Error> {
+fn apply(log: &EtcdLog, consistent_index: u64) -> Result<(Store, ReplayReport), ImportError> {
     apply_as(log, consistent_index, false)
 }
 
@@ -65,7 +65,7 @@ fn apply_as(
     log: &EtcdLog,
     consistent_index: u64,
     is_before_3_5: bool,
-) -> Result<(Store, ReplayReport), Error> {
+) -> Result<(Store, ReplayReport), ImportError> {
     let snapshot = None;
     let begin = 0;
     let known_members = Vec::new();
@@ -99,7 +99,7 @@ fn a_killed_member_may_not_have_written_its_commit_index() {
     assert!(report.members.contains_key(&3));
     // A log that ends before the commit index is damaged.
     let error = apply(&log(1, &requests, 5), 0).unwrap_err();
-    assert!(matches!(error, Error::LogEnds { last: 4, committed: 5 }) && error.is_damage());
+    assert!(matches!(error, ImportError::LogEnds { last: 4, committed: 5 }) && error.is_damage());
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn resume(log: &EtcdLog, consistent_index: u64, accepted: &[u64]) -> (Store, Con
 fn log_of(entries: &[(u64, u64, Vec<u8>)], state: HardState) -> EtcdLog {
     let mut writer = EtcdLogWriter::new(OWNER);
     for ((term, kind, data), index) in entries.iter().cloned().zip(1..) {
-        writer.entry(&Entry { index, term, kind, data: data.into() });
+        writer.entry(&WalEntry { index, term, kind, data: data.into() });
     }
     writer.state(state);
     EtcdLog::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap()
@@ -145,7 +145,7 @@ fn log_of(entries: &[(u64, u64, Vec<u8>)], state: HardState) -> EtcdLog {
 
 fn change(kind: u64, id: u64, more: &str) -> (u64, u64, Vec<u8>) {
     let context = format!(r#"{{"id":{id},"peerURLs":["http://{id}{kind}"]{more}}}"#).into();
-    (2, Entry::CONF_CHANGE, ConfChange { kind, member: id, context }.encode_to_vec())
+    (2, WalEntry::CONF_CHANGE, ConfChange { kind, member: id, context }.encode_to_vec())
 }
 
 /// Members may know different commit indexes when their data are taken over.
@@ -157,7 +157,7 @@ fn translated_entries_have_the_same_result_as_committed_ones() {
         let value = value.into();
         EtcdV2Request { method, path, value, ..EtcdV2Request::default() }.encode_to_vec()
     };
-    let normal = |data| (2, Entry::REQUEST, data);
+    let normal = |data| (2, WalEntry::REQUEST, data);
     let entries = [
         change(ConfChange::ADD, 1, ""),
         normal(Vec::new()),
@@ -173,7 +173,7 @@ fn translated_entries_have_the_same_result_as_committed_ones() {
         normal(request(10, &AlarmRequest { action: 1, member_id: 1, alarm: 1 })),
         normal(put("refused")),
         normal(v2("/1/despite-the-alarm", "1")),
-        (3, Entry::REQUEST, Vec::new()),
+        (3, WalEntry::REQUEST, Vec::new()),
     ];
     let results = (1..=entries.len() as u64).map(|commit| {
         let log = log_of(&entries, HardState { term: 2, vote: 1, commit });
@@ -209,7 +209,7 @@ fn the_database_shows_which_learners_etcd_has_accepted() {
 fn replaced_entries_after_a_snapshot_are_not_in_the_log() {
     for is_overwritten in [false, true] {
         let mut writer = EtcdLogWriter::new(OWNER);
-        let entry = |index, term| Entry { index, term, ..Entry::default() };
+        let entry = |index, term| WalEntry { index, term, ..WalEntry::default() };
         (1..=4).for_each(|index| writer.entry(&entry(index, 1)));
         match is_overwritten {
             true => writer.entry(&entry(2, 2)),

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use urd_base::rfc3339::Rfc3339Time;
-use urd_store::v2::{EventAction, Node, V2Event};
+use urd_store::v2::{EventAction, EventNode, V2Event};
 
 use super::fields::{CLUSTER, IsRefresh, NodeSpace, etcd_path, parse_expiration};
 
@@ -26,7 +26,7 @@ struct History {
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Queue {
-    events: Vec<Option<Stored>>,
+    events: Vec<Option<StoredEvent>>,
     size: usize,
     front: usize,
     #[serde(skip_deserializing)]
@@ -38,18 +38,18 @@ struct Queue {
 /// A v2 event, as in the JSON of a `.snap` file.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Stored {
+pub(super) struct StoredEvent {
     action: String,
-    node: StoredNode,
+    node: StoredEventNode,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    prev_node: Option<StoredNode>,
+    prev_node: Option<StoredEventNode>,
     #[serde(default)]
     refresh: bool,
 }
 
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-struct StoredNode {
+struct StoredEventNode {
     key: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
@@ -63,7 +63,11 @@ struct StoredNode {
 
 impl Hub {
     /// etcd's ring buffer of `capacity` events, with `events` from its front on. The newest one has the v2 index `last_index`.
-    pub(super) fn new(mut events: Vec<Option<Stored>>, last_index: u64, capacity: usize) -> Self {
+    pub(super) fn new(
+        mut events: Vec<Option<StoredEvent>>,
+        last_index: u64,
+        capacity: usize,
+    ) -> Self {
         let size = events.len();
         events.resize_with(capacity, || None);
         let queue = Queue { events, size, front: 0, back: size % capacity, capacity };
@@ -90,13 +94,13 @@ impl Hub {
     }
 }
 
-impl Stored {
+impl StoredEvent {
     /// Converts a v2 event to etcd's form. An event that is hidden from clients gets the key `/0`, etcd's internal directory.
     pub(super) fn new(event: &V2Event, refresh: IsRefresh) -> Self {
         Self {
             action: event.action.name().to_owned(),
-            node: StoredNode::new(&event.node),
-            prev_node: event.prev_node.as_ref().map(StoredNode::new),
+            node: StoredEventNode::new(&event.node),
+            prev_node: event.prev_node.as_ref().map(StoredEventNode::new),
             refresh,
         }
     }
@@ -116,15 +120,15 @@ impl Stored {
         let action = actions.into_iter().find(|known| known.name() == action)?;
         let index = node.modified_index;
         let node = node.into_node()?;
-        let prev_node = prev_node.and_then(StoredNode::into_node);
+        let prev_node = prev_node.and_then(StoredEventNode::into_node);
         Some((V2Event { action, node, prev_node, index }, refresh))
     }
 }
 
-impl StoredNode {
+impl StoredEventNode {
     /// Converts the node of a v2 event to etcd's form. An event that is hidden from clients has the key `/` in Urd, and gets
     /// `/0`, etcd's internal directory.
-    fn new(node: &Node) -> Self {
+    fn new(node: &EventNode) -> Self {
         let value = node.value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned());
         Self {
             key: if node.key == "/" { CLUSTER.to_owned() } else { etcd_path(&node.key) },
@@ -138,9 +142,9 @@ impl StoredNode {
     }
 
     /// Converts the node of an event to Urd's form. `None` unless it is a client's key, a user or a role.
-    fn into_node(self) -> Option<Node> {
+    fn into_node(self) -> Option<EventNode> {
         let NodeSpace::Store(path) = NodeSpace::of(&self.key)? else { return None };
-        Some(Node {
+        Some(EventNode {
             key: path.as_str().to_owned(),
             value: self.value.map(Into::into),
             // The lack of a value does not mean a directory, since a deleted key has none.

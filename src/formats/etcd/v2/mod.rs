@@ -34,7 +34,7 @@ pub struct V2Contents<'a> {
     /// The newest v2 events, one for each v2 index up to `index`. `None` for a change of members or of the cluster version.
     pub events: Vec<Option<(V2Event, IsRefresh)>>,
     pub counts: Counts,
-    pub root: nodes::Stored<'a>,
+    pub root: nodes::StoredNode<'a>,
 }
 
 /// The JSON of etcd's v2 store.
@@ -42,7 +42,7 @@ pub struct V2Contents<'a> {
 #[serde(rename_all = "PascalCase")]
 struct Parts<'a> {
     #[serde(borrow)]
-    root: nodes::Stored<'a>,
+    root: nodes::StoredNode<'a>,
     watcher_hub: Option<events::Hub>,
     current_index: u64,
     /// Counts of requests, by kind. Those of reads are not imported, since each member counts its own.

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use urd_base::rfc3339::Rfc3339Time;
-use urd_store::v2::Node;
+use urd_store::v2::EventNode;
 
 use super::fields::{MalformedV2, NEVER, parse_expiration};
 
 /// A key or directory in the JSON of etcd's v2 store. Paths and values borrow from the JSON text, to save memory.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub struct Stored<'a> {
+pub struct StoredNode<'a> {
     #[serde(borrow)]
     path: Cow<'a, str>,
     created_index: u64,
@@ -24,12 +24,12 @@ pub struct Stored<'a> {
     #[serde(borrow)]
     value: Cow<'a, str>,
     /// A directory's nodes by name. `None` for a file.
-    children: Option<BTreeMap<String, Stored<'a>>>,
+    children: Option<BTreeMap<String, StoredNode<'a>>>,
 }
 
-impl Stored<'_> {
+impl StoredNode<'_> {
     /// Converts a v2 node, without a directory's contents. Invalid UTF-8 in its value is replaced.
-    fn new(node: &Node) -> Self {
+    fn new(node: &EventNode) -> Self {
         let value = String::from_utf8_lossy(node.value.as_deref().unwrap_or_default());
         let expires = node.expiration.map(|time| Rfc3339Time(time).to_string());
         Self {
@@ -44,7 +44,7 @@ impl Stored<'_> {
 
     /// An empty directory with the indexes 0.
     pub(super) fn directory(path: &str) -> Self {
-        Self::new(&Node { key: path.to_owned(), dir: true, ..Node::default() })
+        Self::new(&EventNode { key: path.to_owned(), dir: true, ..EventNode::default() })
     }
 
     /// Returns the entry `name` of this directory. A missing one is created as a directory.
@@ -54,7 +54,7 @@ impl Stored<'_> {
     }
 
     /// Adds a node below this root directory. Its key is its full path. A directory must be added before its contents.
-    pub(super) fn insert(&mut self, node: &Node) {
+    pub(super) fn insert(&mut self, node: &EventNode) {
         let mut target = self;
         for name in node.key.split('/').skip(1) {
             target = target.child(name);
@@ -67,7 +67,7 @@ impl Stored<'_> {
     pub fn read<E: From<MalformedV2>>(
         self,
         path: &str,
-        visit: &mut dyn FnMut(Node) -> Result<(), E>,
+        visit: &mut dyn FnMut(EventNode) -> Result<(), E>,
     ) -> Result<(), E> {
         if self.path != path {
             let found = self.path;
@@ -82,14 +82,14 @@ impl Stored<'_> {
         if path == "/" {
             return Ok(());
         }
-        visit(Node {
+        visit(EventNode {
             key: path.to_owned(),
             value: if is_directory { None } else { Some(self.value.into_owned().into()) },
             dir: is_directory,
             expiration: parse_expiration(&self.expire_time)?,
             modified_index: self.modified_index,
             created_index: self.created_index,
-            ..Node::default()
+            ..EventNode::default()
         })
     }
 }

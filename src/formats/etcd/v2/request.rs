@@ -4,7 +4,7 @@
 //! contain one.
 
 use prost::Message;
-use urd_store::v2::{Action, V2Request};
+use urd_store::v2::{V2Request, WriteAction};
 
 use super::fields::{CLUSTER, NodeSpace};
 
@@ -83,7 +83,8 @@ impl EtcdV2Request {
             None => return V2Effect::None,
         };
         let has_comparison = self.prev_index > 0 || !self.prev_value.is_empty();
-        let Some(action) = Action::of_method(&self.method, self.prev_exist, has_comparison) else {
+        let Some(action) = WriteAction::of_method(&self.method, self.prev_exist, has_comparison)
+        else {
             return V2Effect::None;
         };
         V2Effect::Store(V2Request {

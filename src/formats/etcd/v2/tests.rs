@@ -1,7 +1,7 @@
 //! Loads a store that etcd 3.4 has written into Urd's, and writes it again.
 
 use urd_store::Store;
-use urd_store::v2::{Action, EventAction, Node, V2Path};
+use urd_store::v2::{EventAction, EventNode, V2Path, WriteAction};
 
 use super::*;
 
@@ -24,7 +24,7 @@ const STORE: &str = r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"E
 
 const EXPIRATION: i64 = 2_000_000_000_500_000_000;
 
-fn load(json: &[u8]) -> (Store, Vec<Node>) {
+fn load(json: &[u8]) -> (Store, Vec<EventNode>) {
     let mut store = Store::new();
     let V2Contents { index, events, counts, root } = V2Contents::read(json).unwrap();
     assert!(store.v2_importer().begin(index - events.len() as u64, counts).unwrap());
@@ -38,7 +38,10 @@ fn load(json: &[u8]) -> (Store, Vec<Node>) {
             Some(NodeSpace::Store(path)) if path.is_root() => {}
             Some(NodeSpace::Store(path)) => {
                 assert!(
-                    store.v2_importer().put_node(&Node { key: path.to_string(), ..node }).unwrap(),
+                    store
+                        .v2_importer()
+                        .put_node(&EventNode { key: path.to_string(), ..node })
+                        .unwrap(),
                     "{path}"
                 );
             }
@@ -129,8 +132,11 @@ fn invalid_stores_are_refused() {
         assert!(read.is_err(), "{to}");
     }
     let mut store = Store::new();
-    let node =
-        |key: &str, modified_index| Node { key: key.into(), modified_index, ..Node::default() };
+    let node = |key: &str, modified_index| EventNode {
+        key: key.into(),
+        modified_index,
+        ..EventNode::default()
+    };
     for (key, index) in [("/", 1), ("", 1), ("a", 1), ("/a/", 1), ("/a", 4), ("2/", 1)] {
         assert!(!store.v2_importer().put_node(&node(key, index)).unwrap(), "{key}");
     }
@@ -153,21 +159,24 @@ fn requests_are_distinguished_as_in_etcd() {
         V2Effect::Store(request) => (request.action(), request.path, request.auth),
         other => panic!("{other:?}"),
     };
-    assert_eq!(action(put("/1/a")), (Action::Set, "/a".into(), false));
-    assert_eq!(action(put("/2/users/a")), (Action::Set, "/users/a".into(), true));
+    assert_eq!(action(put("/1/a")), (WriteAction::Set, "/a".into(), false));
+    assert_eq!(action(put("/2/users/a")), (WriteAction::Set, "/users/a".into(), true));
     let exists = |exists| EtcdV2Request { prev_exist: Some(exists), ..put("/1/a") };
-    assert_eq!(action(exists(true)).0, Action::Update);
-    assert_eq!(action(exists(false)).0, Action::Create);
-    assert_eq!(action(EtcdV2Request { prev_index: 1, ..exists(true) }).0, Action::CompareAndSwap);
+    assert_eq!(action(exists(true)).0, WriteAction::Update);
+    assert_eq!(action(exists(false)).0, WriteAction::Create);
+    assert_eq!(
+        action(EtcdV2Request { prev_index: 1, ..exists(true) }).0,
+        WriteAction::CompareAndSwap
+    );
     assert_eq!(
         action(EtcdV2Request { prev_value: "a".into(), ..put("/1/a") }).0,
-        Action::CompareAndSwap
+        WriteAction::CompareAndSwap
     );
     let delete = EtcdV2Request { method: "DELETE".into(), ..put("/1/a") };
-    assert_eq!(action(delete.clone()).0, Action::Delete);
-    assert_eq!(action(EtcdV2Request { prev_index: 1, ..delete }).0, Action::CompareAndDelete);
+    assert_eq!(action(delete.clone()).0, WriteAction::Delete);
+    assert_eq!(action(EtcdV2Request { prev_index: 1, ..delete }).0, WriteAction::CompareAndDelete);
     let post = EtcdV2Request { method: "POST".into(), ..put("/1") };
-    assert_eq!(action(post), (Action::CreateInOrder, "/".into(), false));
+    assert_eq!(action(post), (WriteAction::CreateInOrder, "/".into(), false));
     let sync = EtcdV2Request { method: "SYNC".into(), time: 3, ..EtcdV2Request::default() };
     assert_eq!(sync.change(5, 7), V2Effect::Expire(3));
     assert_eq!(put("/0/version").change(5, 7), V2Effect::ClusterVersion);

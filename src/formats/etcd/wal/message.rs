@@ -7,7 +7,7 @@ use prost::Message;
 
 /// A record in etcd's write-ahead log (`walpb.Record`): its type, checksum and payload.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Record {
+pub struct WalRecord {
     #[prost(uint64, required, tag = "1")]
     pub kind: u64,
     #[prost(uint64, required, tag = "2")]
@@ -18,8 +18,8 @@ pub struct Record {
 
 /// An entry of raft's log.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Entry {
-    /// [`Entry::REQUEST`], [`Entry::CONF_CHANGE`], or invalid.
+pub struct WalEntry {
+    /// [`WalEntry::REQUEST`], [`WalEntry::CONF_CHANGE`], or invalid.
     #[prost(uint64, required, tag = "1")]
     pub kind: u64,
     #[prost(uint64, required, tag = "2")]
@@ -30,7 +30,7 @@ pub struct Entry {
     pub data: Bytes,
 }
 
-impl Entry {
+impl WalEntry {
     /// The kind of an entry with a request, and of the empty entry of a new leader.
     pub const REQUEST: u64 = 0;
     /// The kind of a raft entry that holds a [`ConfChange`].
@@ -106,11 +106,12 @@ mod tests {
     fn messages_are_those_of_raft() {
         use protobuf::Message as _;
         use raft::eraftpb;
-        let entry = Entry { index: 300, term: 2, kind: Entry::CONF_CHANGE, data: "data".into() };
+        let entry =
+            WalEntry { index: 300, term: 2, kind: WalEntry::CONF_CHANGE, data: "data".into() };
         let theirs = eraftpb::Entry::parse_from_bytes(&entry.encode_to_vec()).unwrap();
         assert_eq!((theirs.index, theirs.term, &theirs.data[..]), (300, 2, &b"data"[..]));
         assert_eq!(theirs.entry_type, eraftpb::EntryType::EntryConfChange);
-        assert_eq!(Entry::decode(&theirs.write_to_bytes().unwrap()[..]), Ok(entry));
+        assert_eq!(WalEntry::decode(&theirs.write_to_bytes().unwrap()[..]), Ok(entry));
 
         let state = HardState { term: 1, vote: u64::MAX, commit: 7 };
         let theirs = eraftpb::HardState::parse_from_bytes(&state.encode_to_vec()).unwrap();

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use prost::{DecodeError, Message};
 use thiserror::Error;
 
-use self::message::{Entry, HardState, Owner, Position, Record};
+use self::message::{HardState, Owner, Position, WalEntry, WalRecord};
 use super::{Unreadable, list_files, map_file};
 
 pub mod message;
@@ -53,7 +53,7 @@ const SUFFIX: &str = ".wal";
 
 /// Why a log cannot be read.
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum EtcdWalError {
     #[error(transparent)]
     Io(#[from] Unreadable),
     /// The directory has no `.wal` files.
@@ -83,7 +83,7 @@ pub struct Torn {
 #[derive(Debug, Default)]
 pub struct EtcdLog {
     /// All raft entries in the order of writing. Each replaces those written before it that have the same or a higher index.
-    entries: Vec<Entry>,
+    entries: Vec<WalEntry>,
     pub owner: Owner,
     /// The last hard state in the log.
     pub state: HardState,
@@ -104,10 +104,10 @@ enum Found {
 
 impl EtcdLog {
     /// Reads and verifies all files of etcd's WAL in `directory`.
-    pub fn open(directory: &Path) -> Result<Self, Error> {
+    pub fn open(directory: &Path) -> Result<Self, EtcdWalError> {
         let files = list_files(directory, |name| sequence_number(name).is_some())?;
         if files.is_empty() {
-            return Err(Error::Missing(directory.to_owned()));
+            return Err(EtcdWalError::Missing(directory.to_owned()));
         }
         let files = files.iter().map(|path| Ok((path.display().to_string(), map_file(path)?)));
         Self::read(files.collect::<Result<_, Unreadable>>()?)
@@ -128,13 +128,13 @@ impl EtcdLog {
     }
 
     /// Reads etcd's WAL from `files`: the name and the bytes of each, sorted by name.
-    pub fn read(files: Vec<(String, Bytes)>) -> Result<Self, Error> {
+    pub fn read(files: Vec<(String, Bytes)>) -> Result<Self, EtcdWalError> {
         let names = files.iter().map(|(name, _)| name);
         for (before, after) in names.clone().zip(names.skip(1)) {
             let is_consecutive = sequence_number(before).and_then(|number| number.checked_add(1))
                 == sequence_number(after);
             if !is_consecutive {
-                return Err(Error::Gap { before: before.clone(), after: after.clone() });
+                return Err(EtcdWalError::Gap { before: before.clone(), after: after.clone() });
             }
         }
         let mut log = Self::default();
@@ -146,8 +146,8 @@ impl EtcdLog {
     }
 
     /// The raft entries after index `after`, without those that a later leader has overwritten. Fails if they have a gap.
-    pub(crate) fn entries_after(&self, after: u64) -> Result<Vec<&Entry>, Error> {
-        let mut entries: Vec<&Entry> = Vec::new();
+    pub(crate) fn entries_after(&self, after: u64) -> Result<Vec<&WalEntry>, EtcdWalError> {
+        let mut entries: Vec<&WalEntry> = Vec::new();
         for entry in &self.entries {
             // An entry replaces all that were written before it with the same or a higher index.
             if entry.index <= after {
@@ -156,7 +156,7 @@ impl EtcdLog {
             }
             let expected = after + 1 + entries.len() as u64;
             if entry.index > expected {
-                return Err(Error::Entry { expected, found: entry.index });
+                return Err(EtcdWalError::Entry { expected, found: entry.index });
             }
             entries.truncate(usize::try_from(entry.index - after - 1).unwrap_or(usize::MAX));
             entries.push(entry);
@@ -178,7 +178,7 @@ impl EtcdLog {
 
     /// Reads the records of one WAL file. In the last file, a record that is cut short, or is invalid and has a sector of zeros,
     /// is a write that a crash has torn: it ends the log. Any other invalid record is an error.
-    fn read_file(&mut self, is_last: bool, name: &str, bytes: &Bytes) -> Result<(), Error> {
+    fn read_file(&mut self, is_last: bool, name: &str, bytes: &Bytes) -> Result<(), EtcdWalError> {
         let mut offset = 0;
         loop {
             let reason = match find_record(bytes, offset) {
@@ -194,7 +194,7 @@ impl EtcdLog {
                     Err(reason) => reason,
                 },
             };
-            return Err(Error::Damaged { file: name.to_owned(), offset, reason });
+            return Err(EtcdWalError::Damaged { file: name.to_owned(), offset, reason });
         }
         self.torn = Some(Torn { file: name.to_owned(), offset });
         Ok(())
@@ -203,7 +203,7 @@ impl EtcdLog {
     /// Checks a WAL record against the running CRC of all records so far, and adds it to the log.
     fn read_record(&mut self, message: Bytes) -> Result<(), &'static str> {
         const NOT_READABLE: &str = "a record is not readable";
-        let record = Record::decode(message).map_err(|_| NOT_READABLE)?;
+        let record = WalRecord::decode(message).map_err(|_| NOT_READABLE)?;
         if record.kind == CHECKSUM {
             // Each WAL file begins with the previous file's final checksum. `self.checksum` is 0 if no file was read before.
             if self.checksum != 0 && record.checksum != u64::from(self.checksum) {
@@ -233,7 +233,7 @@ impl EtcdLog {
                 let previous_owner = std::mem::replace(&mut self.owner, Owner::decode(data)?);
                 return Ok(previous_owner == Owner::default() || previous_owner == self.owner);
             }
-            ENTRY => self.entries.push(Entry::decode(data)?),
+            ENTRY => self.entries.push(WalEntry::decode(data)?),
             STATE => self.state = HardState::decode(data)?,
             SNAPSHOT => self.snapshots.push(Position::decode(data)?),
             _ => return Ok(false),

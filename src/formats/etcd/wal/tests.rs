@@ -7,8 +7,8 @@ use super::*;
 
 const OWNER: Owner = Owner { member: 7, cluster: 8 };
 
-fn entry(index: u64, term: u64, data: &[u8]) -> Entry {
-    Entry { index, term, kind: Entry::REQUEST, data: data.to_vec().into() }
+fn entry(index: u64, term: u64, data: &[u8]) -> WalEntry {
+    WalEntry { index, term, kind: WalEntry::REQUEST, data: data.to_vec().into() }
 }
 
 /// Two files. The first has entries 1 to 4; the second replaces 4 and adds 5.
@@ -27,7 +27,7 @@ fn files() -> Vec<(String, Vec<u8>)> {
     vec![(file_name(0, 0), first), (file_name(1, 5), writer.finish())]
 }
 
-fn read(files: Vec<(String, Vec<u8>)>) -> Result<EtcdLog, Error> {
+fn read(files: Vec<(String, Vec<u8>)>) -> Result<EtcdLog, EtcdWalError> {
     EtcdLog::read(files.into_iter().map(|(name, bytes)| (name, bytes.into())).collect())
 }
 
@@ -88,7 +88,7 @@ fn damage_before_the_end_is_refused() {
             let mut files = whole.clone();
             files[nth].1[at] ^= 0x10;
             match read(files) {
-                Err(Error::Damaged { file, offset, .. }) => {
+                Err(EtcdWalError::Damaged { file, offset, .. }) => {
                     // A file that seems to end early contradicts the first record of the next one.
                     assert!(offset <= at || (file != *name && offset == 0), "{at}: {offset}");
                 }
@@ -108,13 +108,13 @@ fn damage_before_the_end_is_refused() {
 fn missing_files_and_entries_are_reported() {
     let mut files = files();
     files[1].0 = file_name(2, 5);
-    assert!(matches!(read(files.clone()), Err(Error::Gap { .. })));
+    assert!(matches!(read(files.clone()), Err(EtcdWalError::Gap { .. })));
     // A log whose first files etcd has removed.
     let log = read(files.split_off(1)).unwrap();
     assert_eq!(indexes(&log, 3), [(4, 2), (5, 2)]);
-    assert!(matches!(log.entries_after(1), Err(Error::Entry { expected: 2, found: 4 })));
-    assert!(matches!(EtcdLog::open(Path::new("/nowhere")), Err(Error::Io { .. })));
+    assert!(matches!(log.entries_after(1), Err(EtcdWalError::Entry { expected: 2, found: 4 })));
+    assert!(matches!(EtcdLog::open(Path::new("/nowhere")), Err(EtcdWalError::Io { .. })));
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("0.tmp"), "").unwrap();
-    assert!(matches!(EtcdLog::open(directory.path()), Err(Error::Missing(_))));
+    assert!(matches!(EtcdLog::open(directory.path()), Err(EtcdWalError::Missing(_))));
 }

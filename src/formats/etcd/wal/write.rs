@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::message::{ConfState, Entry, HardState, Owner, Position, Record};
+use super::message::{ConfState, HardState, Owner, Position, WalEntry, WalRecord};
 use super::{ALIGNMENT, CHECKSUM, ENTRY, IS_PADDED, OWNER, PADDING_SHIFT, SNAPSHOT, STATE, SUFFIX};
 
 /// The name of a log file, given its number and its first entry's index.
@@ -20,7 +20,7 @@ pub fn put_record(
     data: Option<Bytes>,
 ) -> u32 {
     let checksum = crc32c::crc32c_append(previous_checksum, data.as_deref().unwrap_or_default());
-    let record = Record { kind, checksum: checksum.into(), data };
+    let record = WalRecord { kind, checksum: checksum.into(), data };
     let record_bytes = record.encoded_len();
     let padding = record_bytes.next_multiple_of(ALIGNMENT) - record_bytes;
     let flag = if padding > 0 { IS_PADDED } else { 0 };
@@ -59,7 +59,7 @@ impl EtcdLogWriter {
         std::mem::replace(self, next).bytes
     }
 
-    pub fn entry(&mut self, entry: &Entry) {
+    pub fn entry(&mut self, entry: &WalEntry) {
         self.append_record(ENTRY, Some(entry.encode_to_vec()));
     }
 

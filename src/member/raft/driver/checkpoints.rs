@@ -119,7 +119,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Starts or ends a defragmentation, in which the storage engine merges all its files.
-    pub(crate) fn set_defragmenting(&mut self, is_so: bool) {
-        self.state.store_for_jobs().set_defragmenting(is_so);
+    pub(crate) fn set_defragmenting(&mut self, is_defragmenting: bool) {
+        self.state.store_for_jobs().set_defragmenting(is_defragmenting);
     }
 }

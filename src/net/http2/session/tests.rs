@@ -3,7 +3,7 @@
 use urd_proto::http2::hpack::put_literal;
 use urd_rpc::Encoded;
 
-use super::super::guard::{FloodLimits, Guard};
+use super::super::guard::{FloodGuard, FloodLimits};
 use super::super::incoming::REUSED_FRAME_BYTES_MAX;
 use super::super::stream::ResponseEnd;
 use super::*;
@@ -19,7 +19,7 @@ fn session() -> Session {
         resets_per_second: 100,
         ping_interval_min: Duration::ZERO,
     };
-    let mut session = Session::new(4, 1 << 20, Guard::new(limits));
+    let mut session = Session::new(4, 1 << 20, FloodGuard::new(limits));
     session.sender.buffer.clear();
     session
 }

@@ -15,7 +15,7 @@ use urd_system::stop::Stop;
 
 use super::error::DnsError;
 use crate::error::RunError;
-use crate::start::resolver::Resolver;
+use crate::start::resolver::CachingResolver;
 
 const SERVICE: &str = "etcd-server";
 /// Timeout of the SRV lookups, for all domains in the resolver's search list together.
@@ -25,7 +25,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn members(
     config: &Config,
     domain: &Domain,
-    resolver: &Resolver,
+    resolver: &CachingResolver,
     stop: &Stop,
 ) -> Result<InitialCluster, RunError> {
     let Domain { name, service } = domain.clone();

@@ -9,7 +9,7 @@ use crate::data_dir::{DataDirError, listed};
 
 /// Why a data directory could not be built. The incomplete files are removed.
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum NewMemberError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(
@@ -26,7 +26,7 @@ pub enum Error {
     Log { directory: PathBuf, reason: String },
 }
 
-impl From<Box<Damage>> for Error {
+impl From<Box<Damage>> for NewMemberError {
     fn from(damage: Box<Damage>) -> Self {
         Self::Checkpoint(damage.into())
     }

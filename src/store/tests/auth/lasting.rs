@@ -8,7 +8,7 @@ use super::*;
 use crate::Store;
 use crate::storage;
 use crate::tests::{put, receive};
-use crate::tree::Format;
+use crate::tree::TreeFormat;
 
 /// The first release can read a checkpoint if there were never users or roles.
 #[test]
@@ -17,16 +17,16 @@ fn a_checkpoint_with_users_has_another_format() {
     let mut feed = Feed::new();
     ok(feed.apply(&Command::Put(put("a", "1"))));
     let store = feed.reopen(&disk);
-    assert_eq!((Format::of(&store.view()), store.auth().revision()), (Format::V1, 1));
+    assert_eq!((TreeFormat::of(&store.view()), store.auth().revision()), (TreeFormat::V1, 1));
 
     feed.manage(&[add_role("r")]);
     let store = feed.reopen(&disk);
-    assert_eq!((Format::of(&store.view()), store.auth()), (Format::V2, feed.store.auth()));
+    assert_eq!((TreeFormat::of(&store.view()), store.auth()), (TreeFormat::V2, feed.store.auth()));
 
     // An older release would have ignored the users, so it must not read this.
     feed.manage(&[delete_role("r"), add_user("root"), grant_role("root", "root"), enable()]);
     let mut store = feed.reopen(&disk);
-    assert_eq!((Format::of(&store.view()), store.auth()), (Format::V2, feed.store.auth()));
+    assert_eq!((TreeFormat::of(&store.view()), store.auth()), (TreeFormat::V2, feed.store.auth()));
     assert!(store.publish().auth().is_enabled());
     assert_eq!(store.check(), []);
 }

@@ -192,7 +192,7 @@ fn a_members_own_requests_need_no_permission() {
         compact(2),
         Command::ClusterVersion(ClusterVersion::new(SUPPORTED_VERSIONS.highest)),
         Command::V2(v2::V2Request {
-            action: v2::Action::Set.into(),
+            action: v2::WriteAction::Set.into(),
             path: "/a".to_owned(),
             ..v2::V2Request::default()
         }),
@@ -210,7 +210,7 @@ fn a_members_own_requests_need_no_permission() {
 #[test]
 fn a_guest_of_v2_is_rejected_after_authentication_was_enabled() {
     let write = Command::V2(v2::V2Request {
-        action: v2::Action::Set.into(),
+        action: v2::WriteAction::Set.into(),
         path: "/a".to_owned(),
         is_guest: true,
         ..v2::V2Request::default()

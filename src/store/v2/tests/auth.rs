@@ -1,7 +1,7 @@
 //! The nodes of auth are in the same tree, but clients do not see them.
 
 use super::*;
-use crate::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, ErrorCode};
+use crate::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, V2ErrorCode};
 
 fn auth(request: V2Request) -> V2Request {
     V2Request { auth: true, ..request }
@@ -24,7 +24,7 @@ fn clients_do_not_see_them() {
     assert_eq!(listed.nodes.len(), 1, "{listed:?}");
     for path in ["2/users/b", "/2/users/b", "/users/b", "/../2/users/b"] {
         let found = view.v2_get(&V2Path::new(path), false, START).unwrap();
-        assert_eq!(found.unwrap_err().code, ErrorCode::KeyNotFound, "{path}");
+        assert_eq!(found.unwrap_err().code, V2ErrorCode::KeyNotFound, "{path}");
     }
     let value = |path| view.v2_get(&path, false, START).unwrap().unwrap().node.value.unwrap();
     assert_eq!(value(V2Path::new("/users/a")), "client's");
@@ -33,7 +33,7 @@ fn clients_do_not_see_them() {
     assert_eq!(users.iter().map(|node| &node.key).collect::<Vec<_>>(), ["2/users/a", "2/users/b"]);
 
     let root = feed.apply(auth(delete("/"))).unwrap_err();
-    assert_eq!(root.code, ErrorCode::RootReadOnly);
+    assert_eq!(root.code, V2ErrorCode::RootReadOnly);
     feed.apply(delete("/users")).unwrap();
     assert!(feed.view().v2_get(&V2Path::auth("/users/a"), false, START).unwrap().is_ok());
     feed.apply(auth(delete("/users"))).unwrap();
@@ -50,7 +50,7 @@ fn the_view_shows_whether_auth_is_enabled() {
     assert!(feed.view().v2_auth_enabled());
     feed.apply(auth(set("/users/a", "false"))).unwrap();
     assert!(feed.view().v2_auth_enabled());
-    feed.apply(auth(request(Action::Create, AUTH_ENABLED))).unwrap_err();
+    feed.apply(auth(request(WriteAction::Create, AUTH_ENABLED))).unwrap_err();
     assert!(feed.view().v2_auth_enabled(), "what is refused changes nothing");
     feed.apply(auth(set(AUTH_ENABLED, "false"))).unwrap();
     assert!(!feed.view().v2_auth_enabled());

@@ -3,13 +3,13 @@
 use fastrand::Rng;
 use urd_engine::Engine;
 
-use super::super::{history, keys, record::Record};
+use super::super::{history, keys, record::NodeRecord};
 use super::{Feed, SECOND, START, request, set};
 use crate::command::{Batch, BatchBuilder, DecodeError};
 use crate::compactions::Compactions;
 use crate::keys::V2_NUMBERS_KEY;
 use crate::state::StoreState;
-use crate::v2::{Action, Numbers, V2Request};
+use crate::v2::{Numbers, V2Request, WriteAction};
 use crate::view::ViewParts;
 use crate::{View, check};
 
@@ -19,8 +19,8 @@ fn random_bytes_are_refused() {
     let mut read = 0;
     for _ in 0..20_000 {
         let bytes: Vec<u8> = (0..rng.usize(..24)).map(|_| rng.u8(..)).collect();
-        if let Some(record) = Record::read(&bytes) {
-            assert_eq!(Record::read(&record.encode()), Some(record));
+        if let Some(record) = NodeRecord::read(&bytes) {
+            assert_eq!(NodeRecord::read(&record.encode()), Some(record));
             read += 1;
         }
         std::hint::black_box((history::decode_event(1, &bytes), Numbers::decode(&bytes)));
@@ -54,7 +54,7 @@ impl Bench {
         let mut feed = Feed::new();
         feed.apply(set("/a/b", "1")).expect("the request is valid");
         let expiration = Some(START + SECOND);
-        let expiring = V2Request { expiration, ..request(Action::Set, "/c") };
+        let expiring = V2Request { expiration, ..request(WriteAction::Set, "/c") };
         feed.apply(expiring).expect("the request is valid");
         let view = feed.view();
         let records = crate::tests::records(view.snapshot().cursor_at(&[]));
@@ -90,8 +90,8 @@ fn the_check_finds_each_fault() {
     assert_eq!(bench.faults(|_| {}), 0);
     let event = |index| keys::history(index).to_vec();
     let expiring = |created| keys::expiring(START + SECOND, created, &keys::node("/c"));
-    let written = |record: Record| record.encode();
-    let file = |index| Record { dir: false, ..Record::implicit_directory(index) };
+    let written = |record: NodeRecord| record.encode();
+    let file = |index| NodeRecord { dir: false, ..NodeRecord::implicit_directory(index) };
     let put = |key: Vec<u8>, value: Vec<u8>| {
         bench.faults(move |engine| engine.insert(&key, &value).unwrap())
     };

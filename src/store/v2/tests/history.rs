@@ -5,7 +5,7 @@ use urd_base::limits;
 
 use super::{Feed, SECOND, all_below, delete, first_event, request, set};
 use crate::command::{Batch, Command};
-use crate::v2::{Action, ErrorCode, EventSearch, Expiry, Interest, V2Path, V2Request};
+use crate::v2::{EventSearch, Expiry, Interest, V2ErrorCode, V2Path, V2Request, WriteAction};
 use crate::{CommandResponse, Store};
 
 fn exactly(path: &str) -> Interest {
@@ -22,7 +22,7 @@ fn the_oldest_event_is_removed_first() {
     let view = feed.view();
     assert_eq!(view.v2_index(), 8);
     let error = first_event(&view, &exactly("/a"), 5).expect_err("it has gone");
-    assert_eq!(error.code, ErrorCode::EventIndexCleared);
+    assert_eq!(error.code, V2ErrorCode::EventIndexCleared);
     assert_eq!(error.cause, "the requested history has been cleared [6/5]");
     assert_eq!(error.index, 8);
     let event = first_event(&view, &exactly("/a"), 6).expect("it is kept").expect("it is meant");
@@ -41,7 +41,7 @@ fn nothing_is_cleared_at_first() {
     let view = feed.view();
     assert_eq!(first_event(&view, &all_below("/"), 1).unwrap().unwrap().index, 4);
     let error = first_event(&view, &all_below("/"), 0).expect_err("no event has this index");
-    assert_eq!(error.code, ErrorCode::EventIndexCleared);
+    assert_eq!(error.code, V2ErrorCode::EventIndexCleared);
     feed.finish();
 }
 
@@ -87,7 +87,7 @@ fn watchers_do_not_get_refreshes() {
     let refresh = V2Request {
         refresh: true,
         expiration: Some(feed.now + 10 * SECOND),
-        ..request(Action::Update, "/a")
+        ..request(WriteAction::Update, "/a")
     };
     let event = feed.apply(refresh).expect("it is there");
     assert_eq!((event.index, event.node.value.as_deref()), (5, Some(&b"1"[..])));
@@ -166,7 +166,7 @@ fn the_number_of_expired_nodes_is_limited() {
     let at = |seconds| Some(super::START + seconds * SECOND);
     for (path, seconds) in [("/late", 9), ("/dir", 1), ("/x", 2), ("/y", 3)] {
         let dir = path == "/dir";
-        let request = V2Request { expiration: at(seconds), dir, ..request(Action::Set, path) };
+        let request = V2Request { expiration: at(seconds), dir, ..request(WriteAction::Set, path) };
         feed.apply(request).expect("the request is valid");
     }
     (0..5).for_each(|nth| drop(feed.apply(set(&format!("/dir/{nth}"), "1"))));

@@ -1,7 +1,7 @@
 //! Directories that are read in steps.
 
 use super::{Feed, set};
-use crate::v2::{Node, V2Listing, V2Path};
+use crate::v2::{EventNode, V2Listing, V2Path};
 
 /// The API refuses a listing by this estimate of its memory.
 #[test]
@@ -14,5 +14,5 @@ fn the_memory_of_a_listing_includes_its_nodes_and_their_json() {
     let mut listing = listing.unwrap().expect("it exists");
     assert_eq!(listing.step(2).unwrap(), None);
     assert!(listing.bytes() > 2000);
-    assert!(listing.held_bytes() >= 2 * (listing.bytes() + size_of::<Node>()));
+    assert!(listing.held_bytes() >= 2 * (listing.bytes() + size_of::<EventNode>()));
 }

@@ -9,7 +9,9 @@ use urd_wal::disk::memory::MemoryDisk;
 use super::oracle::Oracle;
 use super::{Feed, SECOND, START, first_event};
 use crate::command::{Batch, BatchBuilder, Command};
-use crate::v2::{Action, ErrorCode, Expiry, Interest, Node, Outcome, V2Listing, V2Path, V2Request};
+use crate::v2::{
+    EventNode, Expiry, Interest, Outcome, V2ErrorCode, V2Listing, V2Path, V2Request, WriteAction,
+};
 use crate::{Store, StoreHash, View};
 
 const REQUESTS: usize = 600;
@@ -40,16 +42,16 @@ const PATHS: &[&str] = &[
     "/ü/ö",
 ];
 
-const ACTIONS: &[Action] = &[
-    Action::Set,
-    Action::Set,
-    Action::Set,
-    Action::Create,
-    Action::CreateInOrder,
-    Action::Update,
-    Action::CompareAndSwap,
-    Action::Delete,
-    Action::CompareAndDelete,
+const ACTIONS: &[WriteAction] = &[
+    WriteAction::Set,
+    WriteAction::Set,
+    WriteAction::Set,
+    WriteAction::Create,
+    WriteAction::CreateInOrder,
+    WriteAction::Update,
+    WriteAction::CompareAndSwap,
+    WriteAction::Delete,
+    WriteAction::CompareAndDelete,
 ];
 
 fn path(rng: &mut Rng) -> &'static str {
@@ -72,7 +74,7 @@ fn request(rng: &mut Rng, index: u64, now: i64, history: u64) -> V2Request {
         3 => Some(rng.i64(..)),
         _ => None,
     };
-    let compares = matches!(action, Action::CompareAndSwap | Action::CompareAndDelete);
+    let compares = matches!(action, WriteAction::CompareAndSwap | WriteAction::CompareAndDelete);
     V2Request {
         action: action.into(),
         path: path(rng).to_owned(),
@@ -91,9 +93,9 @@ fn request(rng: &mut Rng, index: u64, now: i64, history: u64) -> V2Request {
 }
 
 /// Total length of the keys and values in a node.
-fn content_bytes(node: &Node) -> usize {
-    let value = |node: &Node| node.value.as_ref().map_or(0, bytes::Bytes::len);
-    let bytes = |node: &Node| node.key.len() + value(node) + content_bytes(node);
+fn content_bytes(node: &EventNode) -> usize {
+    let value = |node: &EventNode| node.value.as_ref().map_or(0, bytes::Bytes::len);
+    let bytes = |node: &EventNode| node.key.len() + value(node) + content_bytes(node);
     node.nodes.iter().map(bytes).sum()
 }
 
@@ -141,7 +143,7 @@ fn run(seed: u64) {
             Ok(event) => assert_eq!(found, Ok(event), "{at}: {interest:?} since {since}"),
             Err(()) => {
                 let code = found.map_err(|error| error.code);
-                assert_eq!(code, Err(ErrorCode::EventIndexCleared), "{at}: since {since}");
+                assert_eq!(code, Err(V2ErrorCode::EventIndexCleared), "{at}: since {since}");
             }
         }
         if step % 50 == 0 {

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::SECOND;
 use crate::v2::{
-    Action, Error, ErrorCode, EventAction, Interest, Node, Outcome, V2Event, V2Path, V2Request,
+    EventAction, EventNode, Interest, Outcome, V2Error, V2ErrorCode, V2Event, V2Path, V2Request,
+    WriteAction,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -26,7 +27,7 @@ pub(super) struct Oracle {
     events: Vec<(V2Event, bool)>,
 }
 
-type Refusal = (ErrorCode, String);
+type Refusal = (V2ErrorCode, String);
 
 impl Oracle {
     pub(super) fn new() -> Self {
@@ -35,13 +36,13 @@ impl Oracle {
 
     pub(super) fn apply(&mut self, request: &V2Request, bound: usize) -> Outcome {
         let path = match request.action() {
-            Action::CreateInOrder => format!("{}/{:020}", request.path, self.index + 1),
+            WriteAction::CreateInOrder => format!("{}/{:020}", request.path, self.index + 1),
             _ => request.path.clone(),
         };
         let path = V2Path::new(&path);
         let result = self.event(request, path.as_str());
         let (event, refresh) =
-            result.map_err(|(code, cause)| Error { code, cause, index: self.index })?;
+            result.map_err(|(code, cause)| V2Error { code, cause, index: self.index })?;
         self.index += 1;
         self.keep(event.clone(), refresh, bound);
         Ok(event)
@@ -55,34 +56,36 @@ impl Oracle {
     }
 
     fn event(&mut self, request: &V2Request, path: &str) -> Result<(V2Event, bool), Refusal> {
-        use Action::{
+        use WriteAction::{
             CompareAndDelete, CompareAndSwap, Create, CreateInOrder, Delete, Set, Update,
         };
         let action = request.action();
-        let read_only = (ErrorCode::RootReadOnly, "/".to_owned());
+        let read_only = (V2ErrorCode::RootReadOnly, "/".to_owned());
         let is_root = path == "/";
         let found = self.find(path);
         if is_root && action == CompareAndDelete {
-            return Err((ErrorCode::NotFile, String::new()));
+            return Err((V2ErrorCode::NotFile, String::new()));
         }
         if is_root {
             return Err(read_only);
         }
         let found = match (action, found) {
-            (Set, Err((ErrorCode::KeyNotFound, _))) if !request.refresh => None,
-            (Create | CreateInOrder, Ok(_)) => return Err((ErrorCode::NodeExist, path.to_owned())),
-            (Create | CreateInOrder, Err((ErrorCode::KeyNotFound, _))) => None,
+            (Set, Err((V2ErrorCode::KeyNotFound, _))) if !request.refresh => None,
+            (Create | CreateInOrder, Ok(_)) => {
+                return Err((V2ErrorCode::NodeExist, path.to_owned()));
+            }
+            (Create | CreateInOrder, Err((V2ErrorCode::KeyNotFound, _))) => None,
             (_, Err(refusal)) => return Err(refusal),
             (_, Ok(own)) => Some(own),
         };
         let is_dir = found.as_ref().is_some_and(|own| own.value.is_none());
-        let not_file = (ErrorCode::NotFile, path.to_owned());
+        let not_file = (V2ErrorCode::NotFile, path.to_owned());
         match action {
             Set | CompareAndSwap | CompareAndDelete if is_dir => return Err(not_file),
             Update if is_dir && !request.value.is_empty() => return Err(not_file),
             Delete if is_dir && !request.dir && !request.recursive => return Err(not_file),
             Delete if is_dir && !request.recursive && self.has_children(path) => {
-                return Err((ErrorCode::DirNotEmpty, path.to_owned()));
+                return Err((V2ErrorCode::DirNotEmpty, path.to_owned()));
             }
             _ => {}
         }
@@ -128,7 +131,7 @@ impl Oracle {
             Update => EventAction::Update,
             _ => EventAction::CompareAndSwap,
         };
-        let written = Node { modified_index: next, ..node(path, &own, request.now) };
+        let written = EventNode { modified_index: next, ..node(path, &own, request.now) };
         Ok((V2Event { action, node: written, prev_node, index: next }, refresh))
     }
 
@@ -138,12 +141,12 @@ impl Oracle {
         let mut at = String::new();
         for part in path.split('/').filter(|part| !part.is_empty()) {
             if own.value.is_some() {
-                return Err((ErrorCode::NotDir, at));
+                return Err((V2ErrorCode::NotDir, at));
             }
             at = format!("{at}/{part}");
             match self.nodes.get(&at) {
                 Some(found) => own = found.clone(),
-                None => return Err((ErrorCode::KeyNotFound, at)),
+                None => return Err((V2ErrorCode::KeyNotFound, at)),
             }
         }
         Ok(own)
@@ -161,12 +164,12 @@ impl Oracle {
 
     fn removal(&self, action: EventAction, path: &str, own: &Own, now: i64) -> V2Event {
         let index = self.index + 1;
-        let left = Node {
+        let left = EventNode {
             key: path.to_owned(),
             dir: own.value.is_none(),
             created_index: own.created,
             modified_index: index,
-            ..Node::default()
+            ..EventNode::default()
         };
         V2Event { action, node: left, prev_node: Some(node(path, own, now)), index }
     }
@@ -197,18 +200,18 @@ impl Oracle {
 
     pub(super) fn get(&self, path: &str, recursive: bool, now: i64) -> Outcome {
         let own = self.find(path);
-        let own = own.map_err(|(code, cause)| Error { code, cause, index: self.index })?;
+        let own = own.map_err(|(code, cause)| V2Error { code, cause, index: self.index })?;
         let mut found = node(path, &own, now);
         found.nodes = self.children(path, recursive, now);
         Ok(V2Event { action: EventAction::Get, node: found, prev_node: None, index: self.index })
     }
 
-    fn children(&self, path: &str, recursive: bool, now: i64) -> Vec<Node> {
+    fn children(&self, path: &str, recursive: bool, now: i64) -> Vec<EventNode> {
         let parent = |other: &str| match other.rsplit_once('/') {
             Some(("", _)) | None => "/".to_owned(),
             Some((above, _)) => above.to_owned(),
         };
-        let mut children: Vec<Node> = self
+        let mut children: Vec<EventNode> = self
             .nodes
             .iter()
             .filter(|(other, _)| parent(other) == path)
@@ -272,15 +275,15 @@ fn compare(request: &V2Request, own: &Own) -> Result<(), Refusal> {
     if !has_index {
         causes.push(format!("[{} != {}]", request.prev_index, own.modified));
     }
-    if causes.is_empty() { Ok(()) } else { Err((ErrorCode::TestFailed, causes.join(" "))) }
+    if causes.is_empty() { Ok(()) } else { Err((V2ErrorCode::TestFailed, causes.join(" "))) }
 }
 
-fn node(path: &str, own: &Own, now: i64) -> Node {
+fn node(path: &str, own: &Own, now: i64) -> EventNode {
     let ttl = own.expiration.map_or(0, |at| {
         let left = at.saturating_sub(now);
         if left > 0 { (left + SECOND - 1) / SECOND } else { left / SECOND }
     });
-    Node {
+    EventNode {
         key: path.to_owned(),
         value: own.value.clone(),
         dir: own.value.is_none(),

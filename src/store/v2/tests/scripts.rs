@@ -19,7 +19,7 @@ use std::fmt::Write as _;
 use urd_base::scripts;
 
 use super::{Feed, SECOND, first_event};
-use crate::v2::{Action, Error, Interest, Node, V2Event, V2Path, V2Request};
+use crate::v2::{EventNode, Interest, V2Error, V2Event, V2Path, V2Request, WriteAction};
 
 #[test]
 fn scripts_match() {
@@ -78,13 +78,13 @@ fn answer(feed: &mut Feed, command: &str) -> String {
 
 fn parse(words: &[&str], now: i64) -> V2Request {
     let action = match words[0] {
-        "set" => Action::Set,
-        "create" => Action::Create,
-        "in-order" => Action::CreateInOrder,
-        "update" => Action::Update,
-        "swap" => Action::CompareAndSwap,
-        "delete" => Action::Delete,
-        "compare-delete" => Action::CompareAndDelete,
+        "set" => WriteAction::Set,
+        "create" => WriteAction::Create,
+        "in-order" => WriteAction::CreateInOrder,
+        "update" => WriteAction::Update,
+        "swap" => WriteAction::CompareAndSwap,
+        "delete" => WriteAction::Delete,
+        "compare-delete" => WriteAction::CompareAndDelete,
         other => panic!("no such command: {other}"),
     };
     let mut request =
@@ -118,7 +118,7 @@ fn show(event: &V2Event) -> String {
     line + "\n"
 }
 
-fn show_node(node: &Node) -> String {
+fn show_node(node: &EventNode) -> String {
     let mut text = node.key.clone();
     if node.dir {
         text += "/";
@@ -133,13 +133,13 @@ fn show_node(node: &Node) -> String {
     text
 }
 
-fn show_tree(node: &Node, depth: usize) -> String {
+fn show_tree(node: &EventNode, depth: usize) -> String {
     let mut text = format!("{}{}\n", "  ".repeat(depth), show_node(node));
     node.nodes.iter().for_each(|child| text += &show_tree(child, depth + 1));
     text
 }
 
-fn show_error(error: &Error) -> String {
+fn show_error(error: &V2Error) -> String {
     let code = error.code;
     let cause = &error.cause;
     format!("error {} {} ({cause}) at {}\n", code.number(), code.message(), error.index)

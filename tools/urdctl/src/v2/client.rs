@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
-use urd_tools::http::{self, Error, HttpAnswer, HttpRequest, Timeouts};
+use urd_tools::http::{self, HttpAnswer, HttpClientError, HttpRequest, Timeouts};
 use urd_tools::login::{ClientCredentials, Secret};
 use urd_tools::tls::ClientTls;
 
@@ -144,7 +144,7 @@ impl Client {
                 }
                 Ok(HttpAnswer { status, .. }) => endpoint_errors
                     .push(format!("client: etcd member {endpoint} returned status {status}")),
-                Err(error @ Error::Broken(_)) if request.method != "GET" => {
+                Err(error @ HttpClientError::Broken(_)) if request.method != "GET" => {
                     return Err(Failure::with_exit_code(
                         4,
                         format!(
@@ -179,7 +179,7 @@ impl Client {
 }
 
 /// The text of an error, with the TLS flags renamed to those of the v2 commands, such as `--ca-file`.
-fn v2_error_text(error: &Error) -> String {
+fn v2_error_text(error: &HttpClientError) -> String {
     let text = error.to_string().replace("--cacert", "--ca-file");
     text.replace("--cert", "--cert-file").replace("--key", "--key-file")
 }

@@ -8,7 +8,7 @@ use urd_base::ids::Revision;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::export::ExportPlan;
 use urd_formats::etcd::restore;
-use urd_formats::etcd::snapshot::{Status, verify};
+use urd_formats::etcd::snapshot::{DatabaseStatus, verify};
 use urd_store::Store;
 
 use super::edits::{EditedFile, Edits, FileTarget};
@@ -71,12 +71,15 @@ fn run(set: &BackupSample, edits: &Edits<'_>) -> FuzzOutcome {
     outcome
 }
 
-fn restored(bytes: Vec<u8>, outcome: &mut FuzzOutcome) -> Result<Store, urd_formats::etcd::Error> {
+fn restored(
+    bytes: Vec<u8>,
+    outcome: &mut FuzzOutcome,
+) -> Result<Store, urd_formats::etcd::EtcdFileError> {
     let database = Database::from_bytes(bytes)?;
     if let Err(error) = verify(&database) {
         outcome.text(&error);
     }
-    match Status::of(&database) {
+    match DatabaseStatus::of(&database) {
         Ok(status) => outcome.count("keys", status.total_key as usize),
         Err(error) => outcome.text(&error),
     }

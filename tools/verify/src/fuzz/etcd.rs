@@ -5,11 +5,13 @@
 
 use prost::Message;
 use urd_formats::etcd::import::Replay;
-use urd_formats::etcd::snap::{self, Snapshot};
+use urd_formats::etcd::snap::{EtcdRaftSnapshot, SnapFile};
 use urd_formats::etcd::v2;
 use urd_formats::etcd::v2::request::EtcdV2Request;
 use urd_formats::etcd::wal::EtcdLog;
-use urd_formats::etcd::wal::message::{ConfChange, Entry, HardState, Owner, Position, Record};
+use urd_formats::etcd::wal::message::{
+    ConfChange, HardState, Owner, Position, WalEntry, WalRecord,
+};
 use urd_formats::etcd::wal::write::{EtcdLogWriter, file_name, put_record};
 use urd_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use urd_store::Store;
@@ -34,7 +36,7 @@ pub fn target() -> FileTarget<Vec<EditedFile>> {
     import(&log, None, &mut store).expect("the entries are valid");
     let position = Position { index: log.state.commit, term: 1 };
     let data = v2::write::store(&store.view(), &[], true).expect("the files are sound");
-    let snap = Snapshot { position, data: data.into() }.encode(vec![OWNER.member]);
+    let snap = EtcdRaftSnapshot { position, data: data.into() }.encode(vec![OWNER.member]);
     let snap = EditedFile { name: SNAP.to_owned(), bytes: snap };
     let sets = vec![
         vec![named(0, 0, first), named(1, 9, second.clone())],
@@ -66,7 +68,7 @@ fn run(set: &[EditedFile], edits: &Edits<'_>) -> FuzzOutcome {
             return outcome;
         }
     };
-    let snap = snaps.into_iter().next().map(|snap| Snapshot::decode(snap.bytes.into()));
+    let snap = snaps.into_iter().next().map(|snap| EtcdRaftSnapshot::decode(snap.bytes.into()));
     let snap = match snap.transpose() {
         Ok(snap) => snap,
         Err(reason) => {
@@ -90,9 +92,9 @@ fn run(set: &[EditedFile], edits: &Edits<'_>) -> FuzzOutcome {
 
 fn import(
     log: &EtcdLog,
-    snapshot: Option<Snapshot>,
+    snapshot: Option<EtcdRaftSnapshot>,
     store: &mut Store,
-) -> Result<usize, urd_formats::etcd::import::Error> {
+) -> Result<usize, urd_formats::etcd::import::ImportError> {
     let begin = snapshot.as_ref().map_or(0, |snapshot| snapshot.position.index);
     let replay = Replay {
         log,
@@ -112,11 +114,11 @@ fn log() -> (Vec<u8>, Vec<u8>) {
     let mut index = 0;
     let mut add = |writer: &mut EtcdLogWriter, kind: u64, data: Vec<u8>| {
         index += 1;
-        writer.entry(&Entry { index, term: 1, kind, data: data.into() });
+        writer.entry(&WalEntry { index, term: 1, kind, data: data.into() });
     };
     let context = r#"{"id":1,"peerURLs":["http://127.0.0.1:2380"],"name":"a"}"#.into();
     let change = ConfChange { kind: ConfChange::ADD, member: OWNER.member, context };
-    add(&mut writer, Entry::CONF_CHANGE, change.encode_to_vec());
+    add(&mut writer, WalEntry::CONF_CHANGE, change.encode_to_vec());
     let put = |path: &str, value: &'static str| EtcdV2Request {
         method: "PUT".to_owned(),
         path: path.to_owned(),
@@ -135,16 +137,16 @@ fn log() -> (Vec<u8>, Vec<u8>) {
         EtcdV2Request { method: "SYNC".to_owned(), time: expiration, ..EtcdV2Request::default() },
     ];
     for request in &requests {
-        add(&mut writer, Entry::REQUEST, request.encode_to_vec());
+        add(&mut writer, WalEntry::REQUEST, request.encode_to_vec());
     }
     writer.state(HardState { term: 1, vote: 1, commit: 8 });
     let first = writer.cut(OWNER);
     let lease = LeaseGrantRequest { id: 7, ttl: 60 };
-    add(&mut writer, Entry::REQUEST, internal(8, &lease));
+    add(&mut writer, WalEntry::REQUEST, internal(8, &lease));
     let kv = PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..PutRequest::default() };
-    add(&mut writer, Entry::REQUEST, internal(4, &kv));
+    add(&mut writer, WalEntry::REQUEST, internal(4, &kv));
     let delete = EtcdV2Request { method: "DELETE".to_owned(), recursive: true, ..put("/1/a", "") };
-    add(&mut writer, Entry::REQUEST, internal(2, &delete));
+    add(&mut writer, WalEntry::REQUEST, internal(2, &delete));
     writer.state(HardState { term: 1, vote: 1, commit: 10 });
     (first, writer.finish())
 }
@@ -176,8 +178,8 @@ fn fix_checksums(files: &mut [EditedFile]) {
     let mut previous = 0;
     for EditedFile { name, bytes } in files {
         if name.starts_with(SNAP) {
-            if let Ok(file) = snap::File::decode(&bytes[..]) {
-                *bytes = snap::File::new(file.message).encode_to_vec();
+            if let Ok(file) = SnapFile::decode(&bytes[..]) {
+                *bytes = SnapFile::new(file.message).encode_to_vec();
             }
             continue;
         }
@@ -189,7 +191,7 @@ fn fix_checksums(files: &mut [EditedFile]) {
             let begin = at + HEAD_BYTES;
             let end = begin + u32::from_le_bytes(*head) as usize;
             let record = bytes.get(begin..end.min(bytes.len())).unwrap_or_default();
-            let Record { kind, data, .. } = Record::decode(record).unwrap_or_default();
+            let WalRecord { kind, data, .. } = WalRecord::decode(record).unwrap_or_default();
             previous = put_record(&mut fixed, previous, kind, data);
         }
         *bytes = fixed;

@@ -38,10 +38,10 @@ fn write(entries: usize, is_stream: bool) -> EngineSample {
     let mut store = Store::new();
     samples::fill(&mut store, entries);
     for command in samples::commands().into_iter().take(entries) {
-        block_on(store.settle(&disk)).expect("a disk that works");
+        block_on(store.run_all_jobs(&disk)).expect("a disk that works");
         samples::apply(&mut store, &[command]);
     }
-    block_on(store.settle(&disk)).expect("a disk that works");
+    block_on(store.run_all_jobs(&disk)).expect("a disk that works");
     block_on(store.write_checkpoint(&disk)).expect("a disk that works");
     let view = store.publish();
     let files = if is_stream {

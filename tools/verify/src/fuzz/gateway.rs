@@ -15,7 +15,7 @@ use http::{Request, Response};
 use serde_json::Value;
 use urd_rpc::cors::Origins;
 use urd_rpc::gateway::{self, GatewaySettings};
-use urd_rpc::{Body, ClientInfo, Pieces};
+use urd_rpc::{Body, BodyPieces, ClientInfo};
 
 use super::node::RaftlessMember;
 use super::target::FuzzTarget;
@@ -159,7 +159,7 @@ fn check(json: &[u8], outcome: &mut FuzzOutcome) {
 /// A request body that does not end.
 struct Sent(VecDeque<Bytes>);
 
-impl Pieces for Sent {
+impl BodyPieces for Sent {
     fn poll_piece(&mut self, _: &mut Context<'_>) -> Poll<Option<Bytes>> {
         self.0.pop_front().map_or(Poll::Pending, |piece| Poll::Ready(Some(piece)))
     }

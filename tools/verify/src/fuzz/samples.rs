@@ -26,7 +26,7 @@ use urd_store::command::{
     Batch, BatchBuilder, ClusterVersion, Command, Downgrade, LeaseCheckpoints, LeaseExpiry,
     MemberAdd,
 };
-use urd_store::v2::{self, Action, Expiry};
+use urd_store::v2::{self, Expiry, WriteAction};
 use urd_store::{Store, StoreHash, View, auth};
 
 /// The members of the samples: voters 1 to 3.
@@ -117,11 +117,11 @@ pub fn commands() -> Vec<Command> {
             peer_ur_ls: vec!["http://127.0.0.1:9".to_owned()],
         }),
         Command::MemberPublish(Member { id: 3, name: "third".to_owned(), ..Member::default() }),
-        node("/a/b", Action::Set, Some(2_000_000_000_000_000_000)),
-        node("/q", Action::CreateInOrder, None),
-        node("/a", Action::Update, None),
-        node("/a/b", Action::CompareAndSwap, None),
-        node("/a/b", Action::Delete, None),
+        node("/a/b", WriteAction::Set, Some(2_000_000_000_000_000_000)),
+        node("/q", WriteAction::CreateInOrder, None),
+        node("/a", WriteAction::Update, None),
+        node("/a/b", WriteAction::CompareAndSwap, None),
+        node("/a/b", WriteAction::Delete, None),
         Command::V2Expiry(Expiry { cutoff: i64::MAX, nodes_max: 10, history: 3 }),
         Command::ClusterVersion(ClusterVersion::new(SUPPORTED_VERSIONS.highest)),
         Command::Downgrade(Downgrade { target: "3.6.0".to_owned(), version: "3.7".to_owned() }),
@@ -142,7 +142,7 @@ pub fn commands() -> Vec<Command> {
     ]
 }
 
-fn node(path: &str, action: Action, expiration: Option<i64>) -> Command {
+fn node(path: &str, action: WriteAction, expiration: Option<i64>) -> Command {
     Command::V2(v2::V2Request {
         action: action.into(),
         path: path.to_owned(),

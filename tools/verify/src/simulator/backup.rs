@@ -12,7 +12,7 @@ use urd_formats::etcd::conversion::{Conversion, ConversionFailure};
 use urd_formats::etcd::v2::{self, NodeSpace, V2Contents};
 use urd_formats::etcd::{export, history, restore, snapshot};
 use urd_store::load::Orphans;
-use urd_store::v2::Node;
+use urd_store::v2::EventNode;
 use urd_store::{Store, View};
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -115,7 +115,7 @@ fn import_v2(store: &mut Store, json: &[u8]) -> Checking<()> {
     }
     root.read("/", &mut |node| {
         let Some(NodeSpace::Store(path)) = NodeSpace::of(&node.key) else { return Ok(()) };
-        let node = Node { key: path.as_str().to_owned(), ..node };
+        let node = EventNode { key: path.as_str().to_owned(), ..node };
         if path.is_root() || importer.put_node(&node).expect(SOUND) {
             return Ok(());
         }

@@ -10,7 +10,7 @@ use urd_proto::etcdserverpb::AlarmType;
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 use urd_store::mirror::Change;
-use urd_store::v2::Node;
+use urd_store::v2::EventNode;
 use urd_store::{View, for_each_version};
 
 pub(super) const SOUND: &str = "the files are sound";
@@ -111,7 +111,7 @@ pub(super) fn same_tables(copy: &View, original: &View) -> Result<(), String> {
     same_items("fault", &urd_store::check(copy), &[])
 }
 
-fn v2_nodes(view: &View) -> Vec<Node> {
+fn v2_nodes(view: &View) -> Vec<EventNode> {
     let mut nodes = Vec::new();
     view.v2_for_each_node(|node| nodes.push(node)).expect(SOUND);
     nodes

@@ -111,9 +111,9 @@ impl MovedMember<'_> {
         let options = LogOptions { segment_bytes: SEGMENT_BYTES, salt: applied.0 };
         let (mut log, _) = Log::open(disk.clone(), options).await?;
         replay::replay_all(&log.entries(), applied, self.id, &mut store)?;
-        store.settle(&disk).await?;
+        store.run_all_jobs(&disk).await?;
         store.set_defragmenting(true);
-        store.settle(&disk).await?;
+        store.run_all_jobs(&disk).await?;
         self.compare(&store.publish(), applied)?;
 
         let head = entry::encode_head(&Entry { term: store.term().0, ..Entry::default() });

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::{Index, MemberId};
 use urd_member::peer_request::PeerRequest;
-use urd_member::repair::{Pieces, Repair, RepairFiles, RepairServices, Setback, WantedPiece};
+use urd_member::repair::{
+    Repair, RepairFiles, RepairServices, SalvagedPieces, Setback, WantedPiece,
+};
 use urd_member::snapshots::{self, ArrivedSnapshot};
 use urd_store::storage::SnapshotExport;
 use urd_wal::LogPosition;
@@ -61,7 +63,7 @@ pub(super) struct Exchange {
     pub(super) calls: Vec<PeerCall>,
     pub(super) responses: BTreeMap<u64, Bytes>,
     pub(super) transfer: Option<RepairTransfer>,
-    pub(super) pieces: Rc<Pieces>,
+    pub(super) pieces: Rc<SalvagedPieces>,
     /// The last poll has waited for the network, and not for the disk.
     pub(super) is_waiting: bool,
     /// Why the last attempt has failed.

@@ -19,7 +19,7 @@ use urd_base::rfc3339::Rfc3339Time;
 use urd_rpc::{Body, ClientInfo, Scope};
 use urd_store::View;
 use urd_store::auth::ROOT;
-use urd_store::v2::{Node, V2Event};
+use urd_store::v2::{EventNode, V2Event};
 
 use crate::host::SteppedHost;
 
@@ -124,7 +124,7 @@ fn event_json(event: &V2Event) -> Value {
 }
 
 /// A node without its children. Fields with a default value are left out.
-fn node_json(node: &Node) -> Value {
+fn node_json(node: &EventNode) -> Value {
     let fields = [
         ("key", if node.key.is_empty() { Value::Null } else { json!(node.key) }),
         ("value", json!(node.value.as_deref().map(String::from_utf8_lossy))),

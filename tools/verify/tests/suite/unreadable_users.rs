@@ -20,7 +20,7 @@ use urd_base::ids::{MemberId, Term};
 use urd_member::published::Published;
 use urd_rpc::Scope;
 use urd_store::command::{Batch, BatchBuilder};
-use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, V2Request};
+use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, V2Request, WriteAction};
 use urd_store::{Store, storage};
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -29,7 +29,7 @@ use self::host::{HostedShard, LIMITS, ShardParts};
 /// The files of a store with v2's authentication, whose users fill many pages. No user has a valid password.
 fn disk_with_users() -> MemoryDisk {
     let record = |path: &str, value: &str| V2Request {
-        action: Action::Set.into(),
+        action: WriteAction::Set.into(),
         path: path.to_owned(),
         value: value.to_owned().into(),
         auth: true,

@@ -118,12 +118,12 @@ fn example(page_bytes: usize) -> Vec<u8> {
     made.finish(root)
 }
 
-fn keys(entries: Entries<'_>) -> Result<String, Error> {
+fn keys(entries: Entries<'_>) -> Result<String, EtcdFileError> {
     entries.map(|entry| Ok(entry?.0.escape_ascii().to_string())).collect()
 }
 
 /// Reads all entries, and returns their number.
-fn read_all(bytes: Vec<u8>) -> Result<usize, Error> {
+fn read_all(bytes: Vec<u8>) -> Result<usize, EtcdFileError> {
     let database = Database::from_bytes(bytes)?;
     let mut entries = 0;
     for bucket in database.buckets() {
@@ -176,7 +176,7 @@ fn the_newer_valid_meta_page_counts() {
     assert_eq!(read_all(bytes.clone()).expect("page 1 is valid"), 7);
     bytes[4096 + 20] ^= 1;
     let error = read_all(bytes).expect_err("no valid meta page");
-    assert!(matches!(error, Error::NotEtcd(_)), "{error}");
+    assert!(matches!(error, EtcdFileError::NotEtcd(_)), "{error}");
     // Without page 1, the older root counts, which does not exist here.
     let mut bytes = example(4096);
     bytes[4096 + 20] ^= 1;
@@ -189,11 +189,11 @@ fn unknown_and_short_files_are_refused() {
     let error = read_all(Vec::new()).expect_err("empty").to_string();
     assert_eq!(error, "not a database of etcd: the file is empty");
     let text = b"a text file\n".repeat(1000);
-    assert!(matches!(read_all(text), Err(Error::NotEtcd(_))));
+    assert!(matches!(read_all(text), Err(EtcdFileError::NotEtcd(_))));
     let whole = example(4096);
     for length in (4096 * 2..whole.len()).step_by(511) {
         let error = read_all(whole[..length].to_vec()).expect_err("cut short");
-        assert!(matches!(error, Error::CutShort { expected: 40960, .. }), "{error}");
+        assert!(matches!(error, EtcdFileError::CutShort { expected: 40960, .. }), "{error}");
     }
 }
 

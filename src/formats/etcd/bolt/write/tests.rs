@@ -15,7 +15,7 @@ fn write(buckets: &[(&'static str, Vec<Entry>)], per_leaf: usize) -> Vec<u8> {
     };
     let leaves: Vec<Vec<Leaf>> =
         buckets.iter().map(|(_, entries)| entries.chunks(per_leaf).map(leaf).collect()).collect();
-    let planned = buckets.iter().zip(&leaves).map(|((name, _), leaves)| Bucket { name, leaves });
+    let planned = buckets.iter().zip(&leaves).map(|((name, _), leaves)| NewBucket { name, leaves });
     let Layout { head: mut file, bytes } = Layout::new(&planned.collect::<Vec<_>>());
     let mut page = (file.len() / PAGE_BYTES) as u64;
     assert!(file.len().is_multiple_of(PAGE_BYTES));

@@ -21,7 +21,7 @@ use fastrand::Rng;
 use http::Method;
 use serde_json::Value;
 use urd_api::node::{StateAccess, Tasks};
-use urd_net::http1_probe::{self, Client};
+use urd_net::http1_probe::{self, ProbeClient};
 use urd_rpc::{Body, Call, Scope, Service};
 use urd_store::command::Command;
 
@@ -140,7 +140,7 @@ fn change(step: &mut InputStep, others: &[InputStep], random: &mut Rng) {
 
 /// A connection of a client.
 struct Connection {
-    client: Client,
+    client: ProbeClient,
     has_ended: Rc<Cell<bool>>,
     methods: Rc<RefCell<VecDeque<Method>>>,
     reader: ResponseParser,
@@ -172,7 +172,7 @@ impl Service for Front {
 
 impl Connection {
     fn open(member: &Rc<RaftlessMember>) -> Self {
-        let client = Client::default();
+        let client = ProbeClient::default();
         let methods = Rc::default();
         let front = Rc::new(Front { member: Rc::clone(member), methods: Rc::clone(&methods) });
         let served = http1_probe::serve(&client, front, BODY_BYTES_MAX);

@@ -3,7 +3,7 @@
 use fastrand::Rng;
 use urd_proto::etcdserverpb::AlarmRequest;
 use urd_store::command::Command;
-use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, V2Request};
+use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, V2Request, WriteAction};
 
 use super::dictionary::AUTHORIZATIONS;
 use super::request::RequestParts;
@@ -183,7 +183,7 @@ pub(super) fn commands(state: u8) -> Vec<Command> {
     const SECOND: i64 = 1_000_000_000;
     const NOW: i64 = 1_700_000_000 * SECOND;
     let change = |path: &str, value: &str, seconds: Option<i64>| V2Request {
-        action: Action::Set.into(),
+        action: WriteAction::Set.into(),
         path: path.to_owned(),
         value: value.to_owned().into(),
         expiration: seconds.map(|seconds| NOW + seconds * SECOND),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use urd_formats::archive::Error;
+use urd_formats::archive::ArchiveFileError;
 use urd_formats::archive::catalogue::ArchiveFile;
 use urd_formats::archive::uploader::{
     ArchiveStorage, FileTransfer, ListingScope, TransferProgress,
@@ -184,12 +184,16 @@ pub(super) struct Connection {
     pub(super) requests_left: Rc<Cell<Option<u32>>>,
 }
 
-fn failure(what: &str) -> Error {
-    Error::Io { action: "use", file: "the bucket".into(), source: io::Error::other(what) }
+fn failure(what: &str) -> ArchiveFileError {
+    ArchiveFileError::Io {
+        action: "use",
+        file: "the bucket".into(),
+        source: io::Error::other(what),
+    }
 }
 
 impl Connection {
-    fn request<T>(&self, effect: impl FnOnce(&mut Inner) -> T) -> Result<T, Error> {
+    fn request<T>(&self, effect: impl FnOnce(&mut Inner) -> T) -> Result<T, ArchiveFileError> {
         let inner = &mut *self.bucket.inner.borrow_mut();
         let left = self.requests_left.get();
         self.requests_left.set(left.map(|left| left.saturating_sub(1)));
@@ -216,7 +220,7 @@ impl ArchiveStorage for Connection {
         self.keys
     }
 
-    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error> {
+    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, ArchiveFileError> {
         let (prefix, bound) = scope.names();
         let mut listed: Vec<(ArchiveFile, u64)> = self.request(|inner| {
             let comes_first = inner.faults.has_races && self.bucket.is_shared && inner.rng.bool();
@@ -235,16 +239,20 @@ impl ArchiveStorage for Connection {
         Ok(listed)
     }
 
-    fn put(&mut self, piece: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
+    fn put(&mut self, piece: &ArchiveFile, bytes: &[u8]) -> Result<u64, ArchiveFileError> {
         self.request(|inner| inner.store(piece, Bytes::copy_from_slice(bytes), self.id))?;
         Ok(bytes.len() as u64)
     }
 
-    fn begin(&mut self, piece: &ArchiveFile, _: u64) -> Result<Box<dyn FileTransfer>, Error> {
+    fn begin(
+        &mut self,
+        piece: &ArchiveFile,
+        _: u64,
+    ) -> Result<Box<dyn FileTransfer>, ArchiveFileError> {
         Ok(Box::new(Parts { connection: self.clone(), piece: *piece, bytes: Vec::new() }))
     }
 
-    fn remove(&mut self, piece: &ArchiveFile) -> Result<(), Error> {
+    fn remove(&mut self, piece: &ArchiveFile) -> Result<(), ArchiveFileError> {
         if self.bucket.faults().refuses_removals {
             self.bucket.inner.borrow_mut().report.add("removals refused", 1);
             return Err(failure("the object is locked"));
@@ -270,7 +278,7 @@ struct Parts {
 }
 
 impl FileTransfer for Parts {
-    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error> {
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError> {
         if self.connection.bucket.inner.borrow_mut().rng.u8(..8) == 0 {
             return Ok(TransferProgress::Waiting);
         }

@@ -3,7 +3,7 @@
 use raft::eraftpb::MessageType;
 use urd_base::ids::MemberId;
 use urd_member::PeerEvent;
-use urd_member::admission::{Card, Mismatch, TermMarks};
+use urd_member::admission::{Card, CardMismatch, TermMarks};
 
 use super::checks::{Bug, Check, Violation};
 use super::network::{Packet, Transit};
@@ -82,7 +82,7 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
         true => receiver.directory.membership.as_ref()?.members.iter().any(|it| it.id == sender.0),
         false => view.members().get(sender).is_some(),
     };
-    if is_removed && matches!(compared, Ok(()) | Err(Mismatch::Disk { .. })) {
+    if is_removed && matches!(compared, Ok(()) | Err(CardMismatch::Disk { .. })) {
         let is_same = site.machines[from].id() == Some(sender) && present.log == transit.card.log;
         if is_same {
             site.machines[from].process_mut()?.push_peer(PeerEvent::Removed);

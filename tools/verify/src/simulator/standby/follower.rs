@@ -20,8 +20,9 @@ use urd_rpc::reply::callback;
 use urd_store::View;
 use urd_store::command::CommandKind;
 use urd_store::mirror::{
-    Begin, Change, Changes, Clear, Compaction, Copied, End, Failover, Finish, Lease, Leases,
-    Mirror, MirrorRequest, Phase, Release, SetPhase, Settled, Snapshot, Source, Step, TakeOver,
+    Begin, Change, Changes, Clear, Copied, End, Finish, Leases, Mirror, MirrorRequest,
+    MirroredCompaction, MirroredLease, Phase, Release, SetPhase, Settled, Source, SourceSnapshot,
+    StandbyFailover, Step, TakeOver,
 };
 
 use super::super::contents::{self, SOUND};
@@ -100,7 +101,8 @@ impl Follower {
             return self.copy_snapshot().await;
         }
         if stage == SourceStage::Lost {
-            let failover = Failover { revision: mirror.revision, raised: mirror.revision + BUMP };
+            let failover =
+                StandbyFailover { revision: mirror.revision, raised: mirror.revision + BUMP };
             return self.take_over(End::Failover(failover)).await;
         }
         if mirror.revision < self.source.borrow().compacted {
@@ -117,7 +119,7 @@ impl Follower {
     async fn copy_snapshot(&mut self) -> Result<(), Interrupted> {
         let revision = self.source.borrow().revision;
         let compacted = self.source.borrow().compacted;
-        let snapshot = Snapshot { revision, compacted };
+        let snapshot = SourceSnapshot { revision, compacted };
         let users = self.source.borrow().users.clone();
         let leases = self.source.borrow().leases();
         let history = self.source.borrow().last.members().history().cloned();
@@ -145,10 +147,12 @@ impl Follower {
         let revision = self.source.borrow().revision;
         let compacted = self.source.borrow().compacted;
         let leases = self.source.borrow().leases();
-        self.propose_all(self.steps_of_changes(after, Snapshot { revision, compacted })).await?;
+        self.propose_all(self.steps_of_changes(after, SourceSnapshot { revision, compacted }))
+            .await?;
         let view = self.view();
         if compacted > view.compacted().0 {
-            self.propose_all([Step::Compaction(Compaction { revision: compacted })]).await?;
+            self.propose_all([Step::Compaction(MirroredCompaction { revision: compacted })])
+                .await?;
         }
         let known = contents::leases(&view);
         let is_new = |id: &i64| known.get(id) != Some(&(ttl(*id), 0));
@@ -190,7 +194,7 @@ impl Follower {
     }
 
     /// The changes `after` a revision in a `state` of the source. A step has whole revisions, or a part of a large one.
-    fn steps_of_changes(&self, after: i64, state: Snapshot) -> Vec<Step> {
+    fn steps_of_changes(&self, after: i64, state: SourceSnapshot) -> Vec<Step> {
         let mut changes = self.source.borrow().changes.kept(state.revision, state.compacted);
         changes.retain(|change| change.revision > after);
         let mut groups: Vec<Changes> = Vec::new();
@@ -277,6 +281,6 @@ impl Follower {
     }
 }
 
-fn lease(id: i64) -> Lease {
-    Lease { id, ttl: ttl(id), remaining: 0 }
+fn lease(id: i64) -> MirroredLease {
+    MirroredLease { id, ttl: ttl(id), remaining: 0 }
 }

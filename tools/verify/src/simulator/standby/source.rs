@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use fastrand::Rng;
 use urd_base::ids::{Index, Revision};
 use urd_formats::etcd::bolt::read::Database;
-use urd_formats::etcd::{self, buckets, export, restore};
+use urd_formats::etcd::{EtcdFileError, buckets, export, restore};
 use urd_store::View;
 use urd_store::lease::LeaseChange;
-use urd_store::mirror::{Phase, Users};
+use urd_store::mirror::{MirroredUsers, Phase};
 
 use super::super::contents::{self, KeyChanges, SOUND, same};
 use super::super::settings::{SECOND, Time};
@@ -37,7 +37,7 @@ pub(in crate::simulator) struct SourceCluster {
     pub(super) changes: KeyChanges,
     /// The data after the run.
     pub(super) last: View,
-    pub(super) users: Users,
+    pub(super) users: MirroredUsers,
     pub(super) revision: i64,
     pub(super) compacted: i64,
     pub(super) stage: SourceStage,
@@ -55,10 +55,13 @@ pub(super) fn ttl(lease: i64) -> i64 {
 }
 
 impl SourceCluster {
-    pub(in crate::simulator) fn new(changes: KeyChanges, last: View) -> Result<Self, etcd::Error> {
+    pub(in crate::simulator) fn new(
+        changes: KeyChanges,
+        last: View,
+    ) -> Result<Self, EtcdFileError> {
         let database = Database::from_bytes(export::to_bytes(last.clone())?)?;
         let (is_enabled, revision) = restore::auth(&database)?;
-        let users = Users {
+        let users = MirroredUsers {
             is_enabled,
             revision: revision.max(1),
             users: restore::messages(&database, buckets::AUTH_USERS)?,

@@ -13,7 +13,7 @@ use urd_api::node::Tasks;
 use urd_api::shard::Shard;
 use urd_rpc::Body;
 use urd_store::View;
-use urd_store::v2::{EventAction, Node, V2Event};
+use urd_store::v2::{EventAction, EventNode, V2Event};
 
 use super::{HISTORY, PATHS, event_json, node_json, request, serve_as_root};
 use crate::host::SteppedHost;
@@ -168,13 +168,13 @@ impl V2Model {
     }
 
     /// All nodes after the event `index`, by their paths.
-    fn nodes(&self, index: u64) -> BTreeMap<&str, Node> {
-        let directory = |key: &str, index| Node {
+    fn nodes(&self, index: u64) -> BTreeMap<&str, EventNode> {
+        let directory = |key: &str, index| EventNode {
             key: key.to_owned(),
             dir: true,
             created_index: index,
             modified_index: index,
-            ..Node::default()
+            ..EventNode::default()
         };
         // The root is shown without a key.
         let mut nodes = BTreeMap::from([("/", directory("", 0))]);
@@ -220,7 +220,7 @@ fn below<'a>(directory: &str, path: &'a str) -> Option<&'a str> {
 }
 
 /// A node with `levels` of the nodes below it, without hidden ones.
-fn listing(nodes: &BTreeMap<&str, Node>, node: &Node, levels: usize) -> Value {
+fn listing(nodes: &BTreeMap<&str, EventNode>, node: &EventNode, levels: usize) -> Value {
     let mut json = node_json(node);
     if levels == 0 {
         return json;
