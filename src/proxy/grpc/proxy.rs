@@ -10,7 +10,8 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot, watch};
 use urd_base::ids::{LeaseId, Revision};
 use urd_client::{Client, Metadata, Raw};
-use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
+use urd_proto::etcdserverpb::RangeRequest;
+use urd_proto::header::ResponseWithHeader;
 use urd_rpc::cors::Origins;
 use urd_rpc::counters::CallCounters;
 use urd_rpc::status::too_large;
@@ -184,12 +185,9 @@ impl Drop for InvalidateOnDrop<'_> {
     }
 }
 
-/// The revision in the header of an encoded response. `None` if the first field is not a `ResponseHeader`.
+/// The revision in the header of an encoded response. `None` if the response is malformed, or has no header.
 fn header_revision(response: &Bytes) -> Option<Revision> {
-    /// The protobuf key of field 1, length-delimited.
-    const HEADER_KEY: u8 = 0x0a;
-    let rest = response.strip_prefix(&[HEADER_KEY])?;
-    let header = ResponseHeader::decode_length_delimited(rest).ok()?;
+    let header = ResponseWithHeader::decode(&response[..]).ok()?.header?;
     Some(Revision(header.revision))
 }
 
@@ -213,4 +211,24 @@ pub(super) fn encode_for_client(message: &Bytes) -> Encoded {
 pub(super) fn is_transient(status: &Status) -> bool {
     let codes = [Code::Ok, Code::Unavailable, Code::Unknown, Code::Internal, Code::Cancelled];
     codes.contains(&status.code)
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
+    use urd_proto::mvccpb::KeyValue;
+
+    use super::*;
+
+    #[test]
+    fn the_revision_is_found_before_and_after_the_key_values() {
+        let header = Some(ResponseHeader { revision: 7, ..Default::default() });
+        let header = RangeResponse { header, ..Default::default() }.encode_to_vec();
+        let kvs = vec![KeyValue { key: "a".into(), mod_revision: 3, ..Default::default() }];
+        let kvs = RangeResponse { kvs, ..Default::default() }.encode_to_vec();
+        let revision_of = |fields: &[&[u8]]| header_revision(&fields.concat().into());
+        assert_eq!(revision_of(&[&header, &kvs]), Some(Revision(7)), "etcd's order");
+        assert_eq!(revision_of(&[&kvs, &header]), Some(Revision(7)), "Urd's order");
+        assert_eq!(revision_of(&[&kvs]), None);
+    }
 }
