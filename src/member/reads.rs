@@ -53,17 +53,10 @@ impl Reads {
         settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
     ) {
-        // Lease requests at a former leader are repeated at the new one: renewing a lease twice does no harm.
-        if self.last_leader != driver.node().leader() {
-            self.last_leader = driver.node().leader();
-            self.waiting.append(&mut self.leases_to_retry);
-            self.waiting
-                .extend(self.forwarded_leases.iter_mut().filter_map(|(_, reader)| reader.take()));
-        }
-        if self.waiting.is_empty() {
-            return;
-        }
-        if let Some(leader) = self.last_leader.filter(|leader| *leader != settings.member) {
+        self.update_leader(driver.node().leader());
+        if let Some(leader) = self.last_leader
+            && leader != settings.member
+        {
             self.forward_leases(world, leader);
         }
         if !self.waiting.is_empty()
@@ -71,6 +64,18 @@ impl Reads {
         {
             // No leader can confirm a read index yet, so the requests wait for a later pass.
             self.waiting = readers;
+        }
+    }
+
+    /// After a change of the leader, lets all lease requests that the former one has not served wait again. Renewing a lease
+    /// twice does no harm.
+    fn update_leader(&mut self, leader: Option<MemberId>) {
+        if self.last_leader != leader {
+            self.last_leader = leader;
+            self.waiting.append(&mut self.leases_to_retry);
+            // Each slot stays until its call ends, so that a late response cannot meet another request there.
+            self.waiting
+                .extend(self.forwarded_leases.iter_mut().filter_map(|(_, slot)| slot.take()));
         }
     }
 

@@ -40,19 +40,21 @@ impl HeldAcks {
         age
     }
 
-    /// Ages the held acknowledgements, and wakes each connection whose acknowledgement is overdue. Ends when none is held.
+    /// Ages the acknowledgements of HTTP/2 pings that connections hold back to make their clients ping less often. Wakes each
+    /// connection whose acknowledgement is overdue, so that it sends it. Ends when none is held.
     async fn age_at_each_tick(self: Rc<Self>) {
         while !self.connections.borrow().is_empty() {
             runtime::tick(TICK).await;
-            self.connections.borrow_mut().retain(|control| {
-                let acks = &control.acks;
+            self.connections.borrow_mut().retain(|connection| {
+                let acks = &connection.acks;
                 match acks.age.get() {
                     Some(AckAge::New) => acks.age.set(Some(AckAge::Due)),
                     Some(AckAge::Due | AckAge::Overdue) => {
                         acks.age.set(Some(AckAge::Overdue));
                         acks.is_listed.set(false);
-                        control.wake();
+                        connection.wake();
                     }
+                    // The connection has sent its acknowledgement meanwhile.
                     None => acks.is_listed.set(false),
                 }
                 acks.is_listed.get()

@@ -386,7 +386,7 @@ impl RecordBuffer {
         self.data.len() - begin
     }
 
-    /// Turns the buffered records into a segment's bytes without copying them. The buffer has no space afterwards.
+    /// Turns the buffered records into a segment's bytes without copying them. That takes the buffer's allocation.
     pub(crate) fn take_as_segment(&mut self) -> Vec<u8> {
         let mut body = std::mem::take(&mut self.data);
         self.slot_table.finish(&mut body);

@@ -29,6 +29,7 @@ pub(crate) struct RunCursor<'a> {
 }
 
 impl<'a> RunCursor<'a> {
+    /// A cursor over the index entries of `run`. Its leaf is empty, so it is at no entry until a seek loads one.
     #[inline]
     pub(crate) fn new(run: &'a Run) -> Self {
         Self { run: Some(run), ..Self::of_leaf(RunNode::default()) }

@@ -286,7 +286,7 @@ impl Series {
                 if time > newest_span.end().time {
                     completeness?;
                 }
-                // A time after the end of the newest range gets its last state. A time in a gap between two ranges is an error.
+                // A time after the end of the newest span gets its last state. A time in a gap between two spans is an error.
                 let span = spans.iter().rfind(|span| span.begin().time <= time);
                 let has_target =
                     |span: &&RestorableSpan| *span == newest_span || time <= span.end().time;

@@ -41,13 +41,14 @@ impl DiskRecord {
         Ok(Self { seed: Some(store.view().fingerprint()?), ..Self::new(disk) })
     }
 
-    /// The record for a directory that has no member yet. It keeps `stored` only after an interrupted start without restored data
-    /// (`seed`), since a founder must not forget its Paxos vote. Otherwise the disk gets the random id `new_disk_id`.
+    /// The record for a data directory that has no member and no data yet. `stored` is a record that was found there.
     #[must_use]
     pub fn of_first_start(stored: Option<Self>, new_disk_id: DiskId) -> Self {
         match stored {
+            // Before raft starts, a new cluster's members vote on its identity. A vote is stored only until the member first
+            // runs, so an earlier start was interrupted. Its vote stays, unless it was for restored data (`seed`) that are gone.
             Some(stored) if stored.vote.is_some() && stored.seed.is_none() => stored,
-            // Any other record is left over from a member whose data are gone.
+            // Any other record is left over from a member whose data are gone, so this counts as another disk.
             _ => Self::new(new_disk_id),
         }
     }

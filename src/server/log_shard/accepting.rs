@@ -83,8 +83,9 @@ fn spawn_accept_tasks(
     accept_tasks.collect()
 }
 
-/// Serves only the console and health probes at the clients' addresses, once this member refuses a peer whose data conflict with
-/// its own, or has waited for long with a console. Such a member may never be ready, and an operator must see why.
+/// Serves only the console and health probes at the clients' addresses, so that an operator sees why this member is not ready.
+/// That begins when a peer's data conflict with this member's, or after [`CONSOLE_DELAY`] if the console is enabled.
+/// The caller drops the task when the member is ready.
 fn spawn_console_task(
     listeners: &[Listening],
     ports: &Rc<[Port]>,
