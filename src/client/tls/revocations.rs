@@ -4,8 +4,8 @@
 use super::certificate::normalize_serial;
 use super::der::{self, DerReader, GENERALIZED_TIME, INTEGER, SEQUENCE, UTC_TIME};
 
-/// The serial numbers that the DER `list` revokes, without leading zeros. `None` if a field is missing or misplaced, so that a
-/// damaged list is never used in part.
+/// The serial numbers that the DER `list` revokes, without leading zeros. `None` if a field is missing or misplaced, also in
+/// one of its entries.
 pub(super) fn revoked_serials(list: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut parts = DerReader::new(list).enter(SEQUENCE)?;
     let mut fields = parts.enter(SEQUENCE)?;
@@ -31,6 +31,12 @@ fn read_entry(entries: &mut DerReader<'_>) -> Option<Vec<u8>> {
     let mut fields = entries.enter(SEQUENCE)?;
     let serial = fields.read_content(INTEGER)?;
     let _revoked_at = read_time(&mut fields)?;
+    // An entry with a damaged length may contain the next one, which must not pass for its extensions.
+    let extensions = fields.read_content_or_empty(SEQUENCE)?;
+    DerReader::new(extensions).read_each(|list| list.enter(SEQUENCE)?.read_oid_bytes())?;
+    if !fields.is_empty() {
+        return None;
+    }
     Some(normalize_serial(serial))
 }
 
@@ -78,5 +84,23 @@ mod tests {
         let entries = sequence(&[&entry]);
         assert_eq!(serials_of(&[ED25519, ISSUER, TIME, der::NULL, &entries]), None);
         assert_eq!(serials_of(&[ED25519, ISSUER, &entries]), None);
+        let nested = sequence(&[&sequence(&[b"\x02\x01\x08", TIME, &entry])]);
+        assert_eq!(serials_of(&[ED25519, ISSUER, TIME, &nested]), None);
+    }
+
+    #[test]
+    fn no_changed_byte_hides_an_entry() {
+        let reason = sequence(&[b"\x30\x0a\x06\x03\x55\x1d\x15\x04\x03\x0a\x01\x01"]);
+        let plain_entry = sequence(&[b"\x02\x01\x07", TIME]);
+        let entries = sequence(&[&plain_entry, &sequence(&[b"\x02\x01\x08", TIME, &reason])]);
+        assert_eq!(serials_of(&[ED25519, ISSUER, TIME, &entries]), Some(vec![vec![7], vec![8]]));
+        for position in 0..entries.len() {
+            for byte in 0..=u8::MAX {
+                let mut changed = entries.clone();
+                changed[position] = byte;
+                let serials = serials_of(&[ED25519, ISSUER, TIME, TIME, &changed, EXTENSIONS]);
+                assert!(serials.is_none_or(|serials| serials.len() == 2), "{position} {byte}");
+            }
+        }
     }
 }
