@@ -52,7 +52,6 @@ use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures_lite::stream::{self, Stream, StreamExt};
@@ -409,11 +408,6 @@ impl<A> ResponseReceiver<A> {
     /// The next message, or `None` after the last one. No message follows an error.
     pub async fn next(&mut self) -> Option<Result<A, Status>> {
         self.0.recv().await
-    }
-
-    /// Polls for the next response, which [`ResponseReceiver::next`] awaits.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<A, Status>>> {
-        self.0.poll_recv(context)
     }
 }
 
