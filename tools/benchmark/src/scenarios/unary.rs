@@ -119,7 +119,7 @@ fn record_failure(
     at_ns: u64,
 ) -> Option<ClientState> {
     if thread.has_failover_ended() && thread.tolerates(&error) {
-        // `--duration` is over, so the request is dropped. One that only waited for a connection has no error of its own.
+        // `--duration` is over, so the request is dropped. One that only waited for a connection counts as no error.
         if !matches!(&error, CallError::Lost(reason) if reason == FAILOVER_ENDED) {
             thread.measurements.borrow_mut().record_tolerated_error(at_ns, error.to_string());
         }

@@ -22,7 +22,7 @@ pub trait RequestTemplate {
 pub enum CallRequest {
     /// A message that begins with gRPC's 5-byte prefix.
     Framed(Vec<u8>),
-    /// A message that is made when the connection takes it, so that the call needs no copy of its own.
+    /// A message that is made when the connection takes it, so that the call needs no copy.
     Numbered { template: Rc<RefCell<dyn RequestTemplate>>, number: u64 },
 }
 

@@ -208,9 +208,9 @@ impl<T> Connection<T> {
         self.open_calls.len() > self.bidirectional_buffers.len()
     }
 
-    /// The gRPC calls that have ended, and are not removed yet.
-    pub fn finished_calls(&self) -> &VecDeque<FinishedCall<T>> {
-        &self.finished_calls
+    /// Whether a gRPC call has ended, and is not removed yet.
+    pub fn has_finished_calls(&self) -> bool {
+        !self.finished_calls.is_empty()
     }
 
     /// Removes the first of the gRPC calls that have ended.

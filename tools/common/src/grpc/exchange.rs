@@ -10,7 +10,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
-use std::hint::black_box;
 use std::mem::take;
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -228,7 +227,7 @@ impl Exchange {
     /// Passes the received messages and outcomes to their calls. Returns whether a call without a resumer has finished.
     fn deliver_responses(&self, link: &mut Link<'_>) -> bool {
         let messages = link.connection.take_messages();
-        if messages.is_empty() && link.connection.finished_calls().is_empty() {
+        if messages.is_empty() && !link.connection.has_finished_calls() {
             return false;
         }
         link.has_received_response = true;
@@ -238,7 +237,6 @@ impl Exchange {
                 call.borrow_mut().receive(StreamMessage { at, bytes: arrived.message });
             }
         }
-        prefetch(link.connection.finished_calls());
         let mut has_woken_callers = false;
         while let Some(FinishedCall { context, outcome }) = link.connection.next_finished() {
             has_woken_callers |= context.borrow().resumer.is_none();
@@ -275,20 +273,6 @@ impl Exchange {
         self.awaits_response.set(link.connection.awaits_response());
         self.bytes_sent.update(|bytes| bytes + take(&mut link.transport.bytes_sent));
         self.bytes_received.update(|bytes| bytes + take(&mut link.transport.bytes_received));
-    }
-}
-
-/// Loads finished calls, and then their resumers, into the CPU's cache. A server on the same cores has evicted them, and in short
-/// loops the cache misses overlap.
-fn prefetch(finished_calls: &VecDeque<FinishedCall<SharedCall>>) {
-    for finished in finished_calls {
-        let call = finished.context.borrow();
-        black_box((call.request.is_some(), call.has_ended(), call.retries));
-    }
-    for finished in finished_calls {
-        if let Some(resumer) = &finished.context.borrow().resumer {
-            black_box(resumer.is_pending());
-        }
     }
 }
 

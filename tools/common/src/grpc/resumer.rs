@@ -37,11 +37,6 @@ impl Resumer {
         .await;
     }
 
-    /// Whether the future has neither completed nor been cancelled.
-    pub(super) fn is_pending(&self) -> bool {
-        self.0.upgrade().is_some_and(|resumable| resumable.borrow().future.is_some())
-    }
-
     /// Polls the future now, and wakes its task if that completes it. Does nothing if the task was cancelled.
     pub(super) fn resume(&self) {
         let Some(resumable) = self.0.upgrade() else { return };
