@@ -26,6 +26,8 @@ urdctl put key five >/dev/null && urdctl --user root:sesame auth enable --create
 verify() { urdutl archive verify "$T/archive" --endpoints 127.0.0.1:$C "$@" 2>&1 | grep -q 'as in the cluster'; }
 eventually verify --user root:sesame && verify --user root --password sesame && ETCDCTL_USER=root ETCDCTL_PASSWORD=sesame verify &&
     verify --user root <<<sesame && ! verify || wrong "urdutl does not log in as urdctl does"
+said=$(timeout 60 "${URD%/*}/urdutl" archive verify "$T/archive" --endpoints https://127.0.0.1:$C 2>&1)
+[[ $said == *'cannot connect to the cluster'* ]] || wrong "a failed handshake is not reported soon: $said"
 again
 refused 'in the future' --restore-from "$T/archive" --restore-to 2200-01-01T00:00:00Z || wrong "a later time is taken"
 serve --restore-from "$T/archive" --restore-to 3
