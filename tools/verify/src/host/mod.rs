@@ -237,3 +237,6 @@ impl HostUpkeep for SteppedHost {
         self.defragmentations.as_ref().map_or(DefragmentationStatus::Done, |it| it.status(number))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -85,7 +85,6 @@ mod space;
 mod tls;
 mod torture;
 mod traces;
-mod unreadable_users;
 mod urdctl;
 mod urdutl;
 mod v2;

@@ -1,9 +1,5 @@
 //! Requests to a shard whose records of v2's users are damaged. A server restarts at such damage, so the shard runs without one.
 
-#[allow(dead_code)] // The simulator uses the rest.
-#[path = "../../src/host/mod.rs"]
-mod host;
-
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,7 +20,7 @@ use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, V2Request, WriteAction};
 use urd_store::{Store, storage};
 use urd_wal::disk::memory::MemoryDisk;
 
-use self::host::{HostedShard, LIMITS, ShardParts};
+use super::{HostedShard, LIMITS, ShardParts};
 
 /// The files of a store with v2's authentication, whose users fill many pages. No user has a valid password.
 fn disk_with_users() -> MemoryDisk {
