@@ -323,3 +323,19 @@ fn compactions_run_beside_puts() {
     let of_compaction = |error: &String| error.starts_with("compaction: rpc error");
     assert!(report.error_counts.keys().any(of_compaction), "{:?}", report.error_counts);
 }
+
+#[test]
+fn idle_clients_do_not_outlast_the_server() {
+    let server = Server::start(Behaviour { calls_before_crash: 2, ..Behaviour::default() });
+    let report = benchmark(&server, "--clients=1000 --dial-timeout=50ms put --rate=10").unwrap();
+    assert!((1..500).contains(&report.errors), "{:?}", report.error_counts);
+}
+
+#[test]
+fn failover_skips_a_repeated_endpoint() {
+    let dies = Server::start(Behaviour { calls_before_crash: 10, ..Behaviour::default() });
+    let lives = Server::start(Behaviour::default());
+    let report =
+        benchmark_all(&[&dies, &dies, &lives], "--survive-failover put --total=50").unwrap();
+    assert_eq!((report.requests, report.errors), (50, 0), "{:?}", report.error_counts);
+}

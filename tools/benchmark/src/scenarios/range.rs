@@ -129,7 +129,7 @@ pub(super) async fn read_stream(
             Ok(Some(message)) => message,
             Ok(None) => return Ok(totals),
             Err(error) => {
-                thread.tolerate_transient_error(channel, error).map_err(range_stream_error_text)?;
+                thread.fail_over_at_once(channel, error).map_err(range_stream_error_text)?;
                 return Err(INTERRUPTED.into());
             }
         };

@@ -21,6 +21,9 @@ use urd_tools::grpc::status::CallError;
 use urd_tools::grpc::unary::framed;
 use urd_tools::runtime::{self, Timer};
 
+/// How often a client that waits for its next request checks whether the load has ended.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The gRPC methods that scenarios call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Method {
@@ -249,14 +252,17 @@ impl ScenarioThread {
         self.failover.as_ref().is_some_and(|failover| failover.has_ended())
     }
 
-    /// With `--survive-failover`, counts a transient error and moves the channel to another member, where the caller retries.
-    /// Returns any other error.
+    /// With `--survive-failover`, counts a transient error. The channel moves to another member after its open calls, and the
+    /// caller retries there. Returns any other error, and every error once no request has succeeded for too long.
     pub(crate) fn fail_over(&self, channel: &Channel, error: CallError) -> Result<(), CallError> {
-        if channel.is_dead() || !self.tolerates(&error) {
-            return Err(error);
-        }
+        let Some(failover) = &self.failover else { return Err(error) };
         // Errors from before the measured load count at time 0.
         let now_ns = self.schedule.elapsed_ns().unwrap_or(0);
+        let is_given_up =
+            channel.is_dead() || failover.plan.response_gaps.is_outage_too_long(now_ns);
+        if is_given_up || !error.is_transient() {
+            return Err(error);
+        }
         self.measurements.borrow_mut().record_tolerated_error(now_ns, error.to_string());
         // After a loss, the channel is connecting to another member already.
         if !matches!(error, CallError::Lost(_)) {
@@ -265,17 +271,18 @@ impl ScenarioThread {
         Ok(())
     }
 
-    /// Calls [`fail_over`](Self::fail_over), unless no request has succeeded for too long. Then returns `error`.
-    pub(crate) fn tolerate_transient_error(
+    /// Calls [`fail_over`](Self::fail_over), but does not wait for the channel's open calls, which may be long lists.
+    pub(crate) fn fail_over_at_once(
         &self,
         channel: &Channel,
         error: CallError,
     ) -> Result<(), CallError> {
-        let now_ns = self.schedule.elapsed_ns().unwrap_or(0);
-        match &self.failover {
-            Some(failover) if failover.plan.response_gaps.is_outage_too_long(now_ns) => Err(error),
-            _ => self.fail_over(channel, error),
+        let is_connected = matches!(error, CallError::Status { .. });
+        self.fail_over(channel, error)?;
+        if is_connected {
+            channel.leave("connection given up for another member".into());
         }
+        Ok(())
     }
 
     /// Records for `--survive-failover` that a member has responded successfully at `at`, which ends an outage.
@@ -315,10 +322,11 @@ impl ScenarioThread {
         }
         let request = self.schedule.claim(idle_since_ns)?;
         // Only with `--rate` can a request be due later. The first comparison spares all others a read of the clock.
-        if request.due_ns > idle_since_ns
+        while request.due_ns > idle_since_ns
+            && !self.is_stopped.get()
             && let Some(wait_ns) = request.due_ns.checked_sub(self.schedule.now_ns())
         {
-            Timer::new(Duration::from_nanos(wait_ns)).await;
+            Timer::new(Duration::from_nanos(wait_ns).min(STOP_CHECK_INTERVAL)).await;
         }
         if self.is_stopped.get() { None } else { Some(request) }
     }
@@ -374,6 +382,12 @@ impl ScenarioThread {
                 {
                     state = send(&thread, &client, &resumer, request).await;
                 }
+                // With `--rate`, the other clients would notice the loss only when their requests are due.
+                if matches!(state, ClientState::Ended)
+                    && thread.clients.iter().all(|client| client.channel.is_dead())
+                {
+                    thread.stop_load();
+                }
             }))
         };
         let tasks: Vec<_> = self.clients.iter().cloned().map(spawn_client).collect();
@@ -425,8 +439,7 @@ impl ScenarioThread {
             match outcome {
                 Ok(response) => break (at, response),
                 Err(error) => {
-                    self.tolerate_transient_error(channel, error)
-                        .map_err(|error| error.to_string())?;
+                    self.fail_over_at_once(channel, error).map_err(|error| error.to_string())?;
                 }
             }
         };

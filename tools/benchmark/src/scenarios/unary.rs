@@ -127,5 +127,7 @@ fn record_failure(
     }
     let Err(error) = thread.fail_over(channel, error) else { return None };
     thread.measurements.borrow_mut().record_error(at_ns, error.to_string());
-    Some(if channel.is_dead() { ClientState::Ended } else { ClientState::Idle { since_ns: at_ns } })
+    // A transient error gets here only after too long an outage.
+    let is_given_up = channel.is_dead() || thread.tolerates(&error);
+    Some(if is_given_up { ClientState::Ended } else { ClientState::Idle { since_ns: at_ns } })
 }

@@ -2,7 +2,7 @@
 //!
 //! A lost connection fails its open calls and streams. The channel connects again at once, so later calls wait for at
 //! most the dial timeout. If that fails, all further calls fail. The channel repeats unprocessed calls, and renews the
-//! token. If that login fails, all further calls fail too, unless another server may accept it.
+//! token. If the server refuses that login, all further calls fail too.
 //!
 //! After a loss, a channel with a [`Failover`] connects to another server.
 //!
@@ -57,17 +57,26 @@ impl Channel {
     /// Connects to the first server of `dials` that responds, or fails after `timeout`. Whenever the connection is lost, the
     /// channel moves on to the following servers, round-robin.
     pub async fn connect_to_any(dials: Vec<Dial>, timeout: Duration) -> Result<Channel, String> {
-        Channel::with_failover(dials[0].clone(), Rc::new(RoundRobin { dials, timeout })).await
+        let first = dials[0].clone();
+        let connected = first.connect_briefly().await.ok();
+        Channel::or_elsewhere(first, connected, Rc::new(RoundRobin { dials, timeout })).await
     }
 
     /// Connects to the server of `dial`. If that fails, and whenever the connection is lost, `failover` chooses another server.
-    pub async fn with_failover(
+    pub async fn with_failover(dial: Dial, failover: Rc<dyn Failover>) -> Result<Channel, String> {
+        let connected = dial.connect().await.ok();
+        Channel::or_elsewhere(dial, connected, failover).await
+    }
+
+    /// A channel on the connection to the server of `dial`. If there is none, connects to a server that `failover` chooses.
+    async fn or_elsewhere(
         mut dial: Dial,
+        connected: Option<Connected<SharedCall>>,
         failover: Rc<dyn Failover>,
     ) -> Result<Channel, String> {
-        let connected = match dial.connect_briefly().await {
-            Ok(connected) => connected,
-            Err(_) => failover::connect_elsewhere(&*failover, &mut dial).await?,
+        let connected = match connected {
+            Some(connected) => connected,
+            None => failover::connect_elsewhere(&*failover, &mut dial).await?,
         };
         Ok(Channel::new(dial, connected, Some(failover)))
     }
@@ -191,7 +200,8 @@ impl Shared {
     /// queued calls and returns.
     async fn drive(self: Rc<Self>, mut dial: Dial, mut connected: Connected<SharedCall>) {
         loop {
-            let disconnection = self.exchange.run_connection(&dial, connected).await;
+            let disconnection =
+                self.exchange.run_connection(&dial, connected, self.failover.is_some()).await;
             // The box keeps the large state of a handshake out of the tasks of working connections.
             match Box::pin(self.reconnect(&mut dial, disconnection)).await {
                 Ok(new_connection) => connected = new_connection,
@@ -211,7 +221,7 @@ impl Shared {
     ) -> Result<Connected<SharedCall>, String> {
         let Disconnection { has_served, login_error } = disconnection;
         if let Some(error) = login_error
-            && (self.failover.is_none() || !error.is_transient())
+            && !error.is_transient()
         {
             return Err(error.to_string());
         }

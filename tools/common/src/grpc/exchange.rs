@@ -59,6 +59,8 @@ pub(super) struct Disconnection {
 /// The current socket with its HTTP/2 state.
 struct Link<'a> {
     dial: &'a Dial,
+    /// Whether another server is tried after this one.
+    can_fail_over: bool,
     transport: Transport,
     connection: Connection<SharedCall>,
     /// The open calls that receive a stream of responses, by HTTP/2 stream id.
@@ -120,16 +122,19 @@ impl Exchange {
     }
 
     /// Makes the queued calls on a connection to the server of `dial`, until that connection ends. Then fails its open calls.
+    /// A failed login ends the connection, too. But a transient failure is retried, unless the channel `can_fail_over`.
     pub(super) async fn run_connection(
         &self,
         dial: &Dial,
         connected: Connected<SharedCall>,
+        can_fail_over: bool,
     ) -> Disconnection {
         // Requests to leave were meant for the previous connection.
         self.reason_to_leave.set(None);
         self.is_leaving.set(false);
         let mut link = Link {
             dial,
+            can_fail_over,
             transport: connected.transport,
             connection: connected.connection,
             streaming_calls: HashMap::new(),
@@ -162,7 +167,9 @@ impl Exchange {
             if let Some(reason) = self.reason_to_leave.take() {
                 return Poll::Ready(CallError::Lost(reason));
             }
-            if let Err(error) = link.poll_login(cx) {
+            if let Err(error) = link.poll_login(cx)
+                && (link.can_fail_over || !error.is_transient())
+            {
                 link.login_error = Some(error);
                 self.is_leaving.set(true);
             }

@@ -49,10 +49,11 @@ impl Failover for RoundRobin {
     }
 }
 
-/// The server after `dial` in `dials`, round-robin. The first one if `dial` is not in the list.
+/// The server after `dial` in `dials`, round-robin, without repeated addresses. The first one if `dial` is not in the list.
 pub fn dial_after(dials: &[Dial], dial: &Dial) -> Dial {
-    let index = dials.iter().position(|other| other.address == dial.address);
-    dials[index.map_or(0, |index| (index + 1) % dials.len())].clone()
+    let first_index = |dial: &Dial| dials.iter().position(|other| other.address == dial.address);
+    let next = dials.iter().find(|other| first_index(other) > first_index(dial));
+    next.unwrap_or(&dials[0]).clone()
 }
 
 /// Tries the servers that `failover` chooses until one accepts a connection. Sets `dial`, the failed server, to that one.

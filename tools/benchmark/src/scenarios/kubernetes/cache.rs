@@ -174,7 +174,7 @@ impl Cache {
                 }
                 WatchEnd::Lost(error) => {
                     self.thread.add_to_counter("watches-lost", 1);
-                    let tolerated = self.thread.tolerate_transient_error(&self.channel, error);
+                    let tolerated = self.thread.fail_over_at_once(&self.channel, error);
                     tolerated.map_err(|error| format!("watch: {error}"))
                 }
                 WatchEnd::Invalid(error) => Err(format!("watch: {error}")),
