@@ -57,7 +57,7 @@ impl RestorableSpan {
     }
 
     /// The newest base snapshot that satisfies `is_before`, or else the oldest one, and the log files after it.
-    pub(super) fn files_from(
+    pub(super) fn files_from_newest_base(
         &self,
         is_before: impl Fn(Moment) -> bool,
     ) -> (ArchiveFile, Vec<ArchiveFile>) {
@@ -271,16 +271,19 @@ impl Series {
         target: RestoreTarget,
         newest_at_shutdown: Option<ArchiveFile>,
     ) -> Result<(ArchiveFile, Vec<ArchiveFile>), NotArchived> {
+        // A span is a stretch of the history without a missing file.
         let spans = self.spans();
         let Some(newest_span) = spans.last() else { return Err(NotArchived::Nothing) };
         let completeness = self.check_complete(newest_span, newest_at_shutdown);
         match target {
-            RestoreTarget::Newest => completeness.map(|()| newest_span.files_from(|_| true)),
+            RestoreTarget::Newest => {
+                completeness.map(|()| newest_span.files_from_newest_base(|_| true))
+            }
             RestoreTarget::Revision(revision) => {
                 let span = self.span_with_revision(&spans, revision)?;
-                // Prefer a base snapshot from before `revision`. A compaction does not raise the revision, so a snapshot at
-                // `revision` may lack history that the store still had when it reached `revision`.
-                Ok(span.files_from(|base| base.revision < revision))
+                // Prefer a base snapshot from before `revision`, and else take the oldest. A compaction does not raise the
+                // revision, so a snapshot at `revision` may lack history that the store still had then.
+                Ok(span.files_from_newest_base(|base| base.revision < revision))
             }
             RestoreTarget::Time(time) => {
                 if time > newest_span.end().time {
@@ -294,7 +297,7 @@ impl Series {
                     time,
                     spans: spans.iter().map(|span| (span.begin().time, span.end().time)).collect(),
                 })?;
-                Ok(span.files_from(|base| base.time <= time))
+                Ok(span.files_from_newest_base(|base| base.time <= time))
             }
         }
     }

@@ -45,8 +45,8 @@ impl DiskRecord {
     #[must_use]
     pub fn of_first_start(stored: Option<Self>, new_disk_id: DiskId) -> Self {
         match stored {
-            // Before raft starts, a new cluster's members vote on its identity. A vote is stored only until the member first
-            // runs, so an earlier start was interrupted. Its vote stays, unless it was for restored data (`seed`) that are gone.
+            // Before raft starts, a new cluster's members vote on its identity. A stored vote shows that an earlier start was
+            // interrupted before the member ran. That vote stays, unless it was for restored data (`seed`) that are gone.
             Some(stored) if stored.vote.is_some() && stored.seed.is_none() => stored,
             // Any other record is left over from a member whose data are gone, so this counts as another disk.
             _ => Self::new(new_disk_id),

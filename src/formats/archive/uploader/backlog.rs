@@ -83,7 +83,7 @@ impl UploadBacklog {
     }
 
     /// Gives the entry `index` this `link`, the hash that identifies it in the archive, unless it has one. Then derives the
-    /// missing links of the entries after it: an entry without a proposal needs the link of the entry before.
+    /// missing links of the entries after it, each from the link before.
     pub(super) fn set_link_if_unknown(&mut self, mut index: Index, mut link: EntryLink) {
         while let Err(position) =
             self.links.binary_search_by_key(&index, |(link_index, _)| *link_index)

@@ -61,7 +61,8 @@ impl LogEvidence<'_> {
         self.judge_last_entry(file) == Verdict::Own
     }
 
-    /// The series of the member's timeline, in the order in which they began.
+    /// The archive's series (chains of backup files) that have this cluster's history, oldest first. A history is two random
+    /// ids: the origin of the data, and their timeline, which changes at a restore. The store keeps it with the list of members.
     pub(super) fn series_of_own_timeline<'a>(&self, catalogue: &'a Catalogue) -> Vec<&'a Series> {
         // The series number 0 is a placeholder: only origin and timeline are compared.
         let own_timeline = SeriesId::of(self.view.members().history(), 0);
