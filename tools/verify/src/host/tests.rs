@@ -38,6 +38,10 @@ fn disk_with_users() -> MemoryDisk {
         let user = format!(r#"{{"user":"{number}","password":"no hash","roles":["root"]}}"#);
         batch.append_v2(&record(&format!("/users/{number}"), &user));
     }
+    // A store with smaller tables would find the damage when it is opened.
+    for number in 0..33 {
+        batch.append_v2(&record(&format!("/roles/{number}"), &"x".repeat(1 << 20)));
+    }
     let mut store = Store::new();
     store.apply(store.applied().next(), Term(1), &Batch::decode(batch.finish()).unwrap()).unwrap();
     store.publish();
@@ -75,7 +79,7 @@ fn a_change_of_the_log_level_gets_503_if_its_user_is_unreadable() {
     let sound = disk_with_users();
     let mut failed_reads = 0;
     for name in sound.names() {
-        for offset in (100..sound.bytes(&name).len()).step_by(1024) {
+        for offset in memchr::memmem::find_iter(&sound.bytes(&name), br#""user":"1500""#) {
             let disk = sound.copy();
             disk.corrupt(&name, offset, 4);
             let Ok(engine) = block_on(storage::open(&disk, u64::MAX)) else { continue };
