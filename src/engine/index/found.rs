@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::run::filter::KeyHash;
-use crate::run::{IndexEntry, Residence, Run, descend};
+use crate::run::{IndexEntry, Residence, Run, descend, newest_entries};
 
 /// The newest index entries of some keys, looked up in advance. A later write of such a key searches only the changes since then.
 pub struct CachedLookUps {
@@ -77,15 +77,14 @@ impl CachedLookUps {
         let mut keys_and_payloads =
             Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());
         let mut keys = Vec::with_capacity(descents.len());
-        for descent in &descents {
-            let entry = descent.newest_entry()?;
+        newest_entries(&descents, residence, |key, entry| {
             let begin = keys_and_payloads.len();
-            keys_and_payloads.extend_from_slice(descent.key);
+            keys_and_payloads.extend_from_slice(key);
             let key_range = begin..keys_and_payloads.len();
             keys_and_payloads.extend_from_slice(entry.map_or(&[], |entry| entry.payload));
             let entry = entry.map(|it| (it.id, it.is_live, it.was_live));
             keys.push(CachedKey { key_range, payload_end: keys_and_payloads.len(), entry });
-        }
+        })?;
         Ok(Self {
             index_identity: Arc::clone(index_identity),
             // A later write still searches the runs that have changes from this revision on.

@@ -19,7 +19,7 @@ pub(crate) use self::merge::Merge;
 pub use self::node::IndexEntry;
 pub(crate) use self::node::RunNode;
 pub use self::prefetch::Residence;
-pub(crate) use self::prefetch::descend;
+pub(crate) use self::prefetch::{descend, newest_entries};
 pub use self::queue::Direction;
 pub(crate) use self::queue::RunQueue;
 pub(crate) use self::sum::{KeyBounds, LiveKeyCounter};
@@ -177,7 +177,8 @@ impl Run {
         // Read the node's length without verifying the checksum: the whole node, with its header, is verified next.
         let length =
             RunNode::length(self.blob.read_unverified(offset..offset + node::HEADER_BYTES)?);
-        let node = RunNode::parse(&self.blob, read_range(&self.blob, offset..offset + length)?);
+        let node =
+            RunNode::parse(Some(&self.blob), read_range(&self.blob, offset..offset + length)?);
         Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
     }
 

@@ -87,7 +87,7 @@ pub(crate) struct RunNode<'a> {
     flags: u8,
     /// Length of the prefix that all keys have in common.
     prefix_bytes: u8,
-    /// The run's data that contains the node, for damage reports. `None` for a node in the write buffer.
+    /// The run's data that contains the node, for damage reports. `None` for a node in the write buffer or in a verified copy.
     blob: Option<&'a Blob>,
 }
 
@@ -102,7 +102,7 @@ impl<'a> RunNode<'a> {
     /// common prefix. `None` if it is empty or cut short. `blob` is for reports of damage. After the header come the slots, which
     /// are the sorted offsets of the entries, and then the cells, the encoded entries.
     #[inline]
-    pub(super) fn parse(blob: &'a Blob, bytes: &'a [u8]) -> Option<Self> {
+    pub(super) fn parse(blob: Option<&'a Blob>, bytes: &'a [u8]) -> Option<Self> {
         let (&[_, _, _, _, count_low, count_high, flags, prefix_bytes], rest) =
             bytes.split_first_chunk()?;
         let count = usize::from(u16::from_le_bytes([count_low, count_high]));
@@ -111,7 +111,7 @@ impl<'a> RunNode<'a> {
         }
         let (slots, cells) = rest.split_at_checked(count * SLOT_BYTES)?;
         let slots = slots.as_chunks().0;
-        Some(Self { slots, cells, flags, prefix_bytes, blob: Some(blob) })
+        Some(Self { slots, cells, flags, prefix_bytes, blob })
     }
 
     /// A leaf over the encoded entries in `cells`. `slots` has their 32-bit offsets in sorted order.
@@ -358,8 +358,7 @@ mod tests {
                 .push(&IndexEntry { key, id, is_live: true, was_live: false, payload: b"" }, None);
         }
         builder.finish(false, &mut bytes);
-        let blob = Blob::in_memory(bytes);
-        let node = RunNode::parse(&blob, blob.raw_bytes()).unwrap();
+        let node = RunNode::parse(None, &bytes).unwrap();
         assert_eq!(node.positions_with_hint_of(b"pod/a"), 0..1);
         assert_eq!(node.positions_with_hint_of(b"pod/ab9"), 1..3);
         assert_eq!(node.positions_with_hint_of(b"pod/ad"), 4..4);
@@ -378,7 +377,8 @@ mod tests {
         // The length of the key.
         bytes[3 + HEADER_BYTES + SLOT_BYTES + 1] ^= 64;
         let blob = Blob::in_memory(bytes);
-        let damage = RunNode::parse(&blob, &blob.raw_bytes()[3..]).unwrap().entry(0).unwrap_err();
+        let damage =
+            RunNode::parse(Some(&blob), &blob.raw_bytes()[3..]).unwrap().entry(0).unwrap_err();
         assert_eq!(damage.to_string(), "memory: damaged at offset 3: an invalid cell");
     }
 }

@@ -3,18 +3,28 @@
 //! One look-up misses the cache at a filter, and twice at each of the lower nodes, and each miss waits for the one before. Here
 //! all keys take each step together, so their misses overlap.
 
+use std::cell::Cell;
 use std::sync::Arc;
+
+use urd_wal::disk::ring;
 
 use super::build::leaf_end;
 use super::filter::{BLOCK_BYTES, KeyHash};
 use super::node::BRANCH_BYTES;
-use super::{ChildPointer, IndexEntry, Run, find_newest};
+use super::{ChildPointer, IndexEntry, Run, RunNode, find_newest};
+use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::map::{CACHE_LINE_BYTES, prefetch_lines};
+use crate::map::{CACHE_LINE_BYTES, DirectRead, prefetch_lines};
 
 /// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
 const PREFETCHED_RUN_BYTES_MIN: usize = 256 << 10;
+/// One in this many uncached leaves is read through the page cache, so that frequently used leaves become cached.
+const CACHE_ONE_LEAF_IN: u32 = 32;
+
+thread_local! {
+    static UNCACHED_LEAF_COUNT: Cell<u32> = const { Cell::new(0) };
+}
 
 /// Whether a batch of look-ups expects the index nodes in memory or on the disk, which decides how it prefetches them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +32,15 @@ pub enum Residence {
     Memory,
     /// The index may be on disk: a batch of look-ups prefetches the leaves of all its keys before it reads the first leaf.
     Disk,
+    /// Reads most uncached index leaves with `O_DIRECT`, past the page cache. For keys that are not read again soon.
+    DiskUncached,
+}
+
+impl Residence {
+    /// [`Residence::DiskUncached`] if the calling thread has a ring for direct reads, or else [`Residence::Disk`].
+    pub fn uncached_if_possible() -> Self {
+        if ring::is_available() { Self::DiskUncached } else { Self::Disk }
+    }
 }
 
 /// One key's descent from the root of a run to a leaf.
@@ -60,8 +79,10 @@ impl<'r> Descent<'r, '_> {
             Residence::Disk if self.levels_left == 0 => {
                 run.blob.prefetch_from_disk(offset..leaf_end(offset))
             }
+            // `newest_entries` reads such a leaf later, with `O_DIRECT`.
+            Residence::DiskUncached if self.levels_left == 0 => {}
             // Prefetch a B-tree branch node from disk only before its first read: frequent reads then keep it in memory.
-            Residence::Disk if !run.blob.was_page_read(offset) => {
+            Residence::Disk | Residence::DiskUncached if !run.blob.was_page_read(offset) => {
                 run.blob.prefetch_from_disk(offset..offset + BRANCH_BYTES);
             }
             _ => run.prefetch_slots(offset),
@@ -69,12 +90,46 @@ impl<'r> Descent<'r, '_> {
         Ok(())
     }
 
-    /// The looked-up key's newest index entry, if it has one.
+    /// Prepares an `O_DIRECT` read of the key's index leaf. `None` if the leaf is in the page cache. Also `None` for one in
+    /// `CACHE_ONE_LEAF_IN` uncached leaves, which is read into the page cache instead, so that frequently used leaves become
+    /// cached.
+    fn direct_read_if_uncached(&self) -> Option<DirectRead<'r>> {
+        let blob = &self.candidate_runs.last()?.blob;
+        let leaf_range = self.node_offset..leaf_end(self.node_offset);
+        let read = blob.direct_read_if_uncached(&leaf_range)?;
+        UNCACHED_LEAF_COUNT.set((UNCACHED_LEAF_COUNT.get() + 1) % CACHE_ONE_LEAF_IN);
+        if UNCACHED_LEAF_COUNT.get() == 0 {
+            blob.prefetch_from_disk(leaf_range);
+            return None;
+        }
+        Some(read)
+    }
+
+    /// Parses an index leaf from a copy of its pages. `None` if that is short or damaged: then the mapped file is read.
+    fn parse_leaf_copy<'c>(&self, copy: &'c [u8]) -> Option<RunNode<'c>> {
+        let blob = &self.candidate_runs.last()?.blob;
+        let offset_in_page = self.node_offset % PAGE_BYTES;
+        let mut pages =
+            (self.node_offset - offset_in_page..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
+        if !pages.all(|(page_offset, page)| blob.is_page_intact(page_offset, page)) {
+            return None;
+        }
+        let leaf = &copy[offset_in_page..];
+        RunNode::parse(None, leaf.get(..RunNode::length(leaf))?)
+    }
+
+    /// The looked-up key's newest index entry, if it has one. `copy` has the pages of its leaf, if `O_DIRECT` has read them.
     #[inline]
-    pub(crate) fn newest_entry(&self) -> Checked<Option<IndexEntry<'r>>> {
+    fn newest_entry<'c>(&self, copy: Option<&'c [u8]>) -> Checked<Option<IndexEntry<'c>>>
+    where
+        'r: 'c,
+    {
         // The last candidate is the newest run whose Bloom filter matches the key. The descent has reached a leaf of it.
         let Some(run) = self.candidate_runs.last() else { return Ok(None) };
-        let (leaf, _) = run.node(self.node_offset)?;
+        let leaf = match copy.and_then(|it| self.parse_leaf_copy(it)) {
+            Some(leaf) => leaf,
+            None => run.node(self.node_offset)?.0,
+        };
         let index = leaf.count_before(self.key, ChangeId::MAX)?;
         let runs = match leaf.get(index)? {
             Some(entry) if entry.key == self.key => return Ok(Some(entry)),
@@ -137,6 +192,29 @@ pub(crate) fn descend<'r, 'k>(
         }
     }
     Ok(descents)
+}
+
+/// Finishes a batch of look-ups: calls `on_entry` with each key and its newest index entry, if it has one.
+#[inline]
+pub(crate) fn newest_entries(
+    descents: &[Descent<'_, '_>],
+    residence: Residence,
+    mut on_entry: impl FnMut(&[u8], Option<IndexEntry<'_>>),
+) -> Checked<()> {
+    if residence != Residence::DiskUncached {
+        for descent in descents {
+            on_entry(descent.key, descent.newest_entry(None)?);
+        }
+        return Ok(());
+    }
+    // Read the leaves that are not in the page cache with `O_DIRECT`, all at once. The others are read from the mapping.
+    let reads: Vec<_> = descents.iter().map(Descent::direct_read_if_uncached).collect();
+    ring::read_all(&reads, |leaf_copies| {
+        for (descent, leaf_copy) in descents.iter().zip(leaf_copies) {
+            on_entry(descent.key, descent.newest_entry(*leaf_copy)?);
+        }
+        Ok(())
+    })
 }
 
 impl Run {
