@@ -46,7 +46,8 @@ impl Reads {
             .collect()
     }
 
-    /// Requests one read index for all waiting reads and lease requests. A follower forwards the latter to its leader instead.
+    /// Requests one read index for all of `waiting`: linearizable reads, and lease requests such as renewals, which only a
+    /// confirmed leader may serve. A follower first takes the lease requests out, and forwards them to its leader.
     pub(super) fn request_index(
         &mut self,
         world: &impl World,
@@ -57,7 +58,7 @@ impl Reads {
         if let Some(leader) = self.last_leader
             && leader != settings.member
         {
-            self.forward_leases(world, leader);
+            self.forward_lease_requests(world, leader);
         }
         if !self.waiting.is_empty()
             && let Err((_, readers)) = driver.read_index(std::mem::take(&mut self.waiting))
@@ -80,7 +81,7 @@ impl Reads {
     }
 
     /// Forwards the waiting lease requests, such as renewals, from this follower to `leader`.
-    fn forward_leases(&mut self, world: &impl World, leader: MemberId) {
+    fn forward_lease_requests(&mut self, world: &impl World, leader: MemberId) {
         let is_read = |reader: &ReadWaiter| matches!(reader.purpose, ReadPurpose::Reads { .. });
         for reader in self.waiting.extract_if(.., |reader| !is_read(reader)) {
             match &reader.purpose {

@@ -386,7 +386,8 @@ impl RecordBuffer {
         self.data.len() - begin
     }
 
-    /// Turns the buffered records into a segment's bytes without copying them. That takes the buffer's allocation.
+    /// Turns the buffered records into a segment's bytes by appending the table of their offsets. The result takes the buffer's
+    /// allocation, so nothing is copied.
     pub(crate) fn take_as_segment(&mut self) -> Vec<u8> {
         let mut body = std::mem::take(&mut self.data);
         self.slot_table.finish(&mut body);

@@ -56,6 +56,11 @@ impl RestorableSpan {
         self.logs.split_at(self.logs.partition_point(|log| log.end.index <= base.end.index)).1
     }
 
+    /// The newest base snapshot, and the log files after it.
+    pub(super) fn newest_files(&self) -> (ArchiveFile, Vec<ArchiveFile>) {
+        self.files_from_newest_base(|_| true)
+    }
+
     /// The newest base snapshot that satisfies `is_before`, or else the oldest one, and the log files after it.
     pub(super) fn files_from_newest_base(
         &self,
@@ -265,7 +270,7 @@ impl Series {
     }
 
     /// The files that restore `target`: a base snapshot, and the logs after it. If the series ends before `newest_at_shutdown`,
-    /// the file that the member recorded when it stopped, files were lost.
+    /// the file that the member recorded when it stopped, files were lost, and a target after the series' end fails.
     pub fn plan(
         &self,
         target: RestoreTarget,
@@ -276,13 +281,10 @@ impl Series {
         let Some(newest_span) = spans.last() else { return Err(NotArchived::Nothing) };
         let completeness = self.check_complete(newest_span, newest_at_shutdown);
         match target {
-            RestoreTarget::Newest => {
-                completeness.map(|()| newest_span.files_from_newest_base(|_| true))
-            }
+            RestoreTarget::Newest => completeness.map(|()| newest_span.newest_files()),
             RestoreTarget::Revision(revision) => {
                 let span = self.span_with_revision(&spans, revision)?;
-                // Prefer a base snapshot from before `revision`, and else take the oldest. A compaction does not raise the
-                // revision, so a snapshot at `revision` may lack history that the store still had then.
+                // A base at exactly `revision` may lack history: a compaction can precede it without raising the revision.
                 Ok(span.files_from_newest_base(|base| base.revision < revision))
             }
             RestoreTarget::Time(time) => {

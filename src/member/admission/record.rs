@@ -41,14 +41,15 @@ impl DiskRecord {
         Ok(Self { seed: Some(store.view().fingerprint()?), ..Self::new(disk) })
     }
 
-    /// The record for a data directory that has no member and no data yet. `stored` is a record that was found there.
+    /// Chooses the identity of a data directory that has no data. `stored` is the identity that an earlier start left there.
     #[must_use]
     pub fn of_first_start(stored: Option<Self>, new_disk_id: DiskId) -> Self {
         match stored {
-            // Before raft starts, a new cluster's members vote on its identity. A stored vote shows that an earlier start was
-            // interrupted before the member ran. That vote stays, unless it was for restored data (`seed`) that are gone.
-            Some(stored) if stored.vote.is_some() && stored.seed.is_none() => stored,
-            // Any other record is left over from a member whose data are gone, so this counts as another disk.
+            // `seed` is the fingerprint of a backup that was restored into this directory, so those data have been lost since.
+            Some(stored) if stored.seed.is_some() => Self::new(new_disk_id),
+            // The earlier start was interrupted while a new cluster's members voted on its ids, and that vote must stand.
+            Some(stored) if stored.vote.is_some() => stored,
+            // The directory is new, or has lost its data. With a new id, peers cannot take it for the one that had them.
             _ => Self::new(new_disk_id),
         }
     }

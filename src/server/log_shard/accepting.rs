@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::pending;
-use urd_base::limits;
 use urd_net::{ListenerOptions, accept};
 use urd_rpc::Scope;
 use urd_runtime::{self as runtime, Task};
@@ -18,6 +17,8 @@ use crate::shard::MemberShared;
 
 /// Time for which a starting member lets clients wait, as etcd does, before it refuses them and serves its console.
 const CONSOLE_DELAY: Duration = Duration::from_secs(10);
+/// How often a member that is not ready checks whether a peer's data conflict with its own.
+const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tasks that accept connections. Dropping this stops them.
 pub struct Accepting {
@@ -85,7 +86,7 @@ fn spawn_accept_tasks(
 
 /// Serves only the console and health probes at the clients' addresses, so that an operator sees why this member is not ready.
 /// That begins when a peer's data conflict with this member's, or after [`CONSOLE_DELAY`] if the console is enabled.
-/// The caller drops the task when the member is ready.
+/// The caller drops the task when the member is ready. `ports` are the mailboxes of the shards, which get the connections.
 fn spawn_console_task(
     listeners: &[Listening],
     ports: &Rc<[Port]>,
@@ -104,7 +105,7 @@ fn spawn_console_task(
         let console_at = Instant::now() + CONSOLE_DELAY;
         let is_console_due = || shared.limits.console && Instant::now() >= console_at;
         while shared.metrics.conflicts.get().is_empty() && !is_console_due() {
-            runtime::sleep(limits::PEER_RETRY_MAX).await;
+            runtime::sleep(CONFLICT_CHECK_INTERVAL).await;
         }
         let _accept_tasks = spawn_accept_tasks(listeners, &ports, &shared);
         // Keep those tasks until this one is dropped.

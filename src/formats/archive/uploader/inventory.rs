@@ -63,6 +63,6 @@ impl Inventory {
     ) -> Option<(ArchiveFile, Vec<ArchiveFile>)> {
         let spans = self.catalogue.get(file.series)?.spans();
         let span = spans.iter().find(|span| span.newest().link == file.link)?;
-        Some(span.files_from_newest_base(|_| true))
+        Some(span.newest_files())
     }
 }
