@@ -197,6 +197,8 @@ else
     # The build runs clippy and rustdoc, too.
     URD_DOCS=$(realpath -m "${CARGO_TARGET_DIR:-target}/checked-docs")
     export RUSTC_WORKSPACE_WRAPPER=$PWD/tools/checking-rustc URD_DOCS
+    # Incremental artifacts and debug information would slow the build. Backtraces keep their names, and panics their lines.
+    export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-0}
     # Programs and tests in one build: separately, cargo would build the dependencies twice with different features.
     step build cargo build --workspace --bins --tests --locked
     status=0
