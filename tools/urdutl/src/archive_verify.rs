@@ -28,7 +28,7 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 /// Restore the newest state of an archive in a temporary directory, check it, and compare HashKV with the cluster
 ///
 /// The directory needs space for a copy of the data: the variable TMPDIR chooses its place. The exit code is 1 if a file
-/// is damaged or missing, or if the hashes differ.
+/// is damaged or missing, or if the hashes differ. It is 2 if the cluster cannot be asked.
 ///
 /// As for urdctl, ETCDCTL_USER, ETCDCTL_PASSWORD, ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY stand in for their flags.
 #[derive(Debug, clap::Args)]
