@@ -16,7 +16,7 @@ pub enum MemberFailure {
     Checkpoint(#[from] storage::EngineError),
     /// A snapshot received from another member could not be installed in place of this member's data.
     #[error("install a snapshot: {0}")]
-    Install(String),
+    Install(storage::EngineError),
     #[error("close the log: {0}")]
     Close(urd_wal::CloseError),
 }

@@ -21,7 +21,7 @@ use raft::eraftpb::Message;
 use urd_base::coverage::RarePath;
 use urd_base::ids::MemberId;
 use urd_store::Store;
-use urd_store::storage::SnapshotImport;
+use urd_store::storage::{EngineError, SnapshotImport};
 use urd_wal::disk::Disk;
 
 use crate::defragmentation::{DefragmentationStatus, Defragmenter};
@@ -96,7 +96,7 @@ impl<D: Disk> Snapshots<D> {
         world.spawn(async move {
             let installed = incoming.install().await;
             let installed = installed.map(|engine| Box::new(Installed { message, engine }));
-            MemberEvent::SnapshotInstalled(installed.map_err(|error| error.to_string()))
+            MemberEvent::SnapshotInstalled(installed)
         });
         Ok(())
     }
@@ -114,7 +114,7 @@ impl<D: Disk> Snapshots<D> {
         let engine = engine.with_sizes(driver.store().engine().sizes());
         let store = Store::open(engine).map_err(|fault| match fault.damage() {
             Some(damage) => Box::new(damage.clone()).into(),
-            None => MemberFailure::Install(fault.to_string()),
+            None => MemberFailure::Install(EngineError::Refused(fault.to_string())),
         })?;
         driver.install_snapshot(message, store)?;
         RarePath::InstalledSnapshot.mark();

@@ -11,7 +11,7 @@ use urd_base::error::{Error, Unavailable};
 use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
-use urd_engine::{Engine, StagedStore};
+use urd_engine::{Engine, EngineError, StagedStore};
 use urd_store::auth;
 use urd_store::command::BatchBuilder;
 use urd_store::members::Members;
@@ -103,7 +103,7 @@ pub enum MemberEvent<D: Disk> {
     /// A peer's snapshot was received. Its files are durable, but have not replaced the store's checkpoint yet.
     SnapshotArrived(Box<ArrivedSnapshot<D>>),
     /// A received snapshot has replaced the store's checkpoint, or its installation has failed with the given error.
-    SnapshotInstalled(Result<Box<Installed>, String>),
+    SnapshotInstalled(Result<Box<Installed>, EngineError>),
     /// A snapshot that this member does not need was deleted.
     SnapshotDiscarded,
     Prefetched(Prefetched),

@@ -124,6 +124,7 @@ impl RepairCause {
             MemberFailure::Driver(Fatal::Lost { .. }) => Some(Self::Outdated),
             // A missing file can be repaired only with the data of peers.
             MemberFailure::Checkpoint(EngineError::Io { source, .. })
+            | MemberFailure::Install(EngineError::Io { source, .. })
                 if source.kind() == io::ErrorKind::NotFound =>
             {
                 Self::of_missing_data(has_peers)
@@ -133,6 +134,7 @@ impl RepairCause {
                 RarePath::DamageInJob.mark_if(cause.is_some());
                 cause
             }
+            MemberFailure::Install(error) => Self::of_engine(error),
             _ => None,
         }
     }
@@ -208,7 +210,8 @@ mod tests {
             (damage().into(), Some(Damaged), Some(Damaged)),
             (MemberFailure::Driver(lost), Some(Outdated), Some(Outdated)),
             (MemberFailure::Checkpoint(EngineError::Refused(String::new())), None, None),
-            (MemberFailure::Install(String::new()), None, None),
+            (MemberFailure::Install(damage().into()), Some(Damaged), Some(Damaged)),
+            (MemberFailure::Install(EngineError::Refused(String::new())), None, None),
         ];
         for (failure, with_peers, alone) in table {
             assert_eq!(RepairCause::of_failure(&failure, true), with_peers, "{failure}");
