@@ -143,7 +143,7 @@ impl Blob {
 
     /// Reads `range` of the blob's data. Verifies a page's checksum at its first read, and at as many repeated reads as
     /// [`allow_rechecks`] allows.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn read(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.read_unverified(range.clone())?;
         if let Some(file) = &self.file {

@@ -48,7 +48,7 @@ pub(super) type LoadedKeyValue<'a> = LiveKeyValue<'a, StoredValue<'a>>;
 
 impl<'a> LiveKeyValue<'a> {
     /// Decodes the key-value of an index entry; `None` for a deletion. The value is read from the history on demand.
-    #[inline]
+    #[inline(always)]
     pub(super) fn of_entry(reader: &'a EngineReader, entry: IndexEntry<'a>) -> Option<Self> {
         if !entry.is_live {
             return None;

@@ -368,6 +368,7 @@ pub fn put_string(out: &mut Vec<u8>, string: &[u8]) {
 }
 
 /// Appends an HPACK integer. Its first byte has `type_bits` in the high bits, and the integer's prefix in the low `prefix_bits`.
+#[inline(always)]
 pub fn put_integer(out: &mut Vec<u8>, type_bits: u8, prefix_bits: u32, value: usize) {
     let mask = (1usize << prefix_bits) - 1;
     if value < mask {

@@ -271,7 +271,7 @@ impl History {
     }
 
     /// Looks up segment `number`: (records, segment, last change id). The write buffer comes last, with `None` as its segment.
-    #[inline]
+    #[inline(always)]
     fn segment_at(&self, number: usize) -> Option<(Records<'_>, Option<&HistoryPart>, ChangeId)> {
         // The numbers count the frozen segments, then the recent ones. For a frozen segment, this wraps and is not used.
         let recent_index = number.wrapping_sub(self.frozen.len());

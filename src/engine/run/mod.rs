@@ -119,7 +119,7 @@ impl ChildPointer {
 
     /// Decodes the pointer to child `index` of a B-tree branch: the child's offset, and the totals for counting keys. The prefix
     /// sum is the creations minus the deletions of keys in this child and in its earlier siblings.
-    #[inline]
+    #[inline(always)]
     fn decode(branch: &RunNode<'_>, index: usize) -> Checked<Self> {
         let numbers = ByteReader { unread: branch.entry(index)?.payload }.numbers();
         let [offset, prefix_sum, oldest_revision, newest_revision] =

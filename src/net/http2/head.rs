@@ -154,6 +154,7 @@ impl<'a> KnownHeaders<'a> {
     }
 
     /// The gRPC metadata that etcd uses, from a call's headers. The header `grpcgateway-accept` marks a call from a gateway.
+    #[inline(always)]
     fn metadata(&self) -> CallMetadata {
         let token = self.token.or(self.authorization);
         let version = std::str::from_utf8(self.client_version.unwrap_or_default());
@@ -168,7 +169,12 @@ impl<'a> KnownHeaders<'a> {
 }
 
 /// Whether `name` is valid for a header that is no pseudo-header: an HTTP token without capital letters.
+#[inline(always)]
 fn is_field_name(name: &[u8]) -> bool {
+    // gRPC's clients send these with each call.
+    if matches!(name, b"te" | b"user-agent") {
+        return true;
+    }
     !name.is_empty()
         && name.iter().all(|byte| {
             matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'!' | b'#'..=b'\''
