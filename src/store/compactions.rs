@@ -5,7 +5,7 @@ use urd_base::ids::Revision;
 
 use super::meta::StoreMeta;
 
-/// What this member knows of its compactions besides [`StoreMeta`]. None of it is stored.
+/// The state of compactions that exists only in memory. [`StoreMeta`] has the stored part.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Compactions {
     /// The revision up to which a compaction has begun to remove old versions of keys, so that they may be missing.
