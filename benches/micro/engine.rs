@@ -5,6 +5,7 @@
 use fastrand::Rng;
 use futures_lite::future::block_on;
 use tempfile::TempDir;
+use urd_base::ids::Revision;
 use urd_benches::micro::{Hash, Micro};
 use urd_engine::{AllowedJobs, ChangeId, Engine, EngineSnapshot};
 use urd_wal::disk::plain::PlainDisk;
@@ -76,14 +77,22 @@ impl Data {
             }
             self.revision += 1;
             let place = engine.look_up_for_write(key).expect("the files are sound").0;
-            engine.put(place, ChangeId::first_of(self.revision), key, &[0, 0, 1, 64], &VALUE);
+            engine.put(
+                place,
+                ChangeId::first_of(Revision(self.revision as i64)),
+                key,
+                &[0, 0, 1, 64],
+                &VALUE,
+            );
             if self.revision.is_multiple_of(BATCH) {
                 engine.publish();
                 if engine.statistics().unwritten_bytes >= CHECKPOINT_BYTES {
-                    let compacted =
-                        Some((self.revision / (KEYS / 2)).saturating_sub(1) * (KEYS / 2));
-                    let wanted =
-                        AllowedJobs { checkpoint: true, compact_until: compacted, merges: true };
+                    let compacted = (self.revision / (KEYS / 2)).saturating_sub(1) * (KEYS / 2);
+                    let wanted = AllowedJobs {
+                        checkpoint: true,
+                        compact_until: Some(Revision(compacted as i64)),
+                        merges: true,
+                    };
                     block_on(engine.run_all_jobs(&self.disk, wanted)).expect("a disk with space");
                 }
             }

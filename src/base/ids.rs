@@ -40,6 +40,11 @@ number! {
     Revision(i64)
 }
 
+impl Revision {
+    /// A bound that is after all revisions.
+    pub const MAX: Self = Self(i64::MAX);
+}
+
 macro_rules! id {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*

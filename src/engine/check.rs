@@ -5,6 +5,8 @@
 
 use std::hash::{Hash, Hasher};
 
+use urd_base::ids::Revision;
+
 use crate::blob::{Blob, PAGE_BYTES};
 use crate::change::ChangeId;
 use crate::damage::{Checked, Damage};
@@ -130,7 +132,7 @@ fn check_key_chains<'a>(
 /// `hash_sum`, the total of the index entries' hashes.
 fn check_segment(
     part: &HistoryPart,
-    compacted_before: u64,
+    compacted_before: Revision,
     hash_sum: &mut u64,
     kept_bytes: &mut u64,
 ) -> Checked<()> {
@@ -153,7 +155,7 @@ fn check_segment(
         *kept_bytes += bytes_in_history_and_index(record.len(), change.key.len());
         let HistoryChange { key, id, is_live, .. } = change;
         // Do not compare a deletion at the compacted revision with the index: only the history is certain to keep it.
-        if is_live || id.revision + 1 != compacted_before {
+        if is_live || id.revision.0 != compacted_before.0 - 1 {
             // Build the change's index entry. The hash ignores `was_live`, and the previous version of a compacted change.
             let entry = IndexEntry { key, id, is_live, was_live: false, payload: change.metadata };
             let previous = if id.revision >= compacted_before { change.previous } else { None };

@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use urd_base::ids::Revision;
+
 use crate::history::range_worth_rewriting;
 use crate::index::run_count_to_merge;
 use crate::job::JobKind;
@@ -17,7 +19,7 @@ pub struct AllowedJobs {
     /// A checkpoint is due.
     pub checkpoint: bool,
     /// The revision up to which a compaction job may remove superseded changes. `None` allows no compaction.
-    pub compact_until: Option<u64>,
+    pub compact_until: Option<Revision>,
     /// Whether merges of runs and rewrites of history segments may begin. Both need free disk space.
     pub merges: bool,
 }
@@ -26,7 +28,7 @@ pub struct AllowedJobs {
 pub(crate) enum NextJob {
     /// Compact the history up to the revision `until`.
     Compaction {
-        until: u64,
+        until: Revision,
     },
     Checkpoint,
     /// Merge the runs at these positions of the index of `role`.
@@ -85,7 +87,7 @@ pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) 
 fn checkpoint_or_compaction(
     plan: &JobPlan,
     is_checkpoint_due: bool,
-    compact_until: Option<u64>,
+    compact_until: Option<Revision>,
 ) -> Option<NextJob> {
     if plan.is_running(JobKind::Checkpoint) || plan.is_running(JobKind::Compaction) {
         return None;
@@ -140,7 +142,7 @@ fn runs_to_merge(
 fn runs_to_defragment(
     plan: &JobPlan,
     files: &[Arc<Run>],
-    compacted_before: u64,
+    compacted_before: Revision,
 ) -> Option<Range<usize>> {
     let last_to_copy = files.iter().rposition(|run| plan.is_defragmenting_file(&run.blob))?;
     if can_shrink(&files[..=last_to_copy], compacted_before) {
@@ -180,7 +182,7 @@ fn runs_with_garbage(
 }
 
 /// Whether a merge of `runs` can gain anything: there are several, or the only one has changes that were compacted since.
-fn can_shrink(runs: &[Arc<Run>], compacted_before: u64) -> bool {
+fn can_shrink(runs: &[Arc<Run>], compacted_before: Revision) -> bool {
     match runs {
         [run] => {
             // A compaction has happened since the run was written, and the run had changes that were not compacted then.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use urd_base::ids::Revision;
 use urd_base::numbers::{ByteReader, NUMBER_LIMIT, put_numbers};
 
 use crate::blob::{Blob, FileChecksummer, FileId};
@@ -30,7 +31,7 @@ pub(crate) struct Manifest {
     pub(crate) files: Vec<ListedFile>,
     /// The checkpoint's sequence number within its directory.
     pub(crate) checkpoint_number: u64,
-    compacted_before: u64,
+    compacted_before: Revision,
     kept_bytes: u64,
     table_bytes: u64,
 }
@@ -76,7 +77,7 @@ impl Manifest {
             &mut body,
             &[
                 self.checkpoint_number,
-                self.compacted_before,
+                self.compacted_before.0.cast_unsigned(),
                 self.kept_bytes,
                 self.table_bytes,
                 file_count,
@@ -118,6 +119,7 @@ impl Manifest {
         if largest_counter >= NUMBER_LIMIT || !files.is_sorted_by_key(|file| file.role) {
             return None;
         }
+        let compacted_before = Revision(compacted_before.cast_signed());
         Some(Self { files, checkpoint_number, compacted_before, kept_bytes, table_bytes })
     }
 

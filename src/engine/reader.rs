@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use urd_base::ids::Revision;
+
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::Checked;
@@ -72,7 +74,7 @@ impl fmt::Debug for EngineReader {
 
 impl EngineReader {
     /// The index of `role`, and the revision before which a merge of its runs keeps only the newest change of each key.
-    pub(crate) fn index(&self, role: FileRole) -> (&Index, u64) {
+    pub(crate) fn index(&self, role: FileRole) -> (&Index, Revision) {
         if role == FileRole::Keys {
             (&self.keys, self.history.compacted_before)
         } else {
@@ -184,8 +186,8 @@ impl EngineReader {
     }
 
     /// The revision up to which compactions have removed changes. `None` before the first compaction.
-    pub fn compacted(&self) -> Option<u64> {
-        self.history.compacted_before.checked_sub(1)
+    pub fn compacted(&self) -> Option<Revision> {
+        self.history.compacted()
     }
 
     /// Bytes of the changes that no compaction has marked as dead, plus those of unversioned records such as leases and users.
@@ -269,7 +271,7 @@ impl EngineReader {
 /// Reads the versions that no compaction has removed: sorted by key, each key's newest first.
 pub struct VersionCursor<'a> {
     entries: RunQueue<'a>,
-    compacted_before: u64,
+    compacted_before: Revision,
     /// The key of the last entry that was before the compacted revision.
     compacted_key: Option<&'a [u8]>,
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use urd_base::coverage::RarePath;
+use urd_base::ids::Revision;
 use urd_wal::disk::Disk;
 
 use crate::blob::Blob;
@@ -125,7 +126,7 @@ impl Engine {
     }
 
     /// Begins a job that finds the records which a compaction up to `until_revision` removes.
-    fn begin_compaction(&mut self, until_revision: u64) -> EngineJob {
+    fn begin_compaction(&mut self, until_revision: Revision) -> EngineJob {
         self.seal_buffers();
         // A due checkpoint goes next: checkpoints and compactions alternate, so that neither starves.
         self.plan.is_compaction_next = false;

@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn requests_and_responses_of_a_repair_survive_the_wire() {
         let pieces = [
-            WantedPiece::Change(ChangeId { revision: 7, sub: 2 }),
+            WantedPiece::Change(ChangeId { revision: Revision(7), sub: 2 }),
             WantedPiece::EntryBefore { index: Index(7), term: Term(2) },
             WantedPiece::Snapshot { floor: Index(7), of_leader: false },
             WantedPiece::Snapshot { floor: Index(7), of_leader: true },

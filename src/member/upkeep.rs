@@ -83,7 +83,7 @@ impl<D: Disk> MemberUpkeep<D> {
             let sizes = driver.statistics();
             let allowed = AllowedJobs {
                 checkpoint: self.is_checkpoint_due(now, driver.log_since_checkpoint(), &sizes),
-                compact_until: allowed_compaction.map(|revision| revision.0.cast_unsigned()),
+                compact_until: allowed_compaction,
                 merges: !is_at_last_checkpoint && self.may_merge(now, &sizes),
             };
             let Some(job) = driver.next_job(allowed) else { break };

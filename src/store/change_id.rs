@@ -23,14 +23,13 @@ impl MvccChangeId {
 impl From<urd_engine::ChangeId> for MvccChangeId {
     #[inline]
     fn from(id: urd_engine::ChangeId) -> Self {
-        Self { main: Revision(id.revision.cast_signed()), sub: id.sub }
+        Self { main: id.revision, sub: id.sub }
     }
 }
 
 impl From<MvccChangeId> for urd_engine::ChangeId {
-    /// Maps a negative revision, which a client may request, to an id before all changes.
     #[inline]
     fn from(id: MvccChangeId) -> Self {
-        id.main.0.try_into().map_or(Self::default(), |revision| Self { revision, sub: id.sub })
+        Self { revision: id.main, sub: id.sub }
     }
 }

@@ -173,9 +173,10 @@ impl HashScan {
             let Some(reference) = self.find_reference_revision(&mut budget_bytes)? else {
                 return Ok(None);
             };
-            let unsigned = |revision: Revision| revision.0.max(0).cast_unsigned();
-            self.replaced =
-                Some(ReplacedVersions::new(unsigned(self.compacted), unsigned(reference)));
+            self.replaced = Some(ReplacedVersions::new(
+                self.compacted.max(Revision(0)),
+                reference.max(Revision(0)),
+            ));
         }
         if !self.hash_slice(budget_bytes)? {
             return Ok(None);
@@ -289,7 +290,7 @@ impl StoreHash {
         let mut cursor = view.snapshot().changes(*next_change)?;
         while let Some(change) = cursor.try_next()? {
             if !add_to_hash(&[
-                &change.id.revision.to_be_bytes(),
+                &change.id.revision.0.to_be_bytes(),
                 change.key,
                 change.metadata,
                 change.value,

@@ -290,9 +290,7 @@ impl Store {
     pub fn next_job(&mut self, allowed: AllowedJobs) -> Option<EngineJob> {
         self.assert_published();
         debug_assert!(
-            allowed
-                .compact_until
-                .is_none_or(|target| target.cast_signed() <= self.state.meta.compacted.0),
+            allowed.compact_until.is_none_or(|target| target <= self.state.meta.compacted),
             "invariant: only compacted changes are removed"
         );
         self.engine.next_job(allowed)
@@ -321,7 +319,7 @@ impl Store {
 
     /// Does a part of a compaction on this thread, for a store that is only in memory. True when the compaction is complete.
     pub fn run_compaction(&mut self) -> bool {
-        let compact_until = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
+        let compact_until = self.pending_compaction();
         if let Some(job) =
             self.engine.next_job(AllowedJobs { compact_until, ..AllowedJobs::default() })
         {
@@ -335,8 +333,7 @@ impl Store {
         let mut needs_checkpoint = true;
         loop {
             self.publish_engine();
-            let compact_until =
-                self.pending_compaction().map(|revision| revision.0.cast_unsigned());
+            let compact_until = self.pending_compaction();
             let Some(job) = self.next_job(AllowedJobs {
                 checkpoint: needs_checkpoint,
                 compact_until,
@@ -460,5 +457,5 @@ impl Store {
 
 /// The revision up to which the engine has removed superseded changes. -1 before its first compaction.
 fn finished_compaction_of(reader: &EngineReader) -> Revision {
-    Revision(reader.compacted().map_or(-1, u64::cast_signed))
+    reader.compacted().unwrap_or(Revision(-1))
 }

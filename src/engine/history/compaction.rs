@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use urd_base::coverage::RarePath;
+use urd_base::ids::Revision;
 
 use super::segment::{SLOT_BYTES, bytes_in_history_and_index};
 use super::{DeadRecords, History, HistoryPart, RecordLocation};
@@ -24,7 +25,7 @@ pub(crate) struct Compaction {
     /// The history to compact. None of its segments is changed by later writes.
     history: History,
     /// The revision up to which the caller has requested the compaction.
-    target_revision: u64,
+    target_revision: Revision,
     /// The job ends after about this many changes, at the end of a revision.
     changes_max: usize,
 }
@@ -38,13 +39,17 @@ pub(crate) struct CompactionResult {
     removed_bytes: u64,
     /// The part of `removed_bytes` that is in the history.
     removed_record_bytes: u64,
-    compacted_before: u64,
+    compacted_before: Revision,
 }
 
 impl Compaction {
     /// Prepares a compaction up to `target_revision`. The job reads a copy of `history`, whose segments are frozen first: later
     /// writes do not join them, so the job's result still fits them. Call [`History::seal_buffer`] first.
-    pub(crate) fn new(history: &mut History, target_revision: u64, sizes: &EngineSizes) -> Self {
+    pub(crate) fn new(
+        history: &mut History,
+        target_revision: Revision,
+        sizes: &EngineSizes,
+    ) -> Self {
         assert!(
             target_revision >= history.compacted_before,
             "invariant: a revision is compacted once"
@@ -65,12 +70,12 @@ impl Compaction {
         RarePath::CompactionCutShort.mark_if(end_revision < self.target_revision);
         let mut result = CompactionResult {
             dead_by_segment: vec![None; history.frozen.len()],
-            compacted_before: end_revision + 1,
+            compacted_before: end_revision.next(),
             ..CompactionResult::default()
         };
         // Begin at the previously compacted revision: its deletions were kept for watchers that start there, and can go now.
         let (first_segment, mut first_index) =
-            history.locate(ChangeId::first_of(history.compacted_before.saturating_sub(1)))?;
+            history.locate(ChangeId::first_of(history.compacted().unwrap_or_default()))?;
         let mut replaced = Vec::new();
         'changes: for (segment_number, part) in
             history.frozen.iter().enumerate().skip(first_segment)
@@ -109,7 +114,7 @@ impl Compaction {
     }
 
     /// The revision up to which this job compacts: the requested one, or an earlier one after about `changes_max` changes.
-    fn end_revision(&self) -> Checked<u64> {
+    fn end_revision(&self) -> Checked<Revision> {
         let (first_segment, index) =
             self.history.locate(ChangeId::first_of(self.history.compacted_before))?;
         // Find the record that is `changes_max` records after the first uncompacted one. It may be in a later segment.

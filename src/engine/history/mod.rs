@@ -9,6 +9,8 @@ mod segment;
 
 use std::sync::Arc;
 
+use urd_base::ids::Revision;
+
 pub(crate) use self::compaction::{Compaction, CompactionResult};
 pub use self::replaced::ReplacedVersions;
 pub(crate) use self::rewrite::{Rewrite, range_worth_rewriting};
@@ -105,7 +107,7 @@ pub(crate) struct History {
     /// The size of those records in the history alone, with their slots.
     pub(crate) kept_record_bytes: u64,
     /// One more than the revision up to which the history is compacted. 0 before the first compaction.
-    pub(crate) compacted_before: u64,
+    pub(crate) compacted_before: Revision,
 }
 
 impl History {
@@ -114,7 +116,7 @@ impl History {
     pub(crate) fn from_segments(
         parts: Vec<HistoryPart>,
         kept_bytes: u64,
-        compacted_before: u64,
+        compacted_before: Revision,
     ) -> Self {
         let kept_records = parts.iter().map(HistoryPart::kept_records).sum();
         let bytes_of_kept_records =
@@ -127,6 +129,14 @@ impl History {
             kept_record_bytes,
             compacted_before,
             ..Self::default()
+        }
+    }
+
+    /// The revision up to which the history is compacted. `None` before the first compaction.
+    pub(crate) fn compacted(&self) -> Option<Revision> {
+        match self.compacted_before {
+            Revision(0) => None,
+            Revision(next) => Some(Revision(next - 1)),
         }
     }
 
@@ -185,7 +195,7 @@ impl History {
         assert!(id.revision >= self.compacted_before, "invariant: {id:?} is after the compaction");
         // A segment stores revisions as 32-bit distances from its first one, so a revision beyond that needs a new segment.
         let exceeds_revision_span =
-            id.revision - self.buffer.slot_table.first_id.revision > REVISION_SPAN_MAX;
+            id.revision.0 - self.buffer.slot_table.first_id.revision.0 > REVISION_SPAN_MAX;
         if exceeds_revision_span || !self.buffer.has_space_for(change) {
             self.seal_buffer(sizes);
             self.buffer.allocate(sizes.memory_segment_bytes, change);
@@ -238,7 +248,7 @@ impl History {
         while let Some(part) = self.recent[..first_joined].last()
             && joined_bytes.max(part.segment.blob.len()) < small_bytes
             && part.segment.blob.len() <= 2 * joined_bytes + 256
-            && last_revision - part.first_id.revision <= REVISION_SPAN_MAX
+            && last_revision.0 - part.first_id.revision.0 <= REVISION_SPAN_MAX
         {
             joined_bytes += part.segment.blob.len();
             first_joined -= 1;
@@ -402,8 +412,8 @@ impl<'a> HistoryCursor<'a> {
 mod tests {
     use super::*;
 
-    fn put(history: &mut History, revision: u64, value: &[u8]) {
-        let id = ChangeId::first_of(revision);
+    fn put(history: &mut History, revision: i64, value: &[u8]) {
+        let id = ChangeId::first_of(Revision(revision));
         let change =
             HistoryChange { id, key: b"key", is_live: true, previous: None, metadata: b"", value };
         history.push(&change, &EngineSizes::PRODUCTION);
@@ -416,7 +426,7 @@ mod tests {
             let value = vec![7; value_bytes];
             put(&mut history, 1, &value);
             let address = history.buffer.data.as_ptr();
-            for revision in 2..=2 + 200_000 / value_bytes as u64 {
+            for revision in 2..=2 + 200_000 / value_bytes as i64 {
                 put(&mut history, revision, &value);
             }
             let first = history.parts().next().unwrap();

@@ -1,5 +1,7 @@
 //! Finds the old versions that later changes have replaced, without the index: each change names the version before it.
 
+use urd_base::ids::Revision;
+
 use super::{History, HistoryChange, HistoryCursor, RecordLocation};
 use crate::change::ChangeId;
 use crate::damage::Checked;
@@ -11,8 +13,8 @@ const VERSIONS_PER_BATCH: usize = 32;
 /// takes a bit for each record of the history, and is valid for one snapshot only.
 #[derive(Debug)]
 pub struct ReplacedVersions {
-    versions_until: u64,
-    changes_until: u64,
+    versions_until: Revision,
+    changes_until: Revision,
     /// The change at which `collect` resumes its scan of the history. `None` once the scan is complete.
     resume_at: Option<ChangeId>,
     /// For each history segment, a bitmap of the records that later changes have replaced. Empty until one of its bits is set.
@@ -21,7 +23,7 @@ pub struct ReplacedVersions {
 
 impl ReplacedVersions {
     /// An empty set of replaced key versions, which `collect` fills. `changes_until` must not be before the compacted revision.
-    pub fn new(versions_until: u64, changes_until: u64) -> Self {
+    pub fn new(versions_until: Revision, changes_until: Revision) -> Self {
         let resume_at = Some(ChangeId::default());
         Self { versions_until, changes_until, resume_at, bitmaps: Vec::new() }
     }

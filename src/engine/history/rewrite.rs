@@ -36,7 +36,8 @@ impl Rewrite {
         let fitting = parts.iter().take_while(|part| {
             total_bytes += part.bytes_without_dead();
             total_bytes <= sizes.file_segment_bytes
-                && part.segment.last_id.revision - parts[0].first_id.revision <= REVISION_SPAN_MAX
+                && part.segment.last_id.revision.0 - parts[0].first_id.revision.0
+                    <= REVISION_SPAN_MAX
         });
         fitting.count().max(1).min(parts.len())
     }

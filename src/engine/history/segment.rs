@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use urd_base::ids::Revision;
 use urd_base::numbers::{ByteReader, NUMBER_LIMIT, put_numbers, put_varint};
 
 use crate::blob::Blob;
@@ -14,7 +15,7 @@ use crate::map::prefetch_lines;
 pub(crate) const SLOT_BYTES: usize = 12;
 pub(super) const FOOTER_BYTES: usize = 16;
 /// Limit of a segment's last revision minus its first: revisions are stored as 32-bit offsets from the first.
-pub(crate) const REVISION_SPAN_MAX: u64 = u32::MAX as u64;
+pub(crate) const REVISION_SPAN_MAX: i64 = u32::MAX as i64;
 /// Approximate size of an index entry without its key.
 pub(super) const INDEX_ENTRY_OVERHEAD_BYTES: u64 = 20;
 
@@ -56,7 +57,7 @@ impl<'a> HistoryChange<'a> {
         put_varint(out, (self.metadata.len() as u64) << 2 | flags);
         put_varint(out, self.key.len() as u64);
         if let Some(previous) = self.previous {
-            put_varint(out, self.id.revision - previous.revision);
+            put_varint(out, (self.id.revision.0 - previous.revision.0).cast_unsigned());
             put_varint(out, previous.sub.into());
         }
         out.extend_from_slice(self.key);
@@ -79,8 +80,11 @@ impl<'a> HistoryChange<'a> {
         let mut previous = None;
         if metadata_bytes_and_flags & HAS_PREVIOUS != 0 {
             // The previous version's revision is stored as its distance from this one.
-            let revision = id.revision.checked_sub(input.varint()?)?;
-            previous = Some(ChangeId { revision, sub: input.varint()?.try_into().ok()? });
+            let revision = id.revision.0.cast_unsigned().checked_sub(input.varint()?)?;
+            previous = Some(ChangeId {
+                revision: Revision(revision.cast_signed()),
+                sub: input.varint()?.try_into().ok()?,
+            });
         }
         let key = input.bytes(key_bytes)?;
         let metadata = input.bytes(metadata_bytes_and_flags >> 2)?;
@@ -99,7 +103,8 @@ impl<'a> HistoryChange<'a> {
 /// lead to another valid record.
 #[inline]
 fn record_checksum(id: ChangeId, bytes: &[u8]) -> u32 {
-    let id = (id.revision ^ u64::from(id.sub) << 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let id = (id.revision.0.cast_unsigned() ^ u64::from(id.sub) << 32)
+        .wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (twox_hash::XxHash3_64::oneshot(bytes) ^ id >> 32) as u32
 }
 
@@ -111,7 +116,7 @@ pub(crate) fn bytes_in_history_and_index(record_bytes: usize, key_bytes: usize) 
 /// Read access to the records of a segment, or of the write buffer.
 #[derive(Clone, Copy)]
 pub(crate) struct Records<'a> {
-    first_revision: u64,
+    first_revision: Revision,
     data: &'a [u8],
     slots: &'a [[u8; SLOT_BYTES]],
     /// The file that has the records. `None` if they are in the heap.
@@ -143,7 +148,10 @@ impl<'a> Records<'a> {
     #[inline(always)]
     pub(crate) fn id(&self, index: usize) -> Checked<ChangeId> {
         let [revision_distance, sub, _] = self.slot(index)?;
-        Ok(ChangeId { revision: self.first_revision + u64::from(revision_distance), sub })
+        Ok(ChangeId {
+            revision: Revision(self.first_revision.0.saturating_add(revision_distance.into())),
+            sub,
+        })
     }
 
     /// The byte range of record `index` in the segment.
@@ -189,7 +197,7 @@ impl<'a> Records<'a> {
     /// is the id of the segment's last change.
     #[inline]
     pub(crate) fn prefetch_slot(&self, id: ChangeId, last_id: ChangeId) {
-        let estimated_index = id.revision.saturating_sub(self.first_revision) as f64
+        let estimated_index = id.revision.0.saturating_sub(self.first_revision.0) as f64
             * self.records_per_revision(last_id);
         let slots =
             self.slots.get((estimated_index as usize).saturating_sub(1)..).unwrap_or_default();
@@ -199,7 +207,7 @@ impl<'a> Records<'a> {
     /// The segment's average number of records per revision. `last_id` is the id of its last change.
     #[inline]
     fn records_per_revision(&self, last_id: ChangeId) -> f64 {
-        self.len() as f64 / (last_id.revision - self.first_revision + 1) as f64
+        self.len() as f64 / (last_id.revision.0 - self.first_revision.0 + 1) as f64
     }
 
     /// Asks the kernel to read the bytes `range` of the segment into the page cache. Does nothing for records in the heap.
@@ -222,7 +230,8 @@ impl<'a> Records<'a> {
         let records_per_revision = self.records_per_revision(last_id);
         let mut low = 0;
         let mut high = self.len();
-        let mut estimated_index = (id.revision - self.first_revision) as f64 * records_per_revision;
+        let mut estimated_index =
+            (id.revision.0 - self.first_revision.0) as f64 * records_per_revision;
         let mut probes = 0;
         while low < high {
             let middle = if probes < 8 {
@@ -240,8 +249,7 @@ impl<'a> Records<'a> {
                 high = middle;
             }
             // Estimate the next probe from the signed distance to `id`: in revisions, or within one revision in sub revisions.
-            let revision_distance =
-                id.revision.wrapping_sub(probed_id.revision).cast_signed() as f64;
+            let revision_distance = (id.revision.0 - probed_id.revision.0) as f64;
             let sub_distance = if revision_distance == 0.0 {
                 f64::from(id.sub) - f64::from(probed_id.sub)
             } else {
@@ -271,6 +279,7 @@ impl Segment {
         });
         let invalid = |blob: &Blob| blob.damage(blob.len(), "the segment's footer is invalid");
         let [count, first_revision] = footer.ok_or_else(|| invalid(&blob))?;
+        let first_revision = Revision(first_revision.cast_signed());
         // The ids are provisional: the real ones can only be read through a `Segment`.
         let first = ChangeId::first_of(first_revision);
         let mut segment =
@@ -328,9 +337,12 @@ impl SlotTable {
         }
         self.last_id = id;
         self.records_end += record_bytes;
-        let to_u32 = |number: u64| u32::try_from(number).expect("invariant: a segment is bounded");
-        let numbers =
-            [to_u32(id.revision - self.first_id.revision), id.sub, to_u32(self.records_end as u64)];
+        let to_u32 = |number: i64| u32::try_from(number).expect("invariant: a segment is bounded");
+        let numbers = [
+            to_u32(id.revision.0 - self.first_id.revision.0),
+            id.sub,
+            to_u32(self.records_end as i64),
+        ];
         let mut slot = [0; SLOT_BYTES];
         slot.copy_from_slice(numbers.map(u32::to_le_bytes).as_flattened());
         self.slots.push(slot);
@@ -340,7 +352,7 @@ impl SlotTable {
     pub(crate) fn finish(&mut self, out: &mut Vec<u8>) {
         out.reserve_exact(self.slots.len() * SLOT_BYTES + FOOTER_BYTES);
         out.extend_from_slice(self.slots.as_flattened());
-        put_numbers(out, &[self.slots.len() as u64, self.first_id.revision]);
+        put_numbers(out, &[self.slots.len() as u64, self.first_id.revision.0.cast_unsigned()]);
         self.slots.clear();
     }
 }

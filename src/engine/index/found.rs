@@ -6,6 +6,8 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use urd_base::ids::Revision;
+
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::run::filter::KeyHash;
@@ -15,7 +17,7 @@ use crate::run::{IndexEntry, Residence, Run, descend, newest_entries};
 pub struct CachedLookUps {
     pub(super) index_identity: Arc<()>,
     /// These cached look-ups may lack the changes from this revision on, so the index must still be searched for those.
-    pub(super) since_revision: u64,
+    pub(super) since_revision: Revision,
     hashes: Vec<KeyHash>,
     keys: Vec<CachedKey>,
     /// The looked-up keys, concatenated, each followed by the payload of its index entry.
@@ -33,7 +35,7 @@ struct CachedKey {
 #[derive(Default)]
 pub(super) struct CachedEntry<'a> {
     /// Runs with changes from this revision on may have a newer entry.
-    pub(super) since_revision: u64,
+    pub(super) since_revision: Revision,
     /// The key's newest entry at the look-up. `None` if it had no entry.
     pub(super) entry: Option<IndexEntry<'a>>,
 }
@@ -88,7 +90,7 @@ impl CachedLookUps {
         Ok(Self {
             index_identity: Arc::clone(index_identity),
             // A later write still searches the runs that have changes from this revision on.
-            since_revision: runs.last().map_or(0, |run| run.footer.newest_revision),
+            since_revision: runs.last().map_or(Revision(0), |run| run.footer.newest_revision),
             hashes: descents.iter().map(|it| it.hash).collect(),
             keys,
             keys_and_payloads,

@@ -9,6 +9,8 @@ mod writer;
 
 use std::sync::Arc;
 
+use urd_base::ids::Revision;
+
 pub use self::count::CountProgress;
 use self::found::CachedEntry;
 pub use self::found::CachedLookUps;
@@ -20,7 +22,7 @@ use crate::run::filter::KeyHash;
 use crate::run::{IndexEntry, Run, RunCursor, RunNode, RunQueue, find_newest};
 
 /// The compacted revision for merging tables without history, such as leases: each key keeps only its newest entry.
-pub(crate) const ALL_COMPACTED: u64 = u64::MAX;
+pub(crate) const ALL_COMPACTED: Revision = Revision::MAX;
 
 #[derive(Default)]
 pub(crate) struct Index {
@@ -38,7 +40,7 @@ pub(crate) struct Index {
 impl Index {
     /// Caches `look_ups`, key look-ups that were done in advance. Discards them if they are from another index, or older than the
     /// revision `compacted_before`: a key may have been deleted since, and a merge may have dropped its tombstone.
-    pub(crate) fn cache_look_ups(&mut self, look_ups: CachedLookUps, compacted_before: u64) {
+    pub(crate) fn cache_look_ups(&mut self, look_ups: CachedLookUps, compacted_before: Revision) {
         let is_valid = Arc::ptr_eq(&look_ups.index_identity, &self.identity)
             && compacted_before <= look_ups.since_revision;
         self.cached_look_ups = if is_valid { Some(look_ups) } else { None };

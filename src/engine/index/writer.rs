@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use urd_base::coverage::RarePath;
+use urd_base::ids::Revision;
 
 use super::Index;
 use crate::blob::Blob;
@@ -86,7 +87,7 @@ impl Index {
     pub(crate) fn seal_buffer(
         &mut self,
         merges: &mut MemoryMerges,
-        compacted_before: u64,
+        compacted_before: Revision,
         sizes: &EngineSizes,
     ) {
         if self.buffer_slots.is_empty() {

@@ -1,13 +1,14 @@
 //! Builds a run from sorted entries. The same entries give the same bytes.
 
 use urd_base::coverage::RarePath;
+use urd_base::ids::Revision;
 use urd_base::numbers::{ByteReader, put_numbers};
 
 use super::filter::{self, KeyHash};
 use super::node::{BRANCH_BYTES, NodeBuilder, common_prefix_length};
 use super::{ChildPointer, Footer, IndexEntry};
 use crate::blob::PAGE_BYTES;
-use crate::change::ChangeId;
+use crate::change::{ChangeId, encode_revision};
 use crate::map::prefetch_lines;
 
 /// A leaf is ended early and padded if at most this many bytes of its page are left.
@@ -46,10 +47,10 @@ pub(super) struct RunBuilder {
 
 impl RunBuilder {
     /// Begins a run with a Bloom filter of `filter_bytes` (0: none). `compacted_before` is only recorded in the run's footer.
-    pub(super) fn new(filter_bytes: usize, compacted_before: u64) -> Self {
+    pub(super) fn new(filter_bytes: usize, compacted_before: Revision) -> Self {
         let footer = Footer {
             // Each added entry lowers this to its revision.
-            oldest_revision: u64::MAX,
+            oldest_revision: Revision::MAX,
             compacted_before,
             filter_bytes: filter_bytes as u64,
             ..Footer::default()
@@ -133,7 +134,12 @@ impl RunBuilder {
         let prefix_sum = parent_totals.prefix_sum.cast_unsigned();
         put_numbers(
             &mut payload,
-            &[self.footer.nodes_end, prefix_sum, totals.oldest_revision, totals.newest_revision],
+            &[
+                self.footer.nodes_end,
+                prefix_sum,
+                encode_revision(totals.oldest_revision),
+                encode_revision(totals.newest_revision),
+            ],
         );
         let separator =
             IndexEntry { is_live: false, was_live: false, payload: &payload, ..first_entry };
@@ -182,14 +188,14 @@ mod tests {
     /// `Run::check` builds a run again and compares the bytes. So any other encoding reports existing files as damaged.
     #[test]
     fn the_bytes_of_a_run_never_change() {
-        let mut builder = RunBuilder::new(1024, 0);
+        let mut builder = RunBuilder::new(1024, Revision(0));
         let mut bytes = Vec::new();
         for number in 0..3000 {
             let key = format!("{}{:04}", "long/".repeat(40), number / 3);
             // Each key has a deletion, an update and a creation, the newest first.
             let entry = IndexEntry {
                 key: key.as_bytes(),
-                id: ChangeId::first_of(3000 - number),
+                id: ChangeId::first_of(Revision(3000 - number)),
                 is_live: number % 3 != 0,
                 was_live: number % 3 != 2,
                 payload: &[7; 9][..number as usize % 10],

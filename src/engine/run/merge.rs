@@ -5,11 +5,10 @@
 
 use std::sync::Arc;
 
-use urd_base::numbers::NUMBER_LIMIT;
+use urd_base::ids::Revision;
 
 use super::build::RunBuilder;
 use super::{IndexEntry, Run, RunCursor, RunNode, RunQueue, filter, total_bytes, total_entries};
-use crate::change::ChangeId;
 use crate::damage::Checked;
 
 pub(crate) struct Merge {
@@ -18,13 +17,13 @@ pub(crate) struct Merge {
     /// Where the merge resumes in each input run: the byte offset of a node, and the index of the next entry in that node.
     resume_positions: Vec<(usize, usize)>,
     builder: RunBuilder,
-    compacted_before: u64,
+    compacted_before: Revision,
 }
 
 impl Merge {
     /// Begins a merge of `inputs`. `has_filter` gives the new run a Bloom filter. The index's oldest run needs none, since nearly
     /// all look-ups that reach it find their key.
-    pub(crate) fn new(inputs: Vec<Arc<Run>>, compacted_before: u64, has_filter: bool) -> Self {
+    pub(crate) fn new(inputs: Vec<Arc<Run>>, compacted_before: Revision, has_filter: bool) -> Self {
         let filter_bytes = if has_filter { filter::bytes_for(total_entries(&inputs)) } else { 0 };
         let builder = RunBuilder::new(filter_bytes, compacted_before);
         Self { resume_positions: vec![(0, 0); inputs.len()], inputs, builder, compacted_before }
@@ -45,7 +44,7 @@ impl Merge {
     pub(crate) fn at_once(
         runs: &[Arc<Run>],
         leaf: RunNode<'_>,
-        compacted_before: u64,
+        compacted_before: Revision,
     ) -> Checked<Vec<u8>> {
         let mut cursors = runs
             .iter()
@@ -67,7 +66,7 @@ impl Merge {
 /// complete.
 fn merge(
     queue: &mut RunQueue<'_>,
-    compacted_before: u64,
+    compacted_before: Revision,
     mut budget_bytes: usize,
     builder: &mut RunBuilder,
     out: &mut Vec<u8>,
@@ -123,7 +122,7 @@ impl Run {
             let is_in_order =
                 previous.is_none_or(|previous| previous.compare_with(entry.key, entry.id).is_lt());
             // Also refuse a revision so high that adding to it could overflow.
-            if !is_in_order || entry.id >= ChangeId::first_of(NUMBER_LIMIT) {
+            if !is_in_order || entry.id.revision == Revision::MAX {
                 return Err(self.blob.damage(cursor.leaf_offset, "an entry is out of order"));
             }
             builder.push(&entry, None, &mut rebuilt);

@@ -11,6 +11,7 @@ mod sum;
 
 use std::sync::Arc;
 
+use urd_base::ids::Revision;
 use urd_base::numbers::{ByteReader, put_numbers};
 
 pub(crate) use self::cursor::{RunCursor, find_newest};
@@ -24,7 +25,7 @@ pub use self::queue::Direction;
 pub(crate) use self::queue::RunQueue;
 pub(crate) use self::sum::{KeyBounds, LiveKeyCounter};
 use crate::blob::Blob;
-use crate::change::ChangeId;
+use crate::change::{ChangeId, decode_revision, encode_revision};
 use crate::damage::Checked;
 use crate::map::prefetch_lines;
 
@@ -40,10 +41,10 @@ pub(crate) struct Footer {
     /// the weight.
     pub(crate) live_key_delta: i64,
     /// The lowest revision in the run. `newest_revision` is the highest.
-    pub(crate) oldest_revision: u64,
-    pub(crate) newest_revision: u64,
+    pub(crate) oldest_revision: Revision,
+    pub(crate) newest_revision: Revision,
     /// The revision below which this run is compacted: of the earlier changes, it keeps only the newest of each key.
-    pub(crate) compacted_before: u64,
+    pub(crate) compacted_before: Revision,
     pub(crate) root_offset: u64,
     /// The number of B-tree levels above the leaves.
     pub(crate) height: u64,
@@ -60,9 +61,9 @@ impl Footer {
         let numbers = [
             self.entry_count,
             self.live_key_delta.cast_unsigned(),
-            self.oldest_revision,
-            self.newest_revision,
-            self.compacted_before,
+            encode_revision(self.oldest_revision),
+            encode_revision(self.newest_revision),
+            encode_revision(self.compacted_before),
             self.root_offset,
             self.height,
             self.nodes_end,
@@ -89,9 +90,9 @@ impl Footer {
         Some(Self {
             entry_count,
             live_key_delta: live_key_delta.cast_signed(),
-            oldest_revision,
-            newest_revision,
-            compacted_before,
+            oldest_revision: decode_revision(oldest_revision),
+            newest_revision: decode_revision(newest_revision),
+            compacted_before: decode_revision(compacted_before),
             root_offset,
             height,
             nodes_end,
@@ -109,13 +110,17 @@ struct ChildPointer {
     prefix_sum: i64,
     /// The lowest revision at which an index entry in this child's subtree creates or deletes a key. `newest_revision` is the
     /// highest.
-    oldest_revision: u64,
-    newest_revision: u64,
+    oldest_revision: Revision,
+    newest_revision: Revision,
 }
 
 impl ChildPointer {
-    const EMPTY: Self =
-        Self { offset: 0, prefix_sum: 0, oldest_revision: u64::MAX, newest_revision: 0 };
+    const EMPTY: Self = Self {
+        offset: 0,
+        prefix_sum: 0,
+        oldest_revision: Revision::MAX,
+        newest_revision: Revision(0),
+    };
 
     /// Decodes the pointer to child `index` of a B-tree branch: the child's offset, and the totals for counting keys. The prefix
     /// sum is the creations minus the deletions of keys in this child and in its earlier siblings.
@@ -124,7 +129,12 @@ impl ChildPointer {
         let numbers = ByteReader { unread: branch.entry(index)?.payload }.numbers();
         let [offset, prefix_sum, oldest_revision, newest_revision] =
             numbers.ok_or_else(|| branch.damage())?;
-        Ok(Self { offset, prefix_sum: prefix_sum.cast_signed(), oldest_revision, newest_revision })
+        Ok(Self {
+            offset,
+            prefix_sum: prefix_sum.cast_signed(),
+            oldest_revision: decode_revision(oldest_revision),
+            newest_revision: decode_revision(newest_revision),
+        })
     }
 }
 

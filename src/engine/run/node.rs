@@ -6,7 +6,7 @@ use std::ops::Range;
 use urd_base::numbers::{ByteReader, put_varint};
 
 use crate::blob::Blob;
-use crate::change::ChangeId;
+use crate::change::{ChangeId, decode_revision, encode_revision};
 use crate::damage::{Checked, Damage};
 use crate::map::prefetch_lines;
 
@@ -54,7 +54,7 @@ impl<'a> IndexEntry<'a> {
         put_varint(out, (self.payload.len() as u64) << 2 | flags);
         put_varint(out, self.key.len() as u64);
         out.extend_from_slice(self.key);
-        put_varint(out, self.id.revision);
+        put_varint(out, encode_revision(self.id.revision));
         put_varint(out, self.id.sub.into());
         out.extend_from_slice(self.payload);
     }
@@ -66,7 +66,10 @@ impl<'a> IndexEntry<'a> {
         let payload_bytes_and_flags = input.varint()?;
         let key_bytes = input.varint()?;
         let key = input.bytes(key_bytes)?;
-        let id = ChangeId { revision: input.varint()?, sub: input.varint()?.try_into().ok()? };
+        let id = ChangeId {
+            revision: decode_revision(input.varint()?),
+            sub: input.varint()?.try_into().ok()?,
+        };
         let is_live = payload_bytes_and_flags & IS_LIVE != 0;
         let was_live = payload_bytes_and_flags & WAS_LIVE != 0;
         Some(Self {

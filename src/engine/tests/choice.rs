@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
+use urd_base::ids::Revision;
 use urd_wal::disk::memory::MemoryDisk;
 
 use self::Given::{
@@ -20,7 +21,7 @@ use crate::{AllowedJobs, ChangeId, Engine, EngineReader, JobKind};
 #[derive(Clone, Copy, Debug)]
 enum Given {
     CheckpointDue,
-    CompactUntil(u64),
+    CompactUntil(i64),
     MergesAllowed,
     CompactionIsNext,
     FoundIdle,
@@ -46,7 +47,7 @@ fn check(data: &EngineReader, table: &[(&[Given], NextJob)]) {
         for fact in *facts {
             match *fact {
                 CheckpointDue => allowed.checkpoint = true,
-                CompactUntil(revision) => allowed.compact_until = Some(revision),
+                CompactUntil(revision) => allowed.compact_until = Some(Revision(revision)),
                 MergesAllowed => allowed.merges = true,
                 CompactionIsNext => plan.is_compaction_next = true,
                 FoundIdle => plan.found_no_merge_or_rewrite = true,
@@ -63,7 +64,7 @@ fn check(data: &EngineReader, table: &[(&[Given], NextJob)]) {
 }
 
 /// An engine with a run and a segment on the disk for each of `files`, which has a put of each of its letters.
-fn engine_with(files: &[&str], compacted: Option<u64>) -> Engine {
+fn engine_with(files: &[&str], compacted: Option<i64>) -> Engine {
     let disk = MemoryDisk::new(512);
     let mut engine = small_engine();
     let mut revision = 0;
@@ -71,25 +72,23 @@ fn engine_with(files: &[&str], compacted: Option<u64>) -> Engine {
         for key in keys.as_bytes().chunks(1) {
             revision += 1;
             let (point, _) = engine.look_up_for_write(key).unwrap();
-            engine.put(point, ChangeId::first_of(revision), key, b"", b"value");
+            engine.put(point, ChangeId::first_of(Revision(revision)), key, b"", b"value");
         }
         block_on(
             engine.run_all_jobs(&disk, AllowedJobs { checkpoint: true, ..AllowedJobs::default() }),
         )
         .unwrap();
     }
-    block_on(
-        engine.run_all_jobs(
-            &disk,
-            AllowedJobs { compact_until: compacted, ..AllowedJobs::default() },
-        ),
-    )
+    block_on(engine.run_all_jobs(
+        &disk,
+        AllowedJobs { compact_until: compacted.map(Revision), ..AllowedJobs::default() },
+    ))
     .unwrap();
     engine
 }
 
-fn compact(until: u64) -> NextJob {
-    NextJob::Compaction { until }
+fn compact(until: i64) -> NextJob {
+    NextJob::Compaction { until: Revision(until) }
 }
 
 fn merge_keys(runs: std::ops::Range<usize>) -> NextJob {

@@ -4,6 +4,7 @@ use std::io::Read;
 
 use fastrand::Rng;
 use futures_lite::future::{block_on, poll_once};
+use urd_base::ids::Revision;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 
 use super::model::{Model, transfer};
@@ -29,7 +30,7 @@ fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<JobKind>) {
             model.change(&mut engine, &mut random, KEYS);
         }
         if round % 3 == 2 {
-            model.compacted = Some(model.revision - 5);
+            model.compacted = Some(Revision(model.revision.0 - 5));
         }
         let mut wanted =
             AllowedJobs { checkpoint: true, compact_until: model.compacted, merges: true };
@@ -52,8 +53,11 @@ fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<JobKind>) {
 fn has_either(engine: &Engine, models: &[Model]) -> bool {
     engine.check().unwrap();
     let compare = |model: &Model| model.compare(engine, &mut Rng::with_seed(1), KEYS);
-    let last =
-        engine.changes(crate::ChangeId::default()).unwrap().last().map_or(0, |it| it.id.revision);
+    let last = engine
+        .changes(crate::ChangeId::default())
+        .unwrap()
+        .last()
+        .map_or(Revision(0), |it| it.id.revision);
     models.iter().rfind(|model| model.revision == last).map(compare).is_some()
 }
 
@@ -238,7 +242,7 @@ fn a_value_that_was_read_before_is_verified_again() {
     let directory = tempfile::tempdir().unwrap();
     let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
     let mut engine = small_engine();
-    let id = crate::ChangeId::first_of(2);
+    let id = crate::ChangeId::first_of(Revision(2));
     engine.put(engine.look_up_for_write(b"key").unwrap().0, id, b"key", b"", b"a value");
     block_on(
         engine.run_all_jobs(&disk, AllowedJobs { checkpoint: true, ..AllowedJobs::default() }),

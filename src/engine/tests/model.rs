@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 use futures_lite::future::block_on;
+use urd_base::ids::Revision;
 use urd_wal::disk::Disk;
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -19,8 +20,8 @@ type Version = (ChangeId, Option<Vec<u8>>);
 pub(super) struct Model {
     keys: BTreeMap<Vec<u8>, Vec<Version>>,
     tables: BTreeMap<Vec<u8>, Vec<u8>>,
-    pub(super) revision: u64,
-    pub(super) compacted: Option<u64>,
+    pub(super) revision: Revision,
+    pub(super) compacted: Option<Revision>,
 }
 
 fn key(random: &mut Rng, keys: usize) -> Vec<u8> {
@@ -57,7 +58,7 @@ impl Model {
             self.tables.insert(key, value);
             return;
         }
-        self.revision += if random.u16(..500) == 0 { 3 << 30 } else { 1 };
+        self.revision.0 += if random.u16(..500) == 0 { 3 << 30 } else { 1 };
         for sub in 0..[1, 1, 1, 12][random.usize(..4)] {
             let id = ChangeId { revision: self.revision, sub };
             let key = key(random, keys);
@@ -89,8 +90,8 @@ impl Model {
     }
 
     pub(super) fn compare(&self, reader: &EngineReader, random: &mut Rng, keys: usize) {
-        let revision = random.u64(self.compacted.unwrap_or(0)..=self.revision);
-        let within = ChangeId { revision: revision + 1, sub: random.u32(..12) };
+        let revision = Revision(random.i64(self.compacted.unwrap_or_default().0..=self.revision.0));
+        let within = ChangeId { revision: revision.next(), sub: random.u32(..12) };
         for until in [ChangeId::MAX, ChangeId::last_of(revision), within] {
             self.compare_keys(reader, until, &key(random, keys), &key(random, keys));
         }
@@ -117,14 +118,20 @@ impl Model {
             }
         }
         kept.sort();
-        let from = ChangeId::first_of(random.u64(..=self.revision));
+        let from = ChangeId::first_of(Revision(random.i64(0..=self.revision.0)));
         let changes = reader.changes(from).unwrap().map(|change| change.id);
         assert!(changes.eq(kept.iter().copied().filter(|id| *id >= from)));
         assert_eq!(reader.kept_changes(), kept.len() as u64);
-        self.compare_replaced(reader, kept, random.u64(..=revision), revision);
+        self.compare_replaced(reader, kept, Revision(random.i64(0..=revision.0)), revision);
     }
 
-    fn compare_replaced(&self, reader: &EngineReader, mut kept: Vec<ChangeId>, old: u64, new: u64) {
+    fn compare_replaced(
+        &self,
+        reader: &EngineReader,
+        mut kept: Vec<ChangeId>,
+        old: Revision,
+        new: Revision,
+    ) {
         let pairs = self.keys.values().flat_map(|versions| versions.windows(2));
         let pairs = pairs.filter(|it| it[0].1.is_some() && it[0].0.revision <= old);
         let expected: BTreeSet<_> =
@@ -225,7 +232,9 @@ fn run(seed: u64, sizes: &[EngineSizes]) {
                 finish(&mut engine, jobs.swap_remove(random.usize(..jobs.len())), &disk)
             }
             120..126 => {
-                model.compacted = Some(random.u64(model.compacted.unwrap_or(0)..=model.revision))
+                model.compacted = Some(Revision(
+                    random.i64(model.compacted.unwrap_or_default().0..=model.revision.0),
+                ))
             }
             126..129 => model.compare(&engine, random, keys),
             129 => {
@@ -281,8 +290,11 @@ fn check_defragmentation(engine: &mut Engine, model: &Model, disk: &MemoryDisk) 
     );
     // A start computes the size of the records from the segments. It must find what the writes and compactions have counted.
     let view = engine.publish();
-    let opened =
-        crate::history::History::from_segments(view.history.parts().cloned().collect(), 0, 0);
+    let opened = crate::history::History::from_segments(
+        view.history.parts().cloned().collect(),
+        0,
+        Revision(0),
+    );
     assert_eq!(opened.kept_record_bytes, view.history.kept_record_bytes);
 }
 

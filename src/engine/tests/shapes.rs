@@ -1,6 +1,7 @@
 //! Large and unusual data.
 
 use futures_lite::future::block_on;
+use urd_base::ids::Revision;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::{open_small, small_engine};
@@ -14,7 +15,7 @@ fn key(number: u64) -> Vec<u8> {
 /// Makes the next revision. Without a value it is a deletion.
 fn write(engine: &mut Engine, revision: &mut u64, key: &[u8], value: Option<&[u8]>) {
     *revision += 1;
-    let id = ChangeId::first_of(*revision);
+    let id = ChangeId::first_of(Revision(*revision as i64));
     let (point, _) = engine.look_up_for_write(key).unwrap();
     match value {
         Some(value) => engine.put(point, id, key, b"head", value),
@@ -51,7 +52,7 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
             let mut count = CountProgress::default();
             let from = key(100);
             let to = key(11_900);
-            let until = ChangeId::last_of(until);
+            let until = ChangeId::last_of(Revision(until as i64));
             let mut steps = std::iter::repeat_with(|| {
                 engine.count_at(&mut count, &from, Some(&to), until, &mut 500).unwrap()
             });
@@ -70,7 +71,7 @@ fn a_count_at_an_old_revision_does_not_read_updates() {
         write(&mut engine, &mut revision, &key(number % keys), Some(b""));
     }
     defragment(&mut engine);
-    let until = ChangeId::last_of(2 * keys);
+    let until = ChangeId::last_of(Revision(2 * keys as i64));
     let count =
         engine.count_at(&mut CountProgress::default(), &key(10), None, until, &mut 200).unwrap();
     assert_eq!(count, Some(keys - 10));
@@ -89,7 +90,7 @@ fn keys_may_be_longer_than_a_node_and_have_many_versions() {
     }
     defragment(&mut engine);
     for number in 0..40 {
-        let until = ChangeId::last_of(u64::from(number) * 51 + 20);
+        let until = ChangeId::last_of(Revision(i64::from(number) * 51 + 20));
         let entry = engine.find(&long(number % 10), until).unwrap().unwrap();
         assert_eq!(engine.change(entry.id).unwrap().unwrap().value, [number]);
         assert_eq!(engine.find(b"hot", until).unwrap().unwrap().id.revision, until.revision);
@@ -170,7 +171,11 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
             engine.cache_look_ups(found.take().unwrap());
         }
         engine.set_defragmenting(true);
-        let wanted = AllowedJobs { checkpoint: false, compact_until: Some(revision), merges: true };
+        let wanted = AllowedJobs {
+            checkpoint: false,
+            compact_until: Some(Revision(revision as i64)),
+            merges: true,
+        };
         block_on(engine.run_all_jobs(&MemoryDisk::new(512), wanted)).unwrap();
         if let Some(found) = found {
             engine.cache_look_ups(found);
@@ -188,7 +193,7 @@ fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
         write(&mut engine, &mut revision, key, value);
         engine.publish();
     }
-    for (checkpoint, compacted) in [(false, Some(revision + 1)), (true, None)] {
+    for (checkpoint, compacted) in [(false, Some(Revision(revision as i64 + 1))), (true, None)] {
         block_on(engine.run_all_jobs(
             &disk,
             AllowedJobs { checkpoint, compact_until: compacted, merges: false },
@@ -241,7 +246,8 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
             engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached).unwrap(),
         );
         for (number, key) in numbers.zip(&keys) {
-            let found = engine.look_up_for_write(key).unwrap().1.map(|entry| entry.id.revision);
+            let found =
+                engine.look_up_for_write(key).unwrap().1.map(|entry| entry.id.revision.0 as u64);
             let expected = if number % 2 == 0 { Some(number / 2 + 1) } else { None };
             assert_eq!(found, expected, "{number}");
         }

@@ -16,6 +16,9 @@ use super::bolt::read::Database;
 use super::buckets::{self, meta};
 use super::{EtcdFileError, restore};
 
+/// The compacted revision of a database without a compaction, as in etcd.
+const NEVER_COMPACTED: Revision = Revision(-1);
+
 /// A store that has the first changes of a database.
 #[derive(Debug)]
 pub struct Conversion {
@@ -40,7 +43,7 @@ pub struct CopiedChanges {
     pub is_last: bool,
     /// The database's newest revision.
     revision: Revision,
-    /// The revision of the last compaction that has begun, or -1.
+    /// The revision of the last compaction that has begun, or `NEVER_COMPACTED`.
     compacted_revision: Revision,
     is_compacting: bool,
 }
@@ -61,14 +64,14 @@ impl From<EtcdFileError> for ConversionFailure {
 
 impl Conversion {
     /// Begins with an empty store. `orphans` are the keys that an earlier attempt has found to name a missing lease: they get
-    /// none. A compacted revision of -1 means no compaction.
+    /// none.
     pub fn new(orphans: Orphans) -> Self {
         Self {
             loader: Loader::new(Engine::new(), orphans),
             last_change_key: Vec::new(),
             complete_revision: Revision(0),
             first_compacted_revision: None,
-            compacted_revision: Revision(-1),
+            compacted_revision: NEVER_COMPACTED,
         }
     }
 
@@ -84,11 +87,11 @@ impl Conversion {
 
     /// The revision up to which the engine may compact: that of etcd's last compaction, once all changes up to it are added.
     /// `None` before that, or if etcd has not compacted.
-    pub fn compactable(&self) -> Option<u64> {
-        if self.compacted_revision > self.complete_revision {
+    pub fn compactable(&self) -> Option<Revision> {
+        if !(Revision(0)..=self.complete_revision).contains(&self.compacted_revision) {
             return None;
         }
-        u64::try_from(self.compacted_revision.0).ok()
+        Some(self.compacted_revision)
     }
 
     /// Copies the changes after the last added one from etcd's bucket `key`: about `budget_bytes`, and at least one if there is
@@ -98,7 +101,7 @@ impl Conversion {
         database: &Database,
         budget_bytes: usize,
     ) -> Result<CopiedChanges, EtcdFileError> {
-        let position = restore::position(database, 0)?;
+        let position = restore::position(database)?;
         let finished_compaction =
             restore::compaction_revision(database, meta::FINISHED_COMPACTION)?;
         let mut copied = CopiedChanges {
@@ -106,7 +109,7 @@ impl Conversion {
             lengths: Vec::new(),
             is_last: true,
             revision: position.revision,
-            compacted_revision: position.compacted.unwrap_or(Revision(-1)),
+            compacted_revision: position.compacted.unwrap_or(NEVER_COMPACTED),
             is_compacting: finished_compaction != position.compacted,
         };
         let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(copied) };
@@ -168,7 +171,7 @@ impl Conversion {
         self.add(&copied)?;
         let contents = restore::contents(database)?;
         self.check_leases(&contents)?;
-        let position = restore::position(database, 0)?;
+        let position = restore::position(database)?;
         Ok(self.loader.finish(&contents, &position).map_err(EtcdFileError::from)?)
     }
 }

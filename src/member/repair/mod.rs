@@ -44,7 +44,7 @@ use self::marker::Marker;
 pub use self::pieces::{Offer, SalvagedPieces, WantedPiece};
 pub use self::restarts::{DamagedMember, RepairCause, RestartFacts, StartStage};
 pub(super) use self::serving::SnapshotOffers;
-use urd_base::ids::{Index, MemberId, Revision};
+use urd_base::ids::{Index, MemberId};
 use urd_store::Store;
 use urd_store::storage;
 
@@ -225,7 +225,7 @@ impl<D: Disk> Repair<D> {
             if !self.records_from_peers.contains_key(id) {
                 let Some(record) = ask_peers_in_turn(services, WantedPiece::Change(*id)).await
                 else {
-                    self.findings.lost_revision = Some(Revision(id.revision.cast_signed()));
+                    self.findings.lost_revision = Some(id.revision);
                     return Ok(());
                 };
                 RarePath::RepairByRecords.mark();

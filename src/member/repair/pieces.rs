@@ -6,7 +6,7 @@
 //! ```
 
 use bytes::Bytes;
-use urd_base::ids::{Index, MemberId, Term};
+use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::numbers::{ByteReader, put_numbers};
 use urd_engine::{ChangeId, StoreSalvage};
 use urd_wal::salvage::Fragment;
@@ -28,7 +28,7 @@ impl WantedPiece {
     /// Encodes the request of `from`, a member under repair: a byte for its kind, the member's id, and two arguments.
     pub(crate) fn encode(self, from: MemberId) -> Bytes {
         let (kind, first_argument, second_argument) = match self {
-            Self::Change(id) => (0, id.revision, id.sub.into()),
+            Self::Change(id) => (0, id.revision.0.cast_unsigned(), id.sub.into()),
             Self::EntryBefore { index, term } => (1, index.0, term.0),
             Self::Snapshot { floor, of_leader } => (2, floor.0, of_leader.into()),
             Self::FreshSnapshot => (3, 0, 0),
@@ -44,7 +44,7 @@ impl WantedPiece {
         let [from, first_argument, second_argument] = ByteReader { unread: rest }.numbers()?;
         let wanted = match kind {
             0 => Self::Change(ChangeId {
-                revision: first_argument,
+                revision: Revision(first_argument.cast_signed()),
                 sub: second_argument.try_into().ok()?,
             }),
             1 => Self::EntryBefore { index: Index(first_argument), term: Term(second_argument) },

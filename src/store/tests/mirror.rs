@@ -38,11 +38,11 @@ fn set_phase(phase: Phase) -> Command {
 
 /// All changes after a revision that were not removed, in order.
 fn changes_after(view: &View, revision: i64) -> Vec<Change> {
-    let from = urd_engine::ChangeId::first_of((revision + 1).cast_unsigned());
+    let from = urd_engine::ChangeId::first_of(Revision(revision + 1));
     let changes = crate::tests::history(view.snapshot().changes(from)).map(|change| {
         let value = LiveKeyValue::of_change(&change).map(|live| live.record);
         Change {
-            revision: change.id.revision.cast_signed(),
+            revision: change.id.revision.0,
             sub: change.id.sub,
             key: change.key.to_vec().into(),
             value: value.map(|it| it.value.to_bytes()).unwrap_or_default(),

@@ -4,7 +4,7 @@
 //! must only be no panic, also not in the jobs that follow. The offsets are from `src/engine/FORMAT.md`.
 
 use futures_lite::future::block_on;
-use urd_base::ids::Index;
+use urd_base::ids::{Index, Revision};
 use urd_store::Store;
 use urd_store::storage;
 use urd_wal::disk::memory::MemoryDisk;
@@ -93,7 +93,7 @@ fn run(set: &EngineSample, edits: &Edits<'_>) -> FuzzOutcome {
         engine.set_defragmenting(true);
         let wanted = urd_engine::AllowedJobs {
             checkpoint: true,
-            compact_until: Some(1 << 40),
+            compact_until: Some(Revision(1 << 40)),
             merges: true,
         };
         block_on(engine.run_all_jobs(&disk, wanted)).expect("files that are checked can be merged");
