@@ -66,9 +66,9 @@ impl LeaseService {
     }
 
     /// Notifies the lessor, which times the leases, that the raft entry which it proposed in `term` was applied.
-    pub(super) fn proposal_applied(&mut self, term: Term) {
+    pub(super) fn proposal_applied(&mut self, now: Instant, term: Term) {
         if self.lessor_leads_in(term) {
-            self.lessor.proposal_applied();
+            self.lessor.proposal_applied(now);
         }
     }
 

@@ -213,7 +213,7 @@ impl<W: World> Member<W> {
         let view = self.driver.published();
         self.membership.connected = Arc::clone(view.members());
         self.world.update_connections(view.members(), self.driver.node().leads());
-        if view.is_removed(self.settings.member) {
+        if view.members().is_removed(self.settings.member) {
             self.membership.mark_removed();
         }
     }
@@ -417,7 +417,7 @@ impl<W: World> Member<W> {
                         ShardResponse::Applied { key, outcomes, view, stages, slow: slow_entry };
                     self.world.respond(shard, response);
                 }
-                BatchOwner::Lessor(term) => self.leases.proposal_applied(term),
+                BatchOwner::Lessor(term) => self.leases.proposal_applied(self.world.now(), term),
                 BatchOwner::V2Expiry => self.v2_expiry.applied(),
                 BatchOwner::Quota => self.upkeep.quota.end_disarm_attempt(self.world.now()),
                 // Nobody waits for the automatic promotion of a learner.

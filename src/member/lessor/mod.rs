@@ -85,6 +85,13 @@ struct TimedLease {
     is_held_for_etcd: bool,
 }
 
+impl TimedLease {
+    /// Whether the lease's time is over, so that it will be revoked, and cannot be renewed.
+    fn has_expired(&self, now: Instant) -> bool {
+        self.expires_at <= now && !self.is_held_for_etcd
+    }
+}
+
 /// The lessor's proposal in flight. It revokes the leases `expired`, and clears the stored remaining TTL of those in `cleared`.
 #[derive(Debug)]
 struct ProposalInFlight {
@@ -257,8 +264,8 @@ impl<A> Lessor<A> {
             self.responses.push((sender, Ok(None)));
             return;
         };
-        if lease.expires_at <= now && !lease.is_held_for_etcd {
-            // The lease has expired. Respond to the renewal only after the lease's keys are deleted.
+        if lease.has_expired(now) {
+            // Respond to the renewal only after the lease's keys are deleted.
             self.waiting_renewals.entry(id).or_default().push(sender);
             return;
         }
@@ -446,9 +453,9 @@ impl<A> Lessor<A> {
     }
 
     /// Records that the batch from `Lessor::take_next_batch` was applied, and responds to the lease renewals that waited for it.
-    pub(crate) fn proposal_applied(&mut self) {
+    pub(crate) fn proposal_applied(&mut self, now: Instant) {
         let Some(ProposalInFlight { cleared, .. }) = self.in_flight.take() else { return };
-        self.end_clearing(cleared, Ok(()));
+        self.end_clearing(now, cleared, Ok(()));
     }
 
     /// Records that the batch from `Lessor::take_next_batch` was refused or lost. Renewals that waited for it fail; expiries are
@@ -459,18 +466,27 @@ impl<A> Lessor<A> {
         self.to_revoke.extend(expired);
         // Drop the queued writes of remaining TTLs: each lease is queued again when its timer next fires.
         self.to_checkpoint.clear();
-        self.end_clearing(cleared, Err(unavailable));
+        self.end_clearing(now, cleared, Err(unavailable));
     }
 
     /// Records the `outcome` of the entry that clears the stored TTLs of the leases `cleared`, and responds to their renewals.
     /// After a failure, the store may still have the partial TTL.
-    fn end_clearing(&mut self, cleared: Vec<LeaseId>, outcome: Result<(), Unavailable>) {
+    fn end_clearing(
+        &mut self,
+        now: Instant,
+        cleared: Vec<LeaseId>,
+        outcome: Result<(), Unavailable>,
+    ) {
         for id in cleared {
             if let Some(lease) = self.leases.get_mut(&id)
                 && lease.stored_ttl == StoredTtl::Clearing
             {
                 lease.stored_ttl =
                     if outcome.is_ok() { StoredTtl::Full } else { StoredTtl::Partial };
+                // A renewal that came after the expiry has not extended the lease. So all renewals wait for the revocation.
+                if outcome.is_ok() && lease.has_expired(now) {
+                    continue;
+                }
                 let ttl = whole_seconds(lease.ttl);
                 self.respond_to_waiting_renewals(id, outcome.map(|()| Some(ttl)));
             }

@@ -97,7 +97,7 @@ impl Bench {
     fn settle(&mut self) {
         while let Some(batch) = self.propose() {
             self.apply(batch);
-            self.lessor.proposal_applied();
+            self.lessor.proposal_applied(self.now);
         }
     }
 
@@ -163,7 +163,7 @@ fn a_renewal_that_comes_too_late_waits_for_the_revocation() {
     let entry = bench.propose().expect("the expiry");
     assert_eq!(bench.renew(2, 7), []);
     bench.apply(entry);
-    bench.lessor.proposal_applied();
+    bench.lessor.proposal_applied(bench.now);
     assert_eq!(bench.lessor.take_responses(), [(1, Ok(None)), (2, Ok(None))]);
 }
 
@@ -212,7 +212,7 @@ fn no_lease_ends_before_its_holder_was_told() {
                 4..7 => {
                     if let Some(entry) = entry.take() {
                         bench.apply(entry);
-                        bench.lessor.proposal_applied();
+                        bench.lessor.proposal_applied(bench.now);
                     }
                 }
                 _ => entry = entry.or(bench.propose()),
@@ -245,7 +245,7 @@ fn a_renewal_after_a_checkpoint_is_answered_when_that_is_cleared() {
     let entry = bench.propose().expect("it is cleared");
     assert_eq!(bench.renew(2, 7), []);
     bench.apply(entry);
-    bench.lessor.proposal_applied();
+    bench.lessor.proposal_applied(bench.now);
     assert_eq!(bench.checkpointed(7), 0);
     assert_eq!(bench.lessor.take_responses(), [(1, Ok(Some(60))), (2, Ok(Some(60)))]);
     assert_eq!(bench.renew(3, 7), [(3, Ok(Some(60)))]);
@@ -260,11 +260,28 @@ fn a_renewal_beside_a_checkpoint_under_way_waits_too() {
     let checkpoint = bench.propose().expect("a checkpoint");
     assert_eq!(bench.renew(1, 7), []);
     bench.apply(checkpoint);
-    bench.lessor.proposal_applied();
+    bench.lessor.proposal_applied(bench.now);
     assert_eq!(bench.lessor.take_responses(), []);
     bench.settle();
     assert_eq!(bench.checkpointed(7), 0);
     assert_eq!(bench.lessor.take_responses(), [(1, Ok(Some(60)))]);
+}
+
+#[test]
+fn a_lease_that_expires_while_its_checkpoint_is_cleared_is_not_reported_as_renewed() {
+    let mut bench = Bench::new();
+    bench.grant(7, 6);
+    bench.live(5);
+    assert_eq!(bench.checkpointed(7), 1);
+    assert_eq!(bench.renew(1, 7), []);
+    let entry = bench.propose().expect("it is cleared");
+    bench.sleep(6100);
+    assert_eq!(bench.renew(2, 7), []);
+    bench.apply(entry);
+    bench.lessor.proposal_applied(bench.now);
+    bench.settle();
+    assert!(!bench.exists(7));
+    assert_eq!(bench.lessor.take_responses(), [(1, Ok(None)), (2, Ok(None))]);
 }
 
 #[test]
@@ -312,7 +329,7 @@ fn a_lease_granted_anew_is_not_ended_for_the_old_one() {
     bench.revoke(7);
     bench.grant(7, 30);
     bench.apply(expiry);
-    bench.lessor.proposal_applied();
+    bench.lessor.proposal_applied(bench.now);
     assert!(bench.exists(7));
     assert_eq!(bench.remaining(7), Some(30));
 }
@@ -343,7 +360,7 @@ fn entries_are_bounded_and_nothing_is_left_behind() {
         let before_last = &expiry.leases[..expiry.leases.len() - 1];
         assert!(before_last.iter().map(keys).sum::<usize>() < limits::LEASE_KEYS_PER_EXPIRY);
         bench.apply(batch);
-        bench.lessor.proposal_applied();
+        bench.lessor.proposal_applied(bench.now);
         entries += 1;
     }
     assert!(entries >= LEASES as usize / limits::LEASES_PER_EXPIRY, "{entries} entries");
@@ -399,7 +416,7 @@ fn who_does_not_lead_knows_nothing() {
     bench.live(100);
     assert!(bench.exists(7));
     // An outcome from before says nothing any more.
-    bench.lessor.proposal_applied();
+    bench.lessor.proposal_applied(bench.now);
     bench.lessor.proposal_failed(bench.now, Unavailable::LeaderChanged);
 }
 
