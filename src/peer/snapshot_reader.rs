@@ -25,6 +25,8 @@ struct SnapshotConnection {
     writer: PeerFrameWriter,
     /// Position in the whole snapshot, counted in chunks from 0, of the next chunk that arrives on this connection.
     next_chunk_index: u64,
+    /// Whether the last chunk that arrived on this connection is not acknowledged yet.
+    owes_ack: bool,
 }
 
 /// Sender and header of the newest incoming snapshot, and a channel that passes a reconnect to its reader to resume the transfer.
@@ -34,12 +36,9 @@ pub(super) struct ResumableSnapshot {
 }
 
 impl SnapshotConnection {
-    /// Acknowledges the previous snapshot chunk if `owes_ack` is set, and reads the next frame.
-    async fn read_frame(
-        &mut self,
-        owes_ack: bool,
-    ) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
-        if owes_ack {
+    /// Acknowledges this connection's last chunk, unless that is done, and reads the next frame.
+    async fn read_frame(&mut self) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
+        if std::mem::take(&mut self.owes_ack) {
             self.writer
                 .write_frame(PeerFrameKind::ChunkAck, limits::PEER_STALL_MAX, |_| {})
                 .await?;
@@ -73,8 +72,6 @@ pub struct SnapshotReader {
     transfer: CountedTransfer,
     /// The number of chunks that [`next`](Self::next) has returned.
     chunks_received: u64,
-    /// Whether the last snapshot chunk received on the current connection is not acknowledged yet.
-    owes_ack: bool,
     is_complete: bool,
 }
 
@@ -92,7 +89,7 @@ impl SnapshotReader {
                     if self.connection.next_chunk_index <= self.chunks_received =>
                 {
                     self.connection.next_chunk_index += 1;
-                    self.owes_ack = true;
+                    self.connection.owes_ack = true;
                     // Skip duplicates: after a reconnect, the sender repeats a chunk whose acknowledgement was lost.
                     if self.connection.next_chunk_index > self.chunks_received {
                         self.chunks_received += 1;
@@ -121,18 +118,11 @@ impl SnapshotReader {
 
     /// Reads the next frame. Switches to a new connection as soon as the sender makes one, even if the old one seems alive.
     async fn read_frame(&mut self) -> Result<(PeerFrameKind, Bytes), SnapshotError> {
-        let Self {
-            connection,
-            new_connections,
-            owes_ack,
-            can_resume_snapshot,
-            chunks_received,
-            ..
-        } = self;
+        let Self { connection, new_connections, can_resume_snapshot, chunks_received, .. } = self;
         loop {
             // The outer `Err` is no failure: it carries the sender's new connection, or `None` if another transfer has begun.
             let replaced = async { Err(new_connections.recv().await) };
-            let read = async { Ok(connection.read_frame(std::mem::take(owes_ack)).await) };
+            let read = async { Ok(connection.read_frame().await) };
             let new_connection = match or(replaced, read).await {
                 Ok(Ok(frame)) => return Ok(frame),
                 Ok(Err(broken)) if !*can_resume_snapshot => return Err(broken.into()),

@@ -36,6 +36,8 @@ struct Recorder {
     refusals: RefCell<Vec<PeerRefusal>>,
     removed: RefCell<Vec<MemberId>>,
     snapshots: RefCell<Vec<Snapshot>>,
+    /// The reader of a snapshot with the header "hold", which the test reads itself.
+    held_reader: RefCell<Option<SnapshotReader>>,
 }
 
 /// The sender, the header and the data.
@@ -73,6 +75,10 @@ impl Handler for Rc<Recorder> {
     }
 
     fn snapshot(&self, from: MemberId, header: Bytes, mut reader: SnapshotReader) {
+        if header == "hold" {
+            self.held_reader.replace(Some(reader));
+            return;
+        }
         let recorder = Rc::clone(self);
         runtime::spawn_local(async move {
             let mut all = Vec::new();

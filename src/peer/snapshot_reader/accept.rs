@@ -26,7 +26,8 @@ pub(crate) async fn accept_snapshot(
     reader.body_bytes_max = PEER_SNAPSHOT_HEADER_BYTES_MAX;
     let (kind, body) = reader.read_frame_within(limits::PEER_HANDSHAKE_TIMEOUT).await?;
     reader.body_bytes_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
-    let mut connection = SnapshotConnection { reader, writer, next_chunk_index: 0 };
+    let mut connection =
+        SnapshotConnection { reader, writer, next_chunk_index: 0, owes_ack: false };
     match (kind, body.split_first_chunk()) {
         (PeerFrameKind::Header, _) => begin_transfer(shared, peer, body, connection),
         (PeerFrameKind::Resume, Some((acknowledged_chunks, header))) => {
@@ -55,7 +56,6 @@ fn begin_transfer(
         traffic: Rc::clone(&peer.traffic),
         transfer: CountedTransfer::begin(&peer.traffic, |traffic| &mut traffic.snapshots_received),
         chunks_received: 0,
-        owes_ack: false,
         is_complete: false,
     };
     shared.handler.snapshot(peer.id, header, reader);

@@ -138,3 +138,41 @@ fn a_restarted_receiver_refuses_to_continue() {
         assert_eq!(sent.await, Err(refused));
     });
 }
+
+#[test]
+fn a_chunk_is_acknowledged_once_if_the_sender_reconnects_while_it_is_processed() {
+    run(async {
+        let (one, _two) = pair();
+        let hello = Hello {
+            supported_versions: SUPPORTED_VERSIONS,
+            cluster: ClusterId(9),
+            from: MemberId(2),
+            to: MemberId(1),
+            purpose: ConnectionPurpose::Snapshot,
+        };
+        let (.., first) = greet(&one.address, hello).await;
+        let mut frames = Vec::new();
+        frame::put(&mut frames, PeerFrameKind::Header, |out| out.extend(b"hold"));
+        frame::put(&mut frames, PeerFrameKind::Chunk, |out| out.extend(b"data"));
+        first.write(&frames, PATIENCE).await.unwrap();
+        until("the transfer has begun", || one.recorder.held_reader.borrow().is_some()).await;
+        let mut snapshot = one.recorder.held_reader.take().unwrap();
+        assert_eq!(snapshot.next().await, Ok(Some("data".into())));
+
+        let (.., mut responses, second) = greet(&one.address, hello).await;
+        let from_first_chunk = [&0_u64.to_le_bytes()[..], b"hold"].concat();
+        frames.clear();
+        frame::put(&mut frames, PeerFrameKind::Resume, |out| out.extend(from_first_chunk));
+        frame::put(&mut frames, PeerFrameKind::Chunk, |out| out.extend(b"data"));
+        frame::put(&mut frames, PeerFrameKind::End, |_| {});
+        second.write(&frames, PATIENCE).await.unwrap();
+        // The new connection reaches the reader before it asks for the next chunk.
+        runtime::sleep(Duration::from_millis(100)).await;
+        assert_eq!(snapshot.next().await, Ok(None));
+        snapshot.finish(Ok(())).await.unwrap();
+        for expected in [PeerFrameKind::ChunkAck, PeerFrameKind::Outcome] {
+            let (kind, _) = responses.read_frame_within(PATIENCE).await.unwrap();
+            assert_eq!(kind, expected);
+        }
+    });
+}
