@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use urd_base::{manual, output};
 use urd_config::{Config, LoadedCommand};
 use urd_proxy as proxy;
-use urd_server as server;
-use urd_server::carrier::{self, Carrier};
+use urd_server::serve;
+use urd_start::carrier::{self, Carrier};
 use urd_system::logging;
 
 /// The exit code if the configuration is invalid.
@@ -74,10 +74,10 @@ fn run(config: &Config, warnings: &[String], carrier: Option<Carrier>) -> ExitCo
     }
     end_on_panic();
     let ended = match carrier {
-        Some(carrier) => carrier.run(),
-        None => {
-            server::run(config).map(|()| ExitCode::SUCCESS).map_err(carrier::CarrierError::from)
-        }
+        Some(carrier) => carrier.run(&serve),
+        None => urd_start::run(config, &serve)
+            .map(|()| ExitCode::SUCCESS)
+            .map_err(carrier::CarrierError::from),
     };
     ended.unwrap_or_else(|error| {
         tracing::error!(target: logging::FATAL, "{error}");

@@ -1,6 +1,7 @@
 //! The process and its machine: CPUs, memory, threads, signals, the log and the service manager. Members and proxies use it.
 
 pub mod certificate;
+pub mod clock;
 pub mod cpus;
 mod error;
 pub mod executor;

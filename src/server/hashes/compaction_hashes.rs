@@ -11,9 +11,8 @@ use std::sync::{Arc, OnceLock};
 use urd_base::ids::Revision;
 use urd_base::mutex::Mutex;
 use urd_runtime as runtime;
+use urd_start::repair::restart::Restarter;
 use urd_store::{HashKv, HashScan, View};
-
-use crate::repair::restart::Restarter;
 
 /// Number of recent compactions whose hashes are kept. etcd keeps as many.
 const HASHES_MAX: usize = 10;

@@ -18,12 +18,12 @@ use urd_member::peer_request;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use urd_runtime as runtime;
+use urd_start::repair::divergence;
 use urd_store::View;
 use urd_store::command::CommandKind;
 use urd_system::stop::Stop;
 
 use super::comparer::Comparer;
-use crate::repair::divergence;
 use crate::shard::ServerShard;
 use crate::tasks::response_log::log_response;
 

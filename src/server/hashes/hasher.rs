@@ -7,9 +7,8 @@ use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_member::peer_request::HistoryHash;
 use urd_runtime::Pool;
+use urd_start::repair::restart::Restarter;
 use urd_store::{HashScan, View};
-
-use crate::repair::restart::Restarter;
 
 /// Hashes the history of the keys on a background thread, one request at a time.
 pub struct Hasher {

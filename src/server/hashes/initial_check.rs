@@ -15,11 +15,11 @@ use urd_base::ids::{Index, MemberId, Revision};
 use urd_member::repair::RepairCause;
 use urd_peer::PeerTransport;
 use urd_runtime::sleep;
+use urd_start::RunError;
+use urd_start::repair::divergence;
 use urd_store::View;
 
 use super::comparer::{Comparer, OwnHash};
-use crate::error::RunError;
-use crate::repair::divergence;
 use crate::shard::ServerShard;
 use crate::tasks::member_reports;
 use crate::tasks::publish::lists_name_and_client_urls;

@@ -9,8 +9,8 @@ use futures_lite::future::pending;
 use urd_net::{ListenerOptions, accept};
 use urd_rpc::Scope;
 use urd_runtime::{self as runtime, Task};
+use urd_start::listeners::listen::{Listeners, Listening};
 
-use crate::listeners::listen::{Listeners, Listening};
 use crate::mesh::ToShard;
 use crate::mesh::port::Port;
 use crate::shard::MemberShared;

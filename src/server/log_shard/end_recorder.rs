@@ -1,4 +1,4 @@
-//! Keeps the file [`log_end`](crate::data_dir::log_end) up to date, on a separate thread, so that no request waits for
+//! Keeps the file [`log_end`](urd_start::data_dir::log_end) up to date, on a separate thread, so that no request waits for
 //! it.
 
 use std::fs::File;
@@ -8,9 +8,8 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 
 use urd_runtime as runtime;
+use urd_start::data_dir::log_end::LogEndFile;
 use urd_wal::LogPosition;
-
-use crate::data_dir::log_end::LogEndFile;
 
 /// Records the log's durable end in the file `log-end`, so that the next start can detect a truncated log.
 pub struct EndRecorder {

@@ -10,45 +10,38 @@ use urd_api::quota;
 use urd_base::ids::Index;
 use urd_base::version::SUPPORTED_VERSIONS;
 use urd_base::{limits, url};
-use urd_client::tls::TlsIdentity;
-use urd_config::Config;
 use urd_formats::archive::ArchiveQueue;
 use urd_member::admission::DiskRecord;
 use urd_member::{FailoverSettings, Member, MemberEnd, MemberSettings, Quota, WorkBounds, raft};
 use urd_peer::PeerTransport;
 use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_runtime::{self as runtime, Task};
+use urd_start::admission::disk_file;
+use urd_start::admission::roster::{OpenMember, Roster};
+use urd_start::listeners::peer_port;
+use urd_start::{PreparedMember, RunError, member_list};
 use urd_store::View;
 use urd_system::memory_pressure::Prefetcher;
-use urd_system::stop::Stop;
 
 use super::accepting::Accepting;
 use super::end_recorder::EndRecorder;
 use super::inbox::Inbox;
+use super::open_data::{OpenedData, ServerDriver};
 use super::peer_service::PeerService;
+use super::rejoins::Rejoins;
 use super::snapshots::{SnapshotReceiver, SnapshotSender};
 use super::world::{self, ServerWorld};
-use crate::admission::disk_file;
-use crate::admission::rejoins::Rejoins;
-use crate::admission::roster::{OpenMember, Roster};
-use crate::error::RunError;
+use crate::frontend::Frontend;
 use crate::hashes::comparer::Comparer;
 use crate::hashes::hasher::Hasher;
 use crate::hashes::{corruption, initial_check};
-use crate::listeners::frontend::Frontend;
-use crate::listeners::listen::Listeners;
-use crate::listeners::peer_port;
-use crate::log_shard;
 use crate::mesh::port::{Port, post_to_all};
 use crate::mesh::uplink::Uplink;
 use crate::mesh::{LogShardEnd, ToShard};
-use crate::repair::scrubber::Scrubber;
+use crate::options;
 use crate::shard::{MemberShared, ServerShard, new_shard};
-use crate::start::claim::IdentityClaim;
-use crate::start::early_probes::EarlyProbes;
-use crate::start::open_data::{OpenedData, ServerDriver};
-use crate::start::supervisor::LogShardReport;
-use crate::start::{member_list, options};
+use crate::supervisor::LogShardReport;
+use crate::tasks::scrubber::Scrubber;
 use crate::tasks::{auto_compaction, member_reports, migration, publish, root_password, sampling};
 
 /// The raft index at which a new cluster's store begins, before any entry.
@@ -56,18 +49,9 @@ const BOOTSTRAP_INDEX: Index = Index(1);
 
 /// The inputs of the log shard's thread, such as configuration and listeners, prepared before any executor starts.
 pub struct LogExecutor {
-    pub config: Config,
+    pub member: PreparedMember,
     pub raft_options: raft::DriverOptions,
-    pub claim: IdentityClaim,
     pub shared: Arc<MemberShared>,
-    pub listeners: Listeners,
-    /// Answers health probes until the checkpoint and the log are open.
-    pub early_probes: Option<EarlyProbes>,
-    /// The certificate for connections with other members.
-    pub peer_certificate: Arc<TlsIdentity>,
-    pub stop: Stop,
-    /// Whether this start has converted the data of an etcd.
-    pub has_taken_over: bool,
 }
 
 impl LogExecutor {
@@ -89,27 +73,28 @@ impl LogExecutor {
         self.start_proposing(&local_shard);
         let frontend = Frontend::start(
             Rc::clone(&local_shard),
-            options::connection_options(&self.config, &shared.memory),
+            options::connection_options(&self.member.config, &shared.memory),
         );
         let shard_ports = connect_shards(&frontend, &inbox, shard_channels);
 
         let OpenedData { mut driver, disk } = self.open_data(archive).await?;
-        migration::begin(&local_shard, &driver.publish(), &self.config.state_dir())?;
+        migration::begin(&local_shard, &driver.publish(), &self.member.config.state_dir())?;
         let roster = self.open_roster(&driver)?;
-        root_password::begin(&local_shard, driver.published(), &self.config)?;
+        root_password::begin(&local_shard, driver.published(), &self.member.config)?;
         self.warn_of_changed_flags(&driver);
         report(LogShardReport::Opened);
 
         let log_end = driver.writer().log().durable_end();
         let log_end_recorder =
-            EndRecorder::start(&self.config.state_dir(), log_end, &shared.shards.cpus);
+            EndRecorder::start(&self.member.config.state_dir(), log_end, &shared.shards.cpus);
         let hasher = Rc::new(Hasher::new(&shared.shards.cpus, Arc::clone(&shared.restarter)));
         let peer_service = self.peer_service(&inbox, &local_shard, &disk, &hasher, &roster);
         let (transport, peer_accept_tasks) = self.connect_peers(peer_service, &frontend, &driver);
         let comparer = self.comparer(&transport, hasher);
         self.start_checks(&local_shard, &comparer, &inbox);
-        let has_passed_initial_check =
-            Cell::new(!self.config.initial_corrupt_check || self.claim.is_first_start);
+        let has_passed_initial_check = Cell::new(
+            !self.member.config.initial_corrupt_check || self.member.claim.is_first_start,
+        );
         let startup_view =
             if has_passed_initial_check.get() { None } else { Some(driver.publish()) };
         let initial_check =
@@ -125,13 +110,13 @@ impl LogExecutor {
         let defragmentations = Arc::clone(&shared.defragmentations);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
         // End the thread that has answered health probes during the start. A shard takes its listeners.
-        drop(self.early_probes);
+        drop(self.member.early_probes);
         // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
-        let accepting = Accepting::start(self.listeners, &shard_ports, &shared);
-        let member_loop = log_shard::run(
+        let accepting = Accepting::start(self.member.listeners, &shard_ports, &shared);
+        let member_loop = super::run(
             member,
-            self.config.heartbeat_interval,
-            &self.stop,
+            self.member.config.heartbeat_interval,
+            &self.member.stop,
             log_end_recorder,
             &has_passed_initial_check,
             &accepting,
@@ -167,7 +152,7 @@ impl LogExecutor {
             shared: Arc::clone(&self.shared),
             ports: Rc::clone(ports),
             transport,
-            state_dir: self.config.state_dir(),
+            state_dir: self.member.config.state_dir(),
             last_published: Cell::default(),
             known_learners: RefCell::new(world::learner_ids(driver.members())),
         }
@@ -176,10 +161,10 @@ impl LogExecutor {
     /// Opens the checkpoint and the log. With `--force-new-cluster`, this member becomes the only one. The peer URLs of its flags
     /// count only if the store has none for it.
     async fn open_data(&self, archive: Option<ArchiveQueue>) -> Result<OpenedData, RunError> {
-        let config = &self.config;
+        let config = &self.member.config;
         let cpus = &self.shared.shards.cpus;
         let mut data =
-            OpenedData::open(config, &self.raft_options, &self.claim, archive, cpus).await?;
+            OpenedData::open(config, &self.raft_options, &self.member.claim, archive, cpus).await?;
         if config.force_new_cluster {
             let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
             let own_member = ProtoMember { peer_ur_ls, ..self.shared.startup.advertised.clone() };
@@ -193,9 +178,9 @@ impl LogExecutor {
     /// log, or another disk than before.
     fn open_roster(&self, driver: &ServerDriver) -> Result<Rc<Roster>, RunError> {
         let own_id = self.shared.identity.member;
-        let state_dir = self.config.state_dir();
+        let state_dir = self.member.config.state_dir();
         let record = DiskRecord::of_running(
-            self.claim.disk_record.clone(),
+            self.member.claim.disk_record.clone(),
             own_id,
             driver.members().recorded(),
         );
@@ -212,7 +197,8 @@ impl LogExecutor {
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
     fn start_proposing(&self, local_shard: &Rc<ServerShard>) {
-        let compacting = auto_compaction::run(Rc::clone(local_shard), self.config.auto_compaction);
+        let compacting =
+            auto_compaction::run(Rc::clone(local_shard), self.member.config.auto_compaction);
         runtime::spawn_local(compacting).detach();
         let own_member = self.shared.startup.advertised.clone();
         let publishing = publish::run(Rc::clone(local_shard), own_member);
@@ -222,7 +208,7 @@ impl LogExecutor {
     /// Warns if bootstrap flags such as `--initial-cluster` have changed since the member's first start. The new values are
     /// ignored, which may explain why this member has no leader.
     fn warn_of_changed_flags(&self, driver: &ServerDriver) {
-        let flags = &self.claim.first_flags;
+        let flags = &self.member.claim.first_flags;
         let own_id = self.shared.identity.member;
         // A log that ends at the bootstrap index has no entry of any leader: this member has never been in a quorum.
         let warnings = if driver.node().last_index() > BOOTSTRAP_INDEX {
@@ -245,9 +231,9 @@ impl LogExecutor {
         roster: &Rc<Roster>,
     ) -> PeerService {
         PeerService {
-            rejoins: Rc::new(Rejoins::new(local_shard, roster, self.config.auto_rejoin)),
+            rejoins: Rc::new(Rejoins::new(local_shard, roster, self.member.config.auto_rejoin)),
             roster: Rc::clone(roster),
-            stop: self.stop.clone(),
+            stop: self.member.stop.clone(),
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
             snapshots: SnapshotReceiver::new(
@@ -267,11 +253,11 @@ impl LogExecutor {
         driver: &ServerDriver,
     ) -> (Rc<PeerTransport>, Vec<Task<()>>) {
         let own_id = self.shared.identity.member;
-        let options = options::transport_options(
-            &self.config,
+        let options = peer_port::transport_options(
+            &self.member.config,
             self.shared.identity,
             self.raft_options.start_id,
-            &self.peer_certificate,
+            &self.member.peer_certificate,
         );
         let rejoins = Rc::clone(&service.rejoins);
         let roster = Rc::clone(&service.roster);
@@ -279,15 +265,16 @@ impl LogExecutor {
         // The transport owns the service, so the service refers back to it only weakly.
         rejoins.transport.get_or_init(|| Rc::downgrade(&transport));
         // A member that joins has no members in its store yet, so it uses the list that the running cluster has sent.
-        let peers = match &self.claim.running_members {
+        let peers = match &self.member.claim.running_members {
             Some(running) if driver.members().is_empty() => {
                 member_list::peers(running.members.iter(), own_id)
             }
             _ => member_list::peers(driver.members().iter(), own_id),
         };
         transport.set_peers(&peers);
-        let listeners = std::mem::take(&mut self.listeners.peers);
-        let accept_tasks = peer_port::accept_all(listeners, &transport, Some(frontend));
+        let listeners = std::mem::take(&mut self.member.listeners.peers);
+        let accept_tasks =
+            peer_port::accept_all(listeners, &transport, Some(Rc::<Frontend>::clone(frontend)));
         (transport, accept_tasks)
     }
 
@@ -303,14 +290,14 @@ impl LogExecutor {
 
     /// Starts the tasks that look for damaged files, and for data that differ between members.
     fn start_checks(&self, local_shard: &Rc<ServerShard>, comparer: &Comparer, inbox: &Rc<Inbox>) {
-        corruption::start(local_shard, comparer, &self.stop, &self.config);
+        corruption::start(local_shard, comparer, &self.member.stop, &self.member.config);
         let scrubber = Scrubber {
             shard: Rc::clone(local_shard),
             comparer: comparer.clone(),
             inbox: Rc::clone(inbox),
-            config: self.config.clone(),
-            identity: self.claim.identity.clone(),
-            stop: self.stop.clone(),
+            config: self.member.config.clone(),
+            identity: self.member.claim.identity.clone(),
+            stop: self.member.stop.clone(),
             pool: runtime::Pool::in_background("urd-scrub", 1, self.shared.shards.cpus.clone()),
         };
         runtime::spawn_local(scrubber.run()).detach();
@@ -318,9 +305,9 @@ impl LogExecutor {
 
     /// The settings of the member's loop, from the flags and from what this start has found.
     fn member_settings(&self) -> MemberSettings {
-        let config = &self.config;
+        let config = &self.member.config;
         // In a new cluster no member can go back to an older release, so the cluster version is raised at once.
-        let upgrade_after = match self.claim.begins_cluster() {
+        let upgrade_after = match self.member.claim.begins_cluster() {
             true => Duration::ZERO,
             false => limits::HEALTH_INTERVAL,
         };
@@ -340,7 +327,7 @@ impl LogExecutor {
                 sheds_clients: config.sheds_clients,
                 takes_clients: !config.is_arbiter,
                 // After a take-over from etcd all members start together, so the first election need not wait for a timeout.
-                campaigns_at_start: self.has_taken_over,
+                campaigns_at_start: self.member.has_taken_over,
             },
             v2_history: config.v2_history,
             checkpoint_entries: config.snapshot_count,

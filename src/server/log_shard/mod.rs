@@ -4,7 +4,9 @@ pub(super) mod accepting;
 mod end_recorder;
 pub(super) mod inbox;
 pub(super) mod log_executor;
+mod open_data;
 pub(super) mod peer_service;
+mod rejoins;
 pub(super) mod snapshots;
 pub(super) mod world;
 
@@ -25,11 +27,11 @@ use self::accepting::Accepting;
 use self::end_recorder::EndRecorder;
 use self::inbox::Inbox;
 use self::world::ServerWorld;
-use super::mesh::ToShard;
-use super::mesh::port::post_to_all;
-use super::start::supervisor::LogShardReport;
-use super::tasks::publish::lists_name_and_client_urls;
-use super::tasks::root_password;
+use crate::mesh::ToShard;
+use crate::mesh::port::post_to_all;
+use crate::supervisor::LogShardReport;
+use crate::tasks::publish::lists_name_and_client_urls;
+use crate::tasks::root_password;
 
 /// How the member treats its clients. A member that stops before it is ready skips `Served`.
 #[derive(Clone, Copy, PartialEq, Eq)]

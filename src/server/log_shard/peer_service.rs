@@ -15,17 +15,17 @@ use urd_member::admission::{AdmissionResponse, RunningMember};
 use urd_member::peer_request::{PeerRequest, PeerRequestKind};
 use urd_peer::{Handler, PeerRefusal, RefusalReason, ResponseFuture, SnapshotReader};
 use urd_runtime as runtime;
+use urd_start::admission::roster::Roster;
+use urd_start::admission::wire;
+use urd_start::member_list;
+use urd_start::repair::divergence;
 use urd_system::stop::Stop;
 
 use super::inbox::Inbox;
+use super::rejoins::Rejoins;
 use super::snapshots::SnapshotReceiver;
-use crate::admission::rejoins::Rejoins;
-use crate::admission::roster::Roster;
-use crate::admission::wire;
 use crate::hashes::hasher::Hasher;
-use crate::repair::divergence;
 use crate::shard::MemberShared;
-use crate::start::member_list;
 use crate::tasks::member_reports;
 
 /// Handles the messages and requests that the transport receives from other members.
@@ -87,7 +87,7 @@ impl Handler for PeerService {
     fn was_removed(&self, member: MemberId) -> bool {
         let published = self.shared.publication.load();
         let is_learner = published.view.members().is_learner(self.shared.identity.member);
-        published.view.is_removed(member) && !is_learner
+        published.view.members().is_removed(member) && !is_learner
     }
 }
 

@@ -24,22 +24,22 @@ use urd_member::{
 use urd_peer::PeerTransport;
 use urd_rpc::slow::SlowCallDetails;
 use urd_runtime as runtime;
+use urd_start::admission::roster::Roster;
+use urd_start::data_dir::refuse_first_release;
+use urd_start::member_list;
 use urd_store::View;
 use urd_store::auth::TokenChange;
 use urd_store::command::Batch;
 use urd_store::history::Mark;
 use urd_store::members::Members;
+use urd_system::clock::unix_nanoseconds;
 
 use super::inbox::Inbox;
 use super::snapshots::SnapshotSender;
-use crate::admission::roster::Roster;
-use crate::clock::unix_nanoseconds;
-use crate::data_dir::refuse_first_release;
 use crate::mesh::ToShard;
 use crate::mesh::port::{Port, post_to_all};
 use crate::shard::MemberShared;
 use crate::shard::tokens;
-use crate::start::member_list;
 
 /// The server's implementation of all I/O of a member: tasks, disk, and the channels to shards and peers.
 pub struct ServerWorld {

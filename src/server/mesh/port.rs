@@ -5,7 +5,7 @@ use std::rc::Rc;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::ToShard;
-use crate::listeners::frontend::Frontend;
+use crate::frontend::Frontend;
 
 /// Carries messages from the log shard's executor to one shard.
 pub enum Port {

@@ -17,12 +17,12 @@ use urd_member::defragmentation::DefragmentationStatus;
 use urd_rpc::call::Call;
 use urd_runtime::{self as runtime, Pool};
 use urd_store::HashKv;
+use urd_system::clock::unix_nanoseconds;
 use urd_system::logging;
 
 use super::answers::Answers;
 use super::shared::MemberShared;
 use super::slices;
-use crate::clock::unix_nanoseconds;
 use crate::mesh::ToLog;
 use crate::mesh::uplink::Uplink;
 

@@ -3,8 +3,10 @@
 pub(super) mod access;
 mod answers;
 mod host;
+mod placement;
 mod shared;
 mod slices;
+pub(super) mod startup;
 pub(super) mod table;
 pub(super) mod tokens;
 
@@ -30,7 +32,7 @@ use urd_rpc::slow::SlowCalls;
 
 use self::host::ServerHost;
 pub use self::shared::MemberShared;
-use super::mesh::uplink::Uplink;
+use crate::mesh::uplink::Uplink;
 
 /// The state of one executor that serves clients.
 pub type ServerShard = urd_api::shard::Shard<ServerHost>;

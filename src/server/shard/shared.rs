@@ -11,12 +11,12 @@ use urd_base::identity::MemberIdentity;
 use urd_member::defragmentation::DefragmentationRequests;
 use urd_monitoring::metrics::Metrics;
 use urd_rpc::fair::MemoryBudget;
+use urd_start::repair::restart::Restarter;
 
 use super::access::ClientAccess;
+use super::startup::Startup;
 use super::table::ShardTable;
 use crate::hashes::compaction_hashes::CompactionHashes;
-use crate::repair::restart::Restarter;
-use crate::start::startup::Startup;
 use crate::tasks::console::ConsoleData;
 use crate::tasks::observers::CallMonitors;
 

@@ -3,7 +3,7 @@
 use urd_api::shard::WatcherProgress;
 use urd_system::progress::ShardProgress;
 
-use crate::listeners::placement::Placement;
+use super::placement::Placement;
 
 /// The CPU, the connections, the watchers and the progress of each shard, by its number. The log shard has number 0.
 pub struct ShardTable {

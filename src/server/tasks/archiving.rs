@@ -16,10 +16,10 @@ use urd_formats::archive::{
 };
 use urd_member::raft::replay::ApplyObserver;
 use urd_runtime as runtime;
+use urd_start::RunError;
 use urd_system::SystemError;
 use urd_system::stop::Stop;
 
-use crate::error::RunError;
 use crate::shard::MemberShared;
 
 /// The file that records up to which entry this member's log is in the archive.

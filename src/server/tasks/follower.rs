@@ -21,8 +21,8 @@ use urd_rpc::reply::callback;
 use urd_store::View;
 use urd_store::command::CommandKind;
 use urd_store::mirror::{MirrorRequest, Step};
+use urd_system::clock::unix_seconds;
 
-use crate::clock::unix_seconds;
 use crate::shard::{MemberShared, ServerShard};
 
 type Outcome = Result<(), String>;

@@ -11,33 +11,14 @@ use std::rc::Rc;
 use urd_api::migrate::{Migration, is_empty};
 use urd_api::v3;
 use urd_base::files::sync_path;
-use urd_client::Client;
-use urd_config::Config;
 use urd_runtime as runtime;
+use urd_start::RunError;
+use urd_start::data_dir::MIGRATED;
 use urd_store::mirror::Phase;
 use urd_store::{Checked, View};
 
 use super::follower;
-use crate::data_dir::MIGRATED;
-use crate::error::RunError;
 use crate::shard::ServerShard;
-
-/// Starts a client for the etcd of `--migrate-from`. `None` without that flag, or if the flag is ignored.
-///
-/// # Errors
-/// A certificate or the password cannot be read. If the marker file `migrated` shows that a migration has begun
-/// earlier, this is only a warning: the credentials are not needed once the migration is finished.
-pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
-    let Some(source) = &config.migrate_from else { return Ok(None) };
-    match Client::start(source) {
-        Ok(client) => Ok(Some(client)),
-        Err(error) if config.state_dir().join(MIGRATED).exists() => {
-            tracing::warn!(%error, "ignoring --migrate-from");
-            Ok(None)
-        }
-        Err(error) => Err(error.into()),
-    }
-}
 
 /// Checks whether the member's data permit a migration, and starts or continues it.
 ///

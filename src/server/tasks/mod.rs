@@ -11,3 +11,5 @@ pub(super) mod publish;
 pub(super) mod response_log;
 pub(super) mod root_password;
 pub(super) mod sampling;
+pub(super) mod scrubber;
+mod slow_reader;

@@ -10,9 +10,8 @@ use urd_monitoring::traces::Tracer;
 use urd_rpc::Call;
 use urd_rpc::slow::SlowLog;
 use urd_runtime as runtime;
+use urd_start::RunError;
 use urd_system::SystemError;
-
-use crate::error::RunError;
 
 /// Everything that records calls, apart from the metrics.
 pub struct CallMonitors {

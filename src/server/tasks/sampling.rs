@@ -10,9 +10,9 @@ use urd_api::samples::{INTERVAL, LoadSample};
 use urd_base::ids::MemberId;
 use urd_peer::PeerTransport;
 use urd_runtime as runtime;
+use urd_system::clock::unix_nanoseconds;
 
 use super::member_reports;
-use crate::clock::unix_nanoseconds;
 use crate::shard::MemberShared;
 
 /// A task that samples request rates and write latencies for the web console.

@@ -10,7 +10,7 @@ use urd_base::ids::Revision;
 use urd_formats::archive::catalogue;
 use urd_formats::archive::restore::{plan, restore};
 use urd_formats::archive::{ArchiveSource, UtcTime};
-use urd_server::start::new_member::NewMember;
+use urd_start::new_member::NewMember;
 use urd_wal::disk::plain::PlainDisk;
 
 use crate::archive_list::print_ranges;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use urd_config::MEMBER;
 use urd_formats::etcd::bolt::read::Database;
-use urd_server::data_dir::DataDir;
+use urd_start::data_dir::DataDir;
 use urd_store::Store;
 use urd_store::storage;
 

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use futures_lite::future::block_on;
 use urd_base::version::{Feature, PREVIOUS_RELEASE};
-use urd_server::data_dir::DataDir;
+use urd_start::data_dir::DataDir;
 use urd_store::storage;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use urd_base::command_line::is_invoked_as;
 use urd_base::error::Rejected;
 use urd_member::raft::Fatal;
-use urd_server::data_dir::DataDirError;
+use urd_start::data_dir::DataDirError;
 use urd_store::storage;
 use urd_store::{Damage, StoreFault};
 use urd_wal::ReadError;

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use urd_formats::etcd::buckets::EtcdMember;
 use urd_formats::etcd::import::{EtcdFiles, ImportError, ReplayReport};
 use urd_formats::etcd::{history, restore};
-use urd_server::start::new_member::{self, NewMember};
+use urd_start::new_member::{self, NewMember};
 
 use crate::failure::{Failure, complain};
 use crate::target::NewMemberArgs;
@@ -58,7 +58,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         ));
     }
     // Load etcd's database into memory, and add nothing (0) to its revision.
-    let store = restore::read(&source.database, 0);
+    let store = restore::read(&source.database);
     let mut store = store.map_err(|error| ImportError::database(&source.path, error))?;
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now_unix_ns = i64::try_from(since_epoch.as_nanos()).unwrap_or(i64::MAX);

@@ -2,8 +2,8 @@
 
 use std::io::Write;
 
-use urd_server::data_dir::DataDir;
-use urd_server::takeover::back::{self, Revert, RevertError, RevertOptions};
+use urd_start::data_dir::DataDir;
+use urd_start::takeover::back::{self, Revert, RevertError, RevertOptions};
 
 use crate::failure::{Failure, complain};
 use crate::member::{Directories, OfflineMember};

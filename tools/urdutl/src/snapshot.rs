@@ -7,7 +7,7 @@ use std::thread;
 use urd_formats::etcd::history::{self, Taken};
 use urd_formats::etcd::snapshot::{DatabaseStatus, has_hash, verify};
 use urd_formats::etcd::{EtcdFileError, restore};
-use urd_server::start::new_member::{NewMember, NewMemberError};
+use urd_start::new_member::{NewMember, NewMemberError};
 use urd_tools::size::show_size;
 
 use crate::backup::{self, file_failure};

@@ -8,7 +8,7 @@ use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::Version;
 use urd_member::raft::entry::decode_hard_state;
 use urd_member::raft::replay::for_each_entry;
-use urd_server::data_dir::StoredIdentity;
+use urd_start::data_dir::StoredIdentity;
 use urd_store::command::{Batch, Command, raised_version};
 use urd_store::mirror::Step;
 use urd_store::{EngineStatistics, Store, View};

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use urd_base::url;
 use urd_config::{Config, LoadedCommand};
-use urd_server::start::bootstrap;
-use urd_server::start::new_member;
+use urd_start::bootstrap;
+use urd_start::new_member;
 
 use crate::failure::{Failure, is_etcdutl};
 

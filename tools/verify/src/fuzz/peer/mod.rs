@@ -17,8 +17,8 @@ use urd_api::member_report::MemberReport;
 use urd_base::ids::MemberId;
 use urd_member::peer_request::{HistoryHash, PeerRequest, PeerRequestKind, PeerResponse};
 use urd_peer::probe::{self, Received};
-use urd_server::admission::wire;
-use urd_server::start::member_list::{self, MemberList};
+use urd_start::admission::wire;
+use urd_start::member_list::{self, MemberList};
 
 use self::member::FuzzedMember;
 use self::piece::{OWN, SentFrame, any_type, local};

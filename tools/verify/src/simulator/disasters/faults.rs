@@ -3,7 +3,7 @@
 use urd_base::ids::{Index, Term};
 use urd_member::admission::NewcomerRole;
 use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
-use urd_server::start::bootstrap;
+use urd_start::bootstrap;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::{Store, View};
 

@@ -13,8 +13,8 @@ use urd_member::admission::{
     NewcomerRole, NewcomerStep, RunningMember, TermMarks,
 };
 use urd_member::repair::RestartFacts;
-use urd_server::admission::wire;
-use urd_server::start::bootstrap;
+use urd_start::admission::wire;
+use urd_start::bootstrap;
 use urd_store::command::Command;
 
 use super::checks::{Bug, Check, Violation};

@@ -1,0 +1,100 @@
+//! Starts the executors of a member's shards, and waits for their end.
+
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+
+use urd_member::MemberEnd;
+use urd_net as net;
+use urd_start::{PreparedMember, RunError};
+use urd_system::executor::{join, spawn};
+use urd_system::service_manager::ServiceManager;
+use urd_system::{SystemError, cpus, memory_limit};
+
+use crate::frontend::Frontend;
+use crate::log_shard::log_executor::LogExecutor;
+use crate::mesh::uplink::Uplink;
+use crate::mesh::{self, ShardEnd, ToShard};
+use crate::options;
+use crate::shard::{MemberShared, new_shard};
+use crate::supervisor::{self, LogShardReport};
+use crate::tasks::archiving;
+use crate::tasks::observers::CallMonitors;
+
+/// Flushes the audit log and the tracer when it is dropped.
+struct Flushing<'a>(&'a CallMonitors);
+
+impl Drop for Flushing<'_> {
+    fn drop(&mut self) {
+        self.0.flush();
+    }
+}
+
+/// Starts an executor for each shard, the log shard's (0) last, and the archive's thread. Waits until the member has ended.
+pub fn serve(member: PreparedMember, manager: &ServiceManager) -> Result<MemberEnd, RunError> {
+    let shared = Arc::new(options::member_shared(&member)?);
+    let raft_options = options::raft_options(&member.config, shared.identity.member)?;
+    let cpus = &shared.shards.cpus;
+    let stop = member.stop.clone();
+    let _flush_on_return = Flushing(&shared.monitors);
+    let mut log_shard_channels = Vec::new();
+    let mut threads = Vec::new();
+    shared.memory.set_limit(memory_limit::of(member.config.memory_limit));
+    for id in 1..shared.shards.count() {
+        let (log_shard_channel, shard_channel) = mesh::channel_pair();
+        log_shard_channels.push(log_shard_channel);
+        let options = options::connection_options(&member.config, &shared.memory);
+        let thread_shared = Arc::clone(&shared);
+        let body = move || run_shard(id, thread_shared, options, shard_channel);
+        threads.push(spawn_shard("urd-shard", id, cpus, body)?);
+    }
+
+    let (archiver, archive_queue) = archiving::start(&member.config, &shared, &stop)?.unzip();
+    let log_executor = LogExecutor { member, raft_options, shared: Arc::clone(&shared) };
+    let (report_sender, report_receiver) = mpsc::channel();
+    let body = move || async move {
+        let ended = log_executor.run(log_shard_channels, archive_queue, &report_sender).await;
+        // Sending fails only if the main thread has given up the start, so the error is ignored.
+        report_sender.send(LogShardReport::Ended(ended)).ok();
+    };
+    threads.push(spawn_shard("urd-log", 0, cpus, body)?);
+
+    let advertised = &shared.startup.advertised;
+    let progress = &shared.shards.progress;
+    let ended =
+        supervisor::run(&report_receiver, manager, advertised, progress, &stop, &shared.restarter)?;
+    for thread in threads {
+        join(thread)?;
+    }
+    if let Some(archiver) = archiver {
+        archiver.end();
+    }
+    Ok(ended)
+}
+
+/// Starts the executor of shard `id` on its CPU. The extra shard for metrics and health probes shares the last one.
+fn spawn_shard<T: Future<Output = ()> + 'static>(
+    name: &str,
+    id: usize,
+    cpus: &[usize],
+    body: impl FnOnce() -> T + Send + 'static,
+) -> Result<JoinHandle<()>, SystemError> {
+    let cpu = *cpus.get(id).or(cpus.last()).ok_or_else(cpus::none)?;
+    spawn(name, cpu, body)
+}
+
+/// Runs a shard that serves connections and nothing else.
+async fn run_shard(
+    id: usize,
+    shared: Arc<MemberShared>,
+    options: net::Options,
+    channels: ShardEnd,
+) {
+    let (to_log, mut receiver) = channels;
+
+    let frontend = Frontend::start(new_shard(id, shared, Uplink::Mesh(to_log)), options);
+    while let Some(message) = receiver.recv().await
+        && !matches!(message, ToShard::End)
+    {
+        frontend.receive(message);
+    }
+}

@@ -1,0 +1,159 @@
+//! A shard with its connections.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::LocalBoxFuture;
+use urd_api::node::StateAccess;
+use urd_api::shard::ShardHost;
+use urd_base::limits;
+use urd_member::ShardRequest;
+use urd_monitoring::metrics::ConnectionCounts;
+use urd_net::{self as net, ListenerOptions};
+use urd_runtime::{self as runtime, Task, TcpStream};
+use urd_start::listeners::peer_port::PeerHttp;
+
+use crate::mesh::ToShard;
+use crate::shard::{ServerShard, ShardService, start_shard};
+
+/// Interval at which a shard adds the counters of its connections to the member's metrics.
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A shard together with its client connections.
+pub struct Frontend {
+    shard: Rc<ServerShard>,
+    service: Rc<ShardService>,
+    connections: Rc<net::Connections>,
+    /// The tasks that accept connections for this shard alone.
+    accept_tasks: RefCell<Vec<Task<()>>>,
+}
+
+impl Frontend {
+    /// Starts the tasks of `shard`, and prepares it to serve connections and to count them in the metrics.
+    pub fn start(shard: Rc<ServerShard>, options: net::Options) -> Rc<Self> {
+        start_shard(&shard);
+        let connections = net::Connections::new(options);
+        // Register this shard's counters of calls with the member's metrics.
+        shard
+            .host()
+            .shared
+            .metrics
+            .register_call_counters(shard.host().id, &connections.statistics().methods);
+        connections.set_slow_calls(Rc::clone(&shard.state().slow_calls));
+        let frontend = Rc::new(Self {
+            service: Rc::new(ShardService(Rc::clone(&shard))),
+            shard,
+            connections,
+
+            accept_tasks: RefCell::default(),
+        });
+        runtime::spawn_local(Rc::clone(&frontend).update_metrics_periodically()).detach();
+        frontend
+    }
+
+    /// Handles a message of the log shard.
+    pub fn receive(self: &Rc<Self>, message: ToShard) {
+        match message {
+            ToShard::Connection(accepted, listener) => {
+                let frontend = Rc::clone(self);
+                runtime::spawn_local(async move {
+                    frontend.serve(accepted.bind_to_executor(), listener).await;
+                    // The connection has ended, so it no longer counts as a load of this shard.
+                    frontend.shard.host().shared.shards.placement.release(frontend.shard.host().id);
+                })
+                .detach();
+            }
+            ToShard::Listeners(listeners) => {
+                // The probe shard is an extra one that serves only `--listen-metrics-urls`.
+                assert!(self.is_probe_shard(), "invariant: only the probe shard gets listeners");
+                self.accept_tasks.replace(net::accept_all(
+                    listeners,
+                    &self.service,
+                    &self.connections,
+                ));
+            }
+            // The member's end does not wait for probes.
+            ToShard::Drain if self.is_probe_shard() => {
+                // Dropping the tasks cancels them.
+                self.accept_tasks.take();
+                self.connections.drain();
+            }
+            // The member begins or ceases to send its clients to other members.
+            ToShard::Shed(sheds_clients) => {
+                self.connections.set_shedding(sheds_clients);
+                // While it sheds, requests have a shorter timeout. Fail those that exceed it, so that their clients go elsewhere.
+                self.shard.end_overdue(Instant::now());
+            }
+            ToShard::Drain => {
+                let frontend = Rc::clone(self);
+                runtime::spawn_local(async move {
+                    frontend.shard.drain();
+                    frontend.connections.drain();
+                    let drained = frontend.connections.drained();
+                    if runtime::within(limits::SHUTDOWN_TIMEOUT, drained).await.is_none() {
+                        tracing::warn!("closing connections whose calls did not end in time");
+                    }
+                    frontend.shard.host().post(ShardRequest::Drained);
+                })
+                .detach();
+            }
+            // Nothing to do here: `End` only stops the loop in which a shard receives the log shard's messages.
+            ToShard::End => {}
+            ToShard::Response(response) => self.shard.receive(response),
+            ToShard::Tokens { tokens, are_earlier_tokens_invalid } => {
+                self.shard.state().authenticator.learn(&tokens, are_earlier_tokens_invalid)
+            }
+            ToShard::Published => self.shard.wake_watchers(),
+        }
+    }
+
+    /// Serves a connection until it ends.
+    async fn serve(&self, stream: TcpStream, listener: ListenerOptions) {
+        let service = Rc::clone(&self.service);
+        let connections = Rc::clone(&self.connections);
+        net::serve(stream, listener, service, connections).await;
+    }
+
+    fn is_probe_shard(&self) -> bool {
+        self.shard.host().shared.shards.probe_shard() == Some(self.shard.host().id)
+    }
+
+    /// A task that adds the counters of this shard and of its connections to the member's metrics.
+    async fn update_metrics_periodically(self: Rc<Self>) {
+        let mut previous_counts = ConnectionCounts::default();
+        loop {
+            runtime::tick(COUNT_INTERVAL).await;
+            self.shard.host().update_metrics(self.shard.state());
+            let statistics = self.connections.statistics();
+            let current_counts = ConnectionCounts {
+                connections: self.connections.count() as u64,
+                bytes_received: statistics.message_received_bytes.get(),
+                bytes_sent: statistics.message_sent_bytes.get(),
+            };
+            // This adds the difference to the totals of all shards.
+            self.shard.host().shared.metrics.add_network_counts(previous_counts, current_counts);
+            previous_counts = current_counts;
+        }
+    }
+}
+
+impl PeerHttp for Frontend {
+    fn connections(&self) -> &net::Connections {
+        &self.connections
+    }
+
+    fn serve_plain(&self, stream: TcpStream, listener: ListenerOptions) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.serve(stream, listener))
+    }
+
+    fn serve_encrypted(
+        &self,
+        stream: net::ClientStream,
+        listener: ListenerOptions,
+    ) -> LocalBoxFuture<'_, ()> {
+        let service = Rc::clone(&self.service);
+        let connections = Rc::clone(&self.connections);
+        Box::pin(net::serve_encrypted(stream, listener, service, connections))
+    }
+}

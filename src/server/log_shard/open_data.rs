@@ -1,0 +1,125 @@
+//! Opens the checkpoint and the log of a member.
+
+use std::path::Path;
+use std::time::Duration;
+
+use urd_base::limits;
+use urd_base::random;
+use urd_config::Config;
+use urd_formats::archive::ArchiveQueue;
+use urd_member::raft::replay::ApplyObserver;
+use urd_member::raft::{self, Driver};
+use urd_member::{self as member, MemberFailure};
+use urd_proto::etcdserverpb::Member;
+use urd_runtime as runtime;
+use urd_start::claim::IdentityClaim;
+use urd_start::data_dir::{free_bytes, log_end, log_owner};
+use urd_start::{RunError, bootstrap};
+use urd_store::Store;
+use urd_store::storage;
+use urd_wal::{KnownEnd, Log, OpenError, Recovered};
+
+use crate::tasks::archiving::ArchiveFeed;
+
+/// Most attempts to open the log while the disk is full: the kernel frees a killed process's files only after a delay.
+const LOG_OPEN_ATTEMPTS: usize = 20;
+const LOG_OPEN_RETRY: Duration = Duration::from_millis(100);
+
+pub type ServerDriver = member::MemberDriver<runtime::Disk>;
+
+/// A member's opened log and store, after the log's replay: the raft driver that owns both, and the store's directory.
+pub struct OpenedData {
+    pub driver: ServerDriver,
+    pub disk: runtime::Disk,
+}
+
+impl OpenedData {
+    /// Opens checkpoint and log, and replays the log.
+    pub async fn open(
+        config: &Config,
+        options: &raft::DriverOptions,
+        claim: &IdentityClaim,
+        archive: Option<ArchiveQueue>,
+        cpus: &[usize],
+    ) -> Result<Self, RunError> {
+        let engine_dir = &config.engine_dir();
+        let directory = || engine_dir.display().to_string();
+        let disk = runtime::open_disk(engine_dir, cpus)
+            .await
+            .map_err(|source| RunError::EngineDir { directory: directory(), source })?;
+        let engine = storage::open(&disk, free_bytes(engine_dir))
+            .await
+            .map_err(|source| RunError::OpenCheckpoint { directory: directory(), source })?;
+        let has_checkpoint = engine.statistics().checkpoint > 0;
+        let mut store = Store::open(engine)?;
+        let (log, recovered) = open_log(&config.log_dir(), &config.state_dir(), cpus).await?;
+        // Pair the log with the other files by a new random token, so that a later start detects a mix with an older copy. The
+        // former token stays valid after an error, so a full disk does not prevent the start.
+        log_owner::renew_token(&config.state_dir(), &config.log_dir(), &config.data_dir)
+            .unwrap_or_else(|error| tracing::warn!("{error}"));
+        for warning in &recovered.warnings {
+            tracing::warn!("{warning}");
+        }
+        let checkpoint = if has_checkpoint { Some(store.applied().0) } else { None };
+        tracing::info!(
+            checkpoint,
+            first = log.first_index(),
+            last = log.last_index(),
+            "opened checkpoint and log"
+        );
+        // A store without members gets the initial ones.
+        bootstrap::add_initial_members(&mut store, &claim.identity, &log.entries())?;
+        // The first state of a new cluster gets the id of the log on which its initial members have agreed.
+        if let Some(record) = &claim.disk_record {
+            record.write_founding_to(&mut store)?;
+        }
+        let observer = archive.map(|queue| Box::new(ArchiveFeed(queue)) as Box<dyn ApplyObserver>);
+        let replay_log = || Driver::open_with_observer(options, log, &recovered, store, observer);
+        // Threads that the replay starts must not inherit this thread's single CPU.
+        let driver = runtime::unpinned(cpus, replay_log).map_err(RunError::Replay)?;
+        Ok(Self { driver, disk })
+    }
+
+    /// Carries out `--force-new-cluster`: removes all members except `own_member`, and gives the raft log a new random id.
+    pub async fn force_new_cluster(&mut self, own_member: &Member) -> Result<(), RunError> {
+        tracing::warn!("forcing a new cluster, with this member alone and all of its data");
+        let random = random::unpredictable().map_err(RunError::Random)?;
+        self.driver.force_new_cluster(own_member, random).map_err(RunError::Replay)?;
+        // `--force-new-cluster` changes the members without a log entry, so persist that in a checkpoint before the next entry.
+        Ok(self.driver.write_checkpoint(&self.disk).await.map_err(MemberFailure::from)?)
+    }
+}
+
+/// Opens the raft log in `path`. Fails if it ends before the position that the file `log-end` records as durable. Retries on a
+/// full disk, since the kernel frees a killed process's files only after a delay.
+async fn open_log(
+    path: &Path,
+    state_dir: &Path,
+    cpus: &[usize],
+) -> Result<(Log<runtime::Disk>, Recovered), RunError> {
+    let directory = || path.display().to_string();
+    let known_end = log_end::read(state_dir).unwrap_or_else(|warning| {
+        tracing::warn!("{warning}");
+        KnownEnd::default()
+    });
+    let mut attempts = 1;
+    loop {
+        let disk = runtime::open_disk(path, cpus)
+            .await
+            .map_err(|source| RunError::LogDir { directory: directory(), source })?;
+        tracing::debug!(uses_ring = disk.uses_ring(), "opened the log's directory");
+        let salt = random::unpredictable().map_err(RunError::Random)?;
+        let options = urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt };
+        match Log::open_reaching(disk, options, known_end).await {
+            Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(state_dir, lost).into()),
+            Err(OpenError::Full { .. }) if attempts < LOG_OPEN_ATTEMPTS => {
+                attempts += 1;
+                runtime::sleep(LOG_OPEN_RETRY).await;
+            }
+            opened => {
+                let failed = |source| RunError::OpenLog { directory: directory(), source };
+                return opened.map_err(failed);
+            }
+        }
+    }
+}

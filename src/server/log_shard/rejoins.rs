@@ -1,0 +1,125 @@
+//! Serves the requests of `--auto-rejoin`: proposes what the [leader decides](urd_member::admission::rejoin).
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::HashMap;
+use std::rc::{Rc, Weak};
+
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::sync::Mutex;
+use urd_api::node::{LogAccess, StateAccess, Tasks};
+use urd_base::ids::MemberId;
+use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
+use urd_peer::{DiskRecords, PeerTransport};
+use urd_proto::etcdserverpb::MemberRemoveRequest;
+use urd_rpc::reply::response_to;
+use urd_start::admission::roster::Roster;
+use urd_start::member_list;
+use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
+
+use crate::shard::ServerShard;
+
+/// The leader's side of `--auto-rejoin`.
+pub struct Rejoins {
+    shard: Rc<ServerShard>,
+    roster: Rc<Roster>,
+    /// Whether this member has `--auto-rejoin`. Without it, it only records a member's first disk.
+    may_replace_members: bool,
+    pub transport: OnceCell<Weak<PeerTransport>>,
+    /// Below `Feature::Histories`: the learners for the members that this leader has removed, by their peer URLs.
+    learners_to_add: RefCell<HashMap<Vec<String>, MemberAdd>>,
+    /// Held while a request is handled.
+    request_lock: Mutex<()>,
+}
+
+impl Rejoins {
+    /// Creates the service for processes that ask to come back with an empty disk. `may_replace_members` is this member's
+    /// `--auto-rejoin`: as the leader it may then replace their former member. Without it, it only records the disk of a member
+    /// that had none.
+    pub fn new(shard: &Rc<ServerShard>, roster: &Rc<Roster>, may_replace_members: bool) -> Self {
+        Self {
+            shard: Rc::clone(shard),
+            roster: Rc::clone(roster),
+            may_replace_members,
+            transport: OnceCell::new(),
+            learners_to_add: RefCell::default(),
+            request_lock: Mutex::new(()),
+        }
+    }
+
+    /// Handles the request of a process with an empty disk to take a member's place, one request at a time. Returns the list of
+    /// members after the change, or the reason for refusing it, in which "it" is this member.
+    pub async fn respond(self: Rc<Self>, body: Bytes) -> Result<Bytes, String> {
+        let _request_guard =
+            self.request_lock.try_lock().map_err(|_| "it replaces a member now")?;
+        let mut request = RejoinRequest::decode(body).map_err(|error| error.to_string())?;
+        // The URLs identify the member, in any order.
+        request.peer_urls.sort_unstable();
+        let warn_of_replacement = |former_id: u64| {
+            let member = MemberId(former_id);
+            tracing::warn!(%member, new.name = request.name, "replacing a member that has lost its data");
+        };
+        match self.decide(&request)? {
+            RejoinChange::Nothing => {}
+            RejoinChange::Record(disk) => self.propose(&Command::Identify(disk)).await?,
+            RejoinChange::Replace(add) => {
+                warn_of_replacement(add.replaces);
+                self.propose(&Command::MemberAdd(add)).await?;
+            }
+            // The cluster version is too old to replace a member in one entry.
+            RejoinChange::RemoveAndAdd(MemberId(id), add) => {
+                warn_of_replacement(id);
+                self.learners_to_add.borrow_mut().insert(request.peer_urls.clone(), add);
+                self.propose(&Command::MemberRemove(MemberRemoveRequest { id })).await?;
+                self.add_replacement(&request.peer_urls).await?;
+            }
+            // No member has these URLs: an earlier request may have removed it, and failed to add its replacement.
+            RejoinChange::Vacant => self.add_replacement(&request.peer_urls).await?,
+        }
+        let members = self.shard.published().view.members().to_vec();
+        Ok(member_list::encode_response(self.shard.state().identity.cluster, members))
+    }
+
+    /// Chooses the change of the members for `request`, from this member's current state. Fails unless this member leads.
+    fn decide(&self, request: &RejoinRequest) -> Result<RejoinChange, String> {
+        let published = self.shard.published();
+        let own_id = self.shard.state().identity.member;
+        let transport = self.transport.get().and_then(Weak::upgrade).ok_or("it is stopping")?;
+        let members = published.view.members();
+        let ids = members.iter().map(|member| MemberId(member.id));
+        let connected: Vec<MemberId> = ids.filter(|id| transport.answers(*id)).collect();
+        let leader_state = RejoinLeader {
+            own: own_id,
+            leads: published.leader == Some(own_id),
+            rejoins: self.may_replace_members,
+            members,
+            // Tells for which members a disk is known already.
+            card: &self.roster.card(),
+            connected: &connected,
+            unix_seconds: self.shard.unix_seconds(),
+        };
+        leader_state.decide(request)
+    }
+
+    /// Adds the learner that replaces a removed member, where the cluster version needs two entries for that. The learner stays
+    /// in `learners_to_add` until it is added, so that a repeated request completes a replacement that has failed halfway.
+    async fn add_replacement(&self, peer_urls: &[String]) -> Result<(), String> {
+        let add = self.learners_to_add.borrow().get(peer_urls).cloned();
+        let add = add.ok_or("no member has these peer URLs: add it with `member add`")?;
+        self.propose(&Command::MemberAdd(add)).await?;
+        self.learners_to_add.borrow_mut().remove(peer_urls);
+        Ok(())
+    }
+
+    /// Proposes `command`, and waits for its outcome. `Identify` only records a disk; the others are changes of the members.
+    async fn propose(&self, command: &Command) -> Result<(), String> {
+        let response = if let Command::Identify(request) = command {
+            let message = request.encode_to_vec().into();
+            response_to(|reply| self.shard.propose(CommandKind::Identify, &message, reply)).await
+        } else {
+            let batch = BatchBuilder::of_command(command);
+            response_to(|reply| self.shard.reconfigure(batch.finish(), reply)).await
+        };
+        response.map(drop).map_err(|status| status.message.to_string())
+    }
+}

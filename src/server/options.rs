@@ -1,0 +1,111 @@
+//! Options of a member's parts, from its configuration.
+
+use std::sync::Arc;
+
+use urd_api::limits::{Roles, ServiceLimits};
+use urd_api::migrate::Migration;
+use urd_base::ids::MemberId;
+use urd_base::{limits, random};
+use urd_config::Config;
+use urd_member::raft;
+use urd_monitoring::metrics::Metrics;
+use urd_net as net;
+use urd_rpc::fair::MemoryBudget;
+use urd_start::{PreparedMember, RunError};
+
+use crate::hashes::compaction_hashes::CompactionHashes;
+use crate::shard::MemberShared;
+use crate::shard::access::ClientAccess;
+use crate::shard::startup::Startup;
+use crate::shard::table::ShardTable;
+use crate::tasks::console::ConsoleData;
+use crate::tasks::observers::CallMonitors;
+
+/// Builds the state that all shards of the member share, and starts the threads of the audit log and the tracer.
+pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> {
+    let PreparedMember { config, cpus, .. } = member;
+    let identity = member.claim.identity.ids();
+    // An extra shard serves only metrics and health probes, so that they are answered while the others wait for the disk.
+    let has_probe_shard = !config.listen_metrics_urls.is_empty();
+    let shards = ShardTable::new(cpus, has_probe_shard);
+    let metrics = Arc::new(Metrics::new(shards.count(), config.features()));
+    let monitors = CallMonitors::start(config, &metrics, cpus)?;
+    let startup = Startup::begin(config, identity.member).map_err(RunError::Random)?;
+    let console = ConsoleData::new(config.monitoring.console, shards.count());
+    Ok(MemberShared {
+        identity,
+        limits: api_limits(config),
+        startup,
+        shards,
+        publication: Arc::clone(&member.publication),
+        access: ClientAccess::load(config)?,
+        memory: Arc::default(),
+        metrics,
+        monitors,
+        console,
+        migration: Arc::new(Migration::new(member.migration_client.clone())),
+        defragmentations: Arc::default(),
+        compaction_hashes: CompactionHashes::default(),
+        restarter: Arc::clone(&member.restarter),
+    })
+}
+
+/// The flags that the API's services on each shard need: limits of requests, and which services are enabled.
+fn api_limits(config: &Config) -> ServiceLimits {
+    ServiceLimits {
+        request_bytes: config.max_request_bytes,
+        txn_ops: config.max_txn_ops,
+        watch_progress_interval: config.watch_progress_notify_interval,
+        quota_bytes: config.quota_bytes,
+        compresses_values: config.compress_values,
+        roles: Roles {
+            learners_max: config.max_learners,
+            learner_serves_clients: config.learner_serves_clients,
+            is_arbiter: config.is_arbiter,
+        },
+        lease_ttl_min: config.lease_ttl_min(),
+        election_timeout: config.election_timeout,
+        gateway: config.enable_grpc_gateway,
+        v2: config.enable_v2,
+        is_v2_open: config.is_v2_open,
+        requires_auth: config.auth.root_password_file.is_some(),
+        v2_history: config.v2_history,
+        serves_profiles: config.monitoring.serves_profiles,
+        console: config.monitoring.console,
+    }
+}
+
+/// The settings of raft for this start, with timeouts in ticks of the heartbeat interval.
+pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOptions, RunError> {
+    Ok(raft::DriverOptions {
+        member,
+        // raft-rs needs an election timeout above the heartbeat's one tick.
+        election_ticks: usize::try_from(config.election_ticks()).unwrap_or(usize::MAX).max(2),
+        pre_vote: config.pre_vote,
+        // A reluctant member draws longer election timeouts, so that others campaign first.
+        is_reluctant: config.leader_priority == 0,
+        force_new_cluster: config.force_new_cluster,
+        start_id: random::unpredictable().map_err(RunError::Random)?,
+        request_ticks: u64::try_from(
+            limits::request_timeout(config.election_timeout).as_nanos()
+                / config.heartbeat_interval.as_nanos().max(1),
+        )
+        .unwrap_or(u64::MAX),
+        window_entries: config.snapshot_catchup_entries,
+        flow: raft::Flow::default(),
+    })
+}
+
+/// The settings of clients' connections. `memory` is the budget for requests and responses that all shards share.
+pub fn connection_options(config: &Config, memory: &Arc<MemoryBudget>) -> net::Options {
+    net::Options {
+        memory: Arc::clone(memory),
+        message_bytes_max: config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES,
+        streams_max: config.max_concurrent_streams,
+        keepalive_min_time: config.grpc_keepalive.min_time,
+        keepalive_interval: config.grpc_keepalive.interval,
+        keepalive_timeout: config.grpc_keepalive.timeout,
+        slow_after: config.monitoring.slow_apply.min(config.monitoring.slow_request),
+        ..net::Options::default()
+    }
+}

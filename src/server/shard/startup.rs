@@ -1,0 +1,53 @@
+//! The values that a member chooses at its start and then keeps, and whether that start is complete.
+
+use std::io;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use urd_base::ids::MemberId;
+use urd_base::{random, url};
+use urd_config::Config;
+use urd_proto::etcdserverpb::Member;
+use urd_system::clock::unix_nanoseconds;
+
+/// This start of the member.
+pub struct Startup {
+    /// The id, the name and the client URLs of this member, which it publishes in the table of members.
+    pub advertised: Member,
+    /// A random number, from which the shards derive the ids of new leases.
+    pub lease_id_seed: u64,
+    /// When this member started, in nanoseconds of Unix time.
+    pub started_unix_nanoseconds: i64,
+    is_complete: AtomicBool,
+}
+
+impl Startup {
+    /// Fixes the values that last for this start: the name and URLs to publish, a seed for lease ids, and the time.
+    ///
+    /// # Errors
+    /// The kernel gives no random number.
+    pub fn begin(config: &Config, own_id: MemberId) -> io::Result<Self> {
+        let advertised = Member {
+            id: own_id.0,
+            name: config.name.clone(),
+            client_ur_ls: url::texts(&config.advertise_client_urls),
+            ..Member::default()
+        };
+        let lease_id_seed = random::unpredictable()?;
+        Ok(Self {
+            advertised,
+            lease_id_seed,
+            started_unix_nanoseconds: unix_nanoseconds(),
+            is_complete: AtomicBool::new(false),
+        })
+    }
+
+    /// Records that the member accepts clients.
+    pub fn set_complete(&self) {
+        self.is_complete.store(true, Relaxed);
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.is_complete.load(Relaxed)
+    }
+}

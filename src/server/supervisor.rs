@@ -1,0 +1,98 @@
+//! The main thread's work while the executors run: it passes the log shard's reports on to the service manager, and ends a start
+//! after a signal.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use urd_base::ids::MemberId;
+use urd_member::MemberEnd;
+use urd_member::repair::StartStage;
+use urd_proto::etcdserverpb::Member;
+use urd_start::RunError;
+use urd_start::repair::restart::Restarter;
+use urd_system::SystemError;
+use urd_system::progress::ShardProgress;
+use urd_system::service_manager::ServiceManager;
+use urd_system::stop::{POLL_INTERVAL, Stop};
+
+/// How long the main thread waits at a time for a report of the log shard, once the member is ready and has no watchdog to ping.
+const IDLE_WAIT: Duration = Duration::from_secs(3600);
+
+/// A change of the log shard's state, reported to the main thread. Reports arrive in the order of the variants.
+pub enum LogShardReport {
+    /// The checkpoint and the log are open. From now on the log shard, not the main thread, reacts to SIGTERM and SIGINT.
+    Opened,
+    Ready,
+    /// The log shard is stopping, after a signal or because this member was removed from the cluster.
+    Stopping,
+    Ended(Result<MemberEnd, RunError>),
+}
+
+/// Runs on the main thread until the log shard ends: passes its reports on to the service manager (systemd), and pings that
+/// manager's watchdog while all shards and the disk make progress.
+///
+/// # Errors
+/// The log shard's error, or [`RunError::Stopped`] if a signal came before the log was open. In that case the log
+/// shard's thread still runs.
+pub fn run(
+    reports: &Receiver<LogShardReport>,
+    manager: &ServiceManager,
+    advertised: &Member,
+    progress: &ShardProgress,
+    stop: &Stop,
+    restarter: &Restarter,
+) -> Result<MemberEnd, RunError> {
+    let member = MemberId(advertised.id);
+    let is_open = || restarter.stage() >= StartStage::Opened;
+    let is_ready = || restarter.stage() == StartStage::Serving;
+    loop {
+        let watchdog_period = if is_ready() { manager.watchdog() } else { None };
+        let report_timeout = match watchdog_period {
+            Some(period) => period / 4,
+            None if is_ready() => IDLE_WAIT,
+            None => POLL_INTERVAL,
+        };
+        match reports.recv_timeout(report_timeout) {
+            Ok(LogShardReport::Opened) => restarter.set_stage(StartStage::Opened),
+            Ok(LogShardReport::Ready) => {
+                assert!(is_open(), "invariant: the data are open before the member is ready");
+                restarter.set_stage(StartStage::Serving);
+                let clients = &advertised.client_ur_ls;
+                tracing::info!(%member, ?clients, "ready to serve client requests");
+                manager.ready(&format!("serving clients at {}", clients.join(",")));
+            }
+            // A stop without a signal is a restart in this process, which the service manager must not see as a stop.
+            Ok(LogShardReport::Stopping)
+                if (stop.must_stop() || stop.is_draining()) && !stop.is_signalled() => {}
+            Ok(LogShardReport::Stopping) => {
+                if !stop.must_stop() {
+                    // A removed member exits successfully. Report it ready first, or systemd may count a failed start.
+                    manager.ready("removed from the cluster");
+                }
+                manager.stopping("answering calls in flight");
+            }
+            Ok(LogShardReport::Ended(ended)) => return ended,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => {
+                let what = "the log shard's thread ended".into();
+                return Err(SystemError::Executor { what }.into());
+            }
+        }
+        // The watchdog keeps running while a member restarts itself for a repair.
+        if !is_ready() && restarter.had_opened_data() {
+            manager.ping_watchdog();
+        }
+        // The manager shows these texts only during a slow start. Once the data are open, the log shard handles signals.
+        if is_open() {
+            manager.starting("waiting for a leader: most members have to run");
+        } else {
+            stop.check()?;
+            manager.starting("reading the checkpoint and the log");
+        }
+        if let Some(period) = watchdog_period
+            && progress.is_steady(Instant::now(), period / 2)
+        {
+            manager.ping_watchdog();
+        }
+    }
+}

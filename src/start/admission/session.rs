@@ -1,0 +1,382 @@
+//! Runs a [`Newcomer`] at a start: serves the peer port, sends its requests, and stores its record, until it has decided.
+//!
+//! No shard exists yet, so the record is written with blocking calls. That also keeps a response from overtaking the write.
+
+use std::cell::RefCell;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message as _;
+use raft::eraftpb::Message;
+use urd_base::identity::MemberIdentity;
+use urd_base::ids::MemberId;
+use urd_base::random;
+use urd_base::throttle::Throttle;
+use urd_client::tls::TlsIdentity;
+use urd_config::Config;
+use urd_member::admission::rejoin::RejoinRequest;
+use urd_member::admission::{
+    AdmissionRequest, AdmissionResponse, Admitted, DiskRecord, Newcomer, NewcomerPlan,
+    NewcomerRole, NewcomerStep, RunningMember, Wait,
+};
+use urd_member::peer_request::PeerRequestKind;
+use urd_peer::{Anonymous, Handler, PeerRefusal, PeerTransport, ResponseFuture, SnapshotReader};
+use urd_runtime as runtime;
+use urd_system::SystemError;
+use urd_system::stop::Stop;
+
+use super::{disk_file, wire};
+use crate::context::StartContext;
+use crate::data_dir::DataDirError;
+use crate::error::RunError;
+use crate::listeners::listen::{self, Listeners, Listening};
+use crate::listeners::peer_port;
+use crate::member_list::MemberList;
+use crate::resolver::CachingResolver;
+use crate::{bootstrap, discovery};
+
+pub const STATUS: &str = "asking the other members of the cluster";
+/// The pause between two attempts grows from the first of these to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// Time before the first warning: the members of a new cluster rarely start at the same moment.
+const WARNING_DELAY: Duration = Duration::from_secs(1);
+/// A warning is repeated after this time, and a different one follows after a sixth of it.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How a session has ended.
+pub enum Decision {
+    /// The caller must store the record before the member runs.
+    Admitted(Admitted, Box<DiskRecord>),
+    /// For a restorer: whether the cluster runs.
+    IsClusterRunning(bool),
+}
+
+/// The settings from the flags with which an empty data directory looks for its cluster. `role` says what it does if none runs.
+pub fn newcomer_plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
+    NewcomerPlan {
+        identity: config.identity(),
+        founders: config.initial_members(),
+        role,
+        rejoins: config.auto_rejoin,
+        patience: config.election_timeout,
+    }
+}
+
+/// Whether the cluster runs, for a member that would restore a backup otherwise. With `--auto-rejoin`, waits for all founders.
+///
+/// # Errors
+/// A port fails, or a signal has arrived.
+pub fn is_cluster_running(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
+    // A newcomer needs a disk record. This one is temporary: a member that only asks takes no part in a log.
+    let record = DiskRecord::new(disk_file::random_disk_id(&config.state_dir())?);
+    let decision = run(config, newcomer_plan(config, NewcomerRole::Restorer), record, start)?;
+    Ok(!matches!(decision, Decision::IsClusterRunning(false)))
+}
+
+/// Finds the cluster of a data directory that belongs to no raft log yet. Asks the other members, and responds to them, until
+/// this member has joined or founded a cluster. For a member that would restore a backup, only finds out whether one runs.
+///
+/// # Errors
+/// The member must not join, a port or the directory fails, or a signal has arrived.
+pub fn run(
+    config: &Config,
+    plan: NewcomerPlan,
+    record: DiskRecord,
+    start: StartContext<'_>,
+) -> Result<Decision, RunError> {
+    let StartContext { certificates, stop, manager, .. } = start;
+    let is_only_founder = plan.founders.len() == 1;
+    // A member that only joins takes no part in founding, so nobody needs its responses.
+    let must_respond = plan.role != NewcomerRole::Joiner;
+    let random = random::unpredictable().map_err(RunError::Random)?;
+    let newcomer = Newcomer::new(plan, record, random);
+    let session = Session {
+        config: config.clone(),
+        certificate: Arc::clone(&certificates.peer),
+        stop: stop.clone(),
+    };
+    if is_only_founder {
+        return session.decide_alone(newcomer);
+    }
+    let listeners = if must_respond { open_peer_listeners(config, start)? } else { Vec::new() };
+    tracing::info!("asking the other members for the members of the cluster");
+    start.run_on_executor(
+        "urd-admission",
+        move || session.run(newcomer, listeners),
+        || manager.starting(STATUS),
+    )
+}
+
+/// Opens the listeners for clients and peers, unless they are open, so that a member which cannot listen fails before it helps to
+/// found a cluster. `start` keeps them. Returns duplicated descriptors of those for peers.
+fn open_peer_listeners(
+    config: &Config,
+    start: StartContext<'_>,
+) -> Result<Vec<Listening>, RunError> {
+    let listeners = match start.listeners.get() {
+        Some(listeners) => listeners,
+        None => {
+            let opened = Listeners::open(config, Vec::new(), start.certificates, start.stop)?;
+            start.listeners.get_or_init(|| opened)
+        }
+    };
+    let copies = listen::duplicate(&listeners.peers);
+    Ok(copies
+        .map_err(|error| SystemError::Executor { what: format!("serve the peers: {error}") })?)
+}
+
+#[derive(Clone)]
+struct Session {
+    config: Config,
+    certificate: Arc<TlsIdentity>,
+    stop: Stop,
+}
+
+impl Session {
+    /// Decides for the only initial member of a cluster. It has nobody to ask, so it needs no executor and stores no vote.
+    fn decide_alone(&self, mut newcomer: Newcomer) -> Result<Decision, RunError> {
+        let mut step = newcomer.begin();
+        // Each request goes to no peer, so it has no replies.
+        while let NewcomerStep::Ask { .. } = step {
+            step = newcomer.receive(Vec::new(), Duration::ZERO, |_| None);
+        }
+        match step {
+            NewcomerStep::Admitted(admitted) => {
+                Ok(Decision::Admitted(admitted, Box::new(newcomer.record().clone())))
+            }
+            NewcomerStep::Restore => Ok(Decision::IsClusterRunning(false)),
+            _ => Err(RunError::NothingToJoin { reasons: String::new() }),
+        }
+    }
+
+    /// Serves the peer port for other starting members, while `newcomer` finds out which cluster this one belongs to.
+    async fn run(
+        self,
+        newcomer: Newcomer,
+        listeners: Vec<Listening>,
+    ) -> Result<Decision, RunError> {
+        // Id 0 means a process that is not a member yet.
+        let identity =
+            MemberIdentity { cluster: newcomer.cluster().unwrap_or_default(), member: MemberId(0) };
+        let service = Rc::new(NewcomerService {
+            newcomer: RefCell::new(newcomer),
+            state_dir: self.config.state_dir(),
+        });
+        // The seed (0) is for the jitter of reconnections, and this transport only accepts connections.
+        let options = peer_port::transport_options(&self.config, identity, 0, &self.certificate);
+        let transport = PeerTransport::start(options, Rc::clone(&service) as _, Rc::new(Anonymous));
+        let accept_tasks = peer_port::accept_all(listeners, &transport, None);
+        let decided = self.decide(&service).await;
+        peer_port::stop_accepting(accept_tasks).await;
+        decided
+    }
+
+    /// Does the I/O of each step that the newcomer, a process without a cluster yet, asks for. Begins a new attempt after a
+    /// pause, until the newcomer is admitted or refused.
+    async fn decide(&self, service: &NewcomerService) -> Result<Decision, RunError> {
+        let started_at = Instant::now();
+        let mut warnings = WaitWarnings {
+            throttle: Throttle::starting_at(started_at + WARNING_DELAY, WARNING_INTERVAL / 6),
+            last_warning: None,
+        };
+        let mut step = service.newcomer.borrow_mut().begin();
+        // Why `--initial-cluster` does not fit the running cluster, and why peers did not respond.
+        let mut flags_error = None;
+        let mut peer_errors = Vec::new();
+        loop {
+            match step {
+                NewcomerStep::Ask { peers, request } => {
+                    // All requests except `Status` belong to the Paxos in which the founders agree on their cluster. This
+                    // founder's state must be durable before they are sent.
+                    if request != AdmissionRequest::Status {
+                        service.persist_record()?;
+                    }
+                    let replies = wire::ask_all(&peers, &request, &self.certificate).await;
+                    peer_errors = replies.iter().filter_map(|reply| reply.clone().err()).collect();
+                    let find_own_id = |running: &RunningMember| {
+                        self.find_own_id(running).map_err(|error| flags_error = Some(error)).ok()
+                    };
+                    step = service.newcomer.borrow_mut().receive(
+                        replies,
+                        started_at.elapsed(),
+                        find_own_id,
+                    );
+                    continue;
+                }
+                NewcomerStep::Rejoin { peers, request } => {
+                    service.persist_record()?;
+                    self.request_rejoin(&peers, &request, &mut warnings).await;
+                }
+                NewcomerStep::Wait(wait) => self.warn_of_wait(&wait, &mut warnings),
+                NewcomerStep::Admitted(admitted) => {
+                    let record = Box::new(service.newcomer.borrow().record().clone());
+                    return Ok(Decision::Admitted(admitted, record));
+                }
+                NewcomerStep::Restore => return Ok(Decision::IsClusterRunning(false)),
+                NewcomerStep::SkipRestore => return Ok(Decision::IsClusterRunning(true)),
+                NewcomerStep::NothingToJoin => {
+                    let reasons = peer_errors.join("; ");
+                    return Err(discovery::no_response_error(
+                        &self.config,
+                        reasons,
+                        &self.certificate,
+                        &self.stop,
+                    ));
+                }
+                // The cluster knows this member with another disk.
+                NewcomerStep::KnownWithOtherDisk(member) => {
+                    return Err(RunError::AlreadyBootstrapped(member));
+                }
+                // The cluster runs, and has no member with this one's id or peer URLs.
+                NewcomerStep::NotInCluster(running) => {
+                    let cluster = member_list_of(&running).to_string();
+                    return Err(flags_error.unwrap_or(RunError::NotAMember { cluster }));
+                }
+            }
+            let pause = (started_at.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX);
+            // Two founders that pause alike would interrupt each other's attempts again.
+            runtime::sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
+            step = service.newcomer.borrow_mut().begin();
+        }
+    }
+
+    /// Sends `request` to one peer after another, until one grants it, which only the leader can. If none does, warns with their
+    /// reasons. `peers` has the URLs of each peer.
+    async fn request_rejoin(
+        &self,
+        peers: &[Vec<String>],
+        request: &RejoinRequest,
+        warnings: &mut WaitWarnings,
+    ) {
+        let mut reasons = Vec::new();
+        for urls in peers {
+            match wire::send(
+                urls,
+                PeerRequestKind::Rejoin,
+                request.encode_to_vec().into(),
+                &self.certificate,
+            )
+            .await
+            {
+                Ok(_) => return,
+                Err(reason) => reasons.push(format!("{}: {reason}", urls.join(","))),
+            }
+        }
+        let text = format!(
+            "--auto-rejoin cannot replace the former member yet: {}. That needs a leader. If a majority is lost for good, start \
+             a member that has data with --force-new-cluster",
+            reasons.join("; ")
+        );
+        if warnings.admit(&text) {
+            tracing::warn!("{text}");
+        }
+    }
+
+    fn find_own_id(&self, running: &RunningMember) -> Result<MemberId, RunError> {
+        bootstrap::find_own_id(
+            &member_list_of(running),
+            &self.config,
+            &CachingResolver::new(&self.stop),
+        )
+    }
+
+    /// Logs why this starting member still waits for the others, unless the wait is brief or was logged recently. With the first
+    /// warning, a thread checks whether the others run etcd.
+    fn warn_of_wait(&self, wait: &Wait, warnings: &mut WaitWarnings) {
+        let is_first_warning = warnings.last_warning.is_none();
+        let text = format!("this member waits: {wait}");
+        if *wait == Wait::Briefly || !warnings.admit(&text) {
+            return;
+        }
+        tracing::warn!(error = wait.cluster_mismatch(), "{text}");
+        if is_first_warning {
+            // A peer that still runs etcd may be the next one to change to Urd, so this is only a warning.
+            let Self { config, certificate, stop } = self.clone();
+            let warn_if_peers_run_etcd = move || {
+                let error =
+                    discovery::no_response_error(&config, String::new(), &certificate, &stop);
+                if matches!(error, RunError::MemberIsEtcd { .. }) {
+                    tracing::warn!("{error}");
+                }
+            };
+            urd_base::thread::spawn("urd-start", warn_if_peers_run_etcd).ok();
+        }
+    }
+}
+
+fn member_list_of(running: &RunningMember) -> MemberList {
+    MemberList { cluster: running.cluster, members: running.members.clone() }
+}
+
+/// Paces the warnings of a newcomer that waits.
+struct WaitWarnings {
+    throttle: Throttle,
+    /// The time and the text of the last warning.
+    last_warning: Option<(Instant, String)>,
+}
+
+impl WaitWarnings {
+    /// Whether to log `text` now. If so, records it as logged. `throttle` limits the rate of all warnings, and the same text is
+    /// repeated only after `WARNING_INTERVAL`.
+    fn admit(&mut self, text: &str) -> bool {
+        let now = Instant::now();
+        let is_repeated = |(logged_at, last_text): &(Instant, String)| {
+            last_text == text && now < *logged_at + WARNING_INTERVAL
+        };
+        if self.last_warning.as_ref().is_some_and(is_repeated) || !self.throttle.admit() {
+            return false;
+        }
+        self.last_warning = Some((now, text.to_owned()));
+        true
+    }
+}
+
+/// Serves other newcomers. The transport refuses members, since this process has no id yet.
+struct NewcomerService {
+    newcomer: RefCell<Newcomer>,
+    state_dir: PathBuf,
+}
+
+impl NewcomerService {
+    /// Makes the newcomer's disk record durable, with its vote on a new cluster. Blocks until then.
+    fn persist_record(&self) -> Result<(), DataDirError> {
+        disk_file::write(&self.state_dir, self.newcomer.borrow().record())
+    }
+
+    /// Responds to another process that looks for its cluster. All other requests are refused, since this one is not a member
+    /// yet.
+    fn respond(&self, kind: u8, body: &[u8]) -> Result<Bytes, String> {
+        if PeerRequestKind::from_byte(kind) != Some(PeerRequestKind::Admission) {
+            return Err("this member has not joined the cluster yet".to_owned());
+        }
+        let response = self.newcomer.borrow_mut().respond(&wire::decode_request(body)?);
+        // The response has this founder's vote on the new cluster, which must be durable before it is sent.
+        if let AdmissionResponse::Founder(_) = response {
+            self.persist_record().map_err(|error| error.to_string())?;
+        }
+        Ok(wire::encode_response(&response))
+    }
+}
+
+impl Handler for NewcomerService {
+    fn message(&self, _: Message) {}
+
+    fn unreachable(&self, _: MemberId) {}
+
+    fn request(&self, _: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
+        let response = self.respond(kind, &body);
+        Box::pin(async { response })
+    }
+
+    fn snapshot(&self, _: MemberId, _: Bytes, _: SnapshotReader) {}
+
+    fn refused(&self, _: &PeerRefusal) {}
+
+    fn was_removed(&self, _: MemberId) -> bool {
+        false
+    }
+}

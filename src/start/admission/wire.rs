@@ -1,0 +1,118 @@
+//! The requests of a newcomer and their responses, as bytes. [`peer_request`](urd_member::peer_request) has the layout.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use urd_base::url::Url;
+use urd_client::tls::TlsIdentity;
+use urd_member::admission::{AdmissionReply, AdmissionRequest, AdmissionResponse, RunningMember};
+use urd_member::peer_request::PeerRequestKind;
+use urd_peer::{RequestError, request_once};
+
+use crate::member_list::{self, MemberList};
+
+/// How long a newcomer waits for a response.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Encodes the response to a process that looks for its cluster: a line of JSON, and then a running member's list of members.
+#[must_use]
+pub fn encode_response(response: &AdmissionResponse) -> Bytes {
+    let mut bytes = serde_json::to_vec(response).expect("invariant: numbers and maps are JSON");
+    bytes.push(b'\n');
+    if let AdmissionResponse::Running(running) = response
+        && !running.members.is_empty()
+    {
+        bytes.extend(member_list::encode_response(running.cluster, running.members.clone()));
+    }
+    bytes.into()
+}
+
+/// Decodes an untrusted response to a process that looks for its cluster: a line of JSON, and then a running member's list of
+/// members.
+///
+/// # Errors
+/// The bytes are not a response.
+pub fn decode_response(bytes: &[u8]) -> AdmissionReply {
+    let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
+    let response = serde_json::from_slice(parts.next().unwrap_or_default());
+    let mut response = response.map_err(|error| format!("a malformed response: {error}"))?;
+    let list = parts.next().unwrap_or_default();
+    if let AdmissionResponse::Running(running) = &mut response
+        && !list.is_empty()
+    {
+        running.members = MemberList::decode(list).map_err(|error| error.to_string())?.members;
+    }
+    Ok(response)
+}
+
+/// Decodes an untrusted request.
+///
+/// # Errors
+/// The bytes are not a request.
+pub fn decode_request(bytes: &[u8]) -> Result<AdmissionRequest, String> {
+    serde_json::from_slice(bytes).map_err(|error| format!("a malformed request: {error}"))
+}
+
+/// Sends `request` to all `peers` at once. Returns their replies in the same order.
+pub(super) async fn ask_all(
+    peers: &[Vec<String>],
+    request: &AdmissionRequest,
+    certificate: &TlsIdentity,
+) -> Vec<AdmissionReply> {
+    join_all(peers.iter().map(|urls| ask(urls, request, certificate))).await
+}
+
+/// Sends `request` to the process at `urls`. A member of an earlier release is asked for its list of members instead.
+async fn ask(
+    urls: &[String],
+    request: &AdmissionRequest,
+    certificate: &TlsIdentity,
+) -> AdmissionReply {
+    let body = serde_json::to_vec(request).expect("invariant: numbers and maps are JSON");
+    match send(urls, PeerRequestKind::Admission, body.into(), certificate).await {
+        Ok(response) => decode_response(&response),
+        // The peer has refused the request: an earlier release does not know it.
+        Err(RequestError::Failed(_)) => {
+            let MemberList { cluster, members } = ask_members(urls, certificate).await?;
+            Ok(AdmissionResponse::Running(RunningMember {
+                cluster,
+                members,
+                ..RunningMember::default()
+            }))
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Asks the process at `urls` for its list of members.
+pub(crate) async fn ask_members(
+    urls: &[String],
+    certificate: &TlsIdentity,
+) -> Result<MemberList, String> {
+    let body = Bytes::from_static(member_list::REQUEST);
+    let response = send(urls, PeerRequestKind::Members, body, certificate).await;
+    let list = response.map_err(|error| error.to_string())?;
+    MemberList::decode(&list).map_err(|error| error.to_string())
+}
+
+/// Sends a request to one of a peer's `urls` after another, until the peer responds.
+pub(super) async fn send(
+    urls: &[String],
+    kind: PeerRequestKind,
+    body: Bytes,
+    certificate: &TlsIdentity,
+) -> Result<Bytes, RequestError> {
+    let mut outcome = Err(RequestError::Unreachable("it has no valid peer URL".to_owned()));
+    for url in urls.iter().filter_map(|url| Url::parse(url).ok()) {
+        let address = member_list::peer_address(&url);
+        outcome =
+            request_once(&address, Some(certificate), kind as u8, body.clone(), RESPONSE_TIMEOUT)
+                .await;
+        // `Failed` is the peer's own refusal, so another of its URLs would not help.
+        if matches!(outcome, Ok(_) | Err(RequestError::Failed(_))) {
+            break;
+        }
+    }
+    outcome
+}

@@ -1,0 +1,109 @@
+//! A member's identity and data at its first start.
+//!
+//! | start | identity | data |
+//! |---|---|---|
+//! | in a new cluster | from the flags: all initial members compute the same | the initial members, as after a snapshot at index 1 |
+//! | in a running cluster | from its members, at their peer URLs | none: the leader sends a snapshot |
+//! | later ones | `identity.json` | the newest checkpoint; without one, as at the first start |
+
+use urd_base::identity::InitialMember;
+use urd_base::ids::{Index, MemberId};
+use urd_base::url;
+use urd_config::Config;
+use urd_proto::etcdserverpb::Member;
+use urd_store::{Checked, Store};
+use urd_wal::LogEntries;
+use urd_wal::disk::ReadDisk;
+
+use crate::data_dir::StoredIdentity;
+use crate::error::RunError;
+use crate::member_list::{MemberList, peer_urls};
+use crate::resolver::CachingResolver;
+
+/// Adds the initial members to a store that has none: a new cluster's, or one written by a release that did not store members.
+/// `entries`, the log that will be applied to the store, distinguishes the two cases.
+pub fn add_initial_members<D: ReadDisk>(
+    store: &mut Store,
+    identity: &StoredIdentity,
+    entries: &LogEntries<'_, D>,
+) -> Checked<()> {
+    let initial_members: Vec<Member> =
+        identity.initial_members.iter().map(to_member_message).collect();
+    if initial_members.is_empty() || !store.members().is_empty() {
+        return Ok(());
+    }
+    // Only an earlier release's log has an entry 1. Bootstrapping would put the store at index 1, and so skip that entry.
+    let is_log_of_earlier_release = entries.first() == 1 && entries.last() > 0;
+    if store.applied() == Index(0) && !is_log_of_earlier_release {
+        store.bootstrap(&initial_members)
+    } else {
+        store.set_members(&initial_members)
+    }
+}
+
+/// Converts an initial member from `identity.json` to etcd's `Member` message.
+pub fn to_member_message(initial_member: &InitialMember) -> Member {
+    Member {
+        id: initial_member.id,
+        name: initial_member.name.clone(),
+        peer_ur_ls: initial_member.peer_urls.clone(),
+        ..Member::default()
+    }
+}
+
+#[must_use]
+pub fn of_new_cluster(config: &Config) -> StoredIdentity {
+    let identity = config.identity();
+    StoredIdentity::new(identity.cluster.0, identity.member.0, config.initial_members())
+}
+
+/// The id of a member that joins a running cluster. Its peer URLs in `--initial-cluster` identify it.
+///
+/// # Errors
+/// `--initial-cluster` has other members than the cluster. The error texts are etcd's.
+pub fn find_own_id(
+    running: &MemberList,
+    config: &Config,
+    resolver: &CachingResolver,
+) -> Result<MemberId, RunError> {
+    let flag_members = &config.initial_cluster.members;
+    let invalid = |reason: String| RunError::Join { cluster: running.to_string(), reason };
+    if running.members.len() != flag_members.len() {
+        return Err(invalid("member count is unequal".to_owned()));
+    }
+    let mut own_member = None;
+    for member in &running.members {
+        let member_urls = peer_urls(member);
+        let mut dns_failure = String::new();
+        // Compare peer URLs as text first, and use DNS only if none match: a stopped member's host name may not resolve.
+        let same_text =
+            flag_members.iter().find(|(_, urls)| url::are_equivalent(&member_urls, urls));
+        let found = same_text.or_else(|| {
+            flag_members.iter().find(|(_, urls)| match resolver.are_same(&member_urls, urls) {
+                Ok(is_same) => is_same,
+                Err(unresolved) => {
+                    dns_failure = format!("; {unresolved}");
+                    false
+                }
+            })
+        });
+        let Some((name, _)) = found else {
+            return Err(invalid(format!(
+                "unmatched member while checking PeerURLs: no match found for existing member \
+                     ({:x}, {:?}){dns_failure}",
+                member.id, member.peer_ur_ls
+            )));
+        };
+        if *name == config.name {
+            own_member = Some(member);
+        }
+    }
+    let Some(own_member) = own_member else {
+        return Err(invalid(format!("no member has the peer URLs of {:?}", config.name)));
+    };
+    let learner_count = running.members.iter().filter(|member| member.is_learner).count() as u64;
+    if learner_count > config.max_learners {
+        return Err(invalid("too many learner members in cluster".to_owned()));
+    }
+    Ok(MemberId(own_member.id))
+}

@@ -1,0 +1,102 @@
+//! The checks of a member's report. Their texts change rarely, because each change is a write to the cluster.
+
+use urd_base::identity::MemberIdentity;
+use urd_base::takeover::TakeoverCheck;
+use urd_config::Config;
+use urd_proto::etcdserverpb::Member;
+use urd_store::View;
+use urd_system::memory_limit;
+
+use super::peers;
+use crate::data_dir::free_bytes;
+use crate::listeners::certificates::Certificates;
+use crate::{member_list, steps};
+
+const MEGABYTE: u64 = 1_000_000;
+/// The memory that a conversion takes at most, whatever the size of the data.
+const CONVERSION_BYTES_MAX: u64 = 200 * MEGABYTE;
+const CONVERSION_BYTES_MIN: u64 = 30 * MEGABYTE;
+/// Free space that etcd needs for its log.
+const ETCD_LOG_BYTES: u64 = 200 * MEGABYTE;
+
+/// Whether Urd would start with the member's flags on this machine. `refusal` is Urd's error about these flags, if any.
+pub(super) fn flags(config: &Config, refusal: Option<&str>) -> TakeoverCheck {
+    let outcome = match refusal {
+        Some(refusal) => Err(refusal.to_owned()),
+        None if config.force_new_cluster => Err("remove --force-new-cluster".to_owned()),
+        None => match steps::prepare_system(config) {
+            Ok(_) => Ok(format!("Urd accepts them, and will run on {}", urd_runtime::choice().io)),
+            Err(error) => Err(error.to_string()),
+        },
+    };
+    TakeoverCheck::new("flags", outcome)
+}
+
+/// Whether Urd loads the member's certificates, and accepts the one at its peer URLs as its peers will.
+pub(super) fn certificates(
+    config: &Config,
+    identity: MemberIdentity,
+    members: &[Member],
+) -> TakeoverCheck {
+    let own_member = members.iter().find(|member| member.id == identity.member.0);
+    let own_peer_urls = own_member
+        .map_or_else(|| config.initial_advertise_peer_urls.clone(), member_list::peer_urls);
+    let is_encrypted =
+        config.has_encrypted_clients() || own_peer_urls.iter().any(|url| url.is_encrypted());
+    let outcome = || {
+        Certificates::check(config).map_err(|error| error.to_string())?;
+        // Connect to this member's peer URL, with the TLS settings that Urd uses for peers. Only the success counts.
+        peers::ask_program(config, own_peer_urls)
+            .map_err(|it| format!("Urd cannot connect to the peer URL {it}"))?;
+        Ok(if is_encrypted { "Urd accepts them" } else { "none are used" }.to_owned())
+    };
+    TakeoverCheck::new("certificates", outcome())
+}
+
+/// Whether converting etcd's database to Urd's files fits into the memory beside an etcd that uses `etcd_bytes`.
+pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> Result<(), String> {
+    // An estimate: it grows with the database, up to a maximum.
+    let needed_bytes = (CONVERSION_BYTES_MIN + 2 * database_bytes).min(CONVERSION_BYTES_MAX);
+    let limit_bytes = memory_limit::of(config.memory_limit);
+    if etcd_bytes + needed_bytes <= limit_bytes {
+        return Ok(());
+    }
+    Err(format!(
+        "the limit is {} MB, and the conversion needs {} MB beside etcd's: raise the limit",
+        limit_bytes / MEGABYTE,
+        needed_bytes.next_multiple_of(10 * MEGABYTE) / MEGABYTE
+    ))
+}
+
+/// Whether the disk has space to convert Urd's data, of `bytes_in_use`, to etcd's files.
+pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> TakeoverCheck {
+    // Twice the data, because etcd's pages are not full. Rounded up, because each change of the text is a write to the cluster.
+    let needed_bytes = (2 * bytes_in_use + ETCD_LOG_BYTES).next_multiple_of(100 * MEGABYTE);
+    let outcome = match free_bytes(&config.data_dir) >= needed_bytes {
+        true => Ok("enough for etcd's files".to_owned()),
+        false => {
+            Err(format!("etcd's files need about {} MB: free some space", needed_bytes / MEGABYTE))
+        }
+    };
+    TakeoverCheck::new("space", outcome)
+}
+
+/// Whether etcd `version` starts with the data in `view`.
+pub(super) fn data_for_etcd(view: &View, version: &str) -> TakeoverCheck {
+    let has_v2_keys = if version.starts_with("3.6.") { view.v2_has_nodes() } else { Ok(false) };
+    let outcome = match has_v2_keys {
+        _ if view.migration_record().is_some() => {
+            Err("the cluster follows another one: finish that migration".to_owned())
+        }
+        Err(damage) => Err(format!("{damage}: run `urdctl scrub`")),
+        Ok(true) => Err("etcd 3.6 does not start with keys of the v2 API: delete them".to_owned()),
+        Ok(false) => Ok("etcd can read them".to_owned()),
+    };
+    TakeoverCheck::new("data", outcome)
+}
+
+/// The check that keeps a member from repeating a switch that has failed.
+pub(super) fn last_switch(failure: Option<&str>) -> Option<TakeoverCheck> {
+    let text = format!("{}; restart the member to try again", failure?);
+    Some(TakeoverCheck::new("last switch", Err(text)))
+}

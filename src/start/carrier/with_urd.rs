@@ -1,0 +1,136 @@
+//! Runs the agent beside Urd, stops Urd after an order for etcd, and converts the data back.
+
+use std::sync::{Arc, OnceLock};
+use std::thread::sleep;
+
+use urd_api::shard::Publication;
+use urd_base::identity::MemberIdentity;
+use urd_base::ids::Revision;
+use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
+use urd_config::Config;
+use urd_system::stop::{POLL_INTERVAL, Stop};
+
+use super::agent::{Advice, Agent, SWITCH_DELAY, Switch};
+use super::checks;
+use super::session::LocalReport;
+use super::setup::CarrierSetup;
+use crate::steps;
+use crate::takeover::back::{self, Revert, RevertOptions, RevertedMember};
+
+/// The text that failed probes show while the data are converted back.
+const STATUS: &str = "converting the data back for etcd";
+
+/// Waits for an order to switch back to etcd.
+#[derive(Clone)]
+pub(super) struct RevertWatch {
+    setup: CarrierSetup,
+    stop: Stop,
+    decided_switch: Arc<OnceLock<Switch>>,
+}
+
+impl RevertWatch {
+    pub(super) fn new(setup: &CarrierSetup, stop: &Stop) -> Self {
+        Self { setup: setup.clone(), stop: stop.clone(), decided_switch: Arc::default() }
+    }
+
+    /// Starts the thread that waits for an order to switch back to etcd.
+    pub(super) fn start(&self, identity: MemberIdentity, publication: &Arc<Publication>) {
+        let watch = self.clone();
+        let publication = Arc::clone(publication);
+        let run = move || watch.run(identity, &publication);
+        if let Err(error) = urd_base::thread::spawn("urd-takeover", run) {
+            tracing::warn!(%error, "this member will not report to `urdctl takeover`");
+        }
+    }
+
+    /// The decision for which Urd has stopped, if any.
+    pub(super) fn decided_switch(&self) -> Option<Switch> {
+        self.decided_switch.get().copied()
+    }
+
+    /// Publishes this member's report and reads the cluster's order in a loop. Stops Urd when it is time to switch back to etcd.
+    fn run(&self, identity: MemberIdentity, publication: &Publication) {
+        let config = &self.setup.config;
+        let etcd_version = self.setup.etcd.version();
+        let mut agent = Agent::new(config);
+        let mut advice = Advice::Stay;
+        while !self.stop.must_stop() {
+            let local =
+                self.local_report(identity, publication, &etcd_version, advice == Advice::Prepare);
+            // The store is not open yet, or still waits for its first snapshot.
+            if local.members.is_empty() {
+                sleep(POLL_INTERVAL);
+                continue;
+            }
+            advice = agent.poll_cluster(&local);
+            if let Advice::Switch(switch) = advice {
+                // Let Urd run until the other members have reached the same decision.
+                sleep(SWITCH_DELAY);
+                tracing::info!("stopping to switch back to etcd");
+                // The main thread reads this after Urd has stopped, and then converts the data back.
+                self.decided_switch.get_or_init(|| switch);
+                // All members first end their clients' requests, and go on until each knows that its whole log is committed.
+                self.stop.request_drain();
+                sleep(config.election_timeout);
+                return self.stop.request();
+            }
+            sleep(advice.poll_interval());
+        }
+    }
+
+    /// The member's state, with the checks of whether it could switch back to etcd. `etcd_version` is that of the carried etcd,
+    /// or why it refuses the flags. `is_prepared` says whether the member has read the order, and waits only for the others.
+    fn local_report(
+        &self,
+        identity: MemberIdentity,
+        publication: &Publication,
+        etcd_version: &Result<String, String>,
+        is_prepared: bool,
+    ) -> LocalReport {
+        let published = publication.load();
+        let view = &published.view;
+        let flags_outcome =
+            etcd_version.clone().map(|it| format!("the carried etcd {it} accepts them"));
+        let mut checks = vec![
+            TakeoverCheck::new("flags", flags_outcome),
+            checks::space_for_etcd(&self.setup.config, published.sizes.bytes_in_use),
+            checks::data_for_etcd(view, etcd_version.as_deref().unwrap_or_default()),
+        ];
+        checks.extend(checks::last_switch(self.setup.switch_failure.as_deref()));
+        let urd_version = env!("CARGO_PKG_VERSION").to_owned();
+        LocalReport {
+            identity,
+            members: view.members().to_vec(),
+            report: TakeoverReport {
+                is_prepared,
+                ..TakeoverReport::new(MemberProgram::Urd, urd_version, checks)
+            },
+            // Only a member that runs etcd ignores the orders from before its last revert.
+            reverted_revision: Revision(0),
+        }
+    }
+}
+
+/// Converts the data of the stopped member back to etcd's files. If its log has entries that only Urd can commit, changes nothing
+/// and returns `Ok`, so that the next process runs Urd once more.
+pub(super) fn revert(config: &Config, switch: Switch) -> Result<(), back::RevertError> {
+    tracing::info!("{STATUS}");
+    let _probes = steps::answer_probes(config, STATUS);
+    let (_lock, member) = RevertedMember::read(config)?;
+    // Uncommitted entries may be dropped if a leader of a later term than this member's last entry has committed without it: that
+    // leader has all acknowledged writes.
+    let options = RevertOptions {
+        has_v2: true,
+        drops_uncommitted: switch.committed_term > member.last_term(),
+    };
+    match Revert::new(&config.data_dir, config.wal_dir.as_deref()).run(member, options) {
+        Ok(kept_urd_dir) => {
+            tracing::info!(kept = ?kept_urd_dir, "the data directory is etcd's again")
+        }
+        Err(back::RevertError::Uncommitted(index)) => {
+            tracing::warn!(index, "an entry may be uncommitted: starting Urd again to settle it");
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}

@@ -1,0 +1,206 @@
+//! The identity of this member, from its data directory. A first start derives it from the flags and from the members that
+//! run already.
+//!
+//! `identity.json` never changes. So a first start writes it only after it has opened its ports (`contents::create`): if a port
+//! is in use, the next start is a first one again.
+
+use urd_base::identity::MemberIdentity;
+use urd_base::url;
+use urd_config::{ClusterState, Config, Discovery};
+use urd_member::admission::{Admitted, DiskRecord, NewcomerPlan, NewcomerRole};
+use urd_rpc::Scope;
+
+use crate::admission::session::{self, Decision};
+use crate::admission::{disk_file, forcing};
+use crate::context::StartContext;
+use crate::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
+use crate::error::RunError;
+use crate::first_flags::FirstFlags;
+use crate::listeners::listen;
+use crate::member_list::MemberList;
+use crate::resolver::CachingResolver;
+use crate::{bootstrap, discovery};
+
+/// This member's identity as found at startup, with the members of the cluster that it joins, if any.
+pub struct IdentityClaim {
+    /// The ids of the cluster and this member, and the initial members.
+    pub identity: StoredIdentity,
+    /// `None` in a directory of an earlier release or of etcd. At a first start it is not stored yet.
+    pub disk_record: Option<DiskRecord>,
+    /// The members of the running cluster that this member joins. `None` in a new cluster, or if this member has data.
+    pub running_members: Option<MemberList>,
+    /// The `--initial-...` flags of a restart, kept to warn if they differ from the member's data.
+    pub first_flags: FirstFlags,
+    /// Whether this is a first start: the data directory has no `identity.json` yet.
+    pub is_first_start: bool,
+}
+
+impl IdentityClaim {
+    /// Reads the member's identity from the data directory. A first start derives it from the flags and the other members.
+    pub fn find(
+        config: &Config,
+        data_dir: &DataDir,
+        start: StartContext<'_>,
+    ) -> Result<Self, RunError> {
+        start.manager.starting(session::STATUS);
+        // The random ids of this data directory (its disk) and of its raft log, if a former start has stored them.
+        let disk_record = disk_file::read(&config.state_dir())?;
+        let claim = match data_dir.stored_identity()? {
+            Some(identity) => Self::of_later_start(config, identity, disk_record, start)?,
+            None => Self::of_first_start(config, disk_record, start)?,
+        };
+        start.stop.check()?;
+        Ok(claim)
+    }
+
+    /// Whether this start begins a new cluster, alone or with other members.
+    pub fn begins_cluster(&self) -> bool {
+        self.is_first_start && self.running_members.is_none()
+    }
+
+    /// Whether the directory has data with which `--force-new-cluster` can go on.
+    pub fn has_data(&self) -> bool {
+        !self.is_first_start && self.running_members.is_none()
+    }
+
+    /// Completes the stored `identity` of a directory that has a member. `disk_record` has the ids of its disk and its raft log.
+    fn of_later_start(
+        config: &Config,
+        mut identity: StoredIdentity,
+        mut disk_record: Option<DiskRecord>,
+        start: StartContext<'_>,
+    ) -> Result<Self, RunError> {
+        let first_flags = FirstFlags::new(config, &identity);
+        if config.discovery.is_some() {
+            tracing::info!("ignoring the flags for discovery, which count for a first start only");
+        }
+        identity
+            .fill_own_name_and_urls(&config.name, &url::texts(&config.initial_advertise_peer_urls));
+        // A `seed` marks restored data whose members have not agreed on their new cluster yet. They do that now.
+        if let Some(restored) =
+            disk_record.take_if(|it| it.seed.is_some() && !config.force_new_cluster)
+        {
+            let plan = NewcomerPlan {
+                identity: identity.ids(),
+                founders: identity.initial_members.clone(),
+                ..session::newcomer_plan(config, NewcomerRole::Founder)
+            };
+            // `.1` is the record with the id of the log on which they have agreed.
+            disk_record = Some(join_or_found(config, plan, restored, start)?.1);
+        }
+        if let Some(log_id) = disk_record.as_ref().and_then(|it| it.log)
+            && config.force_new_cluster
+        {
+            forcing::check_majority_is_lost(config, identity.member_id, log_id, start)?;
+        }
+        let has_checkpoint = std::fs::metadata(config.engine_dir().join(CHECKPOINT_FILE))
+            .is_ok_and(|file| file.len() > 0);
+        // This member has joined the cluster, and has not received a snapshot yet.
+        let is_joining = identity.initial_members.is_empty() && !has_checkpoint;
+        let running_members = if is_joining { Some(await_members(config, start)?) } else { None };
+        Ok(Self { identity, disk_record, running_members, first_flags, is_first_start: false })
+    }
+
+    /// Finds the identity of an empty data directory: this member joins the cluster if that runs, or founds it with the other
+    /// initial members. `disk_record` has the disk's id and vote if an earlier attempt has stored them.
+    fn of_first_start(
+        config: &Config,
+        disk_record: Option<DiskRecord>,
+        start: StartContext<'_>,
+    ) -> Result<Self, RunError> {
+        if config.force_new_cluster {
+            tracing::warn!("ignoring --force-new-cluster: this member has no data to go on with");
+        }
+        if matches!(config.discovery, Some(Discovery::Registry(_)))
+            && start.listeners.get().is_none()
+        {
+            // A member that cannot listen must not register at the discovery cluster, where it would take another one's place.
+            drop(listen::open(Scope::Peers, config, start.certificates, start.stop)?);
+        }
+        let resolver = CachingResolver::new(start.stop);
+        let config = &discovery::with_discovered_cluster(config, &resolver, start.stop)?;
+        let flags_check =
+            config.validate_first_start(|urls, others| resolver.are_same(urls, others));
+        // A signal makes DNS lookups fail, so report the signal first.
+        start.stop.check()?;
+        flags_check?;
+        // A directory that was removed while its member ran must not become a new cluster.
+        let was_wiped = start.restarter.had_opened_data();
+        if was_wiped && !config.auto_rejoin {
+            return Err(RunError::Wiped);
+        }
+        let may_found_cluster = config.initial_cluster_state == ClusterState::New && !was_wiped;
+        let plan = session::newcomer_plan(
+            config,
+            if may_found_cluster { NewcomerRole::Founder } else { NewcomerRole::Joiner },
+        );
+        let disk_record = DiskRecord::of_first_start(
+            disk_record,
+            disk_file::random_disk_id(&config.state_dir())?,
+        );
+        let (admitted, disk_record) = match join_or_found(config, plan, disk_record, start) {
+            Err(RunError::NothingToJoin { .. }) if was_wiped => return Err(RunError::Wiped),
+            admitted => admitted?,
+        };
+        let MemberIdentity { cluster, member } = admitted.identity;
+        let running_members = admitted.running.map(|members| MemberList { cluster, members });
+        let identity = match running_members {
+            Some(_) => {
+                tracing::info!(%member, "joining the cluster");
+                // A member that joins stores no initial members.
+                StoredIdentity::new(cluster.0, member.0, Vec::new())
+            }
+            None => identity_in_new_cluster(config),
+        };
+        Ok(Self {
+            identity,
+            disk_record: Some(disk_record),
+            running_members,
+            first_flags: FirstFlags::default(),
+            is_first_start: true,
+        })
+    }
+}
+
+/// Asks the other members until this one has joined or founded a cluster. Returns its ids, and the disk's record to store.
+fn join_or_found(
+    config: &Config,
+    plan: NewcomerPlan,
+    record: DiskRecord,
+    start: StartContext<'_>,
+) -> Result<(Admitted, DiskRecord), RunError> {
+    match session::run(config, plan, record, start)? {
+        Decision::Admitted(admitted, record) => Ok((admitted, *record)),
+        Decision::IsClusterRunning(_) => {
+            unreachable!("invariant: only a restorer gets this decision")
+        }
+    }
+}
+
+/// Waits for a peer's list of members, which a member needs that has joined the cluster and has no data yet.
+fn await_members(config: &Config, start: StartContext<'_>) -> Result<MemberList, RunError> {
+    let config = match config.discovery {
+        Some(Discovery::Dns(_)) => discovery::with_discovered_cluster(
+            config,
+            &CachingResolver::new(start.stop),
+            start.stop,
+        )?,
+        // Without DNS discovery, a joining member finds its peers by `--initial-cluster`: `--discovery-token` works only for a
+        // new cluster.
+        _ => config.clone(),
+    };
+    discovery::await_members(&config, &start.certificates.peer, start.stop)
+}
+
+/// The identity of this member in a new cluster, from the flags.
+fn identity_in_new_cluster(config: &Config) -> StoredIdentity {
+    let mut identity = bootstrap::of_new_cluster(config);
+    if let Some(Discovery::Dns(_)) = config.discovery {
+        // All members must start with the same member list, but with DNS discovery each knows only its own name. So clear all
+        // names: each member publishes its own later.
+        for member in &mut identity.initial_members {
+            member.name.clear();
+        }
+    }
+    identity
+}

@@ -1,0 +1,197 @@
+//! The file `log-end`: how far the log is known to be durable. `wal/FORMAT.md` has its format and the reasons.
+//!
+//! The file is a lower bound. If it is stale, missing or unreadable, a start detects less, but is never refused for that.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use urd_base::files::remove_if_present;
+use urd_wal::{KnownEnd, LogPosition, LostEnd, SegmentId};
+
+use super::error::{DataDirError, io_error};
+
+pub(super) const LOG_END: &str = "log-end";
+/// The text with which the file `log-end` begins, before the number of its format.
+const MAGIC: &str = "urd-log-end";
+/// The value of [`Record::file_id`] after an orderly stop.
+const CLOSED_FILE_ID: u64 = 0;
+
+/// The contents of `log-end`.
+#[derive(Clone, Copy)]
+struct Record {
+    end: LogPosition,
+    /// The [`file_id`] of `log-end` itself while a server runs, and then [`CLOSED_FILE_ID`]. `None` in format 1, of release
+    /// 0.2.0.
+    file_id: Option<u64>,
+}
+
+impl Record {
+    /// The line of the file `log-end`: its format (1 or 2), the log's end, in format 2 the file's id, and a checksum. Its length
+    /// is fixed and within one sector, so it can be overwritten in place.
+    fn encode(self) -> String {
+        let LogPosition { segment, offset } = self.end;
+        let line = match self.file_id {
+            Some(file_id) => format!("{MAGIC} 2 {segment} {offset:08x} {file_id:016x}"),
+            None => format!("{MAGIC} 1 {segment} {offset:08x}"),
+        };
+        format!("{line} {:08x}\n", crc32fast::hash(line.as_bytes()))
+    }
+
+    /// Parses the line of the file `log-end`. `None` if it is damaged: encoding it again must give the same text and checksum.
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let text = str::from_utf8(bytes).ok()?;
+        let mut fields = text.strip_prefix(MAGIC)?.split_whitespace();
+        let mut next_hex_field = || u64::from_str_radix(fields.next()?, 16).ok();
+        let format = next_hex_field()?;
+        let end = LogPosition {
+            segment: SegmentId(next_hex_field()?),
+            offset: next_hex_field()?.try_into().ok()?,
+        };
+        let file_id = if format == 1 { None } else { Some(next_hex_field()?) };
+        let record = Self { end, file_id };
+        if record.encode() == text { Some(record) } else { None }
+    }
+}
+
+/// A number that tells a file from its copies: its inode, and its time of birth where the file system has one.
+fn file_id(file: &Metadata) -> u64 {
+    let born = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let nanoseconds = born.map_or(0, |born| born.as_nanos() as u64);
+    // Avoid the value that marks an orderly stop.
+    (file.ino().rotate_left(32) ^ nanoseconds).max(CLOSED_FILE_ID + 1)
+}
+
+/// Reads from the file `log-end` how far the raft log is known to have been durable. Position 0 if the file is missing.
+///
+/// # Errors
+/// The file is unreadable or malformed. The error is the text of a warning for the operator.
+pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
+    let path = state_dir.join(LOG_END);
+    let reason = match fs::read(&path).map(|bytes| Record::decode(&bytes)) {
+        Ok(Some(Record { end, file_id: recorded_id })) => {
+            let actual_id = fs::metadata(&path).ok().as_ref().map(file_id);
+            // A running server records the id of this file in it. Another id shows a copy that was taken before an orderly stop.
+            let is_of_live_copy =
+                recorded_id.is_some_and(|id| id != CLOSED_FILE_ID && Some(id) != actual_id);
+            return Ok(KnownEnd { position: end, is_of_live_copy });
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(KnownEnd::default()),
+        Ok(None) => "unknown content".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(format!("{}: {reason}: cannot check whether the end of the log is lost", path.display()))
+}
+
+/// Rewrites `log-end` in the format of release 0.2.0. That format cannot say that the files were copied from a running member, so
+/// the record of such a copy becomes position 0, which any log reaches.
+pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
+    let path = state_dir.join(LOG_END);
+    let known = read(state_dir).unwrap_or_default();
+    if known == KnownEnd::default() {
+        return Ok(());
+    }
+    let end = if known.is_of_live_copy { LogPosition::default() } else { known.position };
+    // Write in place, so that the file keeps its owner.
+    let written = fs::write(&path, Record { end, file_id: None }.encode());
+    written.map_err(|source| io_error("write", &path, source))
+}
+
+/// Removes the file `log-end` durably. Call it before a new log is written.
+pub(crate) fn remove(state_dir: &Path) -> Result<(), DataDirError> {
+    let path = state_dir.join(LOG_END);
+    remove_if_present(&path).map_err(|source| io_error("remove", &path, source))?;
+    super::files::sync(state_dir)
+}
+
+/// The error for a log that ends before the position recorded in the file `log-end`.
+pub fn lost(state_dir: &Path, lost: LostEnd) -> DataDirError {
+    DataDirError::LostLogEnd { record: state_dir.join(LOG_END), lost }
+}
+
+/// The file that records the log's durable end, open for writing.
+pub struct LogEndFile {
+    file: File,
+    recorded_id: u64,
+}
+
+impl LogEndFile {
+    /// Opens or creates the file `log-end`, and records in it that the raft log is durable up to `end`.
+    pub fn create(state_dir: &Path, end: LogPosition) -> io::Result<Self> {
+        let path = state_dir.join(LOG_END);
+        let file = File::options().write(true).create(true).truncate(false).open(path)?;
+        let created = Self { recorded_id: file_id(&file.metadata()?), file };
+        created.write(end)?;
+        // The file is overwritten in place, so cut off the rest of longer contents.
+        created.file.set_len(created.encode_line(end).len() as u64)?;
+        Ok(created)
+    }
+
+    fn encode_line(&self, end: LogPosition) -> String {
+        Record { end, file_id: Some(self.recorded_id) }.encode()
+    }
+
+    /// Writes `end` to `log-end` without a sync: the page cache outlives a killed process. The log must be durable up to `end`.
+    pub fn write(&self, end: LogPosition) -> io::Result<()> {
+        self.file.write_all_at(self.encode_line(end).as_bytes(), 0)
+    }
+
+    pub fn sync(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    /// Records durably that the log ends at `end` and gets no more entries, so that any copy of it must reach `end`.
+    pub fn close(mut self, end: LogPosition) -> io::Result<()> {
+        self.recorded_id = CLOSED_FILE_ID;
+        self.write(end)?;
+        self.sync()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const END: LogPosition = LogPosition { segment: SegmentId(3), offset: 0x21000 };
+
+    #[test]
+    fn only_a_whole_record_is_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let state_dir = directory.path();
+        assert_eq!(read(state_dir), Ok(KnownEnd::default()));
+        let line = Record { end: END, file_id: Some(CLOSED_FILE_ID) }.encode();
+        assert!(line.starts_with("urd-log-end 2 0000000000000003 00021000 0000000000000000 "));
+        for damaged in [String::new(), line.replace("021000", "031000"), line.repeat(2)] {
+            fs::write(state_dir.join(LOG_END), damaged).unwrap();
+            assert!(read(state_dir).unwrap_err().contains("unknown content"));
+            LogEndFile::create(state_dir, END).unwrap();
+            assert_eq!(read(state_dir), Ok(END.into()));
+        }
+    }
+
+    #[test]
+    fn format_1_is_written_and_read() {
+        let directory = tempfile::tempdir().unwrap();
+        LogEndFile::create(directory.path(), END).unwrap();
+        write_for_0_2(directory.path()).unwrap();
+        let line = fs::read_to_string(directory.path().join(LOG_END)).unwrap();
+        assert!(line.starts_with("urd-log-end 1 0000000000000003 00021000 ") && line.len() == 49);
+        assert_eq!(read(directory.path()), Ok(END.into()));
+    }
+
+    #[test]
+    fn a_copy_is_live_unless_the_file_was_closed() {
+        let original = tempfile::tempdir().unwrap();
+        let copy = tempfile::tempdir().unwrap();
+        let is_live = || {
+            fs::copy(original.path().join(LOG_END), copy.path().join(LOG_END)).unwrap();
+            read(copy.path()).unwrap().is_of_live_copy
+        };
+        let file = LogEndFile::create(original.path(), END).unwrap();
+        assert!(is_live());
+        file.close(END).unwrap();
+        assert!(!is_live());
+    }
+}

@@ -1,0 +1,177 @@
+//! Pairs a member's log with its other files, so that a start detects files of two members, timelines or times.
+//!
+//! Both directories have a random token in the name of a file: `paired-TOKEN` in the state directory, and `urd-TOKEN.wal` beside
+//! the log. The ids cannot serve as the token: a restored member may have the former ones. Each start renames both files to a new
+//! token. So two copies of a member that have run separately do not match, and `--force-new-cluster` needs no separate step.
+//!
+//! The token is in the names because a copy that is laid over a directory replaces contents, and removes no name. Then the
+//! directory has two tokens. Besides, a rename needs no free space.
+//!
+//! The file beside the log has the path of the data directory. Its suffix makes etcd see a log there: an etcd that finds none
+//! deletes the directory.
+//!
+//! Release 0.2.0 has the token in the contents of `log-token` and `.owner`. The first renewal renames these files, too.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use urd_base::files::sync_path;
+use urd_base::random;
+use urd_wal::{OWNER_PREFIX, OWNER_SUFFIX, is_owner_file};
+
+use super::error::{DataDirError, io_error};
+use super::files::{has_log, names, sync};
+
+/// The state directory's file is `paired-TOKEN`, and `paired-OLD-NEW` while the log's file is renamed.
+const STATE_TOKEN_PREFIX: &str = "paired-";
+const STATE_TOKEN_FILE_OF_0_2: &str = "log-token";
+const LOG_TOKEN_FILE_OF_0_2: &str = ".owner";
+
+/// Whether `name` is the file in a log's directory that has the token.
+pub(crate) fn is_log_token_file(name: &str) -> bool {
+    is_owner_file(name) || name == LOG_TOKEN_FILE_OF_0_2
+}
+
+/// The files with tokens in the directory `log`, sorted.
+fn log_token_files(log: &Path) -> Vec<PathBuf> {
+    sorted_files(log, is_log_token_file)
+}
+
+/// The files with tokens in the state directory, sorted.
+fn state_token_files(state_dir: &Path) -> Vec<PathBuf> {
+    sorted_files(state_dir, |name| {
+        name.starts_with(STATE_TOKEN_PREFIX) || name == STATE_TOKEN_FILE_OF_0_2
+    })
+}
+
+/// The sorted paths of the entries in `directory` whose names `is_wanted` accepts.
+fn sorted_files(directory: &Path, is_wanted: fn(&str) -> bool) -> Vec<PathBuf> {
+    let wanted = names(directory).filter(|name| is_wanted(name));
+    let mut found: Vec<PathBuf> = wanted.map(|name| directory.join(name)).collect();
+    found.sort_unstable();
+    found
+}
+
+/// The random token that pairs a log with its state directory, from a file of either: `OLD-NEW` during a renewal.
+fn token_of(file: &Path) -> String {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let log_token = name.strip_prefix(OWNER_PREFIX).and_then(|it| it.strip_suffix(OWNER_SUFFIX));
+    if let Some(token) = log_token.or(name.strip_prefix(STATE_TOKEN_PREFIX)) {
+        return token.to_owned();
+    }
+    // Release 0.2.0 has the token in the file's contents, not in its name.
+    let contents = fs::read(file).unwrap_or_default();
+    let hex_digits = contents.iter().take_while(|byte| byte.is_ascii_hexdigit());
+    hex_digits.take(16).copied().map(char::from).collect()
+}
+
+/// The last line of a log's token file, which names the log's data directory: a line feed and the absolute path of `data_dir`.
+fn path_line(data_dir: &Path) -> Vec<u8> {
+    let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+    // Collect the components to drop a trailing slash, so that `dir` and `dir/` compare equal.
+    let path = path.components().collect::<PathBuf>().into_os_string();
+    [b"\n", path.as_encoded_bytes()].concat()
+}
+
+/// Gives the state directory and the directory `log` a new random token, by which a start sees that they belong together. The
+/// token is in the name of a file in each. After a kill at any step, the two still match.
+pub fn renew_token(state_dir: &Path, log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
+    let failed = |source| io_error("get a random number for", state_dir, source);
+    let new_token = format!("{:016x}", random::unpredictable().map_err(failed)?);
+    let old_log_file = log_token_files(log).pop();
+    let old_token = old_log_file.as_deref().map(token_of).unwrap_or_default();
+
+    // While the log's file is renamed, the state directory's file has both tokens.
+    let transitional_file = state_dir.join(format!("{STATE_TOKEN_PREFIX}{old_token}-{new_token}"));
+    rename_or_create(state_token_files(state_dir).pop(), &transitional_file)?;
+    let new_log_file = log.join(format!("{OWNER_PREFIX}{new_token}{OWNER_SUFFIX}"));
+    rename_or_create(old_log_file, &new_log_file)?;
+    rename_or_create(
+        Some(transitional_file),
+        &state_dir.join(format!("{STATE_TOKEN_PREFIX}{new_token}")),
+    )?;
+
+    // The log's file names the data directory, so that a start recognizes the log after the state directory is lost.
+    let contents = [b"Urd's log, of the data directory", &path_line(data_dir)[..]].concat();
+    if fs::read(&new_log_file).is_ok_and(|found| found == contents) {
+        return Ok(());
+    }
+    let written = fs::write(&new_log_file, contents).and_then(|()| sync_path(&new_log_file));
+    written.map_err(|source| io_error("write", &new_log_file, source))
+}
+
+/// Durably renames `old` to `new`, or creates an empty `new` if there is no `old`.
+fn rename_or_create(old: Option<PathBuf>, new: &Path) -> Result<(), DataDirError> {
+    let done = match old {
+        Some(old) => fs::rename(old, new),
+        None => fs::write(new, ""),
+    };
+    done.map_err(|source| io_error("create", new, source))?;
+    new.parent().map_or(Ok(()), sync)
+}
+
+/// Removes the tokens that pair the state directory with its log, for a release that does not know them.
+pub(super) fn unpair(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
+    // The log's file goes first: a log without a token fits any member, but a member without a token fits no log that has one.
+    for (directory, files) in
+        [(log, log_token_files(log)), (state_dir, state_token_files(state_dir))]
+    {
+        for file in files {
+            fs::remove_file(&file).map_err(|source| io_error("remove", &file, source))?;
+            sync(directory)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether the member in `state_dir` has a token, and so has had a log.
+pub(crate) fn has_had_log(state_dir: &Path) -> bool {
+    !state_token_files(state_dir).is_empty()
+}
+
+/// Whether the directory `log` belongs to the member in `state_dir`: each has one token file, and their tokens match. During a
+/// renewal, the member's token is `OLD-NEW`, and either part matches.
+pub(crate) fn is_paired(state_dir: &Path, log: &Path) -> bool {
+    match (&state_token_files(state_dir)[..], &log_token_files(log)[..]) {
+        ([state_file], [log_file]) => {
+            token_of(state_file).split('-').any(|it| it == token_of(log_file))
+        }
+        _ => false,
+    }
+}
+
+/// Whether the log in the directory `log` was last used with the data directory `data_dir`.
+pub(crate) fn was_used_with(log: &Path, data_dir: &Path) -> bool {
+    let line = path_line(data_dir);
+    log_token_files(log)
+        .iter()
+        .any(|owner| fs::read(owner).is_ok_and(|found| found.ends_with(&line)))
+}
+
+/// Checks that the directory `log` can take a new log: fails if it has one that was not last used with `data_dir`.
+pub(crate) fn check_free(log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
+    if has_log(log) && !was_used_with(log, data_dir) {
+        return Err(DataDirError::LogWithoutIdentity(log.to_owned()));
+    }
+    Ok(())
+}
+
+/// Checks that the log in the directory `log` belongs to the files in `state_dir`: each has a random token in a file name, and
+/// the two must match. A log without a token is accepted: an earlier release wrote it, or the operator moved its segments.
+///
+/// # Errors
+/// The tokens differ, or one of the directories has several.
+pub fn check(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
+    let mut log_files = log_token_files(log);
+    for files in [&state_token_files(state_dir), &log_files] {
+        if let [first, second, ..] = &files[..] {
+            return Err(DataDirError::Overlaid { first: first.clone(), second: second.clone() });
+        }
+    }
+    match log_files.pop() {
+        Some(log_file) if has_log(log) && !is_paired(state_dir, log) => {
+            Err(DataDirError::OtherLog { owner: log_file, state: state_dir.to_owned() })
+        }
+        _ => Ok(()),
+    }
+}

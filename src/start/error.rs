@@ -1,0 +1,156 @@
+//! Why a member did not start, or ended unexpectedly, with cause and remedy.
+
+use std::io;
+
+use thiserror::Error;
+use urd_base::ids::{MemberId, Revision};
+use urd_base::ownership;
+use urd_member::MemberFailure;
+use urd_member::raft::Fatal;
+use urd_net::BindError;
+use urd_store::Damage;
+use urd_system::SystemError;
+
+use crate::data_dir::DataDirError;
+use crate::discovery::error::{DnsError, TokenError};
+
+#[derive(Debug, Error)]
+pub enum RunError {
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error(transparent)]
+    TakeOver(#[from] super::takeover::error::TakeoverError),
+    #[error(transparent)]
+    System(SystemError),
+    #[error(transparent)]
+    Tls(#[from] urd_client::tls::Error),
+    /// The flags that only a first start uses are wrong.
+    #[error(transparent)]
+    InitialCluster(Box<urd_config::ConfigFailure>),
+    #[error(transparent)]
+    Dns(#[from] DnsError),
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    /// A signal has interrupted the start. The process exits with 0.
+    #[error("stopped during the start")]
+    Stopped,
+    #[error(
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs \
+         (--initial-cluster-state=existing joins a running cluster: --initial-cluster must name its members, and one of them \
+         must run. To start a new cluster, use --initial-cluster-state=new){}",
+        because(reasons)
+    )]
+    NothingToJoin { reasons: String },
+    #[error(
+        "the member at {url} is etcd {version}, and members of etcd and of Urd cannot be in one cluster. \
+         Take etcd's members over, or follow them with --migrate-from: see docs/migration.md. Remove this \
+         member from etcd's cluster if it was added there"
+    )]
+    MemberIsEtcd { url: String, version: String },
+    #[error(
+        "error validating peerURLs {cluster}: {reason} (--initial-cluster must name all members of the running cluster with \
+         their peer URLs, this one as it was added with `member add`)"
+    )]
+    Join { cluster: String, reason: String },
+    #[error(
+        "member {0} has already been bootstrapped (its data directory is gone, and with it its votes: remove the member, add it \
+         again, and start it with --initial-cluster-state=existing; or give all members --auto-rejoin)"
+    )]
+    AlreadyBootstrapped(MemberId),
+    #[error(
+        "the cluster runs, and this is not one of its members {cluster}: it was removed, or has joined under another id. Add it \
+         with `member add`, and start it with --initial-cluster-state=existing; or give all members --auto-rejoin"
+    )]
+    NotAMember { cluster: String },
+    #[error(
+        "--force-new-cluster: a majority of this cluster runs, so there would be two clusters that take writes. Start this member \
+         without the flag; or, to go on with its data alone, stop the other members first"
+    )]
+    MajorityRuns,
+    #[error(
+        "--survivor-file names this member, and it has no leader: its next start continues the cluster alone"
+    )]
+    Survivor,
+    #[error("--require-empty-archive: {0}")]
+    ArchiveNotEmpty(String),
+    #[error(transparent)]
+    Tokens(#[from] urd_api::auth::KeyError),
+    #[error(transparent)]
+    RootPassword(#[from] urd_api::auth::PasswordFileError),
+    #[error("{source} (for {purpose})")]
+    Listen {
+        /// The flag that names the address which could not be bound.
+        purpose: &'static str,
+        source: BindError,
+    },
+    #[error("get a random number: {0}")]
+    Random(io::Error),
+    #[error("open the log's directory {directory}: {source}{}", ownership::explain(directory.as_ref(), source))]
+    LogDir { directory: String, source: io::Error },
+    #[error("open the log in {directory}: {source}{}", ownership::explain(directory.as_ref(), source))]
+    OpenLog { directory: String, source: urd_wal::OpenError },
+    #[error("open the checkpoint's directory {directory}: {source}{}", ownership::explain(directory.as_ref(), source))]
+    EngineDir { directory: String, source: io::Error },
+    #[error("{source}{}", ownership::explain(directory.as_ref(), source))]
+    OpenCheckpoint { directory: String, source: urd_store::storage::EngineError },
+    #[error("open the checkpoint: {0}")]
+    Store(#[from] urd_store::StoreFault),
+    #[error("replay the log: {0}")]
+    Replay(Fatal),
+    #[error(
+        "{own} found data inconsistency with peers: its keys at revision {revision} differ from those of {members} \
+         (InitialCorruptCheck). Remove the member with the wrong data from the cluster and add it again with empty \
+         directories, or restore all members from the same backup"
+    )]
+    OtherData { own: MemberId, members: String, revision: Revision },
+    #[error("cannot repair this member's files: {0}")]
+    Repair(String),
+    #[error(
+        "the data directory was removed while this member ran: put it back or restore a backup. In a cluster, replace the \
+         member or use --auto-rejoin"
+    )]
+    Wiped,
+    #[error("--restore-from: {0}")]
+    Restore(String),
+    #[error("--migrate-from: {0}")]
+    Migration(#[from] urd_client::StartError),
+    #[error(
+        "this member has data of its own (revision {revision}), and --migrate-from begins with an empty cluster: leave it \
+         out, or start a new cluster with empty data directories"
+    )]
+    NotEmpty { revision: Revision },
+    #[error("write {path:?}: {source}")]
+    Mark { path: std::path::PathBuf, source: io::Error },
+    #[error(transparent)]
+    Audit(#[from] urd_monitoring::audit::OpenError),
+    #[error(transparent)]
+    Archive(#[from] urd_formats::archive::OpenArchiveError),
+    #[error(transparent)]
+    Failed(#[from] MemberFailure),
+}
+
+impl From<SystemError> for RunError {
+    fn from(error: SystemError) -> Self {
+        match error {
+            SystemError::Stopped => Self::Stopped,
+            error => Self::System(error),
+        }
+    }
+}
+
+impl From<urd_config::ConfigFailure> for RunError {
+    fn from(failure: urd_config::ConfigFailure) -> Self {
+        Self::InitialCluster(Box::new(failure))
+    }
+}
+
+/// Formats `reasons` as the end of an error message: `: REASONS`, or nothing.
+fn because(reasons: &str) -> String {
+    if reasons.is_empty() { String::new() } else { format!(": {reasons}") }
+}
+
+impl From<Box<Damage>> for RunError {
+    fn from(damage: Box<Damage>) -> Self {
+        Self::Store(damage.into())
+    }
+}

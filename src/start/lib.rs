@@ -1,0 +1,40 @@
+//! All that a member does before its shards run, and the files of its data directory. No request of a client runs this code.
+//!
+//! `steps` has the steps of a start in their order. A signal ends each of their waits.
+//!
+//! 1. The system: limits and CPUs (`system`), and io_uring or epoll ([`runtime`](urd_runtime)).
+//! 2. The data directory: its locks (`data_dir`), and whether this start may use it (`contents`).
+//! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from now on (`early_probes`).
+//!    Data of an etcd are converted then ([`takeover`]), damaged files are repaired (`repair`), or an archive is restored
+//!    (`restoring`).
+//! 4. The member's identity (`claim`). A first start finds the other members (`discovery`), and founds or joins their
+//!    cluster ([`admission`]).
+//! 5. The other listeners (`listen`). After that a first start creates `member`, with the identity.
+//!
+//! The result is a [`PreparedMember`], which the crate `urd-server` serves.
+//!
+//! A member that carries etcd may run that etcd first ([`carrier`]).
+
+pub mod admission;
+pub mod bootstrap;
+pub mod carrier;
+pub mod claim;
+mod contents;
+mod context;
+pub mod data_dir;
+mod discovery;
+mod early_probes;
+mod error;
+mod first_flags;
+pub mod listeners;
+pub mod member_list;
+pub mod new_member;
+pub mod repair;
+mod resolver;
+mod restoring;
+mod steps;
+mod survivor;
+pub mod takeover;
+
+pub use self::error::RunError;
+pub use self::steps::{PreparedMember, Serve, run};

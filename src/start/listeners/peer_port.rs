@@ -1,0 +1,228 @@
+//! Serves the peer addresses. Members connect to them, and scripts send HTTP requests, as to etcd.
+//!
+//! Without TLS the first four bytes show the protocol: a member's first frame begins with its length in little-endian order,
+//! which is far below 2^24, so the fourth byte is zero. In an HTTP request that byte belongs to the method or is the space
+//! after it. With TLS, members ask for the protocol [`PROTOCOL`] by ALPN.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use tokio::sync::Semaphore;
+use urd_base::identity::MemberIdentity;
+use urd_base::limits;
+use urd_client::tls::TlsIdentity;
+use urd_config::Config;
+use urd_config::network::PeerTimeouts;
+use urd_net::accept;
+use urd_net::{self as net, ListenerOptions};
+use urd_peer::{self as peer, PROTOCOL, PeerStream, PeerTransport};
+use urd_runtime::{self as runtime, Task, TcpStream};
+
+use super::listen::Listening;
+
+/// Most concurrent TLS handshakes on a peer port. Further TLS connections are closed.
+const PEER_HANDSHAKES_MAX: usize = 1024;
+/// Number of bytes at the start of a connection that identify its protocol.
+const PROTOCOL_BYTES: usize = 4;
+/// Pause before peeking again if too few bytes have arrived to identify the protocol. That hardly ever happens.
+const PEEK_PAUSE: Duration = Duration::from_millis(10);
+
+/// Serves the HTTP connections of a peer port.
+pub trait PeerHttp {
+    /// The connections of clients, with which the peer port shares the pace of TLS handshakes.
+    fn connections(&self) -> &net::Connections;
+
+    /// Serves a new connection until it ends.
+    fn serve_plain(&self, stream: TcpStream, listener: ListenerOptions) -> LocalBoxFuture<'_, ()>;
+
+    /// Serves a connection after its TLS handshake, until it ends.
+    fn serve_encrypted(
+        &self,
+        stream: net::ClientStream,
+        listener: ListenerOptions,
+    ) -> LocalBoxFuture<'_, ()>;
+}
+
+struct PeerPort {
+    options: ListenerOptions,
+    transport: Rc<PeerTransport>,
+    /// Serves HTTP on this port. With `None`, HTTP is not served.
+    http: Option<Rc<dyn PeerHttp>>,
+    /// Each TLS handshake holds a permit.
+    handshake_permits: Semaphore,
+}
+
+/// The settings of the connections with other members. `seed` is for the jitter of the pauses between attempts to connect.
+pub fn transport_options(
+    config: &Config,
+    identity: MemberIdentity,
+    seed: u64,
+    certificate: &Arc<TlsIdentity>,
+) -> peer::TransportOptions {
+    let defaults = peer::TransportOptions::new(
+        identity.cluster,
+        identity.member,
+        seed,
+        config.election_timeout,
+    );
+    let PeerTimeouts { read, write } = config.network.peers;
+    // An idle connection carries only pings, at least four in an election timeout. Read and write timeouts must span two.
+    let at_least_two_pings = |timeout: Duration| timeout.max(config.election_timeout / 2);
+    peer::TransportOptions {
+        identity: Some(Arc::clone(certificate)),
+        leader_priority: config.leader_priority,
+        silence_max: read.map_or(defaults.silence_max, at_least_two_pings),
+        stall_max: write.map_or(defaults.stall_max, at_least_two_pings),
+        ..defaults
+    }
+}
+
+/// Spawns a task for each peer listener, which accepts connections until it is cancelled. The `transport` serves those of
+/// members. Without `http`, HTTP connections are closed.
+pub fn accept_all(
+    listeners: Vec<Listening>,
+    transport: &Rc<PeerTransport>,
+    http: Option<Rc<dyn PeerHttp>>,
+) -> Vec<Task<()>> {
+    let accept_tasks = listeners.into_iter().map(|(bound, options)| {
+        let port = Rc::new(PeerPort {
+            options,
+            transport: Rc::clone(transport),
+            http: http.clone(),
+            handshake_permits: Semaphore::new(PEER_HANDSHAKES_MAX),
+        });
+        runtime::spawn_local(accept(bound.listen(), port.options.scope, move |accepted| {
+            let port = Rc::clone(&port);
+            let stream = accepted.bind_to_executor();
+            runtime::spawn_local(async move { port.serve(stream).await }).detach();
+        }))
+    });
+    accept_tasks.collect()
+}
+
+/// Cancels the tasks that accept peers, and waits for pending blocking work, which must not outlive the executor.
+pub async fn stop_accepting(accept_tasks: Vec<Task<()>>) {
+    for task in accept_tasks {
+        task.cancel().await;
+    }
+    // The executor has one thread for blocking work, so this empty job ends after all earlier ones.
+    runtime::spawn_blocking(|| ()).await;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Protocol {
+    Http,
+    /// Urd's binary protocol between members.
+    Frames,
+    Tls,
+}
+
+impl PeerPort {
+    /// Serves a connection to the peer port by the protocol that its first bytes show: TLS, the frames of members, or HTTP.
+    async fn serve(&self, stream: TcpStream) {
+        // Close the connection if it ends, or sends too few bytes in time to show its protocol.
+        let Some(protocol) = within_handshake_timeout(detect_protocol(&stream)).await.flatten()
+        else {
+            return;
+        };
+        match (protocol, &self.options.identity) {
+            (Protocol::Tls, Some(identity)) => self.serve_encrypted(stream, identity).await,
+            (Protocol::Frames, None) => self.transport.serve(PeerStream::Plain(stream), None),
+            (Protocol::Frames, Some(_)) => {
+                let refusal_reason = "this address needs TLS: the member's peer URL must begin with https:// \
+                                 (`member update` changes it)";
+                self.transport.serve(PeerStream::Plain(stream), Some(refusal_reason.to_owned()));
+            }
+            // The HTTP server also gets TLS connections to a plaintext peer port, and rejects them as it does on a client port.
+            (Protocol::Http, _) | (Protocol::Tls, None) => {
+                if let Some(http) = &self.http {
+                    http.serve_plain(stream, self.options.clone()).await;
+                }
+            }
+        }
+    }
+
+    /// Does the TLS handshake, and passes the connection to the transport if it asks for the members' protocol, or else to HTTP.
+    /// If the certificate does not name the remote host, an HTTP connection is closed, and the transport refuses the peer.
+    async fn serve_encrypted(&self, stream: TcpStream, identity: &TlsIdentity) {
+        let Ok(permit) = self.handshake_permits.try_acquire() else {
+            tracing::debug!(
+                "too many TLS handshakes on the peer port: closing the newest connection"
+            );
+            return;
+        };
+        let address = stream.peer_addr().ok().map(|address| address.ip());
+        let handshake = async {
+            let accept_tls = peer::accept_tls(stream, identity);
+            match &self.http {
+                Some(http) => net::paced(http.connections(), accept_tls).await,
+                None => accept_tls.await,
+            }
+        };
+        // Box the TLS handshake's future, so that it does not enlarge the tasks of connections without TLS.
+        let accepted = Box::pin(within_handshake_timeout(handshake)).await;
+        drop(permit);
+        let stream = match accepted {
+            Some(Ok(stream)) => stream,
+            Some(Err(error)) => return self.transport.log_tls_failure(address, &error),
+            None => return,
+        };
+        let host_check = net::check_host(&stream, identity, "peer-skip-client-san-verification");
+        let timeout_error = || Err("looking up the certificate's hosts takes too long".to_owned());
+        let refusal_reason =
+            within_handshake_timeout(host_check).await.unwrap_or_else(timeout_error).err();
+        if stream.protocol() == Some(PROTOCOL) {
+            self.transport.serve(stream, refusal_reason);
+        } else if let Some(refusal_reason) = refusal_reason {
+            tracing::debug!(?address, "rejected connection on peer endpoint: {refusal_reason}");
+        } else if let Some(http) = &self.http {
+            http.serve_encrypted(stream, self.options.clone()).await;
+        }
+    }
+}
+
+/// The output of `work`, or `None` if it takes longer than a handshake may.
+async fn within_handshake_timeout<T>(work: impl Future<Output = T>) -> Option<T> {
+    runtime::within(limits::PEER_HANDSHAKE_TIMEOUT, work).await
+}
+
+/// Detects a connection's protocol by peeking at its first four bytes. `None` if it fails, or ends without any byte.
+async fn detect_protocol(stream: &TcpStream) -> Option<Protocol> {
+    let mut bytes = [0; PROTOCOL_BYTES];
+    loop {
+        match stream.peek(&mut bytes).await {
+            Ok(PROTOCOL_BYTES) => return Some(protocol_of(bytes)),
+            Ok(0) | Err(_) => return None,
+            Ok(_) => runtime::sleep(PEEK_PAUSE).await,
+        }
+    }
+}
+
+/// The protocol of a connection to the peer port that begins with `bytes`. `Frames` is the one between members, without TLS.
+fn protocol_of(bytes: [u8; PROTOCOL_BYTES]) -> Protocol {
+    match bytes {
+        // A TLS handshake record. No unencrypted peer connection begins like this: its first bytes are the little-endian length
+        // of its first frame, which is below 0x0316.
+        [0x16, 0x03, ..] => Protocol::Tls,
+        // A frame's length is far below 2^24, so its fourth byte is zero. In HTTP that byte is text.
+        [.., 0] => Protocol::Frames,
+        _ => Protocol::Http,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_bytes_show_the_protocol() {
+        assert_eq!(protocol_of(*b"GET "), Protocol::Http);
+        assert_eq!(protocol_of(*b"PRI "), Protocol::Http);
+        assert_eq!(protocol_of([40, 0, 0, 0]), Protocol::Frames);
+        // A short and a long TLS handshake record.
+        assert_eq!(protocol_of([0x16, 3, 1, 0]), Protocol::Tls);
+        assert_eq!(protocol_of([0x16, 3, 1, 2]), Protocol::Tls);
+    }
+}

@@ -1,0 +1,437 @@
+//! Runs the repair at a start: opens the peer port, and makes attempts until one succeeds.
+
+use std::cell::{Cell, RefCell};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft::eraftpb::Message;
+use urd_base::ids::{Index, MemberId};
+use urd_base::limits;
+use urd_base::throttle::Throttle;
+use urd_config::Config;
+use urd_formats::archive;
+use urd_member::MemberEnd;
+use urd_member::peer_request::{PeerRequest, PeerRequestKind};
+use urd_member::repair::marker::Marker;
+use urd_member::repair::{
+    Repair, RepairFiles, RepairServices, SalvagedPieces, Setback, WantedPiece,
+};
+use urd_member::snapshots::{self, ArrivedSnapshot};
+use urd_peer::{
+    self as peer, Anonymous, DiskRecords, Handler, PeerRefusal, PeerTransport, RefusalReason,
+    ResponseFuture, SnapshotReader,
+};
+use urd_proto::etcdserverpb::Member;
+use urd_rpc::Scope;
+use urd_runtime as runtime;
+use urd_system::stop::POLL_INTERVAL;
+
+use super::known::KnownMembers;
+use crate::admission::disk_file;
+use crate::admission::roster::Roster;
+use crate::bootstrap::to_member_message;
+use crate::context::StartContext;
+use crate::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
+use crate::discovery;
+use crate::error::RunError;
+use crate::listeners::listen::{self, Listening};
+use crate::listeners::peer_port;
+use crate::member_list::{self, MemberList};
+
+/// The member's status text during a repair, for responses to health probes and for systemd.
+pub const REPAIR_STATUS: &str = urd_api::http::starting::REPAIRING;
+/// A file that describes the last repaired damage. Its modification time is that of the repair.
+pub const REPAIRED_FILE: &str = "repaired";
+/// The subdirectory that keeps a member's old files for inspection, after its data differed from the majority's.
+const DIFFERING_DIR: &str = "differing";
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
+/// The pause between two attempts doubles with each snapshot that could not be received, as on a full disk, up to this long.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// Time before failed repair attempts are logged. Early failures are normal: the other members may be electing a leader.
+const WARNING_DELAY: Duration = Duration::from_secs(5);
+/// Number of election timeouts for which a repair waits for a leader's snapshot, before it accepts one from any member.
+const LEADER_WAIT_ELECTIONS: u32 = 4;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Whether an earlier process has left a marker file that asks for a repair.
+pub fn is_repair_due(config: &Config) -> bool {
+    let markers = [Marker::Check, Marker::Replace, Marker::Differs];
+    markers.iter().any(|marker| config.engine_dir().join(marker.file_name()).exists())
+}
+
+/// The cluster's members without opening the store: from the file `members`, or else the initial ones.
+fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
+    let first = || identity.initial_members.iter().map(to_member_message).collect();
+    KnownMembers::read(&config.state_dir()).map_or_else(first, |it| it.members())
+}
+
+/// Whether other members exist to repair files from. An empty list of known members counts as having peers, since it means that
+/// this member has joined an existing cluster.
+pub fn has_peers(config: &Config, identity: &StoredIdentity) -> bool {
+    known_members(config, identity).len() != 1 && !config.force_new_cluster
+}
+
+/// Repairs the member's files. Returns `None` when the member can start, or [`MemberEnd::Removed`] if it was removed from the
+/// cluster.
+///
+/// # Errors
+/// The member has no peers and cannot repair its files alone, or a signal has arrived.
+pub fn run(
+    config: &Config,
+    identity: &StoredIdentity,
+    start: StartContext<'_>,
+) -> Result<Option<MemberEnd>, RunError> {
+    let StartContext { certificates, cpus, stop, manager, .. } = start;
+    // Either directory may be lost.
+    data_dir::create_private_dir(&config.engine_dir())?;
+    data_dir::create_private_dir(&config.log_dir())?;
+    keep_differing_files(config)?;
+    let mut members = known_members(config, identity);
+    // Without the saved list, the initial members may be outdated. They still serve if no peer sends a newer list.
+    if KnownMembers::read(&config.state_dir()).is_none()
+        && let Ok(list) = discovery::request_members(config, &certificates.peer, stop)
+        && list.cluster.0 == identity.cluster_id
+    {
+        members = list.members;
+    }
+    // A member that goes on alone takes no data from the others.
+    if config.force_new_cluster {
+        members.clear();
+    }
+    let seed = urd_base::random::unpredictable().map_err(RunError::Random)?;
+    let options = peer_port::transport_options(config, identity.ids(), seed, &certificates.peer);
+    let session = Session {
+        config: config.clone(),
+        // This member takes no part in raft meanwhile, so its peers count it as not connected.
+        options: peer::TransportOptions { skips_raft_connections: true, ..options },
+        // The store of an initial member begins at index 1, and that of a member which has joined at 0.
+        initial_index: if identity.initial_members.is_empty() { Index(0) } else { Index(1) },
+        cpus: cpus.to_vec(),
+        members,
+    };
+    let listeners = listen::open(Scope::Peers, config, certificates, stop)?;
+    let report_to_service_manager = || {
+        manager.starting(REPAIR_STATUS);
+        manager.ping_watchdog();
+    };
+    start.run_on_executor("urd-repair", move || session.run(listeners), report_to_service_manager)
+}
+
+/// If this member's data differ from the majority's, keeps its files for inspection in a directory that `urdutl` reads. Then
+/// renames the marker file, so that the repair replaces the data, and a later start does not overwrite the kept files. The repair
+/// goes on if they cannot be kept, since the majority has the valid data.
+fn keep_differing_files(config: &Config) -> Result<(), RunError> {
+    let state = config.state_dir();
+    let marker = config.engine_dir().join(Marker::Differs.file_name());
+    if !marker.exists() {
+        return Ok(());
+    }
+    // `kept_dir` gets the layout of a data directory without `--wal-dir`.
+    let kept_dir = state.join(DIFFERING_DIR);
+    let kept_state = urd_config::state_dir(&kept_dir);
+    let link_files = |from: &Path, to: PathBuf| -> io::Result<()> {
+        fs::create_dir_all(&to)?;
+        // Leave out the marker, the log's spare segments, which have no entries, and the file that ties a log to its directory.
+        let is_data = |name: &String| {
+            name != Marker::Differs.file_name()
+                && !name.ends_with(".spare")
+                && !urd_wal::is_owner_file(name)
+        };
+        for name in data_dir::names(from).filter(is_data) {
+            let from = from.join(&name);
+            let to = to.join(&name);
+            // Copy a file that cannot be linked: the log may be on another file system.
+            fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
+        }
+        Ok(())
+    };
+    fs::remove_dir_all(&kept_dir).ok();
+    let linked = link_files(&config.engine_dir(), urd_config::engine_dir(&kept_state))
+        .and_then(|()| link_files(&config.log_dir(), urd_config::log_dir(&kept_dir, None)))
+        .and_then(|()| fs::copy(state.join(IDENTITY), kept_state.join(IDENTITY)));
+    match linked {
+        Ok(_) => {
+            tracing::warn!("the data that differ stay in {}: remove it later", kept_dir.display())
+        }
+        Err(error) => tracing::warn!(%error, "cannot keep the data in {}", kept_dir.display()),
+    }
+    let renamed = fs::rename(&marker, config.engine_dir().join(Marker::Replace.file_name()));
+    renamed.map_err(|source| io_error("rename", &marker, source))?;
+    Ok(data_dir::sync(&config.engine_dir())?)
+}
+
+struct Session {
+    config: Config,
+    options: peer::TransportOptions,
+    /// The index at which this member's store began: 1 for an initial member, and 0 for one that has joined.
+    initial_index: Index,
+    cpus: Vec<usize>,
+    members: Vec<Member>,
+}
+
+impl Session {
+    /// Finds the damage in the member's files, and repeats attempts to repair it with the peers' data. Returns `None` once the
+    /// files are whole, or `Removed` if the cluster has removed this member. Without peers, the first failed attempt is an error.
+    async fn run(self, listeners: Vec<Listening>) -> Result<Option<MemberEnd>, RunError> {
+        let files = self.open_files().await?;
+        let started_at = Instant::now();
+        let store_disk = files.store.clone();
+        tracing::info!("reading all files, to find the damage");
+        let mut repair =
+            Repair::begin(files).await.map_err(|it| RunError::Repair(it.to_string()))?;
+        let damage = repair.damage();
+        match &damage {
+            Some(damage) => tracing::warn!("repairing: {damage}"),
+            None => tracing::info!("the files have no damage now"),
+        }
+        // Other damaged members may ask this one for its intact pieces meanwhile.
+        let service =
+            Rc::new(RepairService { pieces: repair.pieces(), ..RepairService::default() });
+        let transport = PeerTransport::start(
+            self.options.clone(),
+            Rc::clone(&service) as _,
+            self.disk_records()?,
+        );
+        let accept_tasks = peer_port::accept_all(listeners, &transport, None);
+        let repair_peers = RepairPeers {
+            own_id: self.options.member,
+            transport,
+            service,
+            disk: store_disk,
+            state_dir: self.config.state_dir(),
+            peer_ids: RefCell::default(),
+            leader_deadline: Instant::now() + self.config.election_timeout * LEADER_WAIT_ELECTIONS,
+            retry_pause: Cell::new(RETRY_PAUSE_MIN),
+        };
+        repair_peers.set_members(&self.members);
+        let ended = self.repeat_attempts(&mut repair, &repair_peers, started_at).await;
+        if let (Ok(None), Some(damage)) = (&ended, damage) {
+            tracing::info!(took = ?started_at.elapsed(), "repaired the files");
+            // The scrubber reports the time of this file as that of the last repair.
+            fs::write(repair_peers.state_dir.join(REPAIRED_FILE), damage + "\n").ok();
+        }
+        peer_port::stop_accepting(accept_tasks).await;
+        ended
+    }
+
+    /// Attempts the `repair` until it succeeds (`None`), or the cluster has removed this member. Without peers, the first failed
+    /// attempt is an error.
+    async fn repeat_attempts(
+        &self,
+        repair: &mut Repair<runtime::Disk>,
+        repair_peers: &RepairPeers,
+        started_at: Instant,
+    ) -> Result<Option<MemberEnd>, RunError> {
+        let mut warnings = Throttle::starting_at(started_at + WARNING_DELAY, WARNING_INTERVAL);
+        while let Err(setback) = repair.attempt(repair_peers).await {
+            if repair_peers.service.is_removed.get() {
+                return Ok(Some(MemberEnd::Removed));
+            }
+            if repair_peers.peers().is_empty() {
+                return Err(self.unrepairable_error(setback, repair.damage()));
+            }
+            if warnings.admit() {
+                tracing::error!("the repair waits: {setback}. See docs/repair.md if that lasts");
+            }
+            runtime::sleep(repair_peers.retry_pause.get()).await;
+            repair_peers.update_members().await;
+        }
+        Ok(None)
+    }
+
+    /// The ids of the log and of the members' disks, for the handshakes with peers. Empty if the directory has no record of them.
+    fn disk_records(&self) -> Result<Rc<dyn DiskRecords>, RunError> {
+        let state_dir = self.config.state_dir();
+        Ok(match disk_file::read(&state_dir)? {
+            Some(record) => Roster::new(self.options.member, state_dir, record, None),
+            None => Rc::new(Anonymous),
+        })
+    }
+
+    /// Opens the directories of the store and the log for the repair.
+    async fn open_files(&self) -> Result<RepairFiles<runtime::Disk>, RunError> {
+        let open = async |path: PathBuf| {
+            let opened = runtime::open_disk(&path, &self.cpus).await;
+            opened.map_err(|source| RunError::from(io_error("open", &path, source)))
+        };
+        let store = open(self.config.engine_dir()).await?;
+        let log = open(self.config.log_dir()).await?;
+        let salt = self.options.seed;
+        let log_options = urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt };
+        // The recorded end is only a lower bound, so an unreadable record counts as position 0.
+        let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default().position;
+        Ok(RepairFiles {
+            store,
+            log,
+            log_options,
+            engine_sizes: urd_engine::EngineSizes::PRODUCTION,
+            known_end,
+            first: self.initial_index,
+        })
+    }
+
+    /// The error for a failed repair of a member without peers. If data are lost, it names the backup to restore.
+    fn unrepairable_error(&self, setback: Setback, damage: Option<String>) -> RunError {
+        let (Setback::Lacks(_), Some(damage)) = (&setback, damage) else {
+            return RunError::Repair(setback.to_string());
+        };
+        let archive_place =
+            self.config.archive.as_ref().map(|archive| archive.destination.to_string());
+        let newest_span_in =
+            |place| archive::ArchiveSource::open(Path::new(place), None).ok()?.newest_span();
+        let restore_advice = match archive_place
+            .as_ref()
+            .map(|place| (place, newest_span_in(place)))
+        {
+            Some((place, Some(span))) => format!(
+                "restore revision {} of {} with `urdutl restore --archive '{place}'`",
+                span.end().revision,
+                span.end().time
+            ),
+            Some((place, None)) => format!("restore it with `urdutl restore --archive '{place}'`"),
+            None => "restore the newest backup with `urdutl snapshot restore`".to_owned(),
+        };
+        let marker_pattern = self.config.engine_dir().join("repair.*");
+        RunError::Repair(format!(
+            "{damage}. No other member has these data: {restore_advice}. To start and read what is left, remove {}",
+            marker_pattern.display()
+        ))
+    }
+}
+
+/// Serves peers during a repair: accepts snapshots, sends intact data to other damaged members, and drops raft's messages.
+#[derive(Default)]
+struct RepairService {
+    pieces: Rc<SalvagedPieces>,
+    /// The newest incoming snapshot: its sender, its header, and the reader of its chunks.
+    incoming_snapshot: RefCell<Option<(MemberId, Bytes, SnapshotReader)>>,
+    is_removed: Cell<bool>,
+}
+
+impl Handler for RepairService {
+    fn message(&self, _: Message) {}
+
+    fn unreachable(&self, _: MemberId) {}
+
+    /// Serves another damaged member the intact record or entry that it wants; an empty response means that this member lacks it.
+    /// Refuses all other requests during the repair.
+    fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
+        let request =
+            PeerRequestKind::from_byte(kind).and_then(|kind| PeerRequest::decode(kind, body));
+        let response = match (from, request) {
+            (Some(_), Some(PeerRequest::Repair(_, wanted))) => {
+                Ok(self.pieces.get(wanted).unwrap_or_default())
+            }
+            _ => Err(REPAIR_STATUS.to_owned()),
+        };
+        Box::pin(async { response })
+    }
+
+    fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader) {
+        self.incoming_snapshot.replace(Some((from, header, reader)));
+    }
+
+    /// Handles a peer's refusal of this member's connection: records if the cluster has removed this member, which ends the
+    /// repair.
+    fn refused(&self, refusal: &PeerRefusal) {
+        if refusal.reason == RefusalReason::Removed {
+            self.is_removed.set(true);
+        }
+    }
+
+    fn was_removed(&self, _: MemberId) -> bool {
+        false
+    }
+}
+
+/// The other members, from which a repair gets intact data.
+struct RepairPeers {
+    own_id: MemberId,
+    transport: Rc<PeerTransport>,
+    service: Rc<RepairService>,
+    /// The store's directory.
+    disk: runtime::Disk,
+    state_dir: PathBuf,
+    peer_ids: RefCell<Vec<MemberId>>,
+    /// The deadline until which the repair waits for the other members to elect a leader.
+    leader_deadline: Instant,
+    /// The pause before the next attempt.
+    retry_pause: Cell<Duration>,
+}
+
+impl RepairPeers {
+    /// Makes all `members` except this one the peers that the repair connects to, and asks for data.
+    fn set_members(&self, members: &[Member]) {
+        let peers = member_list::peers(members.iter(), self.own_id);
+        self.peer_ids.replace(peers.iter().map(|peer| peer.id).collect());
+        self.transport.set_peers(&peers);
+    }
+
+    /// Fetches the list of members from a running peer: the leader may have joined after this member stored its list.
+    async fn update_members(&self) {
+        for peer in self.peers() {
+            let body = Bytes::from_static(member_list::REQUEST);
+            let list = self
+                .transport
+                .request(peer, PeerRequestKind::Members as u8, body, REQUEST_TIMEOUT)
+                .await;
+            if let Some(list) = list.ok().and_then(|list| MemberList::decode(&list).ok()) {
+                return self.set_members(&list.members);
+            }
+        }
+    }
+}
+
+impl RepairServices for RepairPeers {
+    type Disk = runtime::Disk;
+
+    fn peers(&self) -> Vec<MemberId> {
+        self.peer_ids.borrow().clone()
+    }
+
+    fn expects_leader(&self) -> bool {
+        // In a cluster of two, no leader can be elected while this member is under repair, so do not wait for one.
+        self.peer_ids.borrow().len() > 1 && Instant::now() < self.leader_deadline
+    }
+
+    /// Asks `peer` for a piece of intact data. `None` if it does not respond or lacks the piece.
+    async fn request(&self, peer: MemberId, wanted: WantedPiece) -> Option<Bytes> {
+        // Drop a snapshot that an earlier request has caused.
+        self.service.incoming_snapshot.take();
+        let (kind, body) = PeerRequest::Repair(self.own_id, wanted).encode();
+        let response = self.transport.request(peer, kind as u8, body, REQUEST_TIMEOUT).await;
+        response.ok().filter(|body| !body.is_empty())
+    }
+
+    /// Waits for the snapshot that was requested from `peer`, and writes it to disk. A failed transfer doubles the pause before
+    /// the next attempt, since the disk may be full.
+    async fn receive(&self, peer: MemberId) -> Result<ArrivedSnapshot<runtime::Disk>, String> {
+        let deadline = Instant::now() + limits::PEER_STALL_MAX;
+        let (header, mut reader) = loop {
+            match self.service.incoming_snapshot.take() {
+                Some((from, header, reader)) if from == peer => break (header, reader),
+                _ if Instant::now() >= deadline => return Err("it has not begun".to_owned()),
+                _ => runtime::sleep(POLL_INTERVAL).await,
+            }
+        };
+        let message = urd_member::raft::message::snapshot_message(&header, peer, self.own_id)?;
+        let next_chunk = async || reader.next().await.map_err(|error| error.to_string());
+        // No pauses between the chunks: this member serves no clients.
+        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, async || {}).await;
+        // Report the outcome to the sender, if it is still connected.
+        reader.finish(arrived.as_ref().map(drop).map_err(String::clone)).await.ok();
+        if arrived.is_err() {
+            self.retry_pause.update(|pause| (2 * pause).min(RETRY_PAUSE_MAX));
+        }
+        arrived
+    }
+
+    fn forget_log_end(&self) -> Result<(), String> {
+        log_end::remove(&self.state_dir).map_err(|error| error.to_string())
+    }
+}

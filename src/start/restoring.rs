@@ -1,0 +1,194 @@
+//! `--restore-from`: a first start makes its data from an archive or from a snapshot. `--require-empty-archive`: it refuses to
+//! begin without the data that its own archive has.
+
+use std::error::Error;
+use std::path::Path;
+
+use futures_lite::future::block_on;
+use urd_config::archive::{Destination, Restore};
+use urd_config::{ClusterState, Config};
+use urd_formats::archive::catalogue::{self, NotArchived};
+use urd_formats::archive::{ArchiveSource, UtcTime, restore};
+use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::{self, EtcdFileError, history, snapshot};
+use urd_store::Store;
+use urd_wal::disk::plain::PlainDisk;
+
+use crate::admission::session;
+use crate::bootstrap;
+use crate::context::StartContext;
+use crate::data_dir::io_error;
+use crate::error::RunError;
+use crate::new_member::{NewMember, NewMemberError, NewMemberTarget};
+use crate::resolver::CachingResolver;
+
+/// The text that failed health probes show while `--restore-from` is at work.
+pub const STATUS: &str = "the member restores its data from an archive";
+
+/// The opened backup of `--restore-from`.
+enum Backup {
+    Archive(Box<ArchiveSource>),
+    Snapshot(Box<Database>),
+}
+
+/// Restores the data directory from `--restore-from`, unless the cluster runs already. An error leaves no files.
+pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
+    let stop = start.stop;
+    let Some(restore) = config.restore.clone() else { return Ok(()) };
+    // List the archive first, and then ask the peers whether the cluster already runs. If it does not, the listing cannot contain
+    // files that the restored cluster has uploaded.
+    let thread_restore = restore.clone();
+    let backup = stop.run_on_thread(move || open_backup(&thread_restore))?;
+    if joins_running_cluster(config, start)? {
+        tracing::info!("ignoring --restore-from: the cluster runs, and this member gets its data");
+        return Ok(());
+    }
+    // A backup that cannot be opened is an error only now: a member that joins does not need it.
+    let backup = backup?;
+    let resolver = CachingResolver::new(stop);
+    config.validate_first_start(|urls, others| resolver.are_same(urls, others))?;
+    let target = NewMemberTarget {
+        data_dir: config.data_dir.clone(),
+        wal_dir: config.wal_dir.clone(),
+        identity: bootstrap::of_new_cluster(config),
+    };
+    tracing::info!("restoring the data of --restore-from");
+    let work = move || {
+        let member = NewMember::begin(target)?;
+        let store = match backup {
+            Backup::Archive(source) => from_archive(&member, &source, &restore)?,
+            Backup::Snapshot(database) => from_snapshot(&member, &database, &restore.location)?,
+        };
+        let revision = store.view().revision();
+        member.finish(store)?;
+        tracing::info!(%revision, "restored the data");
+        Ok(())
+    };
+    stop.run_on_thread(work)?
+}
+
+/// With `--require-empty-archive`, refuses to begin an empty cluster unless the archive is known to have no backup. Call it if
+/// the data directory is empty. A member that has restarted itself for a repair (`had_opened_data`), or that joins a running
+/// cluster, begins no cluster and passes.
+pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
+    let Some(archive) = &config.archive else { return Ok(()) };
+    if !config.unattended.requires_empty_archive || start.restarter.had_opened_data() {
+        return Ok(());
+    }
+    if matches!(&archive.destination, Destination::Directory(path) if !path.exists()) {
+        return Ok(());
+    }
+    let location = archive.destination.to_string();
+    let find_refusal = move || match ArchiveSource::open(Path::new(&location), None) {
+        Ok(source) if source.catalogue().series().is_empty() => None,
+        Ok(_) => Some(format!(
+            "{location} has a backup, and no member has data. Restore it with --restore-from (the chart's value `restore`), or \
+             begin an empty cluster with another prefix or directory"
+        )),
+        Err(error) => Some(format!("cannot tell whether there is a backup: {error}")),
+    };
+    // Another thread lists the archive, so that a signal can end the start meanwhile.
+    match start.stop.run_on_thread(find_refusal)? {
+        Some(reason) if !joins_running_cluster(config, start)? => {
+            Err(RunError::ArchiveNotEmpty(reason))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether this member gets its data from a running cluster.
+fn joins_running_cluster(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
+    Ok(config.initial_cluster_state == ClusterState::Existing
+        || session::is_cluster_running(config, start)?)
+}
+
+fn restore_error(error: impl Error) -> RunError {
+    RunError::Restore(error.to_string())
+}
+
+impl From<NewMemberError> for RunError {
+    fn from(error: NewMemberError) -> Self {
+        restore_error(error)
+    }
+}
+
+/// Opens the backup of `--restore-from`: a file is a snapshot, and any other place an archive.
+fn open_backup(restore: &Restore) -> Result<Backup, RunError> {
+    let Restore { location, identity: decryption_identity, timeline, target } = restore;
+    if !Path::new(location).is_file() {
+        let source = ArchiveSource::open(Path::new(location), decryption_identity.as_deref())
+            .map_err(restore_error)?;
+        return Ok(Backup::Archive(Box::new(source.with_timeline(timeline.clone()))));
+    }
+    if decryption_identity.is_some()
+        || timeline.is_some()
+        || *target != catalogue::RestoreTarget::Newest
+    {
+        return Err(RunError::Restore(format!(
+            "{location} is a snapshot: --restore-identity, --restore-timeline and --restore-to need an archive"
+        )));
+    }
+    let database = Database::open(Path::new(location));
+    let database = database.map_err(|error| RunError::Restore(format!("{location}: {error}")))?;
+    Ok(Backup::Snapshot(Box::new(database)))
+}
+
+/// Builds the store of the new `member` from an archive: a copy of the data, and the log after it up to the `wanted` moment.
+fn from_archive(
+    member: &NewMember,
+    source: &ArchiveSource,
+    wanted: &Restore,
+) -> Result<Store, RunError> {
+    let location = &wanted.location;
+    if let catalogue::RestoreTarget::Time(time) = wanted.target
+        && time > UtcTime::now()
+    {
+        return Err(RunError::Restore(format!("--restore-to {time} lies in the future")));
+    }
+    // An archive may have several timelines, as after an earlier restore. This only logs which one is taken: `restore` below
+    // chooses again, and reports any error.
+    if let Ok(choice) = source.choice() {
+        tracing::info!(timeline = %choice.series.id(), "chose a timeline of the archive");
+        for skipped in &choice.skipped {
+            tracing::warn!("{skipped}");
+        }
+    }
+    let disk = PlainDisk::open(&member.engine_dir());
+    let disk = disk.map_err(|source| io_error("open", &member.engine_dir(), source))?;
+    let restored = block_on(restore::restore(source, wanted.target, disk));
+    // The errors' texts are written for `urdutl restore`, so add the advice that fits a server's flags.
+    let restored = restored.map_err(|error| match error {
+        restore::RestoreError::NotArchived(error @ NotArchived::Incomplete { .. }) => {
+            RunError::Restore(format!(
+                "{location}: {error}, a flag of `urdutl restore`. Here it is --restore-to"
+            ))
+        }
+        restore::RestoreError::NotArchived(error @ NotArchived::Nothing) => {
+            RunError::Restore(format!(
+                "{location}: {error}. A cluster that begins empty must start without this flag"
+            ))
+        }
+        restore::RestoreError::NotArchived(error) => {
+            RunError::Restore(format!("{location}: {error}"))
+        }
+        error => restore_error(error),
+    })?;
+    tracing::info!(time = %restored.moment.time, "read the archive");
+    Ok(restored.store)
+}
+
+/// Builds the store of the new `member` from a snapshot in etcd's format, after verifying its hash. `file` is only for errors.
+fn from_snapshot(member: &NewMember, database: &Database, file: &str) -> Result<Store, RunError> {
+    let file_error = |error: EtcdFileError| RunError::Restore(format!("{file}: {error}"));
+    if !snapshot::has_hash(database) {
+        return Err(file_error(EtcdFileError::NoHash));
+    }
+    snapshot::verify(database).map_err(file_error)?;
+    // The 0 leaves the snapshot's revision as it is.
+    let mut store = member.build(|checkpoint_if_full| {
+        etcd::restore::build(database, 0, checkpoint_if_full).map_err(file_error)
+    })?;
+    // If Urd took the snapshot, record where the restored data branch off from their cluster's history.
+    history::restore(database, &mut store).map_err(file_error)?;
+    Ok(store)
+}

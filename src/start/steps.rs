@@ -1,0 +1,360 @@
+//! The steps of a start. The [crate's page](crate) lists them in their order.
+
+use std::cell::OnceCell;
+use std::sync::{Arc, Once};
+
+use urd_api::http::health::STARTING;
+use urd_api::shard::Publication;
+use urd_base::limits;
+use urd_client::Client;
+use urd_client::tls::TlsIdentity;
+use urd_config::Config;
+use urd_member::MemberEnd;
+use urd_rpc::Scope;
+use urd_runtime as runtime;
+use urd_system::service_manager::ServiceManager;
+use urd_system::stop::Stop;
+use urd_system::{SystemError, cpus, resources};
+
+use crate::admission::disk_file;
+use crate::claim::IdentityClaim;
+use crate::context::StartContext;
+use crate::data_dir::{self, DataDir, DataDirError, MIGRATED};
+use crate::early_probes::EarlyProbes;
+use crate::error::RunError;
+use crate::listeners::certificates::Certificates;
+use crate::listeners::listen::{self, Listeners, Listening};
+use crate::repair::restart::Restarter;
+use crate::repair::session;
+use crate::takeover::ahead::LiveConversion;
+use crate::takeover::{self, LockedEtcdData};
+use crate::{contents, restoring, survivor};
+
+/// A member whose start has taken all steps. Its data directory is locked, but its checkpoint and log are not open yet.
+pub struct PreparedMember {
+    pub config: Config,
+    pub claim: IdentityClaim,
+    /// One CPU for each shard that serves clients.
+    pub cpus: Vec<usize>,
+    pub listeners: Listeners,
+    /// Answers health probes until the checkpoint and the log are open.
+    pub early_probes: Option<EarlyProbes>,
+    /// The certificate for connections with other members.
+    pub peer_certificate: Arc<TlsIdentity>,
+    /// The client of the cluster that `--migrate-from` copies.
+    pub migration_client: Option<Client>,
+    /// Where the log shard will publish its views. Threads of the start read them.
+    pub publication: Arc<Publication>,
+    pub restarter: Arc<Restarter>,
+    pub stop: Stop,
+    /// Whether this start has converted the data of an etcd.
+    pub has_taken_over: bool,
+}
+
+/// Runs a prepared member's shards until the member ends.
+pub type Serve<'a> = &'a dyn Fn(PreparedMember, &ServiceManager) -> Result<MemberEnd, RunError>;
+
+/// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
+pub fn run(config: &Config, serve: Serve<'_>) -> Result<(), RunError> {
+    if config.takeover.after.is_some() {
+        tracing::warn!("--takeover-after has no effect: this member carries no etcd");
+    }
+    let stop = Stop::on_signals().map_err(SystemError::Signals)?;
+    run_with(config, &stop, None, serve)
+}
+
+/// Runs a member until it ends, and restarts the process if its files need a repair. `converted_data` has the keys that were
+/// converted while a carried etcd still ran.
+pub(crate) fn run_with(
+    config: &Config,
+    stop: &Stop,
+    converted_data: Option<LiveConversion>,
+    serve: Serve<'_>,
+) -> Result<(), RunError> {
+    // Set how long the allocator keeps free memory before it returns it to the kernel.
+    runtime::keep_free_memory();
+    let manager = ServiceManager::of_environment();
+    let mut config = contents::with_data_dir(config);
+    // `--survivor-file` may name this member as the one that continues the cluster alone.
+    config.force_new_cluster |= survivor::must_force_new_cluster(&config);
+    let restarter = Restarter::start(config.engine_dir(), stop).map_err(SystemError::Signals)?;
+    // A restart for a repair must not force a new cluster again.
+    config.force_new_cluster &= !restarter.had_opened_data();
+    let ended = start(&config, stop, &manager, &restarter, converted_data, serve);
+    match &ended {
+        Ok(MemberEnd::Removed) => {}
+        Ok(MemberEnd::Stopped) | Err(RunError::Stopped) => restarter.restart_if_needed(None),
+        Err(error) => restarter.restart_if_needed(Some(error)),
+    }
+    conclude(&config, stop, &manager, ended)
+}
+
+/// Logs how the member has `ended`, prepares its directory for the next start, and returns the result of the process.
+fn conclude(
+    config: &Config,
+    stop: &Stop,
+    manager: &ServiceManager,
+    ended: Result<MemberEnd, RunError>,
+) -> Result<(), RunError> {
+    match ended {
+        // `--survivor-file` has stopped this member. Exit with an error, so that its supervisor starts it again.
+        Ok(MemberEnd::Stopped)
+            if !stop.is_signalled() && survivor::must_force_new_cluster(config) =>
+        {
+            return Err(RunError::Survivor);
+        }
+        Ok(MemberEnd::Stopped) => tracing::info!("stopped"),
+        Ok(MemberEnd::Removed) if config.unattended.resets_when_removed => {
+            let aside = data_dir::set_member_aside(&config.data_dir)?;
+            tracing::warn!(
+                ?aside,
+                "the member was removed from the cluster: its next start has no data, and waits to be added"
+            );
+        }
+        // A removed member exits with 0, so that a service manager does not start it again.
+        Ok(MemberEnd::Removed) => tracing::warn!(
+            "the member has been permanently removed from the cluster: its data directory can be deleted; to come back, add \
+             it as a new member"
+        ),
+        // A signal during the start is a clean stop: the log is not open yet, so nothing has to be closed.
+        Err(RunError::Stopped) => {
+            manager.stopping("stopped during the start");
+            tracing::info!("stopped during the start");
+        }
+        // The cluster runs without this member. Disarm `--survivor-file`, so that the next start is a normal one.
+        Err(RunError::MajorityRuns) if survivor::must_force_new_cluster(config) => {
+            survivor::mark_name_used(config);
+            return Err(RunError::MajorityRuns);
+        }
+        Err(error) => return Err(contents::explain_incomplete_copy(config, error)),
+    }
+    Ok(())
+}
+
+/// Takes all steps of a start in their order, and then runs the member until it ends. `converted_data` has the keys that were
+/// converted while a carried etcd still ran.
+fn start(
+    config: &Config,
+    stop: &Stop,
+    manager: &ServiceManager,
+    restarter: &Arc<Restarter>,
+    converted_data: Option<LiveConversion>,
+    serve: Serve<'_>,
+) -> Result<MemberEnd, RunError> {
+    // Step 1: check the system's limits, and choose the CPUs, and io_uring or epoll.
+    let cpus = prepare_system(config)?;
+
+    // Step 2: lock and check the data directory. The lock is held until the member has ended.
+    manager.starting("waiting for another process that uses the data directory");
+    let (mut data_dir, take_over) = open_data_dir(config, stop)?;
+
+    // Step 3: load the certificates, open the listeners for metrics, and convert, restore or repair the data.
+    let takes_over = take_over.is_some();
+    let stored_identity = if takes_over { None } else { data_dir.stored_identity()? };
+    let is_first_start = !takes_over && stored_identity.is_none();
+    if let Some(identity) = &stored_identity {
+        restarter.set_has_peers(session::has_peers(config, identity));
+    }
+    let is_damaged = stored_identity.is_some() && session::is_repair_due(config);
+    let certificates = Certificates::load(config, is_first_start)?;
+    let migration_client = migration_client(config)?;
+    let metrics_listeners = listen::open(Scope::Metrics, config, &certificates, stop)?;
+    // A process that has restarted itself for a repair must not restore a backup.
+    let restores = is_first_start && config.restore.is_some() && !restarter.had_opened_data();
+    let probe_status = startup_status(takes_over, is_damaged, restores);
+    let early_probes = EarlyProbes::start(&metrics_listeners, probe_status, &cpus);
+    let opened_listeners = OnceCell::new();
+    let start = StartContext {
+        certificates: &certificates,
+        listeners: &opened_listeners,
+        cpus: &cpus,
+        stop,
+        manager,
+        restarter,
+    };
+    if takes_over || restores {
+        obtain_data(config, take_over, converted_data, start)?;
+        contents::prepare(config, &mut data_dir)?;
+    }
+    if is_first_start && !restores {
+        restoring::require_empty_archive(config, start)?;
+    }
+    if is_damaged
+        && let Some(identity) = &stored_identity
+        // This runs the repair. It ends the member only if the cluster has removed it.
+        && let Some(end) = session::run(config, identity, start)?
+    {
+        return Ok(end);
+    }
+
+    // Step 4: read the member's identity, or derive it at a first start.
+    let claim = IdentityClaim::find(config, &data_dir, start)?;
+    let force_new_cluster = config.force_new_cluster && claim.has_data();
+    let config = &Config { force_new_cluster, ..config.clone() };
+
+    // Step 5: open the listeners for clients and peers, and create the member's directories.
+    let listeners = open_listeners(
+        config,
+        opened_listeners.into_inner(),
+        metrics_listeners,
+        &certificates,
+        stop,
+    )?;
+    create_member(config, &mut data_dir, &claim)?;
+
+    let member = PreparedMember {
+        config: config.clone(),
+        claim,
+        cpus,
+        listeners,
+        early_probes,
+        peer_certificate: certificates.peer,
+        migration_client,
+        publication: Arc::default(),
+        restarter: Arc::clone(restarter),
+        stop: stop.clone(),
+        has_taken_over: takes_over,
+    };
+    let survivor_watch = survivor::watch(config, &member.publication, stop);
+    survivor_watch.map_err(|error| SystemError::Executor { what: error.to_string() })?;
+    serve(member, manager)
+}
+
+/// Starts a client for the etcd of `--migrate-from`. `None` without that flag, or if the flag is ignored.
+///
+/// # Errors
+/// A certificate or the password cannot be read. If the marker file `migrated` shows that a migration has begun
+/// earlier, this is only a warning: the credentials are not needed once the migration is finished.
+fn migration_client(config: &Config) -> Result<Option<Client>, RunError> {
+    let Some(source) = &config.migrate_from else { return Ok(None) };
+    match Client::start(source) {
+        Ok(client) => Ok(Some(client)),
+        Err(error) if config.state_dir().join(MIGRATED).exists() => {
+            tracing::warn!(%error, "ignoring --migrate-from");
+            Ok(None)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Locks and checks the data directory. If it has the data of an etcd, locks those too.
+fn open_data_dir<'a>(
+    config: &'a Config,
+    stop: &Stop,
+) -> Result<(DataDir, Option<LockedEtcdData<'a>>), RunError> {
+    let mut data_dir = lock_data_dir(config, stop)?;
+    // A killed process may have left a take-over from etcd, or a revert to it, half done.
+    takeover::finish_interrupted(config)?;
+    if contents::is_of_etcd(config, &data_dir) {
+        return Ok((data_dir, Some(LockedEtcdData::open(config, stop)?)));
+    }
+    contents::prepare(config, &mut data_dir)?;
+    Ok((data_dir, None))
+}
+
+/// Converts the data of an etcd, or else restores those of `--restore-from`. `converted_data` has the keys that were converted
+/// while that etcd still ran.
+fn obtain_data(
+    config: &Config,
+    take_over: Option<LockedEtcdData<'_>>,
+    converted_data: Option<LiveConversion>,
+    start: StartContext<'_>,
+) -> Result<(), RunError> {
+    // Try the ports first, so that a start that cannot listen leaves the data directory unchanged.
+    drop(Listeners::open(config, Vec::new(), start.certificates, start.stop)?);
+    match take_over {
+        Some(take_over) => take_over.run(converted_data, start.stop),
+        None => restoring::run(config, start),
+    }
+}
+
+/// Opens the listeners for clients and peers, unless an earlier step has `opened` them already.
+fn open_listeners(
+    config: &Config,
+    opened: Option<Listeners>,
+    metrics: Vec<Listening>,
+    certificates: &Certificates,
+    stop: &Stop,
+) -> Result<Listeners, RunError> {
+    match opened {
+        Some(listeners) => Ok(Listeners { metrics, ..listeners }),
+        None => Listeners::open(config, metrics, certificates, stop),
+    }
+}
+
+/// Creates the member's directories, and at a first start its identity.
+fn create_member(
+    config: &Config,
+    data_dir: &mut DataDir,
+    claim: &IdentityClaim,
+) -> Result<(), DataDirError> {
+    // The record of the disk's id comes before `identity.json`, with which the directory becomes a member.
+    if let Some(record) = &claim.disk_record {
+        disk_file::write(&config.state_dir(), record)?;
+    }
+    let first_identity = if claim.is_first_start { Some(&claim.identity) } else { None };
+    contents::create(config, data_dir, first_identity)
+}
+
+/// Answers probes with `reason` after the member has stopped, until the result is dropped.
+pub(crate) fn answer_probes(config: &Config, reason: &'static str) -> Option<EarlyProbes> {
+    // Use a new `Stop`: the member's own is set, and would end the wait for a port at once.
+    let stop = Stop::default();
+    let certificates = Certificates::load(config, false).ok()?;
+    let metrics = listen::open(Scope::Metrics, config, &certificates, &stop).ok()?;
+    EarlyProbes::start(&metrics, reason, &cpus::of(config).ok()?)
+}
+
+/// The text that failed probes show during this start.
+fn startup_status(
+    takes_over_etcd_data: bool,
+    repairs_files: bool,
+    restores_backup: bool,
+) -> &'static str {
+    if takes_over_etcd_data {
+        takeover::STATUS
+    } else if repairs_files {
+        session::REPAIR_STATUS
+    } else if restores_backup {
+        restoring::STATUS
+    } else {
+        STARTING
+    }
+}
+
+/// Raises and checks the process's limits, and chooses io_uring or epoll. Returns the CPUs of the shards.
+pub(crate) fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError> {
+    resources::raise_limits();
+    let cpus = cpus::of(config)?;
+    resources::check(cpus.len())?;
+    // Count an executor for each CPU, one that answers probes during the start, and the shard that does so afterwards.
+    let has_probe_shard = !config.listen_metrics_urls.is_empty();
+    runtime::choose(config.io, cpus.len() + 1 + usize::from(has_probe_shard))?;
+    Ok(cpus)
+}
+
+/// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock, since a killed process takes some time to end.
+pub(crate) fn lock_data_dir(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
+    let open = || {
+        let mut data_dir = DataDir::open(&config.data_dir)?;
+        if let Some(log) = &config.wal_dir {
+            data_dir.lock_directory(log)?;
+        }
+        Ok(data_dir)
+    };
+    let log_once = Once::new();
+    let should_retry = |error: &DataDirError| {
+        let DataDirError::InUse(path) = error else { return false };
+        log_once.call_once(|| {
+            tracing::info!(?path, "another process has the data directory: waiting for its end")
+        });
+        true
+    };
+    match stop.retry(limits::LOCK_TIMEOUT, open, should_retry)? {
+        // The only other locked directory is `--wal-dir`.
+        Err(DataDirError::InUse(path)) if path != config.data_dir => {
+            Err(DataDirError::LogInUse(path).into())
+        }
+        opened => Ok(opened?),
+    }
+}

@@ -1,0 +1,85 @@
+//! `--survivor-file`: `--force-new-cluster` for members that all have the same flags, and that a supervisor restarts.
+//!
+//! A member that the file names ends if it has no leader, and its next start forces a new cluster. The name counts once. As soon
+//! as the member has a leader, it records that the name is spent, until the file names it no longer. So a name that stays in the
+//! file cannot split the cluster at a later fault.
+
+use std::fs;
+use std::io;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use urd_api::shard::Publication;
+use urd_base::files::if_present;
+use urd_config::Config;
+use urd_system::stop::Stop;
+
+use crate::data_dir;
+
+/// The file in the state directory that records that the name is spent.
+const NAME_USED_FILE: &str = "survived";
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A named member ends after so many checks in a row without a leader. An election takes less.
+const CHECKS_WITHOUT_LEADER_MAX: u32 = 5;
+
+/// Whether the file names this member. `None` if it cannot be read.
+fn file_names_this_member(config: &Config) -> Option<bool> {
+    let text = if_present(fs::read_to_string(config.unattended.survivor_file.as_ref()?)).ok()?;
+    Some(text.is_some_and(|text| text.trim() == config.name))
+}
+
+/// Whether a start must force a new cluster.
+pub(crate) fn must_force_new_cluster(config: &Config) -> bool {
+    file_names_this_member(config) == Some(true)
+        && !config.state_dir().join(NAME_USED_FILE).exists()
+}
+
+/// Records that `--survivor-file` has had its one effect, so that a name which stays in it cannot split the cluster later.
+pub(crate) fn mark_name_used(config: &Config) {
+    match data_dir::replace(&config.state_dir(), NAME_USED_FILE, b"") {
+        Ok(()) => tracing::warn!(
+            "--survivor-file names this member, and the cluster has a leader: the name has no further effect"
+        ),
+        Err(error) => {
+            tracing::error!("{error}: remove the name of this member from --survivor-file")
+        }
+    }
+}
+
+/// Starts a thread that reads `--survivor-file`. If the file names this member and there is no leader for some seconds, the
+/// thread stops the member, whose next start forces a new cluster. Once there is a leader, the name is spent: it has no effect.
+pub(crate) fn watch(
+    config: &Config,
+    publication: &Arc<Publication>,
+    stop: &Stop,
+) -> io::Result<()> {
+    let Some(file) = &config.unattended.survivor_file else { return Ok(()) };
+    if file_names_this_member(config).is_none() {
+        tracing::warn!(?file, "cannot read --survivor-file");
+    }
+    let config = config.clone();
+    let publication = Arc::clone(publication);
+    let stop = stop.clone();
+    let watch = move || {
+        let mut named_checks = 0;
+        // A start that forces a new cluster may take long to open its data.
+        let mut is_forcing = config.force_new_cluster;
+        while !stop.must_stop() {
+            thread::sleep(CHECK_INTERVAL);
+            if file_names_this_member(&config) == Some(false) {
+                // The name is gone from `--survivor-file`, so it may count again later. Usually there is no marker to remove.
+                fs::remove_file(config.state_dir().join(NAME_USED_FILE)).ok();
+            }
+            named_checks = if must_force_new_cluster(&config) { named_checks + 1 } else { 0 };
+            if named_checks > 0 && publication.load().leader.is_some() {
+                mark_name_used(&config);
+                named_checks = 0;
+                is_forcing = false;
+            } else if named_checks >= CHECKS_WITHOUT_LEADER_MAX && !is_forcing {
+                stop.request();
+            }
+        }
+    };
+    urd_base::thread::spawn("urd-survivor", watch).map(drop)
+}
