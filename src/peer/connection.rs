@@ -138,15 +138,15 @@ impl PeerFrameReader {
 }
 
 impl PeerFrameWriter {
-    /// Writes one frame, whose body `fill` appends. Returns the length of the whole frame.
+    /// Writes one frame. Returns the length of the whole frame.
     pub(super) async fn write_frame(
         &self,
         kind: PeerFrameKind,
+        body: &[u8],
         stall_max: Duration,
-        fill: impl FnOnce(&mut Vec<u8>),
     ) -> Result<usize, BrokenConnection> {
         let mut out = Vec::new();
-        frame::put(&mut out, kind, fill);
+        frame::put(&mut out, kind, |out| out.extend_from_slice(body));
         self.write(&out, stall_max).await.map(|()| out.len())
     }
 

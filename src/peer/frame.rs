@@ -112,6 +112,11 @@ pub(super) struct Hello {
 pub(super) const HELLO_BYTES: usize = 40;
 
 impl Hello {
+    /// False for a process that is not a member yet, such as one that is about to join.
+    pub(super) fn is_from_member(&self) -> bool {
+        self.from != MemberId(0)
+    }
+
     /// Appends the body of a HELLO frame. It has only the lowest protocol version: `put_hello` puts the highest into the head.
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_slice(&MAGIC);
@@ -128,7 +133,7 @@ impl Hello {
         highest_version_bytes: [u8; 2],
         mut body: &[u8],
     ) -> Result<Self, MalformedFrame> {
-        if body.len() < HELLO_BYTES || body[..8] != MAGIC {
+        if body.len() < HELLO_BYTES || !body.starts_with(&MAGIC) {
             return Err(MalformedFrame::Body("not a hello of a member"));
         }
         body.advance(MAGIC.len());
@@ -148,35 +153,50 @@ impl Hello {
     }
 }
 
-/// Appends the body of an OUTCOME frame, which ends a snapshot transfer: 0, or 1 and an error text.
-pub(super) fn put_outcome(out: &mut Vec<u8>, outcome: &Result<(), String>) {
-    out.put_u8(outcome.is_err().into());
-    out.extend_from_slice(outcome.as_ref().err().map_or(&[], String::as_bytes));
-}
+/// The status byte of an OUTCOME or a RESPONSE without an error.
+pub(super) const SUCCEEDED: u8 = 0;
+/// The status byte that is sent before an error text. A receiver takes all but [`SUCCEEDED`] for an error.
+pub(super) const FAILED: u8 = 1;
 
-/// Appends a WELCOME frame's body: the protocol versions that this member supports. Peers of the first version ignore the body.
-pub(super) fn put_welcome(out: &mut Vec<u8>, supported_versions: VersionRange) {
-    out.put_u8(supported_versions.lowest.0);
-    out.put_u8(supported_versions.highest.0);
+/// The body of an OUTCOME frame, which ends a snapshot transfer.
+pub(super) fn encode_outcome(outcome: &Result<(), String>) -> Vec<u8> {
+    match outcome {
+        Ok(()) => vec![SUCCEEDED],
+        Err(text) => [&[FAILED], text.as_bytes()].concat(),
+    }
 }
 
 /// The leader priority that is assumed for a peer whose release sends none.
 pub(super) const PRIORITY_DEFAULT: u32 = 1;
 
-/// Reads the peer's `--leader-priority` from the body of its WELCOME frame. Returns the default if the peer sends none.
-pub(super) fn decode_priority(body: &[u8]) -> u32 {
-    body.get(2..).and_then(|mut rest| rest.try_get_u32_le().ok()).unwrap_or(PRIORITY_DEFAULT)
+/// The body of a WELCOME frame, which accepts a connection. Peers of the first version ignore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Welcome {
+    pub(super) supported_versions: VersionRange,
+    /// The sender's `--leader-priority`.
+    pub(super) leader_priority: u32,
 }
 
-/// Reads the protocol versions that a peer supports from its WELCOME frame. An empty body means only the first version. Extra
-/// bytes are ignored, so that later releases can add fields.
-pub(super) fn decode_welcome(body: &[u8]) -> Result<VersionRange, MalformedFrame> {
-    match *body {
-        [] => Ok(VersionRange { lowest: version::FIRST, highest: version::FIRST }),
-        [lowest, highest, ..] if lowest <= highest => {
-            Ok(VersionRange { lowest: Version(lowest), highest: Version(highest) })
-        }
-        _ => Err(MalformedFrame::Body("a welcome without versions")),
+impl Welcome {
+    pub(super) fn encode(self) -> Vec<u8> {
+        let VersionRange { lowest, highest } = self.supported_versions;
+        [&[lowest.0, highest.0][..], &self.leader_priority.to_le_bytes()].concat()
+    }
+
+    /// An empty body means only the first version, and a missing priority is the default. Extra bytes are ignored, so that later
+    /// releases can add fields.
+    pub(super) fn decode(mut body: &[u8]) -> Result<Self, MalformedFrame> {
+        let supported_versions = match body {
+            [] => VersionRange { lowest: version::FIRST, highest: version::FIRST },
+            [lowest, highest, ..] if lowest <= highest => {
+                VersionRange { lowest: Version(body.get_u8()), highest: Version(body.get_u8()) }
+            }
+            _ => return Err(MalformedFrame::Body("a welcome without versions")),
+        };
+        Ok(Self {
+            supported_versions,
+            leader_priority: body.try_get_u32_le().unwrap_or(PRIORITY_DEFAULT),
+        })
     }
 }
 
@@ -190,10 +210,9 @@ pub(super) fn decode_condition(body: &[u8]) -> Result<Condition, MalformedFrame>
     Condition::decode(body).ok_or(MalformedFrame::Body("a condition that is cut short"))
 }
 
-/// Appends the body of a REFUSAL frame, which rejects a peer's connection: the code of `reason`, and `text`.
-pub(super) fn put_refusal(out: &mut Vec<u8>, reason: RefusalReason, text: &str) {
-    out.put_u8(reason as u8);
-    out.put_slice(text.as_bytes());
+/// The body of a REFUSAL frame, which rejects a peer's connection: the code of `reason`, and `text`.
+pub(super) fn encode_refusal(reason: RefusalReason, text: &str) -> Vec<u8> {
+    [&[reason as u8], text.as_bytes()].concat()
 }
 
 /// Reads from a REFUSAL frame why a peer rejected the connection. A reason that a later version has added becomes `Other`.
@@ -204,7 +223,7 @@ pub(super) fn decode_refusal(body: &[u8]) -> Result<(RefusalReason, String), Mal
     Ok((reason, String::from_utf8_lossy(text).into_owned()))
 }
 
-/// A request to a peer or its response, matched by `number`. In a response, `kind` is 0 if the request succeeded.
+/// A request to a peer or its response, matched by `number`. In a response, `kind` is [`SUCCEEDED`] or [`FAILED`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RequestOrResponse {
     pub(super) number: u64,
@@ -216,10 +235,10 @@ impl RequestOrResponse {
     /// Bytes before the body of a peer request or its response: the number that pairs the two, and one byte for `kind`.
     pub(super) const HEAD_BYTES: usize = 9;
 
-    /// The body of a successful response, whose `kind` is 0, or else the peer's error text.
+    /// The body of a successful response, or else the peer's error text.
     pub(super) fn into_result(self) -> Result<Bytes, RequestError> {
         match self.kind {
-            0 => Ok(self.body),
+            SUCCEEDED => Ok(self.body),
             _ => Err(RequestError::Failed(String::from_utf8_lossy(&self.body).into_owned())),
         }
     }
@@ -395,13 +414,19 @@ mod tests {
         assert_eq!(Hello::decode([0; 2], &body).unwrap().supported_versions, first);
         let [highest, inverted] = deframer.highest_version_bytes();
         assert!(Hello::decode([highest ^ 64, inverted], &body).is_err());
-        assert_eq!(decode_welcome(b""), Ok(first));
-        let mut body = Vec::new();
-        put_welcome(&mut body, SUPPORTED_VERSIONS);
-        assert_eq!(decode_welcome(&body), Ok(SUPPORTED_VERSIONS));
+        let of_first = Welcome { supported_versions: first, leader_priority: PRIORITY_DEFAULT };
+        assert_eq!(Welcome::decode(b""), Ok(of_first));
+        let welcome = Welcome { supported_versions: SUPPORTED_VERSIONS, leader_priority: 7 };
+        let mut body = welcome.encode();
+        assert_eq!(body, [SUPPORTED_VERSIONS.lowest.0, SUPPORTED_VERSIONS.highest.0, 7, 0, 0, 0]);
+        assert_eq!(
+            Welcome::decode(&body[..2]),
+            Ok(Welcome { leader_priority: PRIORITY_DEFAULT, ..welcome })
+        );
+        assert_eq!(Welcome::decode(&body), Ok(welcome));
         body.extend(b"of a later version");
-        assert_eq!(decode_welcome(&body), Ok(SUPPORTED_VERSIONS));
-        assert!(decode_welcome(&[3]).is_err() && decode_welcome(&[3, 2]).is_err());
+        assert_eq!(Welcome::decode(&body), Ok(welcome));
+        assert!(Welcome::decode(&[3]).is_err() && Welcome::decode(&[3, 2]).is_err());
     }
 
     #[test]
@@ -443,7 +468,7 @@ mod tests {
             deframer.extend(&bytes);
             while let Ok(Some(_)) = deframer.next_frame(1 << 16) {}
             Hello::decode(bytes.first_chunk().copied().unwrap_or_default(), &bytes).ok();
-            decode_welcome(&bytes).ok();
+            Welcome::decode(&bytes).ok();
             decode_refusal(&bytes).ok();
             RequestOrResponse::decode(Bytes::from(bytes)).ok();
         }
@@ -465,8 +490,7 @@ mod tests {
         assert_eq!(Hello::decode(highest, &body), Ok(hello));
         assert!((0..HELLO_BYTES).all(|cut| Hello::decode(highest, &body[..cut]).is_err()));
         for reason in (0..=255).filter_map(|number| RefusalReason::try_from(number).ok()) {
-            let mut body = Vec::new();
-            put_refusal(&mut body, reason, "because");
+            let body = encode_refusal(reason, "because");
             assert_eq!(decode_refusal(&body), Ok((reason, "because".to_owned())));
         }
         // A reason of a later version.

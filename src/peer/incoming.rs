@@ -20,10 +20,10 @@ use super::connection::{
 };
 use super::error::RefusalReason;
 use super::frame::{
-    self, ConnectionPurpose, Hello, MalformedFrame, PeerFrameKind, RequestOrResponse,
+    self, ConnectionPurpose, Hello, MalformedFrame, PeerFrameKind, RequestOrResponse, Welcome,
 };
 use super::remote::{RemotePeer, RemotePeers};
-use super::shared::TransportState;
+use super::shared::{TransportOptions, TransportState};
 use super::snapshot_reader::accept::accept_snapshot;
 
 /// Most connections that are accepted at a time from processes that are not members.
@@ -90,26 +90,24 @@ impl TransportState {
         writer: PeerFrameWriter,
     ) -> Result<(), BrokenConnection> {
         assert!(
-            hello.from != MemberId(0) || hello.purpose == ConnectionPurpose::Request,
+            hello.is_from_member() || hello.purpose == ConnectionPurpose::Request,
             "invariant: a process that is not a member is admitted only for requests"
         );
-        let welcome = |out: &mut Vec<u8>| {
-            frame::put_welcome(out, self.options.supported_versions);
-            out.extend_from_slice(&self.options.leader_priority.to_le_bytes());
-        };
-        writer.write_frame(PeerFrameKind::Welcome, limits::PEER_HANDSHAKE_TIMEOUT, welcome).await?;
-        let peer = peers.get(hello.from);
-        // The reference count of `non_member_connections` limits the connections of non-members. This clone counts this one.
-        let _non_member_guard = if hello.from == MemberId(0) {
-            Some(Rc::clone(&self.non_member_connections))
-        } else {
-            None
-        };
-        if let Some(peer) = &peer {
-            peer.supported_versions.set(Some(hello.supported_versions));
+        let TransportOptions { supported_versions, leader_priority, .. } = self.options;
+        let welcome = Welcome { supported_versions, leader_priority }.encode();
+        writer
+            .write_frame(PeerFrameKind::Welcome, &welcome, limits::PEER_HANDSHAKE_TIMEOUT)
+            .await?;
+        if !hello.is_from_member() {
+            // The reference count of `non_member_connections` limits the connections of non-members. This clone counts this one.
+            let _counted = Rc::clone(&self.non_member_connections);
+            return serve_requests(self, None, &mut reader, &writer).await;
         }
-        match (hello.purpose, peer) {
-            (ConnectionPurpose::Control | ConnectionPurpose::Bulk, Some(peer)) => {
+        // Close the connection if the peer was removed after its HELLO was checked.
+        let Some(peer) = peers.get(hello.from) else { return Ok(()) };
+        peer.supported_versions.set(Some(hello.supported_versions));
+        match hello.purpose {
+            ConnectionPurpose::Control | ConnectionPurpose::Bulk => {
                 let receiving = receive_messages(self, &peer, hello.purpose, &mut reader, &writer);
                 let serving = or(receiving, peer.wait_for_removal_or_invalid_handshake(self));
                 if hello.purpose == ConnectionPurpose::Control {
@@ -118,18 +116,11 @@ impl TransportState {
                     serving.await
                 }
             }
-            (ConnectionPurpose::Snapshot, Some(peer)) => {
-                accept_snapshot(self, &peer, reader, writer).await
-            }
-            (ConnectionPurpose::Request, Some(peer)) => {
-                let serving = serve_requests(self, Some(peer.as_ref()), &mut reader, &writer);
+            ConnectionPurpose::Snapshot => accept_snapshot(self, &peer, reader, writer).await,
+            ConnectionPurpose::Request => {
+                let serving = serve_requests(self, Some(peer.id), &mut reader, &writer);
                 or(peer.wait_for_removal_or_invalid_handshake(self), serving).await
             }
-            (ConnectionPurpose::Request, None) if hello.from == MemberId(0) => {
-                serve_requests(self, None, &mut reader, &writer).await
-            }
-            // Close the connection: the peer was removed after its HELLO was checked.
-            (_, None) => Ok(()),
         }
     }
 
@@ -143,7 +134,7 @@ impl TransportState {
         writer: &PeerFrameWriter,
     ) -> Result<(), Refused> {
         self.check_cluster(hello)?;
-        if hello.from == MemberId(0) {
+        if !hello.is_from_member() {
             return self.check_hello(peers, hello);
         }
         let common_version = self.options.supported_versions.common(hello.supported_versions);
@@ -174,9 +165,7 @@ impl TransportState {
         writer: &PeerFrameWriter,
     ) -> Result<Card, BrokenConnection> {
         let timeout = limits::PEER_HANDSHAKE_TIMEOUT;
-        writer
-            .write_frame(PeerFrameKind::Card, timeout, |out| out.extend(self.encode_card()))
-            .await?;
+        writer.write_frame(PeerFrameKind::Card, &self.encode_card(), timeout).await?;
         reader.body_bytes_max = limits::UNKNOWN_PEER_REQUEST_BYTES_MAX;
         match reader.read_frame_within(timeout).await? {
             (PeerFrameKind::Card, body) => Ok(frame::decode_card(&body)?),
@@ -190,14 +179,14 @@ impl TransportState {
         if self.is_stopping.get() {
             return Err((RefusalReason::Stopping, "this member is stopping".to_owned()));
         }
-        let is_member = hello.from != MemberId(0);
-        if is_member && ![hello.cluster, ClusterId(0)].contains(&self.options.cluster) {
+        if hello.is_from_member() && ![hello.cluster, ClusterId(0)].contains(&self.options.cluster)
+        {
             let own_cluster = self.options.cluster;
-            let peer_cluster = hello.cluster;
-            let text = format!("this is a member of cluster {own_cluster}, not of {peer_cluster}");
+            let text =
+                format!("this is a member of cluster {own_cluster}, not of {}", hello.cluster);
             return Err((RefusalReason::Cluster, text));
         }
-        if is_member && self.options.member == MemberId(0) {
+        if hello.is_from_member() && self.options.member == MemberId(0) {
             return Err((RefusalReason::Stopping, "this process is not a member yet".to_owned()));
         }
         Ok(())
@@ -206,10 +195,9 @@ impl TransportState {
     /// Checks the ids and the versions of a process of this cluster, or of one that is not a member.
     fn check_hello(&self, peers: &RemotePeers, hello: &Hello) -> Result<(), Refused> {
         let own_id = self.options.member;
-        let is_member = hello.from != MemberId(0);
         // Check the sender's removal before the addressee's id (`hello.to`). A removed member must learn of its removal even if
         // it meant to reach a former member that had this member's URL.
-        if is_member && self.handler.was_removed(hello.from) {
+        if hello.is_from_member() && self.handler.was_removed(hello.from) {
             let text = format!("member {} was removed from the cluster", hello.from);
             return Err((RefusalReason::Removed, text));
         }
@@ -225,7 +213,7 @@ impl TransportState {
             }
             return Err((RefusalReason::WrongMember, text));
         }
-        if !is_member {
+        if !hello.is_from_member() {
             if hello.purpose != ConnectionPurpose::Request {
                 let text = "only members may open this kind of connection".to_owned();
                 return Err((RefusalReason::NotAllowed, text));
@@ -256,10 +244,10 @@ impl TransportState {
         if reason != RefusalReason::Stopping && self.logged_errors.should_log(text) {
             tracing::warn!(address, ?reason, "refused a connection: {text}");
         }
-        let refusal = |out: &mut Vec<u8>| frame::put_refusal(out, reason, text);
+        let refusal = frame::encode_refusal(reason, text);
         // A failed write is ignored: the peer dials again, and gets another refusal.
         writer
-            .write_frame(PeerFrameKind::Refusal, limits::PEER_HANDSHAKE_TIMEOUT, refusal)
+            .write_frame(PeerFrameKind::Refusal, &refusal, limits::PEER_HANDSHAKE_TIMEOUT)
             .await
             .ok();
         writer.close().await;
@@ -304,11 +292,7 @@ async fn receive_messages(
             }
             PeerFrameKind::Ping => {
                 check_ping(&body)?;
-                writer
-                    .write_frame(PeerFrameKind::Pong, shared.options.stall_max, |out| {
-                        out.extend_from_slice(&body)
-                    })
-                    .await?;
+                writer.write_frame(PeerFrameKind::Pong, &body, shared.options.stall_max).await?;
             }
             _ => return Err(BrokenConnection::unexpected_frame()),
         }
@@ -327,7 +311,7 @@ fn check_ping(body: &[u8]) -> Result<(), MalformedFrame> {
 /// process that is not a member.
 async fn serve_requests(
     shared: &Rc<TransportState>,
-    peer: Option<&RemotePeer>,
+    peer: Option<MemberId>,
     reader: &mut PeerFrameReader,
     writer: &PeerFrameWriter,
 ) -> Result<(), BrokenConnection> {
@@ -356,7 +340,7 @@ async fn serve_requests(
                         return Err(MalformedFrame::Body("too many requests at once").into());
                     }
                     let request = RequestOrResponse::decode(body)?;
-                    responses.spawn_request(shared, peer.map(|peer| peer.id), request);
+                    responses.spawn_request(shared, peer, request);
                 }
                 _ => return Err(BrokenConnection::unexpected_frame()),
             }
@@ -399,12 +383,13 @@ impl ResponseQueue {
             let connection_closed = after(responses.connection_alive.closed(), None);
             let response = or(async { Some(response.await) }, connection_closed).await;
             responses.running_requests.set(responses.running_requests.get() - 1);
-            // In a response, kind 0 is a result, and 1 an error text.
             let (kind, body) = match response {
                 None => return,
-                Some(Ok(body)) if body.len() <= limits::PEER_REQUEST_BYTES_MAX => (0, body),
-                Some(Ok(_)) => (1, Bytes::from_static(b"the response is too long")),
-                Some(Err(text)) => (1, Bytes::from(text)),
+                Some(Ok(body)) if body.len() <= limits::PEER_REQUEST_BYTES_MAX => {
+                    (frame::SUCCEEDED, body)
+                }
+                Some(Ok(_)) => (frame::FAILED, Bytes::from_static(b"the response is too long")),
+                Some(Err(text)) => (frame::FAILED, Bytes::from(text)),
             };
             responses.put(PeerFrameKind::Response, |out| {
                 RequestOrResponse { number, kind, body }.encode(out)

@@ -7,7 +7,7 @@ use futures_lite::future::or;
 use protobuf::Message as _;
 use thiserror::Error;
 use urd_base::limits;
-use urd_base::version::VersionRange;
+use urd_base::version::Feature;
 use urd_client::tls::TlsIdentity;
 use urd_member::admission::Card;
 use urd_member::condition::Condition;
@@ -18,7 +18,7 @@ use super::connection::{
     BrokenConnection, PeerFrameReader, PeerFrameWriter, connect, split_stream,
 };
 use super::error::{PeerRefusal, RefusalReason, RequestError};
-use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind, RequestOrResponse};
+use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind, RequestOrResponse, Welcome};
 use super::queue::{self, MessageQueue};
 use super::remote::RemotePeer;
 use super::shared::TransportState;
@@ -54,8 +54,7 @@ impl From<ConnectionEnd> for RequestError {
 pub(super) struct HandshakeReply {
     /// Empty if the peer runs an earlier release, or if the dialling side is not a member.
     card: Card,
-    /// The versions that the peer understands, and its leader priority; or its refusal.
-    verdict: Result<(VersionRange, u32), PeerRefusal>,
+    verdict: Result<Welcome, PeerRefusal>,
 }
 
 /// Connects to `address` as a process that is not a member, and does the handshake. Fails if the peer refuses.
@@ -90,15 +89,11 @@ async fn handshake(
         let mut frame = reader.read_frame_within(timeout).await?;
         if let (PeerFrameKind::Card, body) = &frame {
             card = frame::decode_card(body)?;
-            writer
-                .write_frame(PeerFrameKind::Card, timeout, |out| out.extend(encode_own_card()))
-                .await?;
+            writer.write_frame(PeerFrameKind::Card, &encode_own_card(), timeout).await?;
             frame = reader.read_frame_within(timeout).await?;
         }
         let verdict = match frame {
-            (PeerFrameKind::Welcome, body) => {
-                Ok((frame::decode_welcome(&body)?, frame::decode_priority(&body)))
-            }
+            (PeerFrameKind::Welcome, body) => Ok(Welcome::decode(&body)?),
             (PeerFrameKind::Refusal, body) => {
                 let (reason, text) = frame::decode_refusal(&body)?;
                 Err(PeerRefusal { peer: hello.to, address: address.to_string(), reason, text })
@@ -210,19 +205,20 @@ impl RemotePeer {
         let (reader, writer, HandshakeReply { card, verdict }) =
             handshake(address, identity, hello, &|| shared.encode_card(), timeout).await?;
         let comparison = shared.compare_card(self.id, &card);
-        let (supported_versions, priority) = verdict.map_err(|refusal| {
-            // If this member finds the mismatch too, it reports it, and ends its other connections with the peer.
-            if let (RefusalReason::History, Err(mismatch)) = (refusal.reason, comparison) {
-                self.disconnect_for_mismatch(shared, mismatch);
-            }
-            ConnectionEnd::Refused(refusal)
-        })?;
-        self.priority.set(priority);
+        // If this member finds the mismatch too, it reports it, and ends its other connections with the peer.
+        if let Err(PeerRefusal { reason: RefusalReason::History, .. }) = verdict
+            && let Err(mismatch) = comparison
+        {
+            self.disconnect_for_mismatch(shared, mismatch);
+        }
+        let Welcome { supported_versions, leader_priority } =
+            verdict.map_err(ConnectionEnd::Refused)?;
+        self.priority.set(leader_priority);
         self.supported_versions.set(Some(supported_versions));
         shared.check_versions(self.id, supported_versions).map_err(ConnectionEnd::Broken)?;
-        comparison.map_err(|mismatch| {
-            ConnectionEnd::Broken(self.disconnect_for_mismatch(shared, mismatch))
-        })?;
+        if let Err(mismatch) = comparison {
+            return Err(ConnectionEnd::Broken(self.disconnect_for_mismatch(shared, mismatch)));
+        }
         self.record_disk(shared, &card).await.map_err(ConnectionEnd::Broken)?;
         Ok((reader, writer))
     }
@@ -313,7 +309,7 @@ impl RemotePeer {
             match kind {
                 PeerFrameKind::Pong => {
                     // A pong repeats the body of its ping, which is the time at which this member sent it.
-                    let Some(ping_time) = body.first_chunk::<8>() else { continue };
+                    let Some(ping_time) = body.first_chunk() else { continue };
                     let round_trip = shared
                         .nanoseconds_since_start()
                         .saturating_sub(u64::from_le_bytes(*ping_time));
@@ -406,12 +402,12 @@ impl RemotePeer {
         sent_condition: &mut Option<Condition>,
         out: &mut Vec<u8>,
     ) {
-        if self.cards.is_own_card_unsent.take() && self.supports_cards() {
+        if self.cards.is_own_card_unsent.take() && self.supports(Feature::Histories) {
             frame::put(out, PeerFrameKind::Card, |out| out.extend(shared.encode_card()));
         }
         if let Some(condition) = shared.condition.get()
             && sent_condition.replace(condition) != Some(condition)
-            && self.supports_cards()
+            && self.supports(Feature::Histories)
         {
             frame::put(out, PeerFrameKind::Condition, |out| condition.encode(out));
         }

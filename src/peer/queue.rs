@@ -62,8 +62,12 @@ impl MessageQueue {
 
 /// Approximate bytes of a raft message in a frame.
 pub(super) fn estimated_bytes(message: &Message) -> usize {
-    let data = |entry: &Entry| entry.data.len() + entry.context.len() + 32;
-    64 + message.context.len() + message.entries.iter().map(data).sum::<usize>()
+    const ENTRY_HEAD_BYTES: usize = 32;
+    const MESSAGE_HEAD_BYTES: usize = 64;
+    let entry_bytes = |entry: &Entry| ENTRY_HEAD_BYTES + entry.data.len() + entry.context.len();
+    MESSAGE_HEAD_BYTES
+        + message.context.len()
+        + message.entries.iter().map(entry_bytes).sum::<usize>()
 }
 
 type Response = Result<Bytes, RequestError>;

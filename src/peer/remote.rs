@@ -76,11 +76,12 @@ impl RemotePeer {
 
     /// Whether the peer's release can resume a broken snapshot transfer on a new connection.
     pub(super) fn can_resume_snapshot(&self) -> bool {
-        self.supported_versions.get().is_some_and(|range| range.highest.has(Feature::FileSnapshots))
+        self.supports(Feature::FileSnapshots)
     }
 
-    pub(super) fn supports_cards(&self) -> bool {
-        self.supported_versions.get().is_some_and(|range| range.highest.has(Feature::Histories))
+    /// Whether the peer's release has `feature`. False before the first handshake.
+    pub(super) fn supports(&self, feature: Feature) -> bool {
+        self.supported_versions.get().is_some_and(|range| range.highest.has(feature))
     }
 
     /// Queues a raft message, or drops it if the queue is full. Returns false only if it dropped a `MsgAppend`.

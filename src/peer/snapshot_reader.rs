@@ -8,13 +8,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures_lite::future::or;
 use tokio::sync::mpsc;
 use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
+use urd_runtime as runtime;
 
-use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, within};
+use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
 use super::error::SnapshotError;
 use super::frame::{self, PeerFrameKind};
 use super::transfer::CountedTransfer;
@@ -39,9 +39,7 @@ impl SnapshotConnection {
     /// Acknowledges this connection's last chunk, unless that is done, and reads the next frame.
     async fn read_frame(&mut self) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
         if std::mem::take(&mut self.owes_ack) {
-            self.writer
-                .write_frame(PeerFrameKind::ChunkAck, limits::PEER_STALL_MAX, |_| {})
-                .await?;
+            self.writer.write_frame(PeerFrameKind::ChunkAck, &[], limits::PEER_STALL_MAX).await?;
         }
         self.reader.read_frame_within(limits::PEER_SNAPSHOT_STALL_MAX).await
     }
@@ -51,10 +49,10 @@ impl SnapshotConnection {
         self,
         outcome: &Result<(), String>,
     ) -> Result<(), BrokenConnection> {
-        let body = |out: &mut Vec<u8>| frame::put_outcome(out, outcome);
+        let body = frame::encode_outcome(outcome);
         let written = self
             .writer
-            .write_frame(PeerFrameKind::Outcome, limits::PEER_STALL_MAX, body)
+            .write_frame(PeerFrameKind::Outcome, &body, limits::PEER_STALL_MAX)
             .await
             .map(drop);
         self.writer.close().await;
@@ -118,28 +116,35 @@ impl SnapshotReader {
 
     /// Reads the next frame. Switches to a new connection as soon as the sender makes one, even if the old one seems alive.
     async fn read_frame(&mut self) -> Result<(PeerFrameKind, Bytes), SnapshotError> {
-        let Self { connection, new_connections, can_resume_snapshot, chunks_received, .. } = self;
         loop {
-            // The outer `Err` is no failure: it carries the sender's new connection, or `None` if another transfer has begun.
-            let replaced = async { Err(new_connections.recv().await) };
-            let read = async { Ok(connection.read_frame().await) };
-            let new_connection = match or(replaced, read).await {
-                Ok(Ok(frame)) => return Ok(frame),
-                Ok(Err(broken)) if !*can_resume_snapshot => return Err(broken.into()),
-                Ok(Err(broken)) => {
-                    tracing::info!(
-                        chunks = *chunks_received,
-                        "a snapshot broke off, waiting for its sender: {broken}"
-                    );
-                    let resumed = async { Ok(new_connections.recv().await) };
-                    within(limits::PEER_SNAPSHOT_RESUME_MAX, resume_timeout_error(&broken), resumed)
-                        .await?
-                }
-                Err(new_connection) => new_connection,
+            let new_connection = tokio::select! {
+                biased;
+                new_connection = self.new_connections.recv() => new_connection,
+                frame = self.connection.read_frame() => match frame {
+                    Ok(frame) => return Ok(frame),
+                    Err(broken) => self.wait_for_sender(broken).await?,
+                },
             };
-            *connection = new_connection
+            self.connection = new_connection
                 .ok_or_else(|| SnapshotError::Broken("another one has begun".to_owned()))?;
         }
+    }
+
+    /// Waits for the connection on which the sender resumes after `broken`. `None` if another transfer has begun.
+    async fn wait_for_sender(
+        &mut self,
+        broken: BrokenConnection,
+    ) -> Result<Option<SnapshotConnection>, SnapshotError> {
+        if !self.can_resume_snapshot {
+            return Err(broken.into());
+        }
+        tracing::info!(
+            chunks = self.chunks_received,
+            "a snapshot broke off, waiting for its sender: {broken}"
+        );
+        let resumed =
+            runtime::within(limits::PEER_SNAPSHOT_RESUME_MAX, self.new_connections.recv());
+        resumed.await.ok_or_else(|| resume_timeout_error(&broken))
     }
 
     /// Tells the sender whether the snapshot was installed, or why not.

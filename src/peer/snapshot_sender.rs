@@ -34,12 +34,8 @@ struct SnapshotSender<'a> {
 
 impl SnapshotSender<'_> {
     /// Writes one frame of the snapshot transfer, and counts its bytes in the traffic with the peer.
-    async fn write_frame(
-        &self,
-        kind: PeerFrameKind,
-        body: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<(), BrokenConnection> {
-        let bytes = self.writer.write_frame(kind, limits::PEER_SNAPSHOT_STALL_MAX, body).await?;
+    async fn write_frame(&self, kind: PeerFrameKind, body: &[u8]) -> Result<(), BrokenConnection> {
+        let bytes = self.writer.write_frame(kind, body, limits::PEER_SNAPSHOT_STALL_MAX).await?;
         self.peer.traffic.borrow_mut().sent_bytes += bytes as u64;
         Ok(())
     }
@@ -56,13 +52,13 @@ impl SnapshotSender<'_> {
         let mut resume_deadline = None;
         let mut backoff = limits::PEER_RETRY_MIN;
         loop {
-            let written = self.write_frame(kind, |out| out.extend_from_slice(body)).await;
+            let written = self.write_frame(kind, body).await;
             // Read briefly even after a failed write: a receiver that rejects the snapshot sends its reason before it closes.
             let timeout = if written.is_ok() { timeout } else { limits::PEER_RETRY_MIN };
             let broken = match self.reader.read_frame_within(timeout).await {
-                // An outcome whose first byte is not 0 is a rejection. Its reason follows.
+                // The reason of a rejection follows the status byte.
                 Ok((PeerFrameKind::Outcome, body))
-                    if body.first().is_some_and(|code| *code != 0) =>
+                    if body.first().is_some_and(|status| *status != frame::SUCCEEDED) =>
                 {
                     return Err(SnapshotError::Rejected(
                         String::from_utf8_lossy(&body[1..]).into(),
@@ -114,11 +110,8 @@ impl SnapshotSender<'_> {
         let (reader, writer) = connect(self.shared, self.peer).await?;
         self.reader = reader;
         self.writer = writer;
-        let body = |out: &mut Vec<u8>| {
-            out.extend_from_slice(&self.acknowledged_chunks.to_le_bytes());
-            out.extend_from_slice(&self.header);
-        };
-        self.write_frame(PeerFrameKind::Resume, body).await.map_err(ConnectionEnd::from)
+        let body = [&self.acknowledged_chunks.to_le_bytes()[..], &self.header].concat();
+        self.write_frame(PeerFrameKind::Resume, &body).await.map_err(ConnectionEnd::from)
     }
 }
 
@@ -137,15 +130,15 @@ pub(super) async fn send(
     let (reader, writer) = connect(shared, peer).await?;
     let mut sender =
         SnapshotSender { shared, peer, header, reader, writer, acknowledged_chunks: 0 };
-    sender.write_frame(PeerFrameKind::Header, |out| out.extend_from_slice(&sender.header)).await?;
+    sender.write_frame(PeerFrameKind::Header, &sender.header).await?;
     loop {
         let chunk = match next_chunk().await {
             Ok(Some(chunk)) => chunk,
             Ok(None) => break,
             Err(text) => {
                 // Notify the receiver that reading the snapshot failed, or it would wait for the transfer to resume.
-                let failed = |out: &mut Vec<u8>| frame::put_outcome(out, &Err(text.clone()));
-                sender.write_frame(PeerFrameKind::Outcome, failed).await.ok();
+                let failed = frame::encode_outcome(&Err(text.clone()));
+                sender.write_frame(PeerFrameKind::Outcome, &failed).await.ok();
                 return Err(SnapshotError::Source(text));
             }
         };

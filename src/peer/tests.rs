@@ -211,8 +211,9 @@ async fn greet(
     writer.write(&out, PATIENCE).await.unwrap();
     let mut frame = reader.read_frame_within(PATIENCE).await.unwrap();
     if frame.0 == PeerFrameKind::Card {
-        let card = |out: &mut Vec<u8>| Card::default().encode(hello.from, out);
-        writer.write_frame(PeerFrameKind::Card, PATIENCE, card).await.unwrap();
+        let mut card = Vec::new();
+        Card::default().encode(hello.from, &mut card);
+        writer.write_frame(PeerFrameKind::Card, &card, PATIENCE).await.unwrap();
         frame = reader.read_frame_within(PATIENCE).await.unwrap();
     }
     (frame.0, frame.1, reader, writer)
@@ -679,8 +680,9 @@ fn a_request_connection_ends_with_a_removal_or_a_mismatch_of_cards() {
             } else {
                 let log = LogId { origin: Origin(5), timeline: Timeline(6), is_late: false };
                 let card = Card { log: Some(log), ..Card::default() };
-                let body = |out: &mut Vec<u8>| card.encode(MemberId(2), out);
-                control.write_frame(PeerFrameKind::Card, PATIENCE, body).await.unwrap();
+                let mut body = Vec::new();
+                card.encode(MemberId(2), &mut body);
+                control.write_frame(PeerFrameKind::Card, &body, PATIENCE).await.unwrap();
             }
             let end = responses.read_frame_within(PATIENCE).await;
             assert!(matches!(end, Err(BrokenConnection::Closed)), "{end:?}");

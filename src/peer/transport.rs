@@ -264,8 +264,9 @@ pub async fn request_once(
     };
     let responded = async {
         let (mut reader, writer) = dial_as_non_member(address, identity, hello, timeout).await?;
-        let request = RequestOrResponse { number: 1, kind, body };
-        writer.write_frame(PeerFrameKind::Request, timeout, |out| request.encode(out)).await?;
+        let mut request = Vec::new();
+        RequestOrResponse { number: 1, kind, body }.encode(&mut request);
+        writer.write_frame(PeerFrameKind::Request, &request, timeout).await?;
         reader.body_bytes_max = limits::PEER_REQUEST_BYTES_MAX + RequestOrResponse::HEAD_BYTES;
         match reader.read_frame().await? {
             (PeerFrameKind::Response, body) => {
