@@ -162,7 +162,10 @@ impl Newcomer {
     /// Responds to another process that is not a member yet. Only a founder of the cluster votes on the id of the new log.
     pub fn respond(&mut self, request: &AdmissionRequest) -> AdmissionResponse {
         match self.plan.role {
-            NewcomerRole::Founder => AdmissionResponse::Founder(self.vote_on(request)),
+            NewcomerRole::Founder => {
+                self.vote_on(request);
+                AdmissionResponse::Founder(self.own_state())
+            }
             NewcomerRole::Restorer => AdmissionResponse::Restoring,
             NewcomerRole::Joiner => AdmissionResponse::Joining,
         }
@@ -199,9 +202,9 @@ impl Newcomer {
         if self.plan.rejoins { self.plan.founders.len() } else { self.majority() }
     }
 
-    /// Acts as a Paxos acceptor in the founders' agreement on the id of the new log, and returns this founder's state. `Status`
-    /// and the requests of other clusters leave the vote as it is.
-    fn vote_on(&mut self, request: &AdmissionRequest) -> Founder {
+    /// Acts as a Paxos acceptor in the founders' agreement on the id of the new log. `Status` and the requests of other
+    /// clusters leave the vote as it is.
+    fn vote_on(&mut self, request: &AdmissionRequest) {
         let own_identity = self.plan.identity;
         let vote = self.record.vote.get_or_insert_with(|| Vote::new(own_identity));
         match request {
@@ -215,7 +218,12 @@ impl Newcomer {
             }
             _ => {}
         }
-        Founder { vote: vote.clone(), disk: self.record.disk, seed: self.record.seed }
+    }
+
+    /// This founder's vote, disk and restored data, as it reports them to the other founders.
+    fn own_state(&self) -> Founder {
+        let vote = self.record.vote.clone().expect("invariant: a newcomer's record has a vote");
+        Founder { vote, disk: self.record.disk, seed: self.record.seed }
     }
 
     /// Decides on the states of the other members of `--initial-cluster`, the founders. If one of them runs, this process joins
@@ -299,8 +307,7 @@ impl Newcomer {
     /// Begins the first phase of Paxos, by which the founders agree on the id of the new log: asks `responders` for a promise,
     /// with a ballot above all that they have promised.
     fn begin_prepare(&mut self, responders: Vec<Founder>) -> NewcomerStep {
-        // `Status` only reads this founder's vote.
-        let own_state = self.vote_on(&AdmissionRequest::Status);
+        let own_state = self.own_state();
         let promised =
             responders.iter().chain([&own_state]).filter_map(|founder| founder.vote.promised);
         let round = promised.map(|ballot| ballot.round).max().unwrap_or(0).saturating_add(1);
@@ -328,8 +335,7 @@ impl Newcomer {
             .retain(|founder| responders.iter().any(|responder| responder.disk == founder.disk));
         promised.retain(|founder| founder.vote.promised == Some(ballot));
         let peers = self.peer_urls_of(&promised);
-        // `Status` only reads this founder's vote.
-        let own_state = self.vote_on(&AdmissionRequest::Status);
+        let own_state = self.own_state();
         if own_state.vote.promised != Some(ballot) || promised.len() + 1 < self.founders_needed() {
             return NewcomerStep::Wait(Wait::Briefly);
         }
@@ -375,8 +381,7 @@ impl Newcomer {
         replies: Vec<AdmissionReply>,
     ) -> NewcomerStep {
         let mut accepted = distinct_founders(replies);
-        // `Status` only reads this founder's vote.
-        accepted.push(self.vote_on(&AdmissionRequest::Status));
+        accepted.push(self.own_state());
         accepted.retain(|founder| founder.vote.has_accepted(ballot));
         let own_identity = self.plan.identity;
         let names_other_disk =

@@ -79,10 +79,9 @@ impl RejoinLeader<'_> {
         if request.member != 0 && request.member != former.id {
             return Err(format!("member {id} has these peer URLs now"));
         }
-        let knows_disk = self.card.disks.contains_key(&id);
         // The process asks for an id that seems unused. Its disk is only recorded, and no member is replaced.
         if request.is_first_disk {
-            return self.record_first_disk(id, request.disk, knows_disk);
+            return self.record_first_disk(id, request.disk);
         }
         if !self.rejoins {
             return Err("it runs without --auto-rejoin".to_owned());
@@ -115,16 +114,10 @@ impl RejoinLeader<'_> {
         Ok(RejoinChange::Replace(MemberAdd { replaces: former.id, disk: request.disk, ..add }))
     }
 
-    /// The change that writes `disk`, the id of a data directory, to the log as the first disk of the member `id`. `knows_disk`:
-    /// the leader knows one already.
-    fn record_first_disk(
-        &self,
-        id: MemberId,
-        disk: u64,
-        knows_disk: bool,
-    ) -> Result<RejoinChange, String> {
+    /// The change that writes `disk`, the id of a data directory, to the log as the first disk of the member `id`.
+    fn record_first_disk(&self, id: MemberId, disk: u64) -> Result<RejoinChange, String> {
         let disk = DiskId::unless_zero(disk).ok_or("the request names no disk")?;
-        if knows_disk {
+        if self.card.disks.contains_key(&id) {
             return Err(format!("it knows a disk of member {id}"));
         }
         if !self.members.version().has(Feature::Histories) {
@@ -140,7 +133,7 @@ impl RejoinLeader<'_> {
         if is_started(former) && former.name != name {
             return Err(format!("the member with these peer URLs has the name {}", former.name));
         }
-        if id == self.own || self.connected.contains(&id) {
+        if is_up(id) {
             return Err(format!("the former member {id} still answers"));
         }
         if !self.members.has_majority(is_up) {

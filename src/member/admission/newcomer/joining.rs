@@ -53,8 +53,9 @@ impl Newcomer {
         else {
             return NewcomerStep::Wait(Wait::Snapshot);
         };
+        let may_replace_itself = self.plan.rejoins && self.record.seed.is_none();
         let Some(own_member) = self.find_own_member(most_advanced, find_own_id) else {
-            if self.plan.rejoins && self.record.seed.is_none() {
+            if may_replace_itself {
                 // An earlier release replaces a member in two entries, and this member may be between them.
                 return self.request_rejoin(most_advanced, RejoinRequest::default());
             }
@@ -71,7 +72,7 @@ impl Newcomer {
         } else {
             !known_disks.iter().all(is_own_disk)
         };
-        if ran_on_other_disk && self.plan.rejoins && self.record.seed.is_none() {
+        if ran_on_other_disk && may_replace_itself {
             return self.request_rejoin(
                 most_advanced,
                 RejoinRequest { member: id.0, ..Default::default() },
