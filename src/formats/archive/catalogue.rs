@@ -10,7 +10,7 @@ pub use super::file_name::{
 };
 pub use super::link::EntryLink;
 use super::series::sort_key;
-pub use super::series::{NotArchived, RestorableSpan, RestoreTarget, Series};
+pub use super::series::{NotArchived, RestorableSpan, RestoreFiles, RestoreTarget, Series};
 
 /// The complete files of an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use urd_store::{Store, StoredVersion};
 use urd_wal::disk::Disk;
 
 use super::ArchiveSource;
-use super::catalogue::{Moment, RestorableSpan, RestoreTarget};
+use super::catalogue::{Moment, RestorableSpan, RestoreFiles, RestoreTarget};
 use super::restore::{RestoreError, Restored};
 use super::time::UtcTime;
 
@@ -46,7 +46,7 @@ pub async fn for_each_change<D: Disk, B>(
     scratch: D,
     mut each: impl FnMut(UtcTime, StoredVersion<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, RestoreError> {
-    let (base, logs) = span.files_from_newest_base(|base| window.begins_after(base));
+    let RestoreFiles { base, logs } = span.files_from_newest_base(|base| window.begins_after(base));
     let mut restored = Restored::from_base(archive, &base, scratch).await?;
     let mut previous_revision = restored.store.revision();
     let mut break_value = None;

@@ -8,10 +8,12 @@
 //! A user knows a series as a timeline. Its name is `TIMELINE-NUMBER`, or only `TIMELINE`. `TIMELINE-NUMBER-LINK` names the
 //! part of it that ends with the file of that link.
 
+use std::collections::BTreeSet;
+
 use super::catalogue::Catalogue;
 use super::file_name::{ArchiveFile, SeriesId, Standing, UNNAMED};
 use super::link::EntryLink;
-use super::series::{NotArchived, RestorableSpan, RestoreTarget, Series};
+use super::series::{NotArchived, RestorableSpan, RestoreFiles, RestoreTarget, Series};
 
 /// The series that a restore takes.
 #[derive(Clone, Debug)]
@@ -120,20 +122,24 @@ fn candidates<'a>(all: &[&'a Series], among: &[&'a Series]) -> Vec<&'a Series> {
     }
     let mut replaced = Vec::new();
     for series in &top_ranked {
-        for ancestor in ancestors(all, series) {
-            // Of two series with one raft log, the one that reaches further wins. Any other ancestor is replaced unless it went
-            // on after its descendant began.
-            if share_raft_log(ancestor, series) {
-                let is_ahead = ancestor.newest().end.index > series.newest().end.index;
-                replaced.push(if is_ahead { series.id() } else { ancestor.id() });
-            } else if ancestor.newest().end.time <= series.began_at() {
-                replaced.push(ancestor.id());
-            }
-        }
+        replaced.extend(
+            ancestors(all, series).iter().filter_map(|ancestor| replaced_one(ancestor, series)),
+        );
     }
     let not_replaced: Vec<&Series> =
         top_ranked.iter().copied().filter(|series| !replaced.contains(&series.id())).collect();
     if not_replaced.is_empty() { top_ranked } else { not_replaced }
+}
+
+/// Which of two related series the other one has replaced. Of two with one raft log, that is the one that ends earlier. Otherwise
+/// it is the ancestor, or `None` if the ancestor went on after its descendant began.
+fn replaced_one(ancestor: &Series, descendant: &Series) -> Option<SeriesId> {
+    let ancestor_end = ancestor.newest().end;
+    match share_raft_log(ancestor, descendant) {
+        true if ancestor_end.index > descendant.newest().end.index => Some(descendant.id()),
+        false if ancestor_end.time > descendant.began_at() => None,
+        _ => Some(ancestor.id()),
+    }
 }
 
 /// Whether the timeline of `series` branched off after its parent's last archived entry, so that it alone has those in between.
@@ -164,28 +170,26 @@ fn is_parent(parent: &Series, child: &Series) -> bool {
         Some(timeline) => parent_id.timeline == timeline && parent_id.origin == child.id().origin,
         None => false,
     };
-    let has_applied_parent =
-        descent.followed_number != 0 && descent.followed_number == parent_id.number;
     // The numbered files of releases up to 0.2.0 count as older than any other series.
     let is_older = parent_id == SeriesId::NUMBERED || parent.began_at() < child.began_at();
     parent_id != child.id()
         && is_older
-        && (has_branched_off || has_applied_parent || parent_id.has_timeline_of(child.id()))
+        && (has_branched_off || descent.follows(parent_id) || parent_id.has_timeline_of(child.id()))
 }
 
 /// The series in `all` that `series` descends from, in the order of `all`.
 fn ancestors<'a>(all: &[&'a Series], series: &'a Series) -> Vec<&'a Series> {
-    let mut is_ancestor = vec![false; all.len()];
+    let mut ancestor_ids = BTreeSet::new();
     let mut to_visit = vec![series];
     while let Some(child) = to_visit.pop() {
-        for (parent, is_found) in all.iter().zip(&mut is_ancestor) {
-            if !*is_found && is_parent(parent, child) {
-                *is_found = true;
+        for parent in all {
+            if !ancestor_ids.contains(&parent.id()) && is_parent(parent, child) {
+                ancestor_ids.insert(parent.id());
                 to_visit.push(parent);
             }
         }
     }
-    all.iter().zip(is_ancestor).filter(|(_, is_found)| *is_found).map(|(it, _)| *it).collect()
+    all.iter().copied().filter(|series| ancestor_ids.contains(&series.id())).collect()
 }
 
 /// A sentence that tells the user why a restore of the series `chosen` leaves out the data of `other`. `None` for `chosen`
@@ -224,7 +228,7 @@ impl SeriesChoice<'_> {
         &self,
         target: RestoreTarget,
         newest_at_shutdown: Option<ArchiveFile>,
-    ) -> Result<(ArchiveFile, Vec<ArchiveFile>), NotArchived> {
+    ) -> Result<RestoreFiles, NotArchived> {
         let is_target_before = |series: &Series| {
             let begin = series.files().first().map(|oldest| oldest.end).unwrap_or_default();
             match target {

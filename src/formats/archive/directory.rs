@@ -106,7 +106,8 @@ impl ArchiveDirectory {
 
     /// Lists the archive files in `scope` with their sizes in bytes. Skips a file that is removed meanwhile.
     fn list_files(&self, scope: ListingScope) -> io::Result<Vec<(ArchiveFile, u64)>> {
-        let (prefix, start_after) = scope.names();
+        let prefix = scope.name_prefix();
+        let start_after = scope.start_after().unwrap_or_default();
         let mut listed = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;

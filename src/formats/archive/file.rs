@@ -72,6 +72,11 @@ impl ArchiveFileError {
         }
     }
 
+    /// Whether the file, or its unfinished upload, does not exist.
+    pub(super) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
+    }
+
     /// Converts this to an `io::Error`. An `Io` error loses its action and path.
     pub(super) fn into_source(self) -> io::Error {
         match self {
@@ -126,6 +131,13 @@ fn with_checksum(fields: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
+/// Whether a file's head or end ends with the checksum of its other bytes.
+fn has_valid_checksum(bytes: &[u8]) -> bool {
+    bytes
+        .split_last_chunk()
+        .is_some_and(|(fields, crc)| *crc == crc32fast::hash(fields).to_le_bytes())
+}
+
 /// Encodes the header of an archive file. It repeats parts of the name, so that a reader notices a file with a wrong name.
 pub(super) fn encode_head(owner: ArchiveOwner, file: &ArchiveFile) -> Vec<u8> {
     let kind = kind_number(file.kind).to_le_bytes();
@@ -141,7 +153,7 @@ pub(super) fn decode_head(
     path: &Path,
 ) -> Result<ArchiveOwner, ArchiveFileError> {
     // Offsets: magic 0, format 8, kind 12, cluster 16, member 24, tag 32, first index 40, CRC 48.
-    if head[..8] != MAGIC {
+    if !head.starts_with(&MAGIC) {
         return Err(ArchiveFileError::damaged(path, "it does not begin as a file of an archive"));
     }
     let format = u32_at(head, 8);
@@ -152,7 +164,7 @@ pub(super) fn decode_head(
             known: FORMAT,
         });
     }
-    if u32_at(head, 48) != crc32fast::hash(&head[..48]) {
+    if !has_valid_checksum(head) {
         return Err(ArchiveFileError::damaged(path, "the checksum of its head is wrong"));
     }
     let from_head = (u32_at(head, 12), u64_at(head, 32), Index(u64_at(head, 40)));
@@ -186,9 +198,9 @@ fn encode_moment(moment: Moment, term: Term) -> [[u8; 8]; 4] {
     [moment.index.0, term.0, moment.revision.0.cast_unsigned(), moment.time.0].map(u64::to_le_bytes)
 }
 
-/// Decodes the index, term, revision and time at `offset`. `None` if a number is out of range.
-fn read_moment(bytes: &[u8], offset: usize) -> Option<(Moment, Term)> {
-    let [index, term, revision, time] = ByteReader { unread: &bytes[offset..] }.numbers()?;
+/// Decodes the index, term, revision and time at the start of `bytes`. `None` if a number is out of range.
+fn decode_moment(bytes: &[u8]) -> Option<(Moment, Term)> {
+    let [index, term, revision, time] = ByteReader { unread: bytes }.numbers()?;
     if index.max(term).max(revision) > NUMBER_MAX {
         return None;
     }
@@ -207,7 +219,7 @@ pub(super) fn decode_record(
     batch: Vec<u8>,
 ) -> Option<ArchivedEntry> {
     // Offsets in the head: length of the batch 0, CRC 4, then index, term, revision and time from 8 on.
-    let (moment, term) = read_moment(head, 8)?;
+    let (moment, term) = decode_moment(&head[8..])?;
     if u32_at(head, 4) != record_crc(batch_length(head), &head[8..], &batch) {
         return None;
     }
@@ -219,13 +231,19 @@ pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> Vec<u8> {
     with_checksum(&[&END_MAGIC, &records.to_le_bytes(), encode_moment(last, term).as_flattened()])
 }
 
-/// Decodes a log file's trailer: the record count, and the last record's index, term, revision and time. `None` if damaged.
-pub(super) fn decode_end(trailer: &[u8; END_BYTES]) -> Option<(u64, (Moment, Term))> {
-    // Offsets: magic 0, record count 8, the last record's four numbers 16, CRC 48.
-    let is_intact =
-        trailer[..8] == END_MAGIC && u32_at(trailer, 48) == crc32fast::hash(&trailer[..48]);
-    if !is_intact {
+/// The fields of a log file's trailer against which a reader checks the file.
+pub(super) struct LogTrailer {
+    pub(super) record_count: u64,
+    /// Index, revision and time of the last record.
+    pub(super) end: Moment,
+}
+
+/// Decodes a log file's trailer. `None` if it is damaged.
+pub(super) fn decode_end(trailer: &[u8; END_BYTES]) -> Option<LogTrailer> {
+    if !has_valid_checksum(trailer) {
         return None;
     }
-    Some((u64_at(trailer, 8), read_moment(trailer, 16)?))
+    let (record_count, last_record) = trailer.strip_prefix(&END_MAGIC)?.split_first_chunk()?;
+    let (end, _term) = decode_moment(last_record)?;
+    Some(LogTrailer { record_count: u64::from_le_bytes(*record_count), end })
 }

@@ -84,6 +84,11 @@ impl SeriesId {
         self.origin == other.origin && self.timeline == other.timeline
     }
 
+    /// Whether the series has the origin and the timeline of data with this `history`.
+    pub(super) fn belongs_to(self, history: Option<&ClusterHistory>) -> bool {
+        self == Self::of(history, self.number)
+    }
+
     /// The prefix of the names of this series' files.
     pub fn name_prefix(self) -> String {
         format!("{}-{}-{:08x}-", self.origin, self.timeline, self.number)
@@ -148,6 +153,13 @@ pub struct SeriesDescent {
     pub followed_number: u32,
     /// When the series began.
     pub began_at: UtcTime,
+}
+
+impl SeriesDescent {
+    /// Whether the member that began this series had applied the last entry of the series `other`.
+    pub(super) fn follows(&self, other: SeriesId) -> bool {
+        self.followed_number != 0 && self.followed_number == other.number
+    }
 }
 
 /// A file of an archive, as its name describes it. A numbered name has only `number`, `kind`, `first_index` and `end`.
@@ -267,6 +279,31 @@ impl NameFields<'_> {
         Some(Moment { index, revision, time: self.next_time()? })
     }
 
+    fn next_standing(&mut self) -> Option<Standing> {
+        let letter = self.0.next()?;
+        Standing::ALL.into_iter().find(|it| it.letter() == letter)
+    }
+
+    /// Parses the fields `origin-timeline-number`.
+    fn next_series(&mut self) -> Option<SeriesId> {
+        Some(SeriesId {
+            origin: Origin(self.next_hexadecimal()?),
+            timeline: Timeline::unless_zero(self.next_hexadecimal()?)?,
+            // The number 0 is reserved for the files of releases up to 0.2.0.
+            number: self.next_hexadecimal_u32().filter(|number| *number != 0)?,
+        })
+    }
+
+    /// Parses the fields `parent-branch-followed-began`, which say where a series comes from.
+    fn next_descent(&mut self) -> Option<SeriesDescent> {
+        Some(SeriesDescent {
+            parent: Timeline::unless_zero(self.next_hexadecimal()?),
+            branch: Index(self.next_decimal()?),
+            followed_number: self.next_hexadecimal_u32()?,
+            began_at: self.next_time()?,
+        })
+    }
+
     /// Parses a name of releases up to 0.2.0: `number-first-index-revision-time`. A base's first entry must be its last.
     fn parse_numbered(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
         let number = self.next_decimal()?;
@@ -281,30 +318,22 @@ impl NameFields<'_> {
     /// Parses a name in the current form of `ArchiveFile::name`. It has links: hashes of the file's last entry and of the entry
     /// that the file continues. The descent, which only a base (a snapshot) has, says where its series comes from.
     fn parse_linked(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
-        let origin = Origin(self.next_hexadecimal()?);
-        let timeline = Timeline::unless_zero(self.next_hexadecimal()?)?;
-        let series = SeriesId { origin, timeline, number: self.next_hexadecimal_u32()? };
-        let mut file =
-            ArchiveFile { series, kind, end: self.next_moment()?, ..ArchiveFile::default() };
-        file.term = Term(self.next_decimal()?);
-        file.link = EntryLink(self.next_hexadecimal()?);
-        file.first_index = Index(self.next_decimal()?);
-        file.public_keys_checksum = self.next_hexadecimal_u32()?;
-        let letter = self.0.next()?;
-        file.standing = Standing::ALL.into_iter().find(|it| it.letter() == letter)?;
-        file.previous_link = EntryLink(self.next_hexadecimal()?);
-        if kind == ArchiveFileKind::Base {
-            file.descent = SeriesDescent {
-                parent: Timeline::unless_zero(self.next_hexadecimal()?),
-                branch: Index(self.next_decimal()?),
-                followed_number: self.next_hexadecimal_u32()?,
-                began_at: self.next_time()?,
-            };
-        }
-        // The number 0 is reserved for the files of releases up to 0.2.0.
-        if series.number == 0 {
-            return None;
-        }
-        Some(file)
+        // The fields are in the order of the name.
+        Some(ArchiveFile {
+            series: self.next_series()?,
+            end: self.next_moment()?,
+            term: Term(self.next_decimal()?),
+            link: EntryLink(self.next_hexadecimal()?),
+            first_index: Index(self.next_decimal()?),
+            public_keys_checksum: self.next_hexadecimal_u32()?,
+            standing: self.next_standing()?,
+            previous_link: EntryLink(self.next_hexadecimal()?),
+            descent: match kind {
+                ArchiveFileKind::Base => self.next_descent()?,
+                ArchiveFileKind::Log => SeriesDescent::default(),
+            },
+            kind,
+            ..ArchiveFile::default()
+        })
     }
 }

@@ -7,8 +7,8 @@ use urd_base::ids::Index;
 use urd_base::limits::MIB;
 
 use super::file::{
-    ArchiveFileError, ArchiveOwner, ArchivedEntry, END_BYTES, HEAD_BYTES, batch_length, decode_end,
-    decode_head, decode_record,
+    ArchiveFileError, ArchiveOwner, ArchivedEntry, END_BYTES, HEAD_BYTES, LogTrailer, batch_length,
+    decode_end, decode_head, decode_record,
 };
 use super::file_name::ArchiveFile;
 
@@ -124,7 +124,7 @@ impl LogReader {
         source.count_as_read(END_BYTES as u64)?;
         let trailer =
             read_trailer(&mut source.input).map_err(ArchiveFileError::io("read", &source.path))?;
-        let Some((record_count, (end, _))) = decode_end(&trailer) else {
+        let Some(LogTrailer { record_count, end }) = decode_end(&trailer) else {
             return Err(source.damaged("it does not end as a log of an archive"));
         };
         if end != file.end {
@@ -142,8 +142,8 @@ impl LogReader {
     pub(super) fn next_record(&mut self) -> Result<Option<ArchivedEntry>, ArchiveFileError> {
         if self.records_left == 0 {
             // After the number of records that the trailer declares, no bytes may remain, and its last index must be reached.
-            return match (self.source.unread_bytes, self.next_index.0) {
-                (0, next_index) if next_index == self.last_index.0 + 1 => Ok(None),
+            return match self.source.unread_bytes {
+                0 if self.next_index == self.last_index.next() => Ok(None),
                 _ => Err(self.source.damaged("it has other entries than its end says")),
             };
         }

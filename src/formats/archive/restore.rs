@@ -9,7 +9,9 @@ use urd_store::storage::{EngineError, SnapshotImport};
 use urd_store::{Checked, Damage, Store, StoreFault};
 use urd_wal::disk::Disk;
 
-use super::catalogue::{ArchiveFile, ArchiveFileKind, Moment, NotArchived, RestoreTarget, UNNAMED};
+use super::catalogue::{
+    ArchiveFile, ArchiveFileKind, Moment, NotArchived, RestoreFiles, RestoreTarget, UNNAMED,
+};
 use super::choice::choose;
 use super::file::{ArchiveFileError, ArchiveOwner, ArchivedEntry, UNKNOWN_REVISION};
 use super::input::{ArchiveReader, LogReader};
@@ -47,10 +49,7 @@ pub struct Restored<D: Disk> {
 }
 
 /// The files that restore `target`: a base snapshot, and the logs after it.
-pub fn plan(
-    archive: &ArchiveSource,
-    target: RestoreTarget,
-) -> Result<(ArchiveFile, Vec<ArchiveFile>), RestoreError> {
+pub fn plan(archive: &ArchiveSource, target: RestoreTarget) -> Result<RestoreFiles, RestoreError> {
     Ok(archive.choice()?.plan(target, archive.newest_at_shutdown())?)
 }
 
@@ -93,8 +92,7 @@ fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
         });
         match checked {
             // Skip a file that is gone: the running member has removed it as expired since the listing.
-            Err(ArchiveFileError::Io { source, .. })
-                if source.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) if error.is_not_found() => {}
             checked => checked?,
         }
     }
@@ -127,7 +125,7 @@ pub async fn replay<D: Disk>(
     target: RestoreTarget,
     disk: D,
 ) -> Result<Restored<D>, RestoreError> {
-    let (base, logs) = plan(archive, target)?;
+    let RestoreFiles { base, logs } = plan(archive, target)?;
     let mut restored = Restored::from_base(archive, &base, disk).await?;
     restored.apply_logs(archive, &logs, target, |_, _| Ok(true)).await?;
     restored.store.publish();
@@ -181,9 +179,7 @@ impl<D: Disk> Restored<D> {
                 if matches!(target, RestoreTarget::Time(time) if record.moment.time > time) {
                     return Ok(());
                 }
-                let has_reached_target = self
-                    .apply(&record, target_revision)?
-                    .map_err(|what| reader.source.damaged(what))?;
+                let has_reached_target = self.apply(&record, target_revision, &reader.source)?;
                 if !should_continue(&self.store, record.moment.time)? || has_reached_target {
                     return Ok(());
                 }
@@ -210,28 +206,30 @@ impl<D: Disk> Restored<D> {
         Ok(reader)
     }
 
-    /// Replays an archived entry's requests, but stops at `target_revision`. Returns true if that revision is reached. The inner
-    /// error describes an invalid entry; the outer one is damage in the store.
+    /// Replays an archived entry's requests, but stops at `target_revision`. Returns true if that revision is reached. An invalid
+    /// entry is reported as damage of `file`, from which it was read.
     fn apply(
         &mut self,
         record: &ArchivedEntry,
         target_revision: Revision,
-    ) -> Checked<Result<bool, String>> {
+        file: &ArchiveReader,
+    ) -> Result<bool, RestoreError> {
         let ArchivedEntry { moment, term, batch } = record;
         let index = moment.index;
+        let damaged = |what: String| RestoreError::File(file.damaged(what));
         if index != self.store.applied().next() || *term < self.store.term() {
-            return Ok(Err(format!("entry {index} of term {term} does not follow the one before")));
+            return Err(damaged(format!(
+                "entry {index} of term {term} does not follow the one before"
+            )));
         }
-        let batch = match Batch::decode(batch.clone()) {
-            Ok(batch) => batch,
-            Err(error) => return Ok(Err(format!("entry {index}: {error}"))),
-        };
+        let batch = Batch::decode(batch.clone())
+            .map_err(|error| damaged(format!("entry {index}: {error}")))?;
         let revision_before = self.store.revision();
         let has_reached_target = self.store.apply_until(index, *term, &batch, target_revision)?;
         let revision = self.store.revision();
         if !has_reached_target && moment.revision != UNKNOWN_REVISION && revision != moment.revision
         {
-            return Ok(Err(format!(
+            return Err(damaged(format!(
                 "entry {index} leads to revision {revision}, not {}",
                 moment.revision
             )));
@@ -243,7 +241,7 @@ impl<D: Disk> Restored<D> {
             moment.time
         };
         self.moment = Moment { revision, time, ..*moment };
-        Ok(Ok(has_reached_target))
+        Ok(has_reached_target)
     }
 
     /// Ends a migration from etcd that is under way in the restored state, so that the store takes writes and its leases expire.

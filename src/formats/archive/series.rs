@@ -3,7 +3,7 @@
 //! A [`RestorableSpan`] is a base with the logs that follow it without a gap: each moment in it can be restored. A log follows a
 //! file only if it names that file's link. So a span never mixes the entries of two clusters, even if both have uploaded at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use thiserror::Error;
@@ -33,6 +33,22 @@ pub struct RestorableSpan {
     pub(super) logs: Vec<ArchiveFile>,
 }
 
+/// The files that a restore reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreFiles {
+    /// The snapshot with which the restore begins.
+    pub base: ArchiveFile,
+    /// The logs after `base`, oldest first.
+    pub logs: Vec<ArchiveFile>,
+}
+
+impl RestoreFiles {
+    /// The base, and then the logs.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ArchiveFile> {
+        [&self.base].into_iter().chain(&self.logs)
+    }
+}
+
 impl RestorableSpan {
     pub fn begin(&self) -> Moment {
         self.oldest_base().end
@@ -53,11 +69,11 @@ impl RestorableSpan {
     }
 
     pub(super) fn logs_after(&self, base: &ArchiveFile) -> &[ArchiveFile] {
-        self.logs.split_at(self.logs.partition_point(|log| log.end.index <= base.end.index)).1
+        &self.logs[self.logs.partition_point(|log| log.end.index <= base.end.index)..]
     }
 
     /// The newest base snapshot, and the log files after it.
-    pub(super) fn newest_files(&self) -> (ArchiveFile, Vec<ArchiveFile>) {
+    pub(super) fn newest_files(&self) -> RestoreFiles {
         self.files_from_newest_base(|_| true)
     }
 
@@ -65,10 +81,10 @@ impl RestorableSpan {
     pub(super) fn files_from_newest_base(
         &self,
         is_before: impl Fn(Moment) -> bool,
-    ) -> (ArchiveFile, Vec<ArchiveFile>) {
+    ) -> RestoreFiles {
         let base = self.bases.iter().rev().find(|base| is_before(base.end));
         let base = base.copied().unwrap_or(self.oldest_base());
-        (base, self.logs_after(&base).to_vec())
+        RestoreFiles { base, logs: self.logs_after(&base).to_vec() }
     }
 }
 
@@ -118,15 +134,19 @@ fn format_ranges(spans: &[(impl Display, impl Display)]) -> String {
 }
 
 /// An entry's index and link. A file ends with such an entry, and a log continues after one.
-type EntryId = (Index, EntryLink);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct EntryId {
+    index: Index,
+    link: EntryLink,
+}
 
 fn last_entry_of(file: &ArchiveFile) -> EntryId {
-    (file.end.index, file.link)
+    EntryId { index: file.end.index, link: file.link }
 }
 
 /// The entry that `log` continues.
 fn entry_before(log: &ArchiveFile) -> EntryId {
-    (Index(log.first_index.0.saturating_sub(1)), log.previous_link)
+    EntryId { index: Index(log.first_index.0.saturating_sub(1)), link: log.previous_link }
 }
 
 /// The sort key of files. A log sorts before a base snapshot that ends with the same entry.
@@ -135,27 +155,16 @@ pub(super) type FileOrder =
 
 /// The key by which the files of a series are sorted: mainly by the last entry. It also identifies a file within its series.
 pub(super) fn sort_key(file: &ArchiveFile) -> FileOrder {
-    let ArchiveFile {
-        number,
-        kind,
-        first_index,
-        end,
-        link,
-        previous_link,
-        public_keys_checksum,
-        standing,
-        ..
-    } = *file;
     (
-        number,
-        end.index,
-        kind,
-        end.time,
-        link,
-        first_index,
-        previous_link,
-        public_keys_checksum,
-        standing,
+        file.number,
+        file.end.index,
+        file.kind,
+        file.end.time,
+        file.link,
+        file.first_index,
+        file.previous_link,
+        file.public_keys_checksum,
+        file.standing,
     )
 }
 
@@ -201,15 +210,11 @@ impl Series {
             return self.numbered_spans();
         }
         let restorable = RestorableFiles::of(&self.files);
-        let mut continued: Vec<EntryId> =
+        let file_ends: BTreeSet<EntryId> =
+            restorable.bases.keys().chain(restorable.logs.keys()).copied().collect();
+        let continued: BTreeSet<EntryId> =
             restorable.logs.values().map(|log| entry_before(log)).collect();
-        continued.sort_unstable();
-        let file_ends = restorable.bases.keys().chain(restorable.logs.keys()).copied();
-        let mut span_ends: Vec<EntryId> =
-            file_ends.filter(|entry| continued.binary_search(entry).is_err()).collect();
-        span_ends.sort_unstable();
-        span_ends.dedup();
-        span_ends.into_iter().map(|end| restorable.span_to(end)).collect()
+        file_ends.difference(&continued).map(|end| restorable.span_to(*end)).collect()
     }
 
     /// The part of the series that leads to the file whose last entry has the hash `link`. `None` if that cannot be restored.
@@ -275,7 +280,7 @@ impl Series {
         &self,
         target: RestoreTarget,
         newest_at_shutdown: Option<ArchiveFile>,
-    ) -> Result<(ArchiveFile, Vec<ArchiveFile>), NotArchived> {
+    ) -> Result<RestoreFiles, NotArchived> {
         // A span is a stretch of the history without a missing file.
         let spans = self.spans();
         let Some(newest_span) = spans.last() else { return Err(NotArchived::Nothing) };
@@ -384,8 +389,8 @@ impl<'a> RestorableFiles<'a> {
         let mut span = RestorableSpan { bases: Vec::new(), logs: Vec::new() };
         loop {
             span.bases.extend(self.bases.get(&entry).into_iter().flatten().rev());
-            // `.0` is the index. It must fall with each log, so that this loop ends.
-            let log = self.logs.get(&entry).filter(|log| entry_before(log).0 < entry.0);
+            // The index must fall with each log, so that this loop ends.
+            let log = self.logs.get(&entry).filter(|log| entry_before(log).index < entry.index);
             let Some(log) = log else { break };
             span.logs.push(**log);
             entry = entry_before(log);

@@ -10,7 +10,7 @@ use super::bucket::{BucketAddress, BucketListing, PrivateKey, read_identities};
 use super::catalogue::{ArchiveFile, Catalogue, NotArchived, RestorableSpan, Standing};
 use super::choice::{SeriesChoice, choose, needs_name_error};
 use super::file::{ArchiveFileError, ArchiveOwner};
-use super::input::{ArchiveReader, Input};
+use super::input::ArchiveReader;
 use super::last;
 
 /// An archive that is open for reading, with the files that it had when it was opened.
@@ -122,34 +122,25 @@ impl ArchiveSource {
         &self,
         file: &ArchiveFile,
     ) -> Result<(ArchiveReader, ArchiveOwner), ArchiveFileError> {
-        let (path, input) = self.open_file(file)?;
-        ArchiveReader::open(path, input, file)
-    }
-
-    /// Opens `file`. Returns its path or URL for error messages, and its content, which is decrypted if necessary.
-    fn open_file(&self, file: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), ArchiveFileError> {
         match &self.backend {
-            Backend::Directory(directory, _) => read_file(directory, file),
-            Backend::Bucket(listing, private_keys) => listing.open(file, private_keys),
+            Backend::Directory(directory, _) => {
+                let path = directory.join(file.name());
+                let opened = File::open(&path).map_err(ArchiveFileError::io("open", &path))?;
+                ArchiveReader::open(path, Box::new(opened), file)
+            }
+            Backend::Bucket(listing, private_keys) => {
+                let (url, decrypted) = listing.open(file, private_keys)?;
+                ArchiveReader::open(url, decrypted, file)
+            }
             Backend::Memory(files, _) => {
                 let path = PathBuf::from(file.name());
-                match files.iter().find(|(other, _)| other == file) {
-                    Some((_, bytes)) => Ok((path, Box::new(Cursor::new(bytes.clone())))),
-                    None => {
-                        Err(ArchiveFileError::io("open", &path)(io::ErrorKind::NotFound.into()))
-                    }
-                }
+                let Some((_, bytes)) = files.iter().find(|(other, _)| other == file) else {
+                    return Err(ArchiveFileError::io("open", &path)(
+                        io::ErrorKind::NotFound.into(),
+                    ));
+                };
+                ArchiveReader::open(path, Box::new(Cursor::new(bytes.clone())), file)
             }
         }
     }
-}
-
-/// Opens `file` in `directory`. Returns its path and its content.
-fn read_file(
-    directory: &Path,
-    file: &ArchiveFile,
-) -> Result<(PathBuf, Box<dyn Input>), ArchiveFileError> {
-    let path = directory.join(file.name());
-    let opened = File::open(&path).map_err(ArchiveFileError::io("open", &path))?;
-    Ok((path, Box::new(opened)))
 }

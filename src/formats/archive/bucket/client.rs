@@ -59,10 +59,11 @@ pub(super) struct BucketClient {
 }
 
 /// An object in a listing.
-struct ListedObject {
+#[derive(Debug)]
+pub(super) struct ListedObject {
     /// The key without the archive's prefix.
-    name: String,
-    bytes: u64,
+    pub(super) name: String,
+    pub(super) bytes: u64,
     etag: Option<String>,
 }
 
@@ -141,23 +142,9 @@ impl BucketClient {
         format!("{}{name}", self.address.prefix)
     }
 
-    /// Lists the names and sizes of the objects whose names begin with `name_prefix`, sorted by name. With `after`, lists only
-    /// the names that sort after it.
-    pub(super) fn list(
-        &self,
-        name_prefix: &str,
-        after: Option<&str>,
-    ) -> Result<Vec<(String, u64)>, ArchiveFileError> {
-        let objects = self.list_objects(name_prefix, after)?.into_iter();
-        Ok(objects
-            .filter(|it| it.name.starts_with(name_prefix))
-            .map(|it| (it.name, it.bytes))
-            .collect())
-    }
-
     /// Lists the objects whose names begin with `name_prefix` and have no slash after it, page by page. With `after`, lists only
     /// the names that sort after it.
-    fn list_objects(
+    pub(super) fn list(
         &self,
         name_prefix: &str,
         after: Option<&str>,
@@ -178,7 +165,7 @@ impl BucketClient {
                 request.sign(action)
             };
             let page = self.send(&request, sign, |answer| self.read_page(&answer))?;
-            objects.extend(page.objects);
+            objects.extend(page.objects.into_iter().filter(|it| it.name.starts_with(name_prefix)));
             if page.next_token.is_none() {
                 return Ok(objects);
             }
@@ -191,7 +178,10 @@ impl BucketClient {
 
     /// Parses one response of S3's `ListObjectsV2`. Skips keys outside of the archive's prefix.
     fn read_page(&self, answer: &HttpAnswer) -> Result<ListingPage, String> {
-        let result = Element::parse_as("ListBucketResult", &answer.body)?;
+        let result = Element::parse(&answer.body)?;
+        if result.name != "ListBucketResult" {
+            return Err("it is not a ListBucketResult".to_owned());
+        }
         let is_encoded = result.value("EncodingType") == Some("url");
         let mut objects = Vec::new();
         for object in result.children("Contents") {
@@ -215,7 +205,7 @@ impl BucketClient {
 
     /// The object `name`, if the bucket has it. It is listed, because members need not have the right to get objects.
     fn find(&self, name: &str) -> Result<Option<ListedObject>, ArchiveFileError> {
-        Ok(self.list_objects(name, None)?.into_iter().find(|object| object.name == name))
+        Ok(self.list(name, None)?.into_iter().find(|object| object.name == name))
     }
 
     /// Downloads a byte range of the object `name`, or less if the object ends earlier. `range` must not be empty.
@@ -362,7 +352,8 @@ impl BucketClient {
                 self.server.send(request.method, &url, request.header.clone(), body.clone())?;
             // Only a download has a range. Its body is the object's data, even if it looks like an error of S3.
             let is_download = request.header.as_ref().is_some_and(|(name, _)| *name == "range");
-            if let Some(refusal) = self.server.refusal(&answer, is_download) {
+            let has_object_data = is_download && (200..300).contains(&answer.status);
+            if !has_object_data && let Some(refusal) = self.server.refusal(&answer) {
                 return Err(self.classify_refusal(refusal, &answer));
             }
             parse_response(answer)

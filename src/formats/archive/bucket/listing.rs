@@ -36,17 +36,13 @@ impl BucketListing {
     pub(in crate::archive) fn of(address: &BucketAddress) -> Result<Self, ArchiveFileError> {
         let client = BucketClient::new(address)?;
         let objects = client.list("", None)?;
-        let catalogue = objects.iter().filter_map(|(name, _)| parse_object_name(name)).collect();
-        Ok(Self { client, catalogue, sizes: objects.into_iter().collect() })
-    }
-
-    /// The name and the size in bytes of the bucket's object that holds `file`.
-    fn object_name_and_size(&self, file: &ArchiveFile) -> (String, u64) {
-        let encrypted_name = file.name() + ENCRYPTED;
-        let name =
-            if self.sizes.contains_key(&encrypted_name) { encrypted_name } else { file.name() };
-        let bytes = self.sizes.get(&name).copied().unwrap_or(0);
-        (name, bytes)
+        let catalogue =
+            objects.iter().filter_map(|object| parse_object_name(&object.name)).collect();
+        Ok(Self {
+            client,
+            catalogue,
+            sizes: objects.into_iter().map(|it| (it.name, it.bytes)).collect(),
+        })
     }
 
     /// Opens an archive file in the bucket. Returns its URL, and a reader that decrypts it if it is encrypted.
@@ -55,13 +51,14 @@ impl BucketListing {
         file: &ArchiveFile,
         private_keys: &[PrivateKey],
     ) -> Result<(std::path::PathBuf, Box<dyn Input>), ArchiveFileError> {
-        let (name, bytes) = self.object_name_and_size(file);
+        let encrypted_name = file.name() + ENCRYPTED;
+        let is_encrypted = self.sizes.contains_key(&encrypted_name);
+        let name = if is_encrypted { encrypted_name } else { file.name() };
         let url = self.client.address.object_url(&name);
-        let is_encrypted = name.ends_with(ENCRYPTED);
         let object = ObjectReader {
             client: self.client.clone(),
+            object_bytes: self.sizes.get(&name).copied().unwrap_or(0),
             name,
-            object_bytes: bytes,
             offset: 0,
             block_start: 0,
             block: Vec::new(),

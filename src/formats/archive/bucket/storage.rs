@@ -54,12 +54,10 @@ impl ArchiveStorage for Bucket {
     }
 
     fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, ArchiveFileError> {
-        let (prefix, start_after) = scope.names();
-        let after = if start_after.is_empty() { None } else { Some(start_after.as_str()) };
-        let listed = self.client()?.list(&prefix, after)?;
+        let listed = self.client()?.list(&scope.name_prefix(), scope.start_after().as_deref())?;
         Ok(listed
             .into_iter()
-            .filter_map(|(name, bytes)| Some((parse_object_name(&name)?, bytes)))
+            .filter_map(|object| Some((parse_object_name(&object.name)?, object.bytes)))
             .collect())
     }
 
@@ -105,11 +103,7 @@ impl ArchiveStorage for Bucket {
         let name =
             file.name() + if file.public_keys_checksum == NOT_ENCRYPTED { "" } else { ENCRYPTED };
         match self.client()?.delete(&name) {
-            Err(ArchiveFileError::Io { source, .. })
-                if source.kind() == io::ErrorKind::NotFound =>
-            {
-                Ok(())
-            }
+            Err(error) if error.is_not_found() => Ok(()),
             removed => removed,
         }
     }

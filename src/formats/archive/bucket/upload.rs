@@ -11,6 +11,7 @@ use super::client::BucketClient;
 use super::listing::ENCRYPTED;
 use crate::archive::catalogue::ArchiveFile;
 use crate::archive::file::ArchiveFileError;
+use crate::archive::file_name::NOT_ENCRYPTED;
 
 /// Smallest part size of a multipart upload. S3 takes 10,000 parts, each but the last of at least 5 MiB.
 const PART_BYTES_MIN: u64 = 8 << 20;
@@ -52,12 +53,15 @@ impl Recipients {
         self.0.is_empty()
     }
 
-    /// A checksum of the keys, whatever their order. It is 0 only without keys.
+    /// A checksum of the keys, whatever their order. It is `NOT_ENCRYPTED` only without keys.
     pub(super) fn checksum(&self) -> u32 {
+        if self.is_empty() {
+            return NOT_ENCRYPTED;
+        }
         let mut keys: Vec<String> = self.0.iter().map(|key| key.to_ascii_lowercase()).collect();
         keys.sort_unstable();
         keys.dedup();
-        crc32fast::hash(keys.join(",").as_bytes()).max(u32::from(!self.is_empty()))
+        crc32fast::hash(keys.join(",").as_bytes()).max(NOT_ENCRYPTED + 1)
     }
 }
 
@@ -82,9 +86,16 @@ pub(super) struct Upload {
     pending: PendingBytes,
     encrypting_writer: Option<StreamWriter<PendingBytes>>,
     part_bytes: usize,
-    /// The id of the multipart upload, and the ETags of the parts that were sent. `None` while no multipart upload is open.
-    multipart: Option<(String, Vec<String>)>,
+    /// `None` before the first part, and after the upload is complete.
+    multipart: Option<Multipart>,
     sent_bytes: u64,
+}
+
+/// A multipart upload that is open at the server.
+struct Multipart {
+    upload_id: String,
+    /// The ETags of the parts that were sent, in their order.
+    etags: Vec<String>,
 }
 
 const IN_MEMORY: &str = "invariant: a write to memory does not fail";
@@ -135,9 +146,12 @@ impl Upload {
 
     /// Uploads the first `part_bytes` pending bytes as the next part. The first part begins S3's multipart upload.
     fn send_part(&mut self, part_bytes: usize) -> Result<(), ArchiveFileError> {
-        let (upload_id, etags) = match &mut self.multipart {
+        let Multipart { upload_id, etags } = match &mut self.multipart {
             Some(multipart) => multipart,
-            none => none.insert((self.client.begin_multipart(&self.name)?, Vec::new())),
+            none => none.insert(Multipart {
+                upload_id: self.client.begin_multipart(&self.name)?,
+                etags: Vec::new(),
+            }),
         };
         let mut pending = self.pending.0.borrow_mut();
         let part_number = u16::try_from(etags.len() + 1).unwrap_or(u16::MAX);
@@ -167,7 +181,7 @@ impl Upload {
         if pending_bytes > 0 {
             self.send_part(pending_bytes)?;
         }
-        if let Some((upload_id, etags)) = &self.multipart {
+        if let Some(Multipart { upload_id, etags }) = &self.multipart {
             self.client.complete_multipart(&self.name, upload_id, etags)?;
         }
         // The upload is complete, so dropping it must not abort it.
@@ -179,7 +193,7 @@ impl Upload {
 impl Drop for Upload {
     /// Aborts an unfinished multipart upload, so that its parts do not stay in the bucket. A failure is only logged.
     fn drop(&mut self) {
-        if let Some((upload_id, _)) = self.multipart.take()
+        if let Some(Multipart { upload_id, .. }) = self.multipart.take()
             && let Err(error) = self.client.abort_multipart(&self.name, &upload_id)
         {
             tracing::debug!("{error}");

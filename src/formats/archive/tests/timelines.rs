@@ -58,7 +58,7 @@ fn used(timeline: u64, parent: u64, since: u64, until: u64) -> Vec<ArchiveFile> 
 fn newest(all: &[Vec<ArchiveFile>], name: Option<&str>) -> Result<u64, usize> {
     let catalogue: Catalogue = all.concat().into_iter().collect();
     match choose(&catalogue, name).and_then(|choice| choice.plan(RestoreTarget::Newest, None)) {
-        Ok((base, logs)) => Ok(logs.last().unwrap_or(&base).end.index.0),
+        Ok(files) => Ok(files.logs.last().unwrap_or(&files.base).end.index.0),
         Err(NotArchived::NeedsName { timelines, .. }) => Err(timelines.len()),
         Err(error) => panic!("{error}"),
     }
@@ -105,7 +105,8 @@ fn a_moment_before_the_branch_comes_from_the_parent() {
     let catalogue: Catalogue =
         [used(10, 0, 1, 9), used(20, 10, 11, 19)].concat().into_iter().collect();
     let choice = choose(&catalogue, None).unwrap();
-    let timeline = |target| choice.plan(target, None).ok().map(|(base, _)| base.series.timeline.0);
+    let timeline =
+        |target| choice.plan(target, None).ok().map(|files| files.base.series.timeline.0);
     assert_eq!(
         [5, 10, 15].map(|at| timeline(RestoreTarget::Time(UtcTime(at)))),
         [Some(10), None, Some(20)]

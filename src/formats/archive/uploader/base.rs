@@ -1,6 +1,5 @@
 //! A base that is being uploaded, part by part. After an error only the failed part is sent again.
 
-use std::io::ErrorKind;
 use std::time::Duration;
 
 use urd_engine::EngineExport;
@@ -11,6 +10,8 @@ use crate::archive::file_name::ArchiveFile;
 
 /// How long a part may fail before the base is given up. The storage may have forgotten the upload.
 const PART_RETRY_TIME_MAX: Duration = Duration::from_secs(120);
+/// How often a part is tried before `PART_RETRY_TIME_MAX` applies.
+const PART_ATTEMPTS_MIN: u32 = 3;
 /// How long a base may make no progress. Its view keeps the store's old files on the member's disk.
 const STALL_TIME_MAX: Duration = Duration::from_secs(900);
 
@@ -76,11 +77,11 @@ impl BaseUpload {
             }
             Err(error) => {
                 self.part_failures += 1;
-                let is_upload_gone = matches!(&error, ArchiveFileError::Io { source, .. } if source.kind() == ErrorKind::NotFound);
                 // A part that keeps failing ends the upload, because the storage may have forgotten it.
-                let keeps_failing =
-                    self.part_failures >= 3 && now >= self.last_progress_at + PART_RETRY_TIME_MAX;
-                self.must_restart = is_upload_gone || keeps_failing || !self.transfer.can_repeat();
+                let keeps_failing = self.part_failures >= PART_ATTEMPTS_MIN
+                    && now >= self.last_progress_at + PART_RETRY_TIME_MAX;
+                self.must_restart =
+                    error.is_not_found() || keeps_failing || !self.transfer.can_repeat();
                 Err(error)
             }
         }

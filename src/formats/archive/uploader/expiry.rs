@@ -49,8 +49,7 @@ impl Removals {
             match series.rival_of(span) {
                 // Another copy of the cluster wrote the end of this range. Keep the files that restore it.
                 _ if !own_links.contains(&last_file.link) => {
-                    let (base, logs) = span.newest_files();
-                    needed_by_other_copy.extend([&base].into_iter().chain(&logs).map(sort_key));
+                    needed_by_other_copy.extend(span.newest_files().iter().map(sort_key));
                 }
                 // A log of the current range has the last entry of this one again, so its last file is a repeated upload.
                 Some(rival) if current_span.logs.contains(rival) => {

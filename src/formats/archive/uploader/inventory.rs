@@ -6,7 +6,7 @@ use super::storage::{ArchiveStorage, ListingScope};
 use crate::archive::catalogue::Catalogue;
 use crate::archive::file::ArchiveFileError;
 use crate::archive::file_name::{ArchiveFile, SeriesId};
-use crate::archive::series::{FileOrder, sort_key};
+use crate::archive::series::{FileOrder, RestoreFiles, Series, sort_key};
 
 #[derive(Default)]
 pub(super) struct Inventory {
@@ -43,13 +43,11 @@ impl Inventory {
 
     /// Forgets the files of `series` for which `is_gone` is true, and their sizes. The storage is not changed.
     pub(super) fn remove(&mut self, series: SeriesId, is_gone: impl Fn(&ArchiveFile) -> bool) {
-        self.catalogue.retain(series, |file| {
-            let is_gone = is_gone(file);
-            if is_gone {
-                self.file_bytes.remove(&(series, sort_key(file)));
-            }
-            !is_gone
-        });
+        let files = self.catalogue.get(series).map(Series::files).unwrap_or_default();
+        for file in files.iter().filter(|file| is_gone(file)) {
+            self.file_bytes.remove(&(series, sort_key(file)));
+        }
+        self.catalogue.retain(series, |file| !is_gone(file));
     }
 
     pub(super) fn bytes_of(&self, file: &ArchiveFile) -> u64 {
@@ -57,10 +55,7 @@ impl Inventory {
     }
 
     /// The newest base (a snapshot) and the logs after it that restore `file`, which ends its series. `None` if one is missing.
-    pub(super) fn files_to_restore(
-        &self,
-        file: &ArchiveFile,
-    ) -> Option<(ArchiveFile, Vec<ArchiveFile>)> {
+    pub(super) fn files_to_restore(&self, file: &ArchiveFile) -> Option<RestoreFiles> {
         let spans = self.catalogue.get(file.series)?.spans();
         let span = spans.iter().find(|span| span.newest().link == file.link)?;
         Some(span.newest_files())

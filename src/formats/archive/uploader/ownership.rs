@@ -4,7 +4,7 @@ use urd_store::View;
 
 use super::backlog::UploadBacklog;
 use crate::archive::catalogue::Catalogue;
-use crate::archive::file_name::{ArchiveFile, SeriesId};
+use crate::archive::file_name::ArchiveFile;
 use crate::archive::series::{RestorableSpan, Series};
 
 /// Whether the last entry of a file is in a member's log.
@@ -64,10 +64,8 @@ impl LogEvidence<'_> {
     /// The archive's series (chains of backup files) that have this cluster's history, oldest first. A history is two random
     /// ids: the origin of the data, and their timeline, which changes at a restore. The store keeps it with the list of members.
     pub(super) fn series_of_own_timeline<'a>(&self, catalogue: &'a Catalogue) -> Vec<&'a Series> {
-        // The series number 0 is a placeholder: only origin and timeline are compared.
-        let own_timeline = SeriesId::of(self.view.members().history(), 0);
         let mut all_series = catalogue.series();
-        all_series.retain(|series| series.id().has_timeline_of(own_timeline));
+        all_series.retain(|series| series.id().belongs_to(self.view.members().history()));
         all_series
     }
 
@@ -99,16 +97,20 @@ impl LogEvidence<'_> {
     /// Where the member's uploads continue, among the series of its timeline: after the newest file that ends a series, and whose
     /// last entry the member has applied. Without one, `ArchiveAhead` if a series is ahead of the member, and else `NewSeries`.
     pub(super) fn resume_point(&self, catalogue: &Catalogue) -> ResumePoint {
-        let points = self
+        let points: Vec<ResumePoint> = self
             .series_of_own_timeline(catalogue)
             .into_iter()
-            .map(|series| self.resume_point_in(series));
-        let rank = |point: &ResumePoint| match point {
-            ResumePoint::After(file) => (Some(file.end.index), true),
-            ResumePoint::ArchiveAhead => (None, true),
-            ResumePoint::NewSeries => (None, false),
-        };
-        points.max_by_key(rank).unwrap_or(ResumePoint::NewSeries)
+            .map(|series| self.resume_point_in(series))
+            .collect();
+        let continuable_files = points.iter().filter_map(|point| match point {
+            ResumePoint::After(file) => Some(*file),
+            _ => None,
+        });
+        match continuable_files.max_by_key(|file| file.end.index) {
+            Some(newest) => ResumePoint::After(newest),
+            None if points.contains(&ResumePoint::ArchiveAhead) => ResumePoint::ArchiveAhead,
+            None => ResumePoint::NewSeries,
+        }
     }
 
     /// Where the member's uploads continue while `base` (a snapshot) is being uploaded: after it, unless its series has another
@@ -118,7 +120,7 @@ impl LogEvidence<'_> {
         catalogue: &Catalogue,
         base: &ArchiveFile,
     ) -> ResumePoint {
-        if !base.series.has_timeline_of(SeriesId::of(self.view.members().history(), 0)) {
+        if !base.series.belongs_to(self.view.members().history()) {
             return ResumePoint::NewSeries;
         }
         match catalogue.get(base.series).map(|series| self.resume_point_in(series)) {

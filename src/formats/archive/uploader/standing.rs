@@ -154,7 +154,7 @@ impl NewSeriesEvidence<'_> {
     fn is_named_in(descent: &SeriesDescent, series: &Series) -> bool {
         match series.id() {
             SeriesId::NUMBERED => descent.parent == Some(UNNAMED),
-            id => descent.parent == Some(id.timeline) || descent.followed_number == id.number,
+            id => descent.parent == Some(id.timeline) || descent.follows(id),
         }
     }
 
@@ -184,7 +184,7 @@ impl NewSeriesEvidence<'_> {
         let view = self.log.view;
         let end = series.newest().end;
         let id = series.id();
-        if id.has_timeline_of(SeriesId::of(view.members().history(), 0)) {
+        if id.belongs_to(view.members().history()) {
             // Compare index and revision only if the member lacks that entry's hash. With a matching one it would continue the
             // series.
             let is_link_unknown = self.log.backlog.link(end.index).is_none();
@@ -193,7 +193,7 @@ impl NewSeriesEvidence<'_> {
                 && view.revision() >= end.revision;
         }
         // The member has applied the last entry of `series`.
-        if descent.followed_number != 0 && descent.followed_number == id.number {
+        if descent.follows(id) {
             return true;
         }
         let branched_after_end = Self::is_named_in(descent, series) && descent.branch >= end.index;

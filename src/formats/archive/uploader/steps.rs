@@ -26,6 +26,8 @@ use crate::archive::time::UtcTime;
 
 /// The most expired files that one step removes.
 const REMOVALS_MAX: usize = 32;
+/// A follower that sees no new files looks for them in other series, once in this many listings.
+const LISTINGS_PER_SEARCH: u32 = 4;
 /// Entries before the recorded progress that a start asks for. Their links show which of the last files are repeated uploads.
 const EARLIER_ENTRIES: u64 = 1000;
 
@@ -113,7 +115,7 @@ impl Uploader {
         }
         self.handle_state_changes(input);
         let work = self.schedule.due_work(input.now, self.is_upload_urgent(input));
-        if work.is_some() || (self.base_upload.is_some() && !self.schedule.is_paused(input.now)) {
+        if work.is_some() || self.can_advance_base(input.now) {
             let outcome = work.map_or(Ok(()), |work| self.synchronize(input, work));
             let outcome = outcome.and_then(|()| self.advance_base(input));
             self.record_outcome(outcome, input.now);
@@ -122,7 +124,12 @@ impl Uploader {
             self.remove_expired();
         }
         self.status.advance_if_archived(input.view.applied(), input.time);
-        self.base_upload.is_some() && !self.schedule.is_paused(input.now)
+        self.can_advance_base(input.now)
+    }
+
+    /// Whether a base (a snapshot) is partly uploaded, and no pause after an error holds it up.
+    fn can_advance_base(&self, now: Duration) -> bool {
+        self.base_upload.is_some() && !self.schedule.is_paused(now)
     }
 
     /// Ends the uploads of a member that stops. Warns if entries are not archived, and lets the storage record the newest file.
@@ -193,9 +200,8 @@ impl Uploader {
     /// member's data have been replaced since: they have another timeline, lack its last entry, or have another one there.
     fn adopt_saved_progress(&mut self, view: &View) {
         let Some(progress) = self.settings.progress else { return };
-        let own_timeline = SeriesId::of(view.members().history(), 0);
         // `is_late`: the data got their timeline after an upgrade or a take-over, so their earlier files have none.
-        let is_same_timeline = progress.series.has_timeline_of(own_timeline)
+        let is_same_timeline = progress.series.belongs_to(view.members().history())
             || (progress.series.timeline == UNNAMED
                 && view.members().log().is_some_and(|it| it.is_late));
         let is_applied = progress.end.index <= view.applied() && progress.term <= view.term();
@@ -296,8 +302,8 @@ impl Uploader {
     /// The files to list for `work`. An upload needs those from the member's newest own file on; a check, those from the base (a
     /// snapshot) that restores that file; a survey, or any doubt, all. `None` if no other member can have added any.
     fn listing_scope(&self, work: DueWork) -> Option<ListingScope> {
-        // A follower that sees no new files looks for them in other series, with every fourth listing.
-        let is_searching = self.step_state.listings_without_progress % 4 == 3;
+        let is_searching =
+            (self.step_state.listings_without_progress + 1).is_multiple_of(LISTINGS_PER_SEARCH);
         let Some(newest_own) = self.newest_own_file else { return Some(ListingScope::All) };
         if work.surveys || is_searching {
             return Some(ListingScope::All);
@@ -309,8 +315,8 @@ impl Uploader {
             return Some(ListingScope::From(newest_own.series, newest_own.end.index));
         }
         match self.inventory.files_to_restore(&newest_own) {
-            Some((base, _)) if self.is_restorable(&newest_own) => {
-                Some(ListingScope::From(newest_own.series, base.end.index))
+            Some(files) if self.is_restorable(&newest_own) => {
+                Some(ListingScope::From(newest_own.series, files.base.end.index))
             }
             _ => Some(ListingScope::All),
         }
@@ -427,8 +433,22 @@ impl Uploader {
     /// Sets the metrics to the newest restorable file whose entries this member has applied. Warns if a restore would take that
     /// file only when the user names its timeline.
     fn update_metrics(&mut self, input: &UploaderInput) {
+        self.newest_restorable = self.find_newest_restorable(&input.view);
+        self.status.set_restorable(self.newest_restorable.map(|file| file.end));
+        let Some(ArchiveFile { series, .. }) = self.newest_restorable else { return };
+        let needs_name = !is_default(&self.inventory.catalogue, series);
+        if !self.status.needs_name.swap(needs_name, Relaxed) && needs_name {
+            tracing::warn!(
+                "cannot archive as part of the other data in the archive: this cluster has the timeline {series} there, which a \
+                 restore takes only by that name. See `urdutl archive list`"
+            );
+        }
+    }
+
+    /// The newest restorable file whose entries this member has applied: in the series that it continues, or else in any.
+    fn find_newest_restorable(&self, view: &View) -> Option<ArchiveFile> {
         let catalogue = &self.inventory.catalogue;
-        let evidence = self.log_evidence(&input.view);
+        let evidence = self.log_evidence(view);
         let current_series = self.newest_own_file.and_then(|file| catalogue.get(file.series));
         let mut newest = current_series.and_then(|series| evidence.newest_restorable(series));
         if newest.is_none() {
@@ -437,22 +457,13 @@ impl Uploader {
             newest = in_any_series.max_by_key(|file| file.end.index);
         }
         // During an upgrade, a leader of the earlier release writes numbered files.
-        if self.wrote_numbered_files(&input.view) {
-            let spans = catalogue.get(SeriesId::NUMBERED).map(|it| it.spans()).unwrap_or_default();
-            let numbered = spans.last().map(|span| span.newest());
-            let numbered = numbered.filter(|file| file.end.index <= input.view.applied());
-            newest = numbered.into_iter().chain(newest).max_by_key(|file| file.end.index);
+        if self.wrote_numbered_files(view)
+            && let Some(span) = catalogue.get(SeriesId::NUMBERED).and_then(|it| it.spans().pop())
+            && span.end().index <= view.applied()
+        {
+            return [span.newest()].into_iter().chain(newest).max_by_key(|file| file.end.index);
         }
-        self.newest_restorable = newest;
-        self.status.set_restorable(newest.map(|file| file.end));
-        let Some(ArchiveFile { series, .. }) = newest else { return };
-        let needs_name = !is_default(catalogue, series);
-        if !self.status.needs_name.swap(needs_name, Relaxed) && needs_name {
-            tracing::warn!(
-                "cannot archive as part of the other data in the archive: this cluster has the timeline {series} there, which a \
-                 restore takes only by that name. See `urdutl archive list`"
-            );
-        }
+        newest
     }
 
     /// Chooses the expired files, which later steps remove. Lists their whole series again before it trusts that choice.

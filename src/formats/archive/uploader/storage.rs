@@ -14,11 +14,19 @@ pub enum ListingScope {
 }
 
 impl ListingScope {
-    /// The prefix that the names of the files in this scope have, and a text that they sort after. Both are empty for `All`.
-    pub fn names(self) -> (String, String) {
+    /// The prefix of the names of all files in this scope.
+    pub fn name_prefix(self) -> String {
         match self {
-            Self::All => Default::default(),
-            Self::From(series, index) => (series.name_prefix(), series.name_bound(index)),
+            Self::All => String::new(),
+            Self::From(series, _) => series.name_prefix(),
+        }
+    }
+
+    /// A text that the names of all files in this scope sort after. `None` if the scope has no lower bound.
+    pub fn start_after(self) -> Option<String> {
+        match self {
+            Self::All => None,
+            Self::From(series, index) => Some(series.name_bound(index)),
         }
     }
 }

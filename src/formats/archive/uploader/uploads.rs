@@ -10,14 +10,14 @@ use super::base::BaseUpload;
 use super::inputs::UploaderInput;
 use super::standing::{self, NewSeriesEvidence};
 use super::steps::Uploader;
-use crate::archive::catalogue::Catalogue;
+use crate::archive::catalogue::{Catalogue, RestoreFiles};
 use crate::archive::file::{self, ArchiveFileError, ArchiveOwner, ArchivedEntry};
 use crate::archive::file_name::{ArchiveFile, ArchiveFileKind, Moment, SeriesDescent, SeriesId};
 use crate::archive::link::EntryLink;
 use crate::archive::time::UtcTime;
 
 impl Uploader {
-    /// The member is 0, because any member may write the next file of a series.
+    /// The ids for the header of a new file. The member is 0, because any member may write the next file of a series.
     fn owner(&self) -> ArchiveOwner {
         ArchiveOwner { cluster: self.settings.cluster, member: MemberId(0) }
     }
@@ -90,16 +90,15 @@ impl Uploader {
     fn is_restorable_with_current_keys(&self, newest: &ArchiveFile) -> bool {
         let keys_checksum = self.storage.public_keys_checksum();
         let files = self.inventory.files_to_restore(newest);
-        files.is_some_and(|(base, logs)| {
-            base.public_keys_checksum == keys_checksum
-                && logs.iter().all(|it| it.public_keys_checksum == keys_checksum)
-        })
+        files.is_some_and(|files| files.iter().all(|it| it.public_keys_checksum == keys_checksum))
     }
 
     /// Whether the last base is too old, or the logs since then are too large or too many. Age matters because files expire only
     /// once a later base is older than the retention.
     fn is_base_due(&self, newest: &ArchiveFile, time: UtcTime) -> bool {
-        let Some((base, logs)) = self.inventory.files_to_restore(newest) else { return false };
+        let Some(RestoreFiles { base, logs }) = self.inventory.files_to_restore(newest) else {
+            return false;
+        };
         let sizes = self.settings.sizes;
         let retention = self.settings.retention;
         let log_bytes: u64 = logs.iter().map(|log| self.inventory.bytes_of(log)).sum();

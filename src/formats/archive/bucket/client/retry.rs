@@ -77,16 +77,16 @@ impl Retries {
             if !failure.is_transient || attempts == ATTEMPTS_MAX || Instant::now() >= deadline {
                 return Err(io::Error::new(failure.kind, failure.reason));
             }
-            // The first pause is between half and all of `BACKOFF`, and each further one is twice as long.
-            thread::sleep((BACKOFF * (1 << attempts)).mul_f64((1.0 + fastrand::f64()) / 4.0));
+            let longest_pause = BACKOFF * 2_u32.pow(attempts - 1);
+            // Jitter shortens the pause by up to half.
+            thread::sleep(longest_pause.mul_f64(1.0 - fastrand::f64() / 2.0));
         }
     }
 
     /// Delays all requests to this server by `pause_time`, up to a limit, as its `Retry-After` asks. `reason` is its error text.
     fn begin_pause(&self, pause_time: Duration, reason: &str) {
         let until = Instant::now() + pause_time.min(RETRY_AFTER_MAX);
-        let pause = Pause { until, reason: reason.to_owned() };
-        *self.0.lock() = Some(pause);
+        *self.0.lock() = Some(Pause { until, reason: reason.to_owned() });
     }
 
     /// Sleeps for the rest of the pause that the server has asked for, if any. Fails at once if it lasts beyond `deadline`.

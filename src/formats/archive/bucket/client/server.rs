@@ -70,13 +70,9 @@ impl BucketServer {
         exchange().map_err(|cause| FailedAttempt::transient(format!("{}: {cause}", self.origin)))
     }
 
-    /// The error that `answer` reports, if any. S3 may report one in the body of a response with the status 200. With
-    /// `is_download`, such a body is an object's data, and is not examined.
-    pub(super) fn refusal(&self, answer: &HttpAnswer, is_download: bool) -> Option<FailedAttempt> {
+    /// The error that `answer` reports, if any. S3 may report one in the body of a response with the status 200.
+    pub(super) fn refusal(&self, answer: &HttpAnswer) -> Option<FailedAttempt> {
         let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        if status.is_success() && is_download {
-            return None;
-        }
         let root = Element::parse(&answer.body).unwrap_or_default();
         if status.is_success() && !["Error", "ErrorResponse"].contains(&root.name.as_str()) {
             return None;

@@ -102,6 +102,7 @@ fn a_listing_may_have_any_namespace() {
     ];
     let s3 = Mock::start(pages.map(ok).to_vec());
     let listed = s3.client(&KEYS).list("", None).unwrap();
+    let listed: Vec<_> = listed.into_iter().map(|object| (object.name, object.bytes)).collect();
     assert_eq!(listed, [("a<".to_owned(), 1), ("b".to_owned(), 2), ("c+".to_owned(), 3)]);
     assert!(s3.requests()[1].contains("continuation-token=x%26y"));
 }

@@ -109,7 +109,7 @@ impl WebIdentity {
         let header = ("content-type", "application/x-www-form-urlencoded".to_owned());
         let asked_at = Instant::now();
         let answer = self.server.send("POST", &self.url, Some(header), form.into())?;
-        if let Some(mut refusal) = self.server.refusal(&answer, false) {
+        if let Some(mut refusal) = self.server.refusal(&answer) {
             // The server's error text may quote the token, which must not be logged.
             let reason = cut_before_token(&refusal.reason, &token);
             refusal.reason = format!("assume the role {}: {reason}", self.role);

@@ -52,15 +52,6 @@ impl Element {
         Err("it has no complete XML document".to_owned())
     }
 
-    /// The root of a document, which must be called `name`.
-    pub(super) fn parse_as(name: &str, body: &[u8]) -> Result<Self, String> {
-        let root = Self::parse(body)?;
-        if root.name != name {
-            return Err(format!("it is not a {name}"));
-        }
-        Ok(root)
-    }
-
     pub(super) fn children(&self, name: &'static str) -> impl Iterator<Item = &Self> {
         self.children.iter().filter(move |child| child.name == name)
     }

@@ -155,10 +155,10 @@ impl ArchiveChecks {
             files.iter().filter(|(it, _)| it.series == piece.series).cloned().collect();
         let name = format!("{}-{}", piece.series, piece.link);
         let source = ArchiveSource::in_memory(own.clone()).with_timeline(Some(name));
-        let Ok((base, logs)) = plan(&source, RestoreTarget::Newest) else { return Ok(None) };
-        let used = [base]
+        let Ok(files) = plan(&source, RestoreTarget::Newest) else { return Ok(None) };
+        let used = [files.base]
             .into_iter()
-            .chain(logs)
+            .chain(files.logs)
             .filter_map(|it| own.iter().find(|(other, _)| *other == it));
         let contents: Vec<Bytes> = used.map(|(_, bytes)| bytes.clone()).collect();
         let fingerprint: Fingerprint = contents.iter().map(|bytes| bytes.as_ptr().addr()).collect();

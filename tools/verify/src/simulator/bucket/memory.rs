@@ -221,7 +221,8 @@ impl ArchiveStorage for Connection {
     }
 
     fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, ArchiveFileError> {
-        let (prefix, bound) = scope.names();
+        let prefix = scope.name_prefix();
+        let bound = scope.start_after().unwrap_or_default();
         let mut listed: Vec<(ArchiveFile, u64)> = self.request(|inner| {
             let comes_first = inner.faults.has_races && self.bucket.is_shared && inner.rng.bool();
             let is_listed = |(name, object): &(&String, &Object)| {
