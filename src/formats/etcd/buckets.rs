@@ -22,6 +22,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use serde::{Deserialize, Serialize};
 
 use urd_base::ids::Revision;
+use urd_base::numbers::ByteReader;
 use urd_proto::etcdserverpb;
 
 use super::{EtcdFileError, hex};
@@ -100,15 +101,16 @@ impl ChangeKey {
     /// Decodes a key of etcd's bucket `key`: main revision (8 bytes), `_`, sub revision (8 bytes), and `t` for a deletion. `None`
     /// if it is invalid.
     pub fn decode(key: &[u8]) -> Option<Self> {
-        let (main, rest) = key.split_first_chunk()?;
-        let (separator, rest) = rest.split_first()?;
-        let (sub, suffix) = rest.split_first_chunk()?;
-        let main = i64::from_be_bytes(*main);
-        let sub = i64::from_be_bytes(*sub);
-        let is_deletion = suffix == [Self::DELETION];
-        let are_numbers_valid = *separator == Self::SEPARATOR && main >= 0 && sub >= 0;
-        let is_suffix_valid = is_deletion || suffix.is_empty();
-        if !are_numbers_valid || !is_suffix_valid {
+        let mut reader = ByteReader { unread: key };
+        let main = i64::from_be_bytes(reader.array()?);
+        let [separator] = reader.array()?;
+        let sub = i64::from_be_bytes(reader.array()?);
+        let is_deletion = match reader.unread {
+            [] => false,
+            [Self::DELETION] => true,
+            _ => return None,
+        };
+        if separator != Self::SEPARATOR || main < 0 || sub < 0 {
             return None;
         }
         Some(Self { main: Revision(main), sub, is_deletion })

@@ -124,10 +124,13 @@ impl ExportPlan {
         let PlannedBucket { source, leaves, .. } = bucket;
         let is_measured = match source {
             // The changes come as blocks, one for each leaf, once all of them are measured.
-            BucketSource::Changes => self.history_measure.step(records)?.is_some_and(|blocks| {
-                leaves.extend(blocks.iter().map(leaf_of_block));
-                true
-            }),
+            BucketSource::Changes => match self.history_measure.step(records)? {
+                Some(blocks) => {
+                    leaves.extend(blocks.iter().map(leaf_of_block));
+                    true
+                }
+                None => false,
+            },
             BucketSource::Listed(entries) => {
                 for (key, value) in entries.iter() {
                     add_to_leaves(leaves, key, value.len());
@@ -137,7 +140,7 @@ impl ExportPlan {
             BucketSource::Table(table) => {
                 let mut records_left = records;
                 let from_key = std::mem::take(&mut self.next_key);
-                self.view.for_each_entry(*table, &from_key, |key, record| {
+                table.for_each_entry(&self.view, &from_key, |key, record| {
                     if records_left == 0 {
                         self.next_key = key.to_vec();
                         return false;
@@ -181,8 +184,10 @@ impl ExportPlan {
         mut self,
         mut write: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
+        /// Any positive number would do: nothing else runs between the steps.
+        const RECORDS_PER_STEP: usize = 1 << 16;
         let to_io_error = |damage: Box<Damage>| io::Error::other(damage.with_remedy());
-        while !self.step(1 << 16).map_err(to_io_error)? {}
+        while !self.step(RECORDS_PER_STEP).map_err(to_io_error)? {}
         let mut export = self.finish();
         while let Some(chunk_bytes) = export.next_bytes() {
             let mut chunk = BytesMut::with_capacity(chunk_bytes);
@@ -336,7 +341,7 @@ impl EtcdExport {
 fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) -> Checked<()> {
     let first = decode_change_key(&leaf.first_key);
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
-    view.for_each_change(first, leaf.entries, |ChangePlace { main, sub, is_deletion }, value| {
+    urd_store::for_each_kept_change(view, first, leaf.entries, |ChangePlace { main, sub, is_deletion }, value| {
         key.clear();
         ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
         page.push(&key, |out| value.encode(out));
@@ -351,7 +356,7 @@ fn write_table_entries(
     page: &mut LeafPage<'_>,
 ) -> Checked<()> {
     let mut entries_left = leaf.entries;
-    view.for_each_entry(table, &leaf.first_key, |key, record| {
+    table.for_each_entry(view, &leaf.first_key, |key, record| {
         page.push(key, |out| out.put_slice(&etcd_value(table, key, record)));
         entries_left -= 1;
         entries_left > 0
@@ -382,7 +387,7 @@ fn member_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 fn removed_member_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let removed = view.removed_members();
+    let removed = view.members().removed();
     removed.iter().map(|id| (buckets::member_key(id.0).into(), b"removed".to_vec())).collect()
 }
 

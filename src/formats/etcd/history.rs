@@ -53,13 +53,12 @@ impl Taken {
 /// the members agree on its number. Does nothing if the snapshot records no timeline.
 pub fn restore(database: &Database, store: &mut Store) -> Result<(), EtcdFileError> {
     let Some(Taken { history, index, revision }) = Taken::read(database)? else { return Ok(()) };
-    if history.timeline == Timeline::PENDING {
+    let history = match history.timeline {
         // The data are those of a restore that has never started, so they have their branch already.
-        store.restore_history(&history)?;
-    } else {
-        store.restore_history(&history.branch(Timeline::PENDING, index, revision))?;
-    }
-    Ok(())
+        Timeline::PENDING => history,
+        _ => history.branch(Timeline::PENDING, index, revision),
+    };
+    Ok(store.restore_history(&history)?)
 }
 
 /// The keys and values of Urd's bucket `urdHistory` in a snapshot of `view`. `None` if its data have no origin and timeline.

@@ -112,10 +112,9 @@ fn write_member_files(
     let v2_json = v2_json.map_err(|damage| io::Error::other(damage.with_remedy()))?;
     let mut log = EtcdLogWriter::new(raft.owner);
     // The log records an empty snapshot at index 0 first, and then the real one.
-    log.snapshot(Position::default(), &[]);
-    log.snapshot_with_conf_state(position, &conf_state);
-    let snapshot =
-        EtcdRaftSnapshot { position, data: v2_json.into() }.encode_with_conf_state(conf_state);
+    log.snapshot(Position::default(), &ConfState::default());
+    log.snapshot(position, &conf_state);
+    let snapshot = EtcdRaftSnapshot { position, data: v2_json.into() }.encode(conf_state);
     create_synced(&snap_dir.join(snap::file_name(position)), &snapshot)?;
     for entry in &raft.tail {
         log.entry(entry);
@@ -161,10 +160,11 @@ fn membership_nodes(view: &View) -> Vec<EventNode> {
             });
         }
     }
-    let removed = view.removed_members();
+    let removed = view.members().removed();
     let removed_path = format!("{}/removed_members", v2::CLUSTER);
-    // The directory of the removed members exists only if there is one.
-    nodes.extend(removed.first().map(|_| directory(&removed_path)));
+    if !removed.is_empty() {
+        nodes.push(directory(&removed_path));
+    }
     nodes.extend(
         removed
             .iter()

@@ -34,7 +34,13 @@ pub fn build(
     bump: u64,
     mut after_change: impl FnMut(&mut Engine) -> io::Result<()>,
 ) -> Result<Store, EtcdFileError> {
-    let position = position(database, bump)?;
+    let mut position = position(database)?;
+    if bump > 0 {
+        let bumped = position.revision.0.checked_add_unsigned(bump);
+        let bumped = bumped.filter(|it| it.cast_unsigned() <= RECEIVED_NUMBER_MAX);
+        position.revision = Revision(bumped.ok_or(EtcdFileError::BumpTooFar(RECEIVED_NUMBER_MAX))?);
+        position.compacted = Some(position.revision);
+    }
     let bucket = database.bucket(buckets::KEY.as_bytes())?;
     let changes = || {
         let entries = bucket.into_iter().flat_map(|bucket| bucket.entries());
@@ -44,9 +50,9 @@ pub fn build(
     Ok(contents(database)?.build(&position, changes, Engine::new(), after_change)?)
 }
 
-/// Builds a store in memory from the contents of an etcd database. `bump` is added to the newest revision.
-pub fn read(database: &Database, bump: u64) -> Result<Store, EtcdFileError> {
-    build(database, bump, |_| Ok(()))
+/// Builds a store in memory from the contents of an etcd database, without a bump of its revision.
+pub fn read(database: &Database) -> Result<Store, EtcdFileError> {
+    build(database, 0, |_| Ok(()))
 }
 
 impl From<LoadError<EtcdFileError>> for EtcdFileError {
@@ -133,33 +139,24 @@ pub fn change<'a>(
     Ok(Some(ImportedChange { revision: change_key.main, sub: change_key.sub, key, put }))
 }
 
-/// The database's raft index, term and revisions as etcd reads them at its start, with `bump` added to the newest revision.
-pub fn position(database: &Database, bump: u64) -> Result<LoadPosition, EtcdFileError> {
+/// The database's raft index, term and revisions as etcd reads them at its start.
+pub fn position(database: &Database) -> Result<LoadPosition, EtcdFileError> {
     let meta_number = |key: &[u8]| match database.get(buckets::META, key)? {
         Some(value) => buckets::number(value)
             .filter(|number| *number <= RECEIVED_NUMBER_MAX)
-            .ok_or_else(|| refused(buckets::META, key, "not a number in range"))
-            .map(Some),
-        None => Ok(None),
+            .ok_or_else(|| refused(buckets::META, key, "not a number in range")),
+        None => Ok(0),
     };
     let finished_compaction = compaction_revision(database, meta::FINISHED_COMPACTION)?;
-    let mut compacted =
+    let compacted =
         compaction_revision(database, meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
     // The revision is at least the compacted one: the newest changes may be deletions that the compaction has removed.
-    let mut revision =
+    let revision =
         newest_revision(database)?.max(Revision(1)).max(compacted.unwrap_or(Revision(1)));
-    let index = meta_number(meta::CONSISTENT_INDEX)?;
-    let term = meta_number(meta::TERM)?;
-    if bump > 0 {
-        let bumped = revision.0.checked_add_unsigned(bump);
-        let bumped = bumped.filter(|it| it.cast_unsigned() <= RECEIVED_NUMBER_MAX);
-        revision = Revision(bumped.ok_or(EtcdFileError::BumpTooFar(RECEIVED_NUMBER_MAX))?);
-        compacted = Some(revision);
-    }
     Ok(LoadPosition {
         // Index 1 would mean a new cluster without data, so the index is at least `INDEX_MIN`.
-        index: Index(index.unwrap_or(0).max(INDEX_MIN)),
-        term: Term(term.unwrap_or(0).max(1)),
+        index: Index(meta_number(meta::CONSISTENT_INDEX)?.max(INDEX_MIN)),
+        term: Term(meta_number(meta::TERM)?.max(1)),
         revision,
         compacted,
     })

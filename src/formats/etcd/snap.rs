@@ -82,13 +82,8 @@ impl EtcdRaftSnapshot {
         Ok(Self { position, data })
     }
 
-    /// Encodes the snapshot as a `.snap` file, for a cluster with the member ids `voters` and no learners.
-    pub fn encode(self, voters: Vec<u64>) -> Vec<u8> {
-        self.encode_with_conf_state(ConfState { voters, ..ConfState::default() })
-    }
-
-    /// The bytes of the `.snap` file, for a cluster that may have learners.
-    pub(crate) fn encode_with_conf_state(self, conf_state: ConfState) -> Vec<u8> {
+    /// Encodes the snapshot as a `.snap` file. `conf_state` has the cluster's members as of the snapshot.
+    pub fn encode(self, conf_state: ConfState) -> Vec<u8> {
         let Position { index, term } = self.position;
         let metadata = Metadata { conf_state, index, term };
         let message = Bytes::from(RaftSnapshot { data: self.data, metadata }.encode_to_vec());
@@ -132,7 +127,9 @@ mod tests {
     #[test]
     fn a_snapshot_survives_its_file() {
         let snapshot = EtcdRaftSnapshot { position: POSITION, data: "{}".into() };
-        let file = Bytes::from(snapshot.clone().encode(vec![1, 2]));
+        let file = Bytes::from(
+            snapshot.clone().encode(ConfState { voters: vec![1, 2], ..ConfState::default() }),
+        );
         assert_eq!(EtcdRaftSnapshot::decode(file.clone()).as_ref(), Ok(&snapshot));
         for at in 0..file.len() {
             EtcdRaftSnapshot::decode(file.slice(..at)).unwrap_err();
@@ -146,7 +143,8 @@ mod tests {
     fn the_newest_one_that_is_sound_and_in_the_log_counts() {
         let directory = tempfile::tempdir().unwrap();
         let write = |position: Position, change: u8| {
-            let mut file = EtcdRaftSnapshot { position, data: "{}".into() }.encode(vec![1]);
+            let mut file = EtcdRaftSnapshot { position, data: "{}".into() }
+                .encode(ConfState { voters: vec![1], ..ConfState::default() });
             *file.last_mut().unwrap() ^= change;
             fs::write(directory.path().join(file_name(position)), file).unwrap();
         };

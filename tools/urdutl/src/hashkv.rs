@@ -57,7 +57,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
 /// Loads the backup `file` into memory, and returns its HashKV up to revision `rev` (0: the newest) as a row to print.
 fn hash_of_backup(file: &Path, rev: i64) -> Result<Row, Failure> {
     // Refuse a checkpoint without its log (`false`), and add nothing to the revision (0).
-    let store = restore::read(&backup::open(file, false)?, 0);
+    let store = restore::read(&backup::open(file, false)?);
     let hash_kv = store
         .map_err(|error| backup::file_failure(file, error))?
         .view()

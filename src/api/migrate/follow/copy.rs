@@ -80,7 +80,7 @@ impl<M: MigratingMember> Follower<M> {
     pub(super) async fn copy_snapshot(&self, download: &Download) -> Result<(), Interruption> {
         let begun = Instant::now();
         let database = &download.database;
-        let position = restore::position(database, 0)?;
+        let position = restore::position(database)?;
         // Use the compacted revision that etcd has recorded (-1: none). The snapshot's oldest change does not show it, since
         // changes from before a compaction may remain.
         let compacted = position.compacted.map_or(-1, |revision| revision.0);

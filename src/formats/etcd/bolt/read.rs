@@ -243,10 +243,13 @@ impl<'a> Page<'a> {
 
     /// The key of the page's element `index`.
     fn key(&self, index: usize) -> Result<&'a [u8], EtcdFileError> {
-        let ([first, second, third, _], bytes) = self.element_header(index);
-        // A branch element begins with the key's position and length. In a leaf element, flags come before them.
-        let (position, length) = if self.is_leaf { (second, third) } else { (first, second) };
-        let key = slice(bytes, position as usize, length as usize);
+        let (header, bytes) = self.element_header(index);
+        let key = match header {
+            [_flags, position, length, _] if self.is_leaf => {
+                slice(bytes, position, length as usize)
+            }
+            [position, length, ..] => slice(bytes, position, length as usize),
+        };
         key.ok_or_else(|| self.damaged(index, "its key is not within the page"))
     }
 
@@ -261,7 +264,7 @@ impl<'a> Page<'a> {
     fn leaf_element(&self, index: usize) -> Result<Element<'a>, EtcdFileError> {
         let ([flags, position, key_bytes, value_bytes], bytes) = self.element_header(index);
         let entry_bytes = (key_bytes as usize).saturating_add(value_bytes as usize);
-        let Some(entry) = slice(bytes, position as usize, entry_bytes) else {
+        let Some(entry) = slice(bytes, position, entry_bytes) else {
             return Err(self.damaged(index, "its key and value are not within the page"));
         };
         let (key, value) = entry.split_at(key_bytes as usize);
@@ -370,7 +373,7 @@ impl<'a> BucketReader<'a> {
             last_key: None,
             seek_error: None,
         };
-        elements.seek_error = elements.seek(self.root_page(), key).err();
+        elements.seek_error = self.root_page().and_then(|root| elements.seek(root, key)).err();
         elements
     }
 }
@@ -411,12 +414,8 @@ struct Elements<'a> {
 impl<'a> Elements<'a> {
     /// Descends from `root`, so that the iterator begins with the first key at or after `key`. `path` gets each page on the way,
     /// with the index of its next element to visit.
-    fn seek(
-        &mut self,
-        root: Result<Page<'a>, EtcdFileError>,
-        key: &[u8],
-    ) -> Result<(), EtcdFileError> {
-        let mut page = root?;
+    fn seek(&mut self, root: Page<'a>, key: &[u8]) -> Result<(), EtcdFileError> {
+        let mut page = root;
         loop {
             let position = page.search(key)?;
             if page.is_leaf {
@@ -501,8 +500,8 @@ fn damaged(page: u64, reason: String) -> EtcdFileError {
     EtcdFileError::Page { page, reason }
 }
 
-fn slice(bytes: &[u8], position: usize, length: usize) -> Option<&[u8]> {
-    bytes.get(position..)?.get(..length)
+fn slice(bytes: &[u8], position: u32, length: usize) -> Option<&[u8]> {
+    bytes.get(position as usize..)?.get(..length)
 }
 
 fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {

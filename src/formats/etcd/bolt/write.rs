@@ -86,7 +86,7 @@ impl Layout {
         for number in [0, 1] {
             write_meta(&mut head, number, end_page);
         }
-        write_page_header(&mut head, FREE_LIST_PAGE, KIND_FREE_LIST, 0, 1);
+        write_empty_page_header(&mut head, FREE_LIST_PAGE, KIND_FREE_LIST);
         pad_to_page(&mut head);
         write_root(&mut head, buckets, &roots);
         head.unsplit(branches);
@@ -132,7 +132,7 @@ impl Trees {
 
 /// Writes meta page `number` of a file of `page_count` pages. `number` is its transaction id too: bbolt uses the higher one.
 fn write_meta(out: &mut BytesMut, number: u64, page_count: u64) {
-    write_page_header(out, number, KIND_META, 0, 1);
+    write_empty_page_header(out, number, KIND_META);
     let begin = out.len();
     out.put_u32_le(MAGIC);
     out.put_u32_le(VERSION);
@@ -157,7 +157,7 @@ fn write_root(out: &mut BytesMut, buckets: &[NewBucket<'_>], roots: &[Option<u64
             value.put_u64_le(root.unwrap_or(0));
             value.put_u64_le(0);
             if root.is_none() {
-                write_page_header(value, 0, KIND_LEAF, 0, 1);
+                write_empty_page_header(value, 0, KIND_LEAF);
             }
         });
     }
@@ -282,6 +282,11 @@ fn write_page_header(
     out.put_u16_le(kind);
     out.put_u16_le(element_count as u16);
     out.put_u32_le((page_count - 1) as u32);
+}
+
+/// Appends the header of a single bbolt page that has no elements.
+fn write_empty_page_header(out: &mut BytesMut, page: u64, kind: u16) {
+    write_page_header(out, page, kind, 0, 1);
 }
 
 fn pad_to_page(out: &mut BytesMut) {

@@ -258,7 +258,7 @@ fn the_position_equals_that_of_the_view() {
 /// Restores a snapshot of `store`, with `bump` added to the revision.
 fn restored(store: &mut Store, bump: u64) -> Store {
     let database = Database::from_bytes(to_bytes(store.publish()).unwrap()).expect("a database");
-    let mut restored = restore::read(&database, bump).expect("a store");
+    let mut restored = restore::build(&database, bump, |_| Ok(())).expect("a store");
     history::restore(&database, &mut restored).expect("a history");
     restored
 }
@@ -350,7 +350,7 @@ fn a_read_of_a_running_etcd_counts_only_if_no_transaction_has_ended_meanwhile() 
         file.as_file().write_all_at(&bytes, 0).expect("written");
     };
     commit();
-    let revision = |database: &Database| restore::position(database, 0).map(|it| it.revision);
+    let revision = |database: &Database| restore::position(database).map(|it| it.revision);
     assert_eq!(live::read(file.path(), revision).expect("sound"), Some(Revision(101)));
     let overtaken = live::read(file.path(), |database| {
         commit();

@@ -70,6 +70,11 @@ impl ImportError {
         Self::Database { path: path.to_owned(), source }
     }
 
+    /// The error for the invalid or missing entry `index` of etcd's log.
+    pub(super) fn entry(index: u64, reason: impl ToString) -> Self {
+        Self::Entry { index, reason: reason.to_string() }
+    }
+
     /// Whether this error means that etcd's files are damaged, rather than missing, inaccessible or the wrong ones.
     pub fn is_damage(&self) -> bool {
         match self {

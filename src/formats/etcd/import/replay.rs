@@ -18,8 +18,6 @@ use crate::etcd::v2::{MalformedV2, NodeSpace, V2Contents};
 use crate::etcd::wal::EtcdLog;
 use crate::etcd::wal::message::{HardState, Position, WalEntry};
 
-const MISSING_ENTRY: &str = "it is committed, and missing";
-
 /// Summary of the replay of etcd's log: the cluster's members, the number of applied entries, and the last entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplayReport {
@@ -126,12 +124,14 @@ impl<'a> Replay<'a> {
     pub(super) fn end(&self) -> Result<(HardState, Position), ImportError> {
         // The entries that the database or the `.snap` file has are committed, even if the log's hard state lags.
         let commit = self.log.state.commit.max(self.consistent_index).max(self.begin);
-        let invalid = |index, reason: &str| ImportError::Entry { index, reason: reason.to_owned() };
         let term = self.term_at(commit)?;
         let mut last = Position { index: commit, term };
         for entry in self.entries_to_replay()?.into_iter().filter(|entry| entry.index > commit) {
             if entry.term < last.term {
-                return Err(invalid(entry.index, "its term is lower than that of the one before"));
+                return Err(ImportError::entry(
+                    entry.index,
+                    "its term is lower than that of the one before",
+                ));
             }
             last = Position { index: entry.index, term: entry.term };
         }
@@ -139,7 +139,7 @@ impl<'a> Replay<'a> {
         let HardState { term, vote, .. } = self.log.state;
         let (term, vote) = if term < last.term { (last.term, 0) } else { (term, vote) };
         if term.max(last.index) > RECEIVED_NUMBER_MAX {
-            return Err(invalid(last.index, "index or term out of range"));
+            return Err(ImportError::entry(last.index, "index or term out of range"));
         }
         Ok((HardState { term, vote, commit }, last))
     }
@@ -149,7 +149,7 @@ impl<'a> Replay<'a> {
         match self.log.term(index) {
             Some(term) => Ok(term),
             None if index == 0 => Ok(0),
-            None => Err(ImportError::Entry { index, reason: MISSING_ENTRY.to_owned() }),
+            None => Err(ImportError::entry(index, "it is committed, and missing")),
         }
     }
 
@@ -246,9 +246,7 @@ impl Import<'_> {
     }
 
     fn decode(&mut self, entry: &WalEntry) -> Result<EntryEffect, ImportError> {
-        self.decoder
-            .decode(entry)
-            .map_err(|reason| ImportError::Entry { index: entry.index, reason })
+        self.decoder.decode(entry).map_err(|reason| ImportError::entry(entry.index, reason))
     }
 
     /// Applies an entry of etcd's WAL; the store rejects the same requests as etcd did. A membership change does not update the
@@ -273,9 +271,8 @@ impl Import<'_> {
             }
             Some(_) => {
                 let applied = self.store.applied();
-                let batch = Batch::decode(effect.into_batch(applied.0)).map_err(|error| {
-                    ImportError::Entry { index: entry.index, reason: error.to_string() }
-                })?;
+                let batch = Batch::decode(effect.into_batch(applied.0))
+                    .map_err(|error| ImportError::entry(entry.index, error))?;
                 self.store.apply(applied.next(), self.store.term(), &batch)?;
                 self.v3_entries += 1;
             }

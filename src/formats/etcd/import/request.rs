@@ -268,8 +268,7 @@ impl Hashing<'_> {
         }
         // Derive bcrypt's salt from the entry and the user alone, so that it reveals nothing about the password.
         let digest = Sha1::new().chain_update(self.salt).chain_update(user).finalize();
-        let mut salt = [0; 16];
-        salt.copy_from_slice(&digest[..16]);
+        let salt = *digest.first_chunk().expect("invariant: a SHA-1 is longer than a salt");
         let hash = bcrypt::hash_with_salt(password, BCRYPT_COST, salt);
         let hash = hash.map_err(|error| format!("the password of user {user:?}: {error}"))?;
         *hashed = BASE64.encode(hash.to_string());

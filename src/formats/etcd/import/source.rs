@@ -20,6 +20,8 @@ use crate::etcd::{EtcdFileError, Unreadable, restore};
 
 /// The first version of etcd without the v2 API. From then on, a log that lacks its first entries needs no `.snap` file.
 const FIRST_WITHOUT_V2: (u64, u64) = (3, 6);
+/// The cluster version of a database that records none.
+const NO_VERSION: (u64, u64) = (0, 0);
 
 /// The database, log and `.snap` file of a stopped etcd member, opened and checked against each other.
 pub struct EtcdFiles {
@@ -112,12 +114,14 @@ impl EtcdFiles {
         }
         let path = snap_dir.join(format!("{snapshot_index:016x}.snap.db"));
         if !path.exists() {
-            // A database older than the `.snap` file is an error, unless its index is 0: then the cluster has only had v2 keys.
-            let path = self.path.clone();
-            return if database_index == 0 {
-                Ok(())
-            } else {
-                Err(ImportError::Lags { path, found: database_index, expected: snapshot_index })
+            return match database_index {
+                // The cluster has only had v2 keys, so its database may be older than the `.snap` file.
+                0 => Ok(()),
+                found => Err(ImportError::Lags {
+                    path: self.path.clone(),
+                    found,
+                    expected: snapshot_index,
+                }),
             };
         }
         self.database =
@@ -152,7 +156,7 @@ impl EtcdFiles {
         // Detect a database restored from a backup of Urd, on which no etcd has run yet: it has Urd's bucket and no cluster
         // version. Its v2 keys are in the database, not in a `.snap` file.
         let is_urd_backup =
-            self.cluster_version()? == (0, 0) && self.bucket(buckets::URD)?.is_some();
+            self.cluster_version()? == NO_VERSION && self.bucket(buckets::URD)?.is_some();
         let resumption = Resumption {
             // Ignore the v2 store of etcd 3.6 and later: it is made anew for each `.snap` file, so members' v2 indexes differ.
             has_v2: !self.is_without_v2()? && !is_urd_backup,
@@ -162,7 +166,7 @@ impl EtcdFiles {
         let continuation = self.replay()?.resume(store, now, resumption)?;
         // To check that etcd's database and log are of one cluster, accept any member that both name: a member that has just
         // joined may not be in its own database yet.
-        let is_in_log = |id| store.members().get(id).is_some() || store.is_removed(id);
+        let is_in_log = |id| store.members().get(id).is_some() || store.members().is_removed(id);
         self.check_same_cluster(|id| !self.lacks_log_start() && is_in_log(MemberId(id)))?;
         Ok(continuation)
     }
@@ -176,11 +180,8 @@ impl EtcdFiles {
         }
         let ids = self.member_ids(&[buckets::MEMBERS, buckets::MEMBERS_REMOVED])?;
         let log_member = self.log.owner.member;
-        if ids.is_empty()
-            || log_member == 0
-            || ids.contains(&log_member)
-            || ids.into_iter().any(is_in_log)
-        {
+        let lacks_ids = ids.is_empty() || log_member == 0;
+        if lacks_ids || ids.contains(&log_member) || ids.into_iter().any(is_in_log) {
             return Ok(());
         }
         Err(ImportError::OtherCluster { path: self.path.clone(), owner: log_member })
@@ -256,7 +257,7 @@ impl EtcdFiles {
         Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))
     }
 
-    /// The major and minor number of the cluster version. Zeros if the database has none.
+    /// The major and minor number of the cluster version. `NO_VERSION` if the database has none.
     fn cluster_version(&self) -> Result<(u64, u64), ImportError> {
         let version = self.read_value(buckets::CLUSTER, cluster::VERSION)?;
         let version = version.and_then(|text| std::str::from_utf8(text).ok()).unwrap_or_default();

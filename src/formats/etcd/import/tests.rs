@@ -17,7 +17,7 @@ use super::replay::Resumption;
 use super::{Continuation, ImportError, Replay, ReplayReport};
 use crate::etcd::v2::request::EtcdV2Request;
 use crate::etcd::wal::EtcdLog;
-use crate::etcd::wal::message::{ConfChange, HardState, Owner, Position, WalEntry};
+use crate::etcd::wal::message::{ConfChange, ConfState, HardState, Owner, Position, WalEntry};
 use crate::etcd::wal::write::{EtcdLogWriter, file_name};
 
 const OWNER: Owner = Owner { member: 1, cluster: 9 };
@@ -106,7 +106,7 @@ fn a_killed_member_may_not_have_written_its_commit_index() {
 fn a_log_that_ends_with_its_snapshot_has_the_term_of_that_snapshot() {
     let last = Position { index: 100, term: 2 };
     let mut writer = EtcdLogWriter::new(OWNER);
-    writer.snapshot(last, &[1, 2, 3]);
+    writer.snapshot(last, &ConfState { voters: vec![1, 2, 3], ..ConfState::default() });
     // The member has campaigned in vain.
     writer.state(HardState { term: 5, vote: 1, commit: 100 });
     let log = EtcdLog::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap();
@@ -186,7 +186,7 @@ fn translated_entries_have_the_same_result_as_committed_ones() {
         let view = store.publish();
         assert_eq!(store.check(), []);
         let node = view.v2_get(&V2Path::new("/despite-the-alarm"), false, 0).unwrap().unwrap().node;
-        (view.members().clone(), view.removed_members(), view.revision(), node.created_index)
+        (view.members().clone(), view.members().removed().to_vec(), view.revision(), node.created_index)
     });
     let results: Vec<_> = results.collect();
     assert!(results.iter().all(|result| *result == results[0]), "{results:#?}");
@@ -213,7 +213,10 @@ fn replaced_entries_after_a_snapshot_are_not_in_the_log() {
         (1..=4).for_each(|index| writer.entry(&entry(index, 1)));
         match is_overwritten {
             true => writer.entry(&entry(2, 2)),
-            false => writer.snapshot(Position { index: 2, term: 2 }, &[1]),
+            false => writer.snapshot(
+                Position { index: 2, term: 2 },
+                &ConfState { voters: vec![1], ..ConfState::default() },
+            ),
         }
         let log = EtcdLog::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap();
         assert_eq!((log.entries_after(2).unwrap().len(), log.term(2)), (0, Some(2)));

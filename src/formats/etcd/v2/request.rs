@@ -73,13 +73,9 @@ impl EtcdV2Request {
         if self.method == "SYNC" {
             return V2Effect::Expire(self.time);
         }
-        let (path, is_auth) = match NodeSpace::of(&self.path) {
+        let path = match NodeSpace::of(&self.path) {
             Some(NodeSpace::Cluster(path)) => return self.cluster_effect(&path),
-            Some(NodeSpace::Store(path)) => match path.as_str().strip_prefix('/') {
-                Some(_) => (path.as_str().to_owned(), false),
-                // etcd keeps v2's users and roles in the directory `2`. Remove that prefix from the path.
-                None => (path.as_str().trim_start_matches(|it| it != '/').to_owned(), true),
-            },
+            Some(NodeSpace::Store(path)) => path,
             None => return V2Effect::None,
         };
         let has_comparison = self.prev_index > 0 || !self.prev_value.is_empty();
@@ -90,7 +86,9 @@ impl EtcdV2Request {
         V2Effect::Store(V2Request {
             is_guest: false,
             action: action.into(),
-            path,
+            // The store keeps v2's users and roles below `2/`, and keys below `/`. A request omits the `2`, and sets `auth`.
+            auth: !path.as_str().starts_with('/'),
+            path: path.as_str().trim_start_matches(|it| it != '/').to_owned(),
             value: self.value,
             dir: self.dir,
             recursive: self.recursive,
@@ -100,7 +98,6 @@ impl EtcdV2Request {
             expiration: Some(self.expiration).filter(|time| *time != 0),
             now,
             history,
-            auth: is_auth,
         })
     }
 

@@ -122,8 +122,9 @@ impl EtcdLog {
         // Read the file and do not map it, because etcd shortens a file when it is complete.
         File::open(path).ok()?.take(BEGINNING_BYTES).read_to_end(&mut beginning).ok()?;
         let mut log = Self::default();
+        let is_last = true;
         // Only the first records matter, so an error in a later one is ignored.
-        log.read_file(true, "", &beginning.into()).ok();
+        log.read_file(is_last, "", &beginning.into()).ok();
         Some(log.owner)
     }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use super::message::ConfState;
 use super::write::{EtcdLogWriter, file_name};
 use super::*;
 
@@ -14,13 +15,16 @@ fn entry(index: u64, term: u64, data: &[u8]) -> WalEntry {
 /// Two files. The first has entries 1 to 4; the second replaces 4 and adds 5.
 fn files() -> Vec<(String, Vec<u8>)> {
     let mut writer = EtcdLogWriter::new(OWNER);
-    writer.snapshot(Position::default(), &[]);
+    writer.snapshot(Position::default(), &ConfState::default());
     for index in 1..5 {
         writer.entry(&entry(index, 1, &[b'a'; 1000]));
     }
     writer.state(HardState { term: 1, vote: 7, commit: 3 });
     let first = writer.cut(OWNER);
-    writer.snapshot(Position { index: 3, term: 1 }, &[7]);
+    writer.snapshot(
+        Position { index: 3, term: 1 },
+        &ConfState { voters: vec![7], ..ConfState::default() },
+    );
     writer.entry(&entry(4, 2, b"other"));
     writer.entry(&entry(5, 2, &[b'b'; 2000]));
     writer.state(HardState { term: 2, vote: 7, commit: 4 });

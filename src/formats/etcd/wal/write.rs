@@ -67,16 +67,8 @@ impl EtcdLogWriter {
         self.append_record(STATE, Some(state.encode_to_vec()));
     }
 
-    /// Records a snapshot, which must already be on disk. `voters`: the cluster's members as of the snapshot.
-    pub fn snapshot(&mut self, position: Position, voters: &[u64]) {
-        self.snapshot_with_conf_state(
-            position,
-            &ConfState { voters: voters.to_vec(), ..ConfState::default() },
-        );
-    }
-
-    /// Records a snapshot, which must already be on disk, for a cluster that may have learners.
-    pub(crate) fn snapshot_with_conf_state(&mut self, position: Position, conf_state: &ConfState) {
+    /// Records a snapshot, which must already be on disk. `conf_state` has the cluster's members as of the snapshot.
+    pub fn snapshot(&mut self, position: Position, conf_state: &ConfState) {
         /// The protobuf field of a snapshot record that has raft's configuration, since etcd 3.5.
         const CONF_STATE: u32 = 3;
         let mut data = position.encode_to_vec();

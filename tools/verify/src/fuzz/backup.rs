@@ -83,7 +83,7 @@ fn restored(
         Ok(status) => outcome.count("keys", status.total_key as usize),
         Err(error) => outcome.text(&error),
     }
-    let mut store = restore::read(&database, 0)?;
+    let mut store = restore::read(&database)?;
     urd_formats::etcd::history::restore(&database, &mut store)?;
     assert_eq!(store.engine().check(), Ok(()));
     Ok(store)

@@ -10,7 +10,7 @@ use urd_formats::etcd::v2;
 use urd_formats::etcd::v2::request::EtcdV2Request;
 use urd_formats::etcd::wal::EtcdLog;
 use urd_formats::etcd::wal::message::{
-    ConfChange, HardState, Owner, Position, WalEntry, WalRecord,
+    ConfChange, ConfState, HardState, Owner, Position, WalEntry, WalRecord,
 };
 use urd_formats::etcd::wal::write::{EtcdLogWriter, file_name, put_record};
 use urd_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
@@ -36,7 +36,8 @@ pub fn target() -> FileTarget<Vec<EditedFile>> {
     import(&log, None, &mut store).expect("the entries are valid");
     let position = Position { index: log.state.commit, term: 1 };
     let data = v2::write::store(&store.view(), &[], true).expect("the files are sound");
-    let snap = EtcdRaftSnapshot { position, data: data.into() }.encode(vec![OWNER.member]);
+    let conf_state = ConfState { voters: vec![OWNER.member], ..ConfState::default() };
+    let snap = EtcdRaftSnapshot { position, data: data.into() }.encode(conf_state);
     let snap = EditedFile { name: SNAP.to_owned(), bytes: snap };
     let sets = vec![
         vec![named(0, 0, first), named(1, 9, second.clone())],
@@ -110,7 +111,7 @@ fn import(
 /// Returns two files of a log with all kinds of requests.
 fn log() -> (Vec<u8>, Vec<u8>) {
     let mut writer = EtcdLogWriter::new(OWNER);
-    writer.snapshot(Position::default(), &[]);
+    writer.snapshot(Position::default(), &ConfState::default());
     let mut index = 0;
     let mut add = |writer: &mut EtcdLogWriter, kind: u64, data: Vec<u8>| {
         index += 1;
