@@ -81,14 +81,12 @@ impl Authenticator {
     }
 
     /// Finds the user of a token, or else of a certificate with this common name. `password_hash` returns a user's present bcrypt
-    /// hash. `knows_all_tokens`: this shard knows all tokens that were assigned before the request. Otherwise a well-formed
-    /// simple token that it rejects is `Unknown`, not `Invalid`, since its login may not have reached this shard yet.
+    /// hash. A well-formed simple token that is rejected is `Unknown`, since its login may not have reached this shard yet.
     pub fn identify<'a>(
         &self,
         token: Option<&[u8]>,
         common_name: Option<&Arc<str>>,
         now: Now,
-        knows_all_tokens: bool,
         password_hash: impl FnOnce(&str) -> Option<&'a Bytes>,
     ) -> Proof {
         let Some(token) = token else {
@@ -100,9 +98,7 @@ impl Authenticator {
             Tokens::Simple { .. } => {
                 match self.simple_tokens.borrow().use_token(token, now.instant, password_hash) {
                     Some(user) => Proof::User(user),
-                    None if !knows_all_tokens && SimpleToken::is_well_formed(token) => {
-                        Proof::Unknown
-                    }
+                    None if SimpleToken::is_well_formed(token) => Proof::Unknown,
                     None => Proof::Invalid,
                 }
             }
@@ -145,22 +141,19 @@ mod tests {
         );
         authenticator.learn(&[Arc::new(token)], true);
         let name: Arc<str> = "bob".into();
-        let identify = |token: Option<&[u8]>, is_newest| {
-            authenticator.identify(token, Some(&name), now(), is_newest, |_| Some(&HASH))
+        let identify = |token: Option<&[u8]>| {
+            authenticator.identify(token, Some(&name), now(), |_| Some(&HASH))
         };
-        assert_eq!(identify(None, false), Proof::User("bob".into()));
-        assert_eq!(identify(Some(b"abcdefghabcdefgh.7"), false), Proof::User("alice".into()));
-        assert_eq!(
-            identify(Some(b"Bearer abcdefghabcdefgh.7"), false),
-            Proof::User("alice".into())
-        );
-        assert_eq!(identify(Some(b"abcdefghABCDEFGH.7"), false), Proof::Unknown);
-        assert_eq!(identify(Some(b"abcdefghABCDEFGH.7"), true), Proof::Invalid);
-        assert_eq!(identify(Some(b""), false), Proof::Invalid);
-        let nobody = authenticator.identify(None, None, now(), false, |_| None);
+        assert_eq!(identify(None), Proof::User("bob".into()));
+        assert_eq!(identify(Some(b"abcdefghabcdefgh.7")), Proof::User("alice".into()));
+        assert_eq!(identify(Some(b"Bearer abcdefghabcdefgh.7")), Proof::User("alice".into()));
+        assert_eq!(identify(Some(b"abcdefghABCDEFGH.7")), Proof::Unknown);
+        assert_eq!(identify(Some(b"abcdefghABCDEFGH.x")), Proof::Invalid);
+        assert_eq!(identify(Some(b"")), Proof::Invalid);
+        let nobody = authenticator.identify(None, None, now(), |_| None);
         assert_eq!(nobody, Proof::Nothing);
         authenticator.learn(&[], true);
-        assert_eq!(identify(Some(b"abcdefghabcdefgh.7"), false), Proof::Unknown);
+        assert_eq!(identify(Some(b"abcdefghabcdefgh.7")), Proof::Unknown);
     }
 
     #[test]

@@ -155,27 +155,24 @@ impl Jwt {
             return Err("another algorithm signed it");
         }
         let claims = decode_json_part(claims).ok_or("its claims cannot be read")?;
-        let expires_at =
-            integer_claim(&claims, "exp", u64::MAX).ok_or("its exp is not a number")?;
+        let expires_at = claims
+            .get("exp")
+            .map_or(Some(u64::MAX), whole_number)
+            .ok_or("its exp is not a number")?;
         if now >= expires_at {
             return Err("it has expired");
         }
-        if integer_claim(&claims, "nbf", 0).ok_or("its nbf is not a number")? > now {
+        if claims.get("nbf").map_or(Some(0), whole_number).ok_or("its nbf is not a number")? > now {
             return Err("it is not valid yet");
         }
         let user = claims["username"].as_str().ok_or("it has no username")?;
-        let revision = match integer_claim(&claims, "revision", 0) {
-            Some(revision) if claims["revision"].is_number() => revision,
-            _ => return Err("it has no revision"),
-        };
+        let revision = whole_number(&claims["revision"]).ok_or("it has no revision")?;
         let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| "its signature is wrong")?;
-        let is_signature_valid = match &self.verifying {
-            Verifying::Hmac(key) => hmac::verify(key, signed_part.as_bytes(), &signature).is_ok(),
-            Verifying::Public(key) => key.verify_sig(signed_part.as_bytes(), &signature).is_ok(),
+        let verified = match &self.verifying {
+            Verifying::Hmac(key) => hmac::verify(key, signed_part.as_bytes(), &signature),
+            Verifying::Public(key) => key.verify_sig(signed_part.as_bytes(), &signature),
         };
-        if !is_signature_valid {
-            return Err("its signature is wrong");
-        }
+        verified.map_err(|_| "its signature is wrong")?;
         Ok(Claims { user: user.into(), revision, expires_at })
     }
 }
@@ -185,13 +182,9 @@ fn decode_json_part(part: &str) -> Option<Value> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
-/// A numeric claim without its fraction. `default` if the claim is missing, `None` if it is not a number.
-fn integer_claim(claims: &Value, name: &str, default: u64) -> Option<u64> {
-    match claims.get(name) {
-        None => Some(default),
-        // The cast clamps a claim that is negative or too large to the range of `u64`.
-        Some(value) => value.as_u64().or_else(|| value.as_f64().map(|value| value as u64)),
-    }
+/// A claim's value without its fraction, clamped to the range of `u64`. `None` if it is not a number.
+fn whole_number(claim: &Value) -> Option<u64> {
+    claim.as_u64().or_else(|| claim.as_f64().map(|number| number as u64))
 }
 
 impl Signing {

@@ -1,6 +1,6 @@
 //! Passwords and their bcrypt hashes.
 //!
-//! bcrypt is slow on purpose, so callers use another thread, with a [`BcryptPermit`] for its bounded queue. A correct
+//! bcrypt is slow on purpose, so callers use another thread, with a permit for its bounded queue. A correct
 //! password is remembered for a while by a keyed hash, until its user's bcrypt hash changes. If many clients log in as
 //! the same user at once, the password is compared once, and all wait for the result.
 
@@ -11,7 +11,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use urd_base::error::Unavailable;
 
 /// Most passwords that one shard may queue for hashing or comparison on the bcrypt thread.
@@ -20,15 +20,25 @@ const CACHED_MAX: usize = 1024;
 const CACHED_SECONDS: u64 = 300;
 
 /// A shard's cache of verified passwords, for either v2's or v3's users.
-#[derive(Default)]
 pub struct Passwords {
     /// Random keys for the two 64-bit halves of a password's digest, so that clients cannot find a collision.
     keys: [RandomState; 2],
     cache: RefCell<HashMap<String, CachedPassword>>,
     /// The bcrypt comparisons in progress. Concurrent logins with the same user and password share one.
     attempts: RefCell<HashMap<Attempt, Weak<OnceCell<bool>>>>,
-    /// Each [`BcryptPermit`] holds a clone, so the reference count gives their number.
-    permits: Rc<()>,
+    /// The free slots in the bcrypt thread's queue.
+    permits: Semaphore,
+}
+
+impl Default for Passwords {
+    fn default() -> Self {
+        Self {
+            keys: Default::default(),
+            cache: RefCell::default(),
+            attempts: RefCell::default(),
+            permits: Semaphore::new(PERMITS_MAX),
+        }
+    }
 }
 
 /// A user, its bcrypt hash, and the digest of the password that is compared with it.
@@ -43,7 +53,7 @@ struct CachedPassword {
 /// Keeps the cached password hashes out of debug output.
 impl fmt::Debug for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Passwords").field("waiting", &self.permits_in_use()).finish_non_exhaustive()
+        f.debug_struct("Passwords").finish_non_exhaustive()
     }
 }
 
@@ -116,24 +126,9 @@ impl Passwords {
     }
 
     /// A slot in the bounded queue for the bcrypt thread, which is freed when the permit is dropped. `None` if the queue is full.
-    pub fn try_bcrypt_permit(&self) -> Option<BcryptPermit> {
-        if self.permits_in_use() >= PERMITS_MAX {
-            return None;
-        }
-        // The reference count of `permits` counts the slots in use.
-        Some(BcryptPermit { _counted: Rc::clone(&self.permits) })
+    pub fn try_bcrypt_permit(&self) -> Option<SemaphorePermit<'_>> {
+        self.permits.try_acquire().ok()
     }
-
-    /// The number of permits in use.
-    fn permits_in_use(&self) -> usize {
-        Rc::strong_count(&self.permits) - 1
-    }
-}
-
-/// A slot in the bounded queue for the bcrypt thread. Dropping the permit frees the slot.
-#[derive(Debug)]
-pub struct BcryptPermit {
-    _counted: Rc<()>,
 }
 
 #[cfg(test)]
@@ -156,7 +151,7 @@ mod tests {
         assert!(!knows(b"h", b"wrong", 0));
         assert!(!knows(b"other", b"right", 0));
         assert!(!passwords.is_cached("b", b"h", b"right", 0));
-        assert_eq!(format!("{passwords:?}"), "Passwords { waiting: 0, .. }");
+        assert_eq!(format!("{passwords:?}"), "Passwords { .. }");
     }
 
     #[test]

@@ -73,12 +73,12 @@ impl SimpleToken {
 
     /// Whether a text has the form of a token: 16 letters, a dot, and a number of at most 20 digits, as a `u64` has.
     pub fn is_well_formed(text: &[u8]) -> bool {
-        let dot = text.iter().position(|byte| *byte == b'.');
-        let (letters, dot_and_number) = text.split_at(dot.unwrap_or(text.len()));
-        letters.len() == LETTERS
-            && letters.iter().all(u8::is_ascii_alphabetic)
-            && matches!(dot_and_number, [_, digits @ ..] if (1..=20).contains(&digits.len())
-                && digits.iter().all(u8::is_ascii_digit))
+        let Some((letters, [b'.', digits @ ..])) = text.split_at_checked(LETTERS) else {
+            return false;
+        };
+        letters.iter().all(u8::is_ascii_alphabetic)
+            && (1..=20).contains(&digits.len())
+            && digits.iter().all(u8::is_ascii_digit)
     }
 
     /// The time from the token's last use, or from its assignment, until `now`.
@@ -129,17 +129,13 @@ impl SimpleTokens {
 
     /// Removes the least recently used half of the tokens.
     fn forget_half(&mut self, now: Instant) {
-        let mut idle_times: Vec<Duration> =
-            self.by_text.values().map(|token| token.idle_time(now)).collect();
-        let middle = idle_times.len() / 2;
-        let (fresher_half, &mut median, _) = idle_times.select_nth_unstable(middle);
-        // Many tokens may have the median's age. As many of them stay as the fresher half has.
-        let mut ties_left = fresher_half.iter().filter(|idle_time| **idle_time == median).count();
-        self.by_text.retain(|_, token| {
-            let stays_as_tie = token.idle_time(now) == median && ties_left > 0;
-            ties_left -= usize::from(stays_as_tie);
-            stays_as_tie || token.idle_time(now) < median
-        });
+        let mut tokens: Vec<_> =
+            self.by_text.iter().map(|(text, token)| (token.idle_time(now), text.clone())).collect();
+        let middle = tokens.len() / 2;
+        tokens.select_nth_unstable_by_key(middle, |(idle_time, _)| *idle_time);
+        for (_, text) in tokens.drain(middle..) {
+            self.by_text.remove(&text);
+        }
     }
 
     pub fn clear(&mut self) {

@@ -124,12 +124,7 @@ pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) 
     if needed == Need::Nobody {
         return serve(node, call);
     }
-    let proof = check_credentials(
-        &**node,
-        node.published().view.auth(),
-        &call.credentials,
-        /* knows_all_tokens */ false,
-    );
+    let proof = check_credentials(&**node, node.published().view.auth(), &call.credentials);
     if proof != Proof::Unknown {
         return serve_if_sufficient(node, call, needed, proof, serve);
     }
@@ -138,12 +133,7 @@ pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) 
         if let Err(unavailable) = linearizable(&node).await {
             return call.reply.fail(unavailable.into());
         }
-        let proof = check_credentials(
-            &*node,
-            node.published().view.auth(),
-            &call.credentials,
-            /* knows_all_tokens */ true,
-        );
+        let proof = check_credentials(&*node, node.published().view.auth(), &call.credentials);
         serve_if_sufficient(&node, call, needed, proof, serve);
     });
 }
@@ -181,30 +171,40 @@ fn serve_if_sufficient<N: ApiNode>(
     let client = Rc::clone(&call.credentials.client);
     // The wrapper carries the user, and logs the call if it is denied later.
     call.reply = ReplyWithUser { node: Rc::clone(node), method, client, user }.wrap(call.reply);
+    match check_caller(&**node, auth, &call, needed, caller) {
+        Ok(()) => serve(node, call),
+        Err(status) => call.reply.fail(status),
+    }
+}
+
+/// Checks that a call's user has the rights that are `needed`. `caller` is `Ok(None)` without credentials, and an error for
+/// invalid ones.
+fn check_caller<N: Tasks>(
+    node: &N,
+    auth: &Auth,
+    call: &Call,
+    needed: Need,
+    caller: Result<Option<Caller>, Rejected>,
+) -> Result<(), Status> {
     let verdict = caller.and_then(|caller| match needed {
         Need::User if caller.is_none() => Err(Rejected::UserNameEmpty),
-        Need::Anybody if caller.is_none() && is_costly_write(&call) => Err(Rejected::UserNameEmpty),
+        Need::Anybody if caller.is_none() && is_costly_write(call) => Err(Rejected::UserNameEmpty),
         Need::Root => auth.check_root(caller.as_ref()),
         _ => Ok(()),
     });
-    let status = match verdict {
-        // With `--initial-root-password-file`, authentication stays enabled. Only root gets that reason.
-        Ok(()) if method == Method::AuthDisable && node.state().limits.requires_auth => {
-            let denied = auth.check_root(call.reply.caller()).err();
-            denied.map_or_else(required_auth::cannot_disable_error, Status::from)
-        }
-        Ok(()) => return serve(node, call),
-        // As in etcd, a validation error has precedence over invalid credentials, unless the request is costly to decode.
-        Err(rejected @ (Rejected::InvalidAuthToken | Rejected::UserNameEmpty))
-            if !is_heavy(call.method, &call.message) =>
-        {
-            kv::validate_request(&**node, call.method, &call.message)
-                .err()
-                .unwrap_or_else(|| rejected.into())
-        }
-        Err(rejected) => rejected.into(),
-    };
-    call.reply.fail(status);
+    // As in etcd, a validation error has precedence over invalid credentials, unless the request is costly to decode.
+    if matches!(verdict, Err(Rejected::InvalidAuthToken | Rejected::UserNameEmpty))
+        && !is_heavy(call.method, &call.message)
+    {
+        kv::validate_request(node, call.method, &call.message)?;
+    }
+    verdict?;
+    // With `--initial-root-password-file`, authentication stays enabled. Only root gets that reason.
+    if call.method == Method::AuthDisable && node.state().limits.requires_auth {
+        auth.check_root(call.reply.caller())?;
+        return Err(required_auth::cannot_disable_error());
+    }
+    Ok(())
 }
 
 /// Whether a call is a write that is costly to decode or to append to the raft log. If anonymous, it is rejected before that
@@ -215,20 +215,15 @@ fn is_costly_write(call: &Call) -> bool {
             || is_heavy(call.method, &call.message))
 }
 
-/// Finds the user of a token, or else of the client's certificate. With `knows_all_tokens`, an unknown token is invalid. Without
-/// it, the token may be from a login that has not reached this shard yet, and gives `Proof::Unknown`.
-fn check_credentials<N: Tasks>(
-    node: &N,
-    auth: &Auth,
-    credentials: &Credentials,
-    knows_all_tokens: bool,
-) -> Proof {
+/// Finds the user of a token, or else of the client's certificate. A token that may be from a login that has not reached this
+/// shard yet gives `Proof::Unknown`.
+fn check_credentials<N: Tasks>(node: &N, auth: &Auth, credentials: &Credentials) -> Proof {
     let now = Now { instant: Instant::now(), unix_seconds: node.unix_seconds() };
     let Credentials { token, client } = credentials;
     let password_hash_of = |user: &str| auth.user(user).map(|user| user.password_hash());
     let common_name = client.common_name.as_ref();
     let token = token.as_ref().map(|Redacted(token)| &token[..]);
-    node.state().authenticator.identify(token, common_name, now, knows_all_tokens, password_hash_of)
+    node.state().authenticator.identify(token, common_name, now, password_hash_of)
 }
 
 /// The user that `proof` names, with the auth revision at which it was authenticated. `None` without credentials.
@@ -248,7 +243,7 @@ pub(crate) fn identify<N: Tasks>(
     auth: &Auth,
     credentials: &Credentials,
 ) -> Result<Option<Caller>, Rejected> {
-    caller_of(check_credentials(node, auth, credentials, /* knows_all_tokens */ true), auth)
+    caller_of(check_credentials(node, auth, credentials), auth)
 }
 
 /// Wraps a call's reply handle, so that it carries the authenticated user and logs requests that are denied.
