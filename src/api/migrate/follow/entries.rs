@@ -29,8 +29,6 @@ pub struct ChangeEntries {
     source_revision: Revision,
     changes: Vec<Change>,
     buffered_bytes: usize,
-    /// Number and bytes of the buffered key changes, without those of the newest revision, which may be incomplete.
-    whole_count_and_bytes: (usize, usize),
     /// Number of raft entries made so far for a revision that is being split.
     split_entries: u32,
     finished_entries: VecDeque<Changes>,
@@ -54,28 +52,26 @@ impl ChangeEntries {
 
     /// Buffers a key change copied from etcd, and finishes raft entries as they fill up. Changes must come in revision order.
     pub fn add(&mut self, change: Change) {
-        let change_bytes = change.key.len() + change.value.len() + CHANGE_OVERHEAD_BYTES;
+        let change_bytes = encoded_bytes_max(&change);
         let revision = Revision(change.revision);
-        if self.last_revision != revision {
-            if self.split_entries > 0 || change_bytes > CHANGE_BYTES_MAX {
-                // End the entry: a revision that is split must not share an entry with another revision.
-                self.flush();
-            }
-            // A new revision begins, so all buffered changes belong to whole revisions.
-            self.whole_count_and_bytes = (self.changes.len(), self.buffered_bytes);
+        // A revision that is split must not share an entry with another revision.
+        if self.last_revision != revision
+            && (self.split_entries > 0 || change_bytes > CHANGE_BYTES_MAX)
+        {
+            self.flush();
         }
         // If the entry is full, end it after its last whole revision. The changes of the newest revision begin the next one.
-        let (whole_count, whole_bytes) = self.whole_count_and_bytes;
+        let whole_count =
+            self.changes.partition_point(|earlier| earlier.revision < change.revision);
         if self.buffered_bytes + change_bytes > ENTRY_BYTES && whole_count > 0 {
             let rest = self.changes.split_off(whole_count);
-            let rest_bytes = self.buffered_bytes - whole_bytes;
-            self.finish_entry(false);
+            self.finish_whole_entry();
+            self.buffered_bytes = rest.iter().map(encoded_bytes_max).sum();
             self.changes = rest;
-            self.buffered_bytes = rest_bytes;
         }
         // A revision that is too large by itself continues in another entry.
         if self.buffered_bytes + change_bytes > SPLIT_ENTRY_BYTES && !self.changes.is_empty() {
-            self.finish_entry(true);
+            self.finish_continued_entry(/* piece */ Bytes::new());
         }
         self.last_revision = revision;
         if change_bytes > CHANGE_BYTES_MAX {
@@ -91,11 +87,7 @@ impl ChangeEntries {
         let mut rest = Bytes::from(message.encode_to_vec());
         while !rest.is_empty() {
             let piece = rest.split_to(rest.len().min(SPLIT_ENTRY_BYTES));
-            // Add an entry without changes whose revision continues in the next one, and put the piece into it.
-            self.finish_entry(true);
-            if let Some(entry) = self.finished_entries.back_mut() {
-                entry.piece = piece;
-            }
+            self.finish_continued_entry(piece);
         }
     }
 
@@ -103,33 +95,43 @@ impl ChangeEntries {
     /// two revisions.
     pub fn flush(&mut self) {
         if !self.changes.is_empty() || self.split_entries > 0 {
-            self.finish_entry(false);
+            self.finish_whole_entry();
         }
     }
 
-    /// Moves the buffered changes into a finished raft entry. With `has_more`, their revision continues in the next entry.
-    fn finish_entry(&mut self, has_more: bool) {
-        let changes = std::mem::take(&mut self.changes);
+    /// Moves the buffered changes into a finished raft entry that completes its last revision.
+    fn finish_whole_entry(&mut self) {
+        let entry = self.take_entry();
+        self.finished_revision =
+            entry.changes.last().map_or(self.last_revision, |change| Revision(change.revision));
+        self.split_entries = 0;
+        self.finished_entries.push_back(entry);
+    }
+
+    /// Moves the buffered changes into a finished raft entry whose revision continues in the next one. `piece` is empty, or a
+    /// part of a change that is too large for one entry.
+    fn finish_continued_entry(&mut self, piece: Bytes) {
+        let entry = Changes { has_more: true, piece, ..self.take_entry() };
+        self.split_entries += 1;
+        self.finished_entries.push_back(entry);
+    }
+
+    /// Takes the buffered changes, as the raft entry that follows the finished ones.
+    fn take_entry(&mut self) -> Changes {
         self.buffered_bytes = 0;
-        self.whole_count_and_bytes = (0, 0);
-        let last_revision =
-            changes.last().map_or(self.last_revision, |change| Revision(change.revision));
-        let entry = Changes {
+        Changes {
             after: self.finished_revision.0,
-            changes,
+            changes: std::mem::take(&mut self.changes),
             source_revision: self.source_revision.0,
             part: self.split_entries,
-            has_more,
-            piece: Bytes::new(),
-        };
-        self.finished_entries.push_back(entry);
-        if has_more {
-            self.split_entries += 1;
-        } else {
-            self.finished_revision = last_revision;
-            self.split_entries = 0;
+            ..Changes::default()
         }
     }
+}
+
+/// An upper bound of a change's size in a raft entry.
+fn encoded_bytes_max(change: &Change) -> usize {
+    change.key.len() + change.value.len() + CHANGE_OVERHEAD_BYTES
 }
 
 /// Takes the finished entries, the oldest first. More may follow after [`ChangeEntries::add`] or [`ChangeEntries::flush`].
