@@ -149,29 +149,29 @@ impl Migration {
     /// Updates this member's state of the migration from a published view, and wakes the waiting calls. Only needed if the view
     /// has a [`Mirror`](urd_store::mirror::Mirror), the replicated progress of a migration, or while [`Migration::is_on`].
     pub fn update_progress(&self, view: &View) {
-        // With `--migrate-from`, an empty store counts as copying even before the first entry, so that no client writes to it.
-        let is_about_to_begin = self.client.is_some() && is_empty(view);
-        let source_cluster_id = view.migration_record().map(|mirror| mirror.cluster_id);
+        let mirror = view.migration_record();
         // After the migration, the hold on etcd's leases still names that cluster, which is asked when they expire.
-        let cluster_id = source_cluster_id.or(view.lease_hold().map(|hold| hold.cluster_id));
+        let cluster_id = mirror
+            .map(|mirror| mirror.cluster_id)
+            .or(view.lease_hold().map(|hold| hold.cluster_id));
         if let (Some(cluster_id), Some(client)) = (cluster_id, &self.client)
             && self.source_cluster_id.swap(cluster_id, Relaxed) != cluster_id
         {
             // Accept only the etcd cluster with which the migration began: `--migrate-from` may name another one by now.
             client.stay_with(cluster_id);
         }
-        let phase = match view.migration_record() {
+        let phase = match mirror {
             Some(mirror) => Some(mirror.phase()),
-            None if is_about_to_begin => Some(Phase::Copying),
+            // With `--migrate-from`, an empty store counts as copying before the first entry, so that no client writes to it.
+            None if self.client.is_some() && is_empty(view) => Some(Phase::Copying),
             None => None,
         };
-        let is_settled = view.migration_record().is_some_and(|mirror| mirror.is_settled);
+        let is_settled = mirror.is_some_and(|mirror| mirror.is_settled);
         let new_progress = MigrationProgress { phase, revision: view.revision(), is_settled };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
             self.has_copied_data.store(true, Relaxed);
         }
-        if self.has_copied_data() || view.migration_record().is_some_and(|mirror| mirror.has_users)
-        {
+        if self.has_copied_data() || mirror.is_some_and(|mirror| mirror.has_users) {
             self.has_users.store(true, Release);
         }
         if phase == Some(Phase::Aborted) {

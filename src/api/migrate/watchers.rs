@@ -11,16 +11,14 @@ pub async fn count(client: &Client) -> Vec<Watchers> {
     let pages = client.get_each("/metrics").await.into_iter();
     let counts =
         pages.map(|(endpoint, page)| match page.and_then(|page| parse_watch_gauges(&page)) {
-            Ok((watchers, streams)) => {
-                Watchers { endpoint, watchers, streams, problem: String::new() }
-            }
+            Ok(gauges) => Watchers { endpoint, ..gauges },
             Err(problem) => Watchers { endpoint, problem, ..Watchers::default() },
         });
     counts.collect()
 }
 
 /// Reads the numbers of watchers and of watch streams from etcd's `/metrics` page.
-fn parse_watch_gauges(page: &[u8]) -> Result<(i64, i64), String> {
+fn parse_watch_gauges(page: &[u8]) -> Result<Watchers, String> {
     let page = String::from_utf8_lossy(page);
     let gauge = |name: &str| {
         let text = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -30,7 +28,7 @@ fn parse_watch_gauges(page: &[u8]) -> Result<(i64, i64), String> {
             .map(|number| i64::from(number as u32))
             .ok_or_else(|| format!("its metrics lack {name}"))
     };
-    Ok((gauge(WATCHERS)?, gauge(STREAMS)?))
+    Ok(Watchers { watchers: gauge(WATCHERS)?, streams: gauge(STREAMS)?, ..Watchers::default() })
 }
 
 #[cfg(test)]
@@ -40,7 +38,10 @@ mod tests {
     #[test]
     fn reads_both_gauges() {
         let page = format!("# TYPE {WATCHERS} gauge\n{STREAMS} 3\n{WATCHERS} 1.2e+06\n");
-        assert_eq!(parse_watch_gauges(page.as_bytes()), Ok((1_200_000, 3)));
+        assert_eq!(
+            parse_watch_gauges(page.as_bytes()),
+            Ok(Watchers { watchers: 1_200_000, streams: 3, ..Watchers::default() })
+        );
         assert_eq!(parse_watch_gauges(b"other 1\n"), Err(format!("its metrics lack {WATCHERS}")));
     }
 }

@@ -38,10 +38,9 @@ impl<M: MigratingMember> Follower<M> {
             && copied_revision > Revision(1)
             && !continues(&source_history, recorded_history, copied_revision)
         {
-            let recorded_history = Box::new(recorded_history.clone());
             return Err(Interruption::OtherHistory {
                 found: Box::new(source_history),
-                recorded: recorded_history,
+                recorded: Box::new(recorded_history.clone()),
                 copied: copied_revision,
             });
         }

@@ -29,6 +29,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use futures_lite::future::or;
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 use urd_base::history::{ClusterHistory, Timeline};
@@ -134,7 +135,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
         directory,
         version_polls: Cell::new(0),
         wants_fragments: Cell::new(false),
-        last_checked_lease: Cell::new(LeaseId(i64::MIN)),
+        next_lease_to_check: Cell::new(LeaseId(i64::MIN)),
         uncopied_position: Cell::new(None),
     };
     // A killed process may have left a downloaded snapshot.
@@ -151,11 +152,10 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
             continue;
         }
         let begun = tokio::time::Instant::now();
-        let Err(interruption) = follower.run_phase().await;
-        match interruption {
-            Interruption::Ended => return,
-            Interruption::NotLeading | Interruption::Phase => {}
-            _ => {
+        match follower.run_phase().await {
+            Ok(()) | Err(Interruption::NotLeading | Interruption::Phase) => {}
+            Err(Interruption::Ended) => return,
+            Err(interruption) => {
                 // After a long attempt the error counts as a new one: it gets a warning and the shortest pause.
                 if begun.elapsed() > 2 * PAUSE_MAX {
                     pause = PAUSE_MIN;
@@ -188,8 +188,8 @@ struct Follower<M> {
     /// Whether the next watch asks etcd to split large responses. It is toggled when a watch stays silent: etcd needs minutes to
     /// split a revision with 200,000 deletions, but cannot send more than 2 GiB unsplit.
     wants_fragments: Cell<bool>,
-    /// The lease id after which the next comparison of TTLs with etcd's continues.
-    last_checked_lease: Cell<LeaseId>,
+    /// The lease id at which the next comparison of TTLs with etcd's continues.
+    next_lease_to_check: Cell<LeaseId>,
     /// A position that the source has reported, and that the copy had not reached then.
     uncopied_position: Cell<Option<Position>>,
 }
@@ -212,33 +212,34 @@ impl<M: MigratingMember> Follower<M> {
     }
 
     /// Depending on the migration's phase, begins the migration, copies etcd's snapshot, or follows etcd's changes.
-    /// `Interruption::Phase` is no failure: it makes the caller call again for the next phase.
-    async fn run_phase(&self) -> UntilInterrupted {
+    /// After `Ok`, the caller calls again for the next phase.
+    async fn run_phase(&self) -> Result<(), Interruption> {
         let view = self.member.view();
-        let Some(mirror) = view.migration_record() else {
-            if !is_finished(&view) {
-                self.begin_migration(&view).await?;
-            }
-            return Err(Interruption::Phase);
+        let Some(phase) = view.migration_record().map(|mirror| mirror.phase()) else {
+            return if is_finished(&view) { Ok(()) } else { self.begin_migration(&view).await };
         };
-        match mirror.phase() {
-            Phase::Copying => {
-                self.copy_snapshot(&self.download_snapshot().await?).await?;
-                Err(Interruption::Phase)
-            }
-            Phase::Following | Phase::Switching => match self.copy_until_interrupted().await {
-                Err(interruption @ Interruption::Compacted) => {
-                    tracing::warn!(%interruption, "copying etcd's data again from the start");
-                    // Download etcd's new snapshot before clearing this cluster's data, which are the only copy if etcd fails.
-                    let download = self.download_snapshot().await?;
-                    self.clear_copied_data().await?;
-                    self.copy_snapshot(&download).await?;
-                    Err(Interruption::Phase)
-                }
-                outcome => outcome,
-            },
+        // A view keeps its memory and its files, and a standby follows its source for an unlimited time.
+        drop(view);
+        match phase {
+            Phase::Copying => self.copy_snapshot(&self.download_snapshot().await?).await,
+            Phase::Following | Phase::Switching => self.follow().await,
             Phase::Aborted => Err(Interruption::Ended),
         }
+    }
+
+    /// Keeps copying etcd's changes until an interruption. If etcd has compacted changes that are not copied yet, replaces the
+    /// copy by a new snapshot, and returns `Ok`.
+    async fn follow(&self) -> Result<(), Interruption> {
+        let Err(interruption) =
+            or(self.copy_changes(), self.copy_compactions_leases_and_users()).await;
+        if !matches!(interruption, Interruption::Compacted) {
+            return Err(interruption);
+        }
+        tracing::warn!(%interruption, "copying etcd's data again from the start");
+        // Download etcd's new snapshot before clearing this cluster's data, which are the only copy if etcd fails.
+        let download = self.download_snapshot().await?;
+        self.clear_copied_data().await?;
+        self.copy_snapshot(&download).await
     }
 
     /// Proposes the migration's first entry, which names etcd's cluster. While the cluster version is too low for that, it only
@@ -247,9 +248,8 @@ impl<M: MigratingMember> Follower<M> {
         if !view.members().version().has(Feature::Migration) {
             // Wait for the cluster version to rise, which happens some seconds after all members have started.
             tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
-            let version_polls = self.version_polls.get() + 1;
-            self.version_polls.set(version_polls);
-            if version_polls == VERSION_POLLS_UNTIL_WARNING {
+            self.version_polls.update(|polls| polls + 1);
+            if self.version_polls.get() == VERSION_POLLS_UNTIL_WARNING {
                 tracing::warn!(
                     "the migration cannot begin: a member of this cluster has not started yet, or has an older version"
                 );
@@ -362,11 +362,18 @@ fn is_future(status: &Status) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use std::net::TcpListener;
+    use std::pin::pin;
+    use std::sync::{Arc, Mutex};
 
-    use futures_lite::future::block_on;
+    use futures_lite::future::{block_on, poll_once};
+    use urd_base::ids::Term;
+    use urd_base::source::SourceCluster;
+    use urd_base::url::Url;
+    use urd_proto::authpb::User;
     use urd_store::Store;
-    use urd_store::mirror::{Changes, Copied};
+    use urd_store::command::{Batch, BatchBuilder, Command};
+    use urd_store::mirror::{Changes, Copied, MirrorRequest, MirroredUsers};
 
     use super::*;
 
@@ -374,11 +381,13 @@ mod tests {
     #[derive(Default)]
     struct NearlyFullLeader {
         applied: Mutex<Vec<Step>>,
+        /// `None` stands for an empty store.
+        published: Arc<Mutex<Option<View>>>,
     }
 
     impl MigratingMember for NearlyFullLeader {
         fn view(&self) -> View {
-            Store::new().view()
+            self.published.lock().unwrap().clone().unwrap_or_else(|| Store::new().view())
         }
 
         fn leads(&self) -> bool {
@@ -405,6 +414,49 @@ mod tests {
         fn record_caught_up(&self, _: SystemTime) {}
         fn record_held(&self, _: usize) {}
         fn record_watchers(&self, _: i64) {}
+    }
+
+    /// The view of a migration that has copied only the user `ann`.
+    fn view_during_copy() -> View {
+        let ann = User {
+            name: "ann".into(),
+            password: "hash".into(),
+            options: Some(Default::default()),
+            ..User::default()
+        };
+        let users = MirroredUsers { revision: 2, users: vec![ann], ..MirroredUsers::default() };
+        let mut store = Store::new();
+        for step in [Step::Begin(Begin { cluster_id: 7 }), Step::Users(users)] {
+            let mut batch = BatchBuilder::default();
+            batch.append_command(&Command::Mirror(MirrorRequest { step: Some(step) }));
+            let batch = Batch::decode(batch.finish()).unwrap();
+            let index = Index(store.applied().0 + 1);
+            store.apply(index, Term(1), &batch).unwrap().remove(0).unwrap();
+        }
+        store.publish()
+    }
+
+    #[tokio::test]
+    async fn a_phase_does_not_keep_its_first_view() {
+        let silent_etcd = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", silent_etcd.local_addr().unwrap());
+        let source = SourceCluster {
+            endpoints: vec![Url::parse(&url).unwrap()],
+            tls: Default::default(),
+            login: Default::default(),
+            ca_flag: "--cacert",
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let view = view_during_copy();
+        let name_in_view = Arc::downgrade(view.auth().user("ann").unwrap().name());
+        let published = Arc::new(Mutex::new(Some(view)));
+        let leader = NearlyFullLeader { published: Arc::clone(&published), ..Default::default() };
+
+        let mut copying =
+            pin!(run(leader, Client::start(&source).unwrap(), directory.path().to_owned()));
+        assert!(poll_once(&mut copying).await.is_none());
+        *published.lock().unwrap() = None;
+        assert!(name_in_view.upgrade().is_none());
     }
 
     #[test]

@@ -10,7 +10,6 @@
 //!   does not report this revision. There the leader compares names, roles and permissions, and passwords only at the end.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
-use std::ops::Bound;
 use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, sleep};
@@ -24,10 +23,12 @@ use urd_store::mirror::{MirroredCompaction, MirroredLease, Phase, Settled, Step}
 use urd_store::{Checked, View};
 
 use super::entries::lease_steps;
-use super::{Follower, Interruption, LEADER_CHECK_INTERVAL, MigratingMember, UntilInterrupted};
+use super::{Follower, Interruption, MigratingMember, UntilInterrupted};
 
 /// Shortest interval at which a migration polls the source etcd for changed compactions, leases and users.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the leader checks, between two comparisons, whether a switch waits for the last one.
+const SWITCH_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The interval between comparisons with etcd grows by a second per this many leases, since listing them loads etcd.
 const LEASES_PER_EXTRA_SECOND: usize = 10_000;
 /// The watch that copies etcd's changes counts as broken if it delivers nothing for this long while etcd has newer revisions.
@@ -46,46 +47,47 @@ impl<M: MigratingMember> Follower<M> {
     pub(super) async fn copy_compactions_leases_and_users(&self) -> UntilInterrupted {
         let mut next_comparison = Instant::now();
         // The last copied revision, and the time of the last progress, to detect a watch that has gone silent.
-        let mut progress_revision_and_time = (Revision(0), Instant::now());
+        let mut progress_revision = Revision(0);
+        let mut progress_time = Instant::now();
         // Samples of (etcd's newest revision, time). Once a sample's revision is copied, report "caught up as of" its time.
         let mut uncopied_samples: VecDeque<(Revision, SystemTime)> = VecDeque::new();
         loop {
-            let (phase, copied_revision) = self.phase_while_following()?;
+            let mirror = self.progress_while_following()?;
             while let Some((_, time)) =
-                uncopied_samples.pop_front_if(|(revision, _)| *revision <= copied_revision)
+                uncopied_samples.pop_front_if(|(revision, _)| revision.0 <= mirror.revision)
             {
                 self.member.record_caught_up(time);
             }
-            let switch_attempt = self.unsettled_switch();
-            let is_last_comparison = phase == Phase::Switching && switch_attempt.is_some();
+            let is_last_comparison = mirror.phase() == Phase::Switching && !mirror.is_settled;
             if Instant::now() < next_comparison && !is_last_comparison {
-                sleep(LEADER_CHECK_INTERVAL / 4).await;
+                sleep(SWITCH_POLL_INTERVAL).await;
                 continue;
             }
             let comparison_time = SystemTime::now();
             // Begin with a linearizable read, so that the responding member of etcd has all leases that were granted before.
             let etcd_revision = self.source_revision().await?;
-            let (_, copied_revision) = self.phase_while_following()?;
+            let copied_revision = Revision(self.progress_while_following()?.revision);
             self.check_and_record_source_history().await?;
             self.copy_compactions(copied_revision).await?;
             let are_leases_equal = self.update_leases(is_last_comparison).await?;
             self.update_users(is_last_comparison).await?;
             uncopied_samples.push_back((etcd_revision, comparison_time));
-            if copied_revision >= etcd_revision || copied_revision > progress_revision_and_time.0 {
-                progress_revision_and_time = (copied_revision, Instant::now());
-            } else if progress_revision_and_time.1.elapsed() > WATCH_SILENCE_MAX {
+            if copied_revision >= etcd_revision || copied_revision > progress_revision {
+                progress_revision = copied_revision;
+                progress_time = Instant::now();
+            } else if progress_time.elapsed() > WATCH_SILENCE_MAX {
                 // Try the other setting of `fragment`: etcd is slow to split a huge revision, and sends at most 2 GiB unsplit.
                 self.wants_fragments.set(!self.wants_fragments.get());
                 return Err(Interruption::Silent);
             }
             // Compare less often if there are many leases, since listing them loads etcd.
             let lease_count = self.fail_if_damaged(granted_ttls(&self.member.view()))?.len();
-            let extra_seconds =
-                u64::try_from(lease_count / LEASES_PER_EXTRA_SECOND).unwrap_or(u64::MAX);
+            let extra_seconds = (lease_count / LEASES_PER_EXTRA_SECOND) as u64;
             next_comparison =
                 Instant::now() + COMPARISON_INTERVAL + Duration::from_secs(extra_seconds);
             // Declare the copy complete only if this whole comparison with etcd ran within one attempt to switch to this cluster.
-            let is_same_attempt = is_last_comparison && self.unsettled_switch() == switch_attempt;
+            let is_same_attempt =
+                is_last_comparison && self.unsettled_switch() == Some(mirror.switches);
             if is_same_attempt && are_leases_equal && copied_revision >= etcd_revision {
                 self.propose_all([Step::Settled(Settled {})]).await?;
             }
@@ -136,13 +138,11 @@ impl<M: MigratingMember> Follower<M> {
         let mut removed_ids = Vec::new();
         for (id, times) in ids_to_check.into_iter().zip(lease_times) {
             // A lease exists at etcd if it has a granted TTL, even with no time left: with writes stopped, etcd cannot revoke it.
-            match Some(times.granted_ttl).filter(|ttl| *ttl > 0) {
-                Some(ttl) if local_ttls.get(&id) != Some(&ttl) => {
-                    updated.push(MirroredLease { id: id.0, ttl, remaining: 0 });
-                }
-                Some(_) => {}
-                None if local_ttls.contains_key(&id) => removed_ids.push(id.0),
-                None => {}
+            let ttl = times.granted_ttl;
+            if ttl > 0 && local_ttls.get(&id) != Some(&ttl) {
+                updated.push(MirroredLease { id: id.0, ttl, remaining: 0 });
+            } else if ttl <= 0 && local_ttls.contains_key(&id) {
+                removed_ids.push(id.0);
             }
         }
         self.propose_all(lease_steps(&updated, &removed_ids)).await?;
@@ -166,15 +166,13 @@ impl<M: MigratingMember> Follower<M> {
         let unlisted = local_ttls.keys().filter(|id| !etcd_leases.contains(id));
         let mut ids_to_check: Vec<LeaseId> = without_ttl.chain(unlisted).copied().collect();
         // Also check some known leases: one may have been granted again with the same id and another TTL.
-        let after_last_checked = (Bound::Excluded(self.last_checked_lease.get()), Bound::Unbounded);
-        let mut round_robin = local_ttls.range(after_last_checked).map(|(&id, _)| id);
+        let mut round_robin = local_ttls.range(self.next_lease_to_check.get()..).map(|(&id, _)| id);
         let recheck_count = if is_last_comparison { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
         ids_to_check.extend(round_robin.by_ref().take(recheck_count));
         ids_to_check.sort_unstable();
         ids_to_check.dedup();
         // Remember the lease id at which the next poll of etcd continues to check TTLs. After the highest id, wrap around.
-        let next_id = round_robin.next();
-        self.last_checked_lease.set(LeaseId(next_id.map_or(i64::MIN, |next_id| next_id.0 - 1)));
+        self.next_lease_to_check.set(round_robin.next().unwrap_or(LeaseId(i64::MIN)));
         ids_to_check
     }
 
@@ -187,8 +185,8 @@ impl<M: MigratingMember> Follower<M> {
             self.client.unary(Method::AuthStatus.path(), request).await;
         let is_equal = match status {
             Ok(status) => {
-                let local_state = (view.auth().is_enabled(), view.auth().revision());
-                local_state == (status.enabled, status.auth_revision)
+                status.enabled == view.auth().is_enabled()
+                    && status.auth_revision == view.auth().revision()
             }
             // etcd 3.4 has no `AuthStatus`, so a changed password does not show. The last comparison takes a snapshot in any
             // case, if the database is small.

@@ -6,7 +6,7 @@
 //! A watch that lags reads changes from etcd's database, where a compaction may have removed a part of a revision. So after such
 //! a read the leader checks that etcd can still read the revision before it. Then no later revision was compacted.
 
-use futures_lite::future::{or, poll_once};
+use futures_lite::future::poll_once;
 use tokio::time::{interval, sleep};
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -16,7 +16,7 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 use urd_rpc::method::Method;
-use urd_store::mirror::{Change, Changes, Phase, Step};
+use urd_store::mirror::{Change, Changes, Mirror, Phase, Step};
 
 use super::entries::ChangeEntries;
 use super::{
@@ -30,14 +30,9 @@ const ALL_KEYS: &[u8] = &[0];
 const COLLECTED_BYTES_MAX: usize = 1 << 20;
 
 impl<M: MigratingMember> Follower<M> {
-    /// Keeps copying etcd's changes into this cluster. Returns only with the reason why it cannot continue.
-    pub(super) async fn copy_until_interrupted(&self) -> UntilInterrupted {
-        or(self.copy_changes(), self.copy_compactions_leases_and_users()).await
-    }
-
     /// Watches all keys at etcd from the last copied revision on, and proposes their changes to this cluster.
-    async fn copy_changes(&self) -> UntilInterrupted {
-        let (_, copied_revision) = self.phase_while_following()?;
+    pub(super) async fn copy_changes(&self) -> UntilInterrupted {
+        let copied_revision = Revision(self.progress_while_following()?.revision);
         self.check_and_record_source_history().await?;
         // Check that etcd still has the last copied revision: it may have been restored from an old backup.
         self.check_readable(copied_revision).await?;
@@ -65,7 +60,7 @@ impl<M: MigratingMember> Follower<M> {
                 response = responses.next() => Some(response.ok_or(Interruption::Closed)?),
                 // End an idle watch, too, if this member has lost leadership or the migration has left these phases.
                 _ = leader_check.tick() => {
-                    self.phase_while_following()?;
+                    self.progress_while_following()?;
                     continue;
                 }
             };
@@ -92,20 +87,20 @@ impl<M: MigratingMember> Follower<M> {
     async fn wait_for_users(&self) -> Result<(), Interruption> {
         while !self.member.view().auth().is_enabled() && self.client.is_auth_enabled().await? {
             // Stop waiting if this member has lost leadership, or the migration has stopped following etcd.
-            self.phase_while_following()?;
+            self.progress_while_following()?;
             sleep(LEADER_CHECK_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// The migration's phase and the last copied revision. Fails unless this member leads, and is following etcd or switching.
-    pub(super) fn phase_while_following(&self) -> Result<(Phase, Revision), Interruption> {
+    /// The replicated progress of the migration. Fails unless this member leads, and is following etcd or switching.
+    pub(super) fn progress_while_following(&self) -> Result<Mirror, Interruption> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);
         }
         let mirror = self.migration_record()?;
         match mirror.phase() {
-            phase @ (Phase::Following | Phase::Switching) => Ok((phase, Revision(mirror.revision))),
+            Phase::Following | Phase::Switching => Ok(mirror),
             Phase::Copying | Phase::Aborted => Err(Interruption::Phase),
         }
     }
@@ -158,8 +153,10 @@ impl<M: MigratingMember> Follower<M> {
 struct ChangeCollector {
     /// The last revision whose changes were taken to be proposed.
     proposed_revision: Revision,
-    /// Revision and sub-revision of the last change.
-    last_revision_and_sub: (Revision, u32),
+    /// The revision of the last change.
+    last_revision: Revision,
+    /// The sub-revision of the last change.
+    last_sub: u32,
     /// Whether etcd's last watch response was a fragment, so that the next one may continue its revision.
     awaits_fragment: bool,
     /// etcd's newest revision, according to its last watch response.
@@ -178,7 +175,8 @@ impl ChangeCollector {
     fn new(copied_revision: Revision) -> Self {
         Self {
             proposed_revision: copied_revision,
-            last_revision_and_sub: (copied_revision, 0),
+            last_revision: copied_revision,
+            last_sub: 0,
             awaits_fragment: false,
             source_revision: copied_revision,
             revisions_in_response: 0,
@@ -220,20 +218,20 @@ impl ChangeCollector {
     fn add_event(&mut self, event: Event) -> Result<(), Interruption> {
         let event_type = event.r#type();
         let Some(kv) = event.kv else { return Ok(()) };
-        let (revision, sub) = self.last_revision_and_sub;
-        self.last_revision_and_sub = match kv.mod_revision - revision.0 {
-            0 => (revision, sub + 1),
-            1 => (revision.next(), 0),
-            // Every revision has a change, so one that the watch skips was compacted.
-            _ => return Err(Interruption::Compacted),
-        };
-        if self.last_revision_and_sub.1 == 0 {
+        if Revision(kv.mod_revision) == self.last_revision {
+            self.last_sub += 1;
+        } else if Revision(kv.mod_revision) == self.last_revision.next() {
+            self.last_revision = self.last_revision.next();
+            self.last_sub = 0;
             self.revisions_in_response += 1;
+        } else {
+            // Every revision has a change, so one that the watch skips was compacted.
+            return Err(Interruption::Compacted);
         }
         self.collected_bytes += kv.key.len() + kv.value.len();
         let deletion = Change {
             revision: kv.mod_revision,
-            sub: self.last_revision_and_sub.1,
+            sub: self.last_sub,
             key: kv.key,
             value: kv.value,
             ..Change::default()
@@ -252,16 +250,16 @@ impl ChangeCollector {
 
     /// Whether changes from etcd wait to be proposed, and no fragment of their last revision is still to arrive.
     fn has_whole_revisions(&self) -> bool {
-        self.last_revision_and_sub.0 > self.proposed_revision && !self.awaits_fragment
+        self.last_revision > self.proposed_revision && !self.awaits_fragment
     }
 
     /// Takes the changes that were received from etcd, divided into raft entries to propose.
     fn take_entries(&mut self) -> impl Iterator<Item = Changes> {
         self.entries.flush();
-        self.proposed_revision = self.last_revision_and_sub.0;
+        self.proposed_revision = self.last_revision;
         self.collected_bytes = 0;
         // If etcd has newer revisions than the watch has delivered, a compaction there may remove changes before they are sent.
-        self.may_lack_changes = self.source_revision > self.last_revision_and_sub.0;
+        self.may_lack_changes = self.source_revision > self.last_revision;
         &mut self.entries
     }
 }
