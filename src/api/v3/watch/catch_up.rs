@@ -78,21 +78,15 @@ impl WatchHub {
         if hub_stream.lagging_ids.is_empty() || self.is_full(stream) {
             return None;
         }
-        let first_id = hub_stream.next_lagging_id;
         let end_revision = self.next_revision;
         let sizes = self.sizes();
-        // Take the lagging watchers in the order of `catch_up`: round-robin by id.
-        let ids = hub_stream
-            .lagging_ids
-            .range(first_id..)
-            .chain(hub_stream.lagging_ids.range(..first_id));
-        let read_of = |id: &i64| {
-            let watcher = hub_stream.watchers.get(id)?;
+        let read_of = |id: i64| {
+            let watcher = hub_stream.watchers.get(&id)?;
             let group = self.groups.get(watcher.group)?;
             Some((watcher.next_revision, group.options, group.range.clone()))
         };
         let reads: Vec<(Revision, EventOptions, WatchedRange)> =
-            ids.take(STEP_WATCHERS_MAX).filter_map(read_of).collect();
+            hub_stream.lagging_in_turn().take(STEP_WATCHERS_MAX).filter_map(read_of).collect();
         let view = view.clone();
         Some(move || {
             for (next_revision, options, range) in
@@ -119,10 +113,8 @@ impl WatchHub {
         self.end_forbidden_watchers(view);
         let mut work = 0;
         while work < STEP_WATCHERS_MAX && !self.is_full(stream) {
-            // Pick the stream's next lagging watcher, round-robin by id.
             let hub_stream = &mut self.streams[stream];
-            let next_id = hub_stream.lagging_ids.range(hub_stream.next_lagging_id..).next();
-            let Some(&id) = next_id.or_else(|| hub_stream.lagging_ids.first()) else {
+            let Some(id) = hub_stream.lagging_in_turn().next() else {
                 return Ok(false);
             };
             hub_stream.next_lagging_id = id.wrapping_add(1);
@@ -130,6 +122,20 @@ impl WatchHub {
             work += if has_caught_up { 1 } else { LONG_READ_WEIGHT };
         }
         Ok(!self.streams[stream].lagging_ids.is_empty())
+    }
+
+    /// Ends a watcher that needs events from before the revision `compacted`.
+    fn end_compacted_watcher(&mut self, watcher_id: WatcherId, compacted: Revision) {
+        let response = WatchResponse {
+            watch_id: watcher_id.id,
+            canceled: true,
+            compact_revision: compacted.0,
+            ..self.empty_response(Revision(0))
+        };
+        self.remove(watcher_id);
+        // As in etcd, the id stays reserved until the client cancels the watcher.
+        self.streams[watcher_id.stream].reserve_ended_id(watcher_id.id);
+        self.streams[watcher_id.stream].outbox.push(&response);
     }
 
     /// Reads some events from the history for one lagging watcher. True if it has caught up, or has ended.
@@ -146,16 +152,7 @@ impl WatchHub {
             "invariant: a lagging watcher is before the synced ones"
         );
         if next_revision < view.compacted() {
-            let response = WatchResponse {
-                watch_id: id,
-                canceled: true,
-                compact_revision: view.compacted().0,
-                ..self.empty_response(Revision(0))
-            };
-            self.remove(watcher_id);
-            // As in etcd, the id stays reserved until the client cancels the watcher.
-            self.streams[stream].reserve_ended_id(id);
-            self.streams[stream].outbox.push(&response);
+            self.end_compacted_watcher(watcher_id, view.compacted());
             return Ok(true);
         }
         let Some(group) = self.groups.get(group) else { return Ok(true) };
@@ -166,6 +163,7 @@ impl WatchHub {
             group.options,
             sizes,
         )?;
+        let fragment_bytes = if accepts_fragments { self.fragment_bytes } else { usize::MAX };
         // The read has made no progress, so revision `next_revision` is too large to be encoded at once. It is sent in parts.
         if resume_revision == next_revision
             && next_revision < self.next_revision.min(view.revision().next())
@@ -175,7 +173,6 @@ impl WatchHub {
                 return Ok(false);
             }
             let head = WatchResponse { watch_id: id, ..self.empty_response(next_revision) };
-            let fragment_bytes = if accepts_fragments { Some(self.fragment_bytes) } else { None };
             let range = group.range.clone();
             let large =
                 LargeRevision::new(view, next_revision, range, group.options, head, fragment_bytes);
@@ -190,11 +187,7 @@ impl WatchHub {
                 watcher.progress_notification = ProgressNotification::Busy;
             }
             let events = events.freeze(&self.memory);
-            let parts = match accepts_fragments {
-                true => events.parts(0, self.fragment_bytes),
-                false => vec![events.as_one_response()],
-            };
-            for part in parts {
+            for part in events.parts(/* skipped */ 0, fragment_bytes) {
                 self.streams[stream].outbox.push_events(
                     part,
                     Revision(resume_revision.0 - 1),

@@ -31,12 +31,29 @@ const STEP_WATCHERS: usize = 1024;
 pub(super) struct Delivery {
     /// The first revision of the events that are being delivered.
     pub(super) first_revision: Revision,
-    /// Set while a large revision is read in several steps: the scan's state, the next change, and the view to read it from.
-    unfinished_scan: Option<(EventScan, WatchPosition, View)>,
-    /// The watcher groups that still wait for new events: each one's id and its events (`None` if too large to buffer).
-    pending_groups: VecDeque<(u32, Option<EncodedEvents>)>,
+    /// Set while a large revision is read in several steps.
+    unfinished_scan: Option<PausedScan>,
+    /// The watcher groups that still wait for new events.
+    pending_groups: VecDeque<GroupEvents>,
     /// The last watcher that has got its events, in the first of `pending_groups`. Delivery resumes after it.
     last_served: Option<WatcherId>,
+}
+
+/// A scan that has stopped within a large revision.
+#[derive(Debug)]
+struct PausedScan {
+    scan: EventScan,
+    /// The next change to read.
+    position: WatchPosition,
+    view: View,
+}
+
+/// The new events of one watcher group.
+#[derive(Debug)]
+struct GroupEvents {
+    group_id: u32,
+    /// `None` if they were too large to buffer: the group's watchers read them from the history.
+    events: Option<EncodedEvents>,
 }
 
 /// The state of a scan that encodes new events into the watcher groups that they match.
@@ -180,7 +197,7 @@ impl WatchHub {
         {
             self.next_revision = scan.last_revision.next();
             // A large revision is only partly read. Keep this view for the rest: later views may have it compacted.
-            delivery.unfinished_scan = Some((scan, position, view.clone()));
+            delivery.unfinished_scan = Some(PausedScan { scan, position, view: view.clone() });
         } else {
             self.next_revision = stopped_at.map_or(end_revision, WatchPosition::revision);
             delivery.pending_groups = self.take_events(scan);
@@ -196,25 +213,24 @@ impl WatchHub {
 
     /// Encodes the next part of a large revision's events, if `delivery` has a revision that is only partly read.
     fn continue_large_revision(&mut self, delivery: &mut Delivery) -> Checked<()> {
-        let Some((mut scan, position, view)) = delivery.unfinished_scan.take() else {
+        let Some(PausedScan { mut scan, position, view }) = delivery.unfinished_scan.take() else {
             return Ok(());
         };
         match scan.step(&mut self.groups, &view, position, self.next_revision, STEP_BYTES)? {
-            Some(position) => delivery.unfinished_scan = Some((scan, position, view)),
+            Some(position) => delivery.unfinished_scan = Some(PausedScan { scan, position, view }),
             None => delivery.pending_groups = self.take_events(scan),
         }
         Ok(())
     }
 
-    /// Takes the events that `scan` has encoded, with the id of each group of watchers. `None` means events that were too
-    /// large to buffer: the group's watchers read them from the history.
-    fn take_events(&mut self, scan: EventScan) -> VecDeque<(u32, Option<EncodedEvents>)> {
+    /// Takes the events that `scan` has encoded out of their watcher groups.
+    fn take_events(&mut self, scan: EventScan) -> VecDeque<GroupEvents> {
         let take_from_group = |group_id: u32| {
             let events = self.groups.get_mut(group_id)?.events.take()?;
             if events.has_overflowed {
-                return Some((group_id, None));
+                return Some(GroupEvents { group_id, events: None });
             }
-            Some((group_id, Some(events.freeze(&self.memory))))
+            Some(GroupEvents { group_id, events: Some(events.freeze(&self.memory)) })
         };
         scan.matched_groups.into_iter().filter_map(take_from_group).collect()
     }
@@ -240,13 +256,13 @@ impl WatchHub {
         }
         let mut watcher_ids = Vec::new();
         let mut watchers_served = 0;
-        while let Some((group, events)) = delivery.pending_groups.front() {
+        while let Some(GroupEvents { group_id, events }) = delivery.pending_groups.front() {
             if watchers_served >= STEP_WATCHERS {
                 self.delivery = Some(delivery);
                 return Ok(false);
             }
             let watchers_max = STEP_WATCHERS - watchers_served;
-            if let Some(group) = self.groups.get(*group) {
+            if let Some(group) = self.groups.get(*group_id) {
                 group.synced.append_after(delivery.last_served, watchers_max, &mut watcher_ids);
             }
             for ids_of_stream in watcher_ids.chunk_by(|one, next| one.stream == next.stream) {
@@ -300,12 +316,11 @@ impl WatchHub {
             if watcher.progress_notification == ProgressNotification::Quiet && events.is_some() {
                 watcher.progress_notification = ProgressNotification::Busy;
             }
-            let ids = if needs_fragments && watcher.accepts_fragments {
-                &mut fragmented_ids
+            if needs_fragments && watcher.accepts_fragments {
+                fragmented_ids.push(watcher_id.id);
             } else {
-                &mut unfragmented_ids
-            };
-            ids.push(watcher_id.id);
+                unfragmented_ids.push(watcher_id.id);
+            }
         }
         let Some(events) = events else {
             for id in unfragmented_ids {
@@ -317,7 +332,7 @@ impl WatchHub {
             stream.outbox.push_events(events.as_one_response(), last_revision, unfragmented_ids);
         }
         if !fragmented_ids.is_empty() {
-            for part in events.parts(0, self.fragment_bytes) {
+            for part in events.parts(/* skipped */ 0, self.fragment_bytes) {
                 stream.outbox.push_events(part, last_revision, fragmented_ids.clone());
             }
         }

@@ -41,11 +41,9 @@ struct KeyEntry {
     group: u32,
 }
 
-impl KeyEntry {
-    /// The key's 32-bit hash repeated to 64 bits, since the hash table uses both the high and the low bits.
-    fn table_hash(&self) -> u64 {
-        u64::from(self.hash) << 32 | u64::from(self.hash)
-    }
+/// A key's 32-bit hash repeated to 64 bits, since the hash table uses both the high and the low bits.
+fn table_hash(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
 }
 
 #[derive(Debug, Default)]
@@ -93,9 +91,9 @@ impl WatcherGroups {
         let WatcherGroup { range, options, .. } = self.slab.remove(group_id as usize);
         match range.end {
             WatchedRangeEnd::OneKey => {
-                let entry = self.key_entry(&range.key, group_id);
+                let hash = self.key_hash(&range.key);
                 let found =
-                    self.by_key.find_entry(entry.table_hash(), |other| other.group == group_id);
+                    self.by_key.find_entry(table_hash(hash), |other| other.group == group_id);
                 found.expect("invariant: each group is in a table").remove();
             }
             WatchedRangeEnd::Prefix => {
@@ -117,8 +115,8 @@ impl WatcherGroups {
         }
     }
 
-    fn key_entry(&self, key: &[u8], group: u32) -> KeyEntry {
-        KeyEntry { hash: self.hasher.hash_one(key) as u32, group }
+    fn key_hash(&self, key: &[u8]) -> u32 {
+        self.hasher.hash_one(key) as u32
     }
 
     /// The id of the group whose watchers have exactly this range and these options.
@@ -147,8 +145,12 @@ impl WatcherGroups {
         let group_id = u32::try_from(slot).expect("invariant: memory ends before the numbers");
         match range.end {
             WatchedRangeEnd::OneKey => {
-                let entry = self.key_entry(&range.key, group_id);
-                self.by_key.insert_unique(entry.table_hash(), entry, KeyEntry::table_hash);
+                let hash = self.key_hash(&range.key);
+                self.by_key.insert_unique(
+                    table_hash(hash),
+                    KeyEntry { hash, group: group_id },
+                    |entry| table_hash(entry.hash),
+                );
             }
             WatchedRangeEnd::Prefix => {
                 self.by_prefix.entry(range.key).or_default().insert(group_id)
@@ -180,10 +182,8 @@ impl WatcherGroups {
 
     /// Appends the ids of the watcher groups that watch exactly `key`.
     fn find_key(&self, key: &[u8], found: &mut Vec<u32>) {
-        // Only the probe's hash is used, so its group id does not matter.
-        let probe = self.key_entry(key, 0);
-        let same_hash =
-            self.by_key.iter_hash(probe.table_hash()).filter(|entry| entry.hash == probe.hash);
+        let hash = self.key_hash(key);
+        let same_hash = self.by_key.iter_hash(table_hash(hash)).filter(|entry| entry.hash == hash);
         let watches_key = |entry: &&KeyEntry| *self.slab[entry.group as usize].range.key == *key;
         let first_new = found.len();
         found.extend(same_hash.filter(watches_key).map(|entry| entry.group));

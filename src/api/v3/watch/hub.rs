@@ -319,7 +319,6 @@ impl WatchHub {
         // While new events are still being queued for some watchers, report progress only up to the revision before them.
         let next_revision =
             self.delivery.as_ref().map_or(self.next_revision, |delivery| delivery.first_revision);
-        let header = self.header;
         let mut checked_count = 0;
         for stream_id in first_stream..=last_stream {
             if checked_count >= INTERVAL_WATCHERS {
@@ -339,18 +338,15 @@ impl WatchHub {
                     continue;
                 }
                 // Each interval resets a watcher to `Quiet`. If it still is, it has had no events since.
-                if std::mem::replace(
-                    &mut watcher.progress_notification,
-                    ProgressNotification::Quiet,
-                ) == ProgressNotification::Quiet
-                {
-                    let header = Some(ResponseHeader { revision: sent_revision.0, ..header });
+                if watcher.progress_notification == ProgressNotification::Quiet {
+                    let header = Some(ResponseHeader { revision: sent_revision.0, ..self.header });
                     stream.outbox.push_progress(&WatchResponse {
                         header,
                         watch_id,
                         ..Default::default()
                     });
                 }
+                watcher.progress_notification = ProgressNotification::Quiet;
             }
         }
         None

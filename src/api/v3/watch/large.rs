@@ -34,30 +34,32 @@ pub struct LargeRevision {
     options: EventOptions,
     /// The template of the responses: header and watch id, without events.
     head: WatchResponse,
-    /// Limit of the bytes of events in a fragment, which only a single event may exceed. `None`: the watcher takes no fragments.
-    fragment_bytes: Option<usize>,
+    /// Limit of the bytes of events in a fragment, which only a single event may exceed. `usize::MAX` for no fragments.
+    fragment_bytes: usize,
     /// The next change to count when computing a response's length before sending it. `None` at the end of the revision.
     next_to_measure: Option<WatchPosition>,
     /// Bytes of the current response's events that are still to be sent.
     unsent_bytes: usize,
     /// Number of events in the watch response that is being sent, for the metrics.
     event_count: usize,
-    /// The first change whose event is not completely encoded, and the number of that event's bytes that are encoded.
-    next_change_and_offset: (WatchPosition, usize),
+    /// The first change whose event is not completely encoded.
+    next_to_encode: WatchPosition,
+    /// The bytes of the event at `next_to_encode` that earlier parts had.
+    bytes_to_skip: usize,
     /// The rest of an encoded event that did not fit into the previous part of the response.
     event_rest: Bytes,
 }
 
 impl LargeRevision {
     /// Prepares to send one watcher the events of a revision that is too large to be encoded at once. `head` is its response
-    /// without events. `fragment_bytes` is `None` unless the watcher accepts fragments.
+    /// without events. `fragment_bytes` is `usize::MAX` unless the watcher accepts fragments.
     pub(super) fn new(
         view: &View,
         revision: Revision,
         range: WatchedRange,
         options: EventOptions,
         head: WatchResponse,
-        fragment_bytes: Option<usize>,
+        fragment_bytes: usize,
     ) -> Self {
         let first_change = WatchPosition::first_of(revision);
         Self {
@@ -70,7 +72,8 @@ impl LargeRevision {
             next_to_measure: Some(first_change),
             unsent_bytes: 0,
             event_count: 0,
-            next_change_and_offset: (first_change, 0),
+            next_to_encode: first_change,
+            bytes_to_skip: 0,
             event_rest: Bytes::new(),
         }
     }
@@ -100,8 +103,8 @@ impl LargeRevision {
             }
             let event_bytes =
                 EventField::with(&view, change, self.options.prev_kv, |event| event.bytes())?;
-            is_fragment_full = self.unsent_bytes > 0
-                && self.fragment_bytes.is_some_and(|max| self.unsent_bytes + event_bytes >= max);
+            is_fragment_full =
+                self.unsent_bytes > 0 && self.unsent_bytes + event_bytes >= self.fragment_bytes;
             if is_fragment_full {
                 return Ok(ControlFlow::Break(()));
             }
@@ -109,7 +112,8 @@ impl LargeRevision {
             work_bytes += 2 * CHANGE_COST_BYTES;
             // The encoding of the response will begin at its first event.
             if self.unsent_bytes == 0 {
-                self.next_change_and_offset = (change.position(), 0);
+                self.next_to_encode = change.position();
+                self.bytes_to_skip = 0;
             }
             self.unsent_bytes += event_bytes;
             self.event_count += 1;
@@ -133,8 +137,7 @@ impl LargeRevision {
             _ => self.event_rest.split_to(bytes_max),
         };
         self.unsent_bytes -= part.len();
-        let is_within_event = !self.event_rest.is_empty()
-            || matches!(self.next_change_and_offset, (_, skipped_bytes) if skipped_bytes > 0);
+        let is_within_event = !self.event_rest.is_empty() || self.bytes_to_skip > 0;
         debug_assert!(
             self.unsent_bytes > 0 || !is_within_event,
             "invariant: the measured length ends with an event"
@@ -147,43 +150,44 @@ impl LargeRevision {
     /// already.
     fn encode(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
         let view = self.view.clone();
-        let (first_change, mut bytes_to_skip) = self.next_change_and_offset;
         let mut part = BytesMut::with_capacity(bytes_max);
         let mut work_bytes = 0;
-        let stopped_at = walk_changes(&view, first_change, self.revision.next(), |change| {
-            if part.len() == bytes_max || work_bytes >= STEP_BYTES {
-                return Ok(ControlFlow::Break(()));
-            }
-            work_bytes += CHANGE_COST_BYTES;
-            if !self.wants(change) {
-                return Ok(ControlFlow::Continue(()));
-            }
-            EventField::with(&view, change, self.options.prev_kv, |event| {
-                let free_bytes = bytes_max - part.len();
-                let skipped_bytes = std::mem::take(&mut bytes_to_skip);
-                if skipped_bytes == 0 && event.bytes() <= free_bytes {
-                    event.encode(&mut part);
-                    return ControlFlow::Continue(());
+        let stopped_at =
+            walk_changes(&view, self.next_to_encode, self.revision.next(), |change| {
+                if part.len() == bytes_max || work_bytes >= STEP_BYTES {
+                    return Ok(ControlFlow::Break(()));
                 }
-                let mut encoded_event = BytesMut::new();
-                event.encode(&mut encoded_event);
-                let taken_bytes = free_bytes.min(encoded_event.len() - skipped_bytes);
-                part.extend_from_slice(&encoded_event[skipped_bytes..skipped_bytes + taken_bytes]);
-                if skipped_bytes + taken_bytes == encoded_event.len() {
-                    return ControlFlow::Continue(());
+                work_bytes += CHANGE_COST_BYTES;
+                if !self.wants(change) {
+                    return Ok(ControlFlow::Continue(()));
                 }
-                if memory.pressure() > MemoryPressure::Low {
-                    bytes_to_skip = skipped_bytes + taken_bytes;
-                    return ControlFlow::Break(());
-                }
-                // The kept event counts against the memory budget until its last part is dropped.
-                self.event_rest = charge_until_dropped(memory, encoded_event.freeze());
-                self.event_rest.advance(skipped_bytes + taken_bytes);
-                ControlFlow::Continue(())
-            })
-        })?;
-        self.next_change_and_offset =
-            (stopped_at.unwrap_or(WatchPosition::first_of(self.revision.next())), bytes_to_skip);
+                EventField::with(&view, change, self.options.prev_kv, |event| {
+                    let free_bytes = bytes_max - part.len();
+                    let skipped_bytes = std::mem::take(&mut self.bytes_to_skip);
+                    if skipped_bytes == 0 && event.bytes() <= free_bytes {
+                        event.encode(&mut part);
+                        return ControlFlow::Continue(());
+                    }
+                    let mut encoded_event = BytesMut::new();
+                    event.encode(&mut encoded_event);
+                    let taken_bytes = free_bytes.min(encoded_event.len() - skipped_bytes);
+                    part.extend_from_slice(
+                        &encoded_event[skipped_bytes..skipped_bytes + taken_bytes],
+                    );
+                    if skipped_bytes + taken_bytes == encoded_event.len() {
+                        return ControlFlow::Continue(());
+                    }
+                    if memory.pressure() > MemoryPressure::Low {
+                        self.bytes_to_skip = skipped_bytes + taken_bytes;
+                        return ControlFlow::Break(());
+                    }
+                    // The kept event counts against the memory budget until its last part is dropped.
+                    self.event_rest = charge_until_dropped(memory, encoded_event.freeze());
+                    self.event_rest.advance(skipped_bytes + taken_bytes);
+                    ControlFlow::Continue(())
+                })
+            })?;
+        self.next_to_encode = stopped_at.unwrap_or(WatchPosition::first_of(self.revision.next()));
         Ok(charge_until_dropped(memory, part.freeze()))
     }
 }

@@ -77,6 +77,11 @@ impl Queued {
 }
 
 impl Batch {
+    /// Whether each response is sent alone and shares the events' buffer. Short responses are copied together instead.
+    fn is_long(&self) -> bool {
+        self.part.events.len() >= SHARED_BYTES_MIN
+    }
+
     fn unserved_watchers(&self) -> usize {
         self.watch_ids.len() - self.served_watchers
     }
@@ -149,11 +154,11 @@ impl Outbox {
     }
 
     pub(super) fn push(&mut self, response: &WatchResponse) {
-        self.add(Queued::response(response, false));
+        self.add(Queued::response(response, /* is_progress */ false));
     }
 
     pub(super) fn push_progress(&mut self, response: &WatchResponse) {
-        self.add(Queued::response(response, true));
+        self.add(Queued::response(response, /* is_progress */ true));
     }
 
     /// Queues events once for several watchers of the stream. Each gets its own response, which is encoded when it is sent.
@@ -199,41 +204,40 @@ impl Outbox {
 
     /// Dequeues the next responses, with their number of events; `None` if empty. Events get `header` with their own revision.
     pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(WatchOutput, usize)> {
+        match self.queue.front_mut()? {
+            Queued::Large(_) => {
+                let Some(Queued::Large(large)) = self.queue.pop_front() else { return None };
+                self.bytes -= LARGE_COST_BYTES;
+                // Its events are counted while they are sent.
+                Some((WatchOutput::Large(large), 0))
+            }
+            Queued::Events(batch) if batch.is_long() => {
+                let message = Outgoing::new(&batch.next_head(header), batch.part.events.clone());
+                let event_count = batch.part.event_count;
+                self.drop_front_if_served();
+                Some((WatchOutput::Long(message), event_count))
+            }
+            Queued::Events(_) | Queued::Response { .. } => Some(self.take_short(header)),
+        }
+    }
+
+    /// Dequeues short responses until they have `FRAMES_BYTES`, or a longer one is next. Also returns their number of events.
+    fn take_short(&mut self, header: ResponseHeader) -> (WatchOutput, usize) {
         let mut frames = Frames::default();
         let mut event_count = 0;
-        while let Some(queued) = self.queue.front_mut() {
-            match queued {
-                Queued::Response { message, .. } => {
-                    frames.push(|buffer| buffer.put_slice(message.payload()));
+        while frames.bytes() < FRAMES_BYTES {
+            match self.queue.front_mut() {
+                Some(Queued::Response { message, .. }) => {
+                    frames.push(|buffer| buffer.put_slice(message.payload()))
                 }
-                Queued::Events(batch) => {
-                    // Short responses are copied together into `frames`. A long one is sent alone, and shares its events.
-                    let is_long = batch.part.events.len() >= SHARED_BYTES_MIN;
-                    if is_long && !frames.is_empty() {
-                        break;
-                    }
-                    if is_long {
-                        let message =
-                            Outgoing::new(&batch.next_head(header), batch.part.events.clone());
-                        let batch_event_count = batch.part.event_count;
-                        self.drop_front_if_served();
-                        return Some((WatchOutput::Long(message), batch_event_count));
-                    }
-                    event_count += batch.encode_responses(header, &mut frames);
+                Some(Queued::Events(batch)) if !batch.is_long() => {
+                    event_count += batch.encode_responses(header, &mut frames)
                 }
-                Queued::Large(_) if !frames.is_empty() => break,
-                Queued::Large(_) => {
-                    let Some(Queued::Large(large)) = self.queue.pop_front() else { break };
-                    self.bytes -= LARGE_COST_BYTES;
-                    return Some((WatchOutput::Large(large), 0));
-                }
+                _ => break,
             }
             self.drop_front_if_served();
-            if frames.bytes() >= FRAMES_BYTES {
-                break;
-            }
         }
-        if frames.is_empty() { None } else { Some((WatchOutput::Short(frames), event_count)) }
+        (WatchOutput::Short(frames), event_count)
     }
 
     /// Removes the outbox's first item, unless it is a batch of events that some of its watchers have not been sent yet.

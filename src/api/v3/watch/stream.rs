@@ -92,6 +92,14 @@ pub(super) struct HubStream {
 }
 
 impl HubStream {
+    /// The ids of the lagging watchers in the order in which they catch up: round-robin, from `next_lagging_id` on.
+    pub(super) fn lagging_in_turn(&self) -> impl Iterator<Item = i64> {
+        self.lagging_ids
+            .range(self.next_lagging_id..)
+            .chain(self.lagging_ids.range(..self.next_lagging_id))
+            .copied()
+    }
+
     /// Reserves the id of a watcher that a compaction has ended, until the client cancels it. Beyond `RETIRED_MAX` ids, the
     /// lowest one is freed.
     pub(super) fn reserve_ended_id(&mut self, id: i64) {
