@@ -3,15 +3,17 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use urd_base::ids::Revision;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::{Reply, Respond};
 use urd_rpc::status::{CANCELLED, Status};
+use urd_store::command::CommandKind;
 use urd_store::{CommandOutcome, CommandResponse};
 
-use crate::node::{StateAccess, Tasks};
+use crate::node::{LogAccess, StateAccess, Tasks};
 
 /// Sends the outcome of an applied request to its client, with cluster id, member id and term in the response header.
 pub fn answer<N: StateAccess>(
@@ -76,9 +78,31 @@ pub(super) fn respond_in_task<N: Tasks>(
     });
 }
 
+/// How a call is completed after its checks.
+pub(super) enum CallPlan {
+    Respond(Encoded),
+    /// The encoded request goes through the log, and the client gets its outcome.
+    Propose(CommandKind, Bytes),
+}
+
+/// Runs `plan` in a new task, and then responds or proposes as it has decided.
+pub(super) fn plan_in_task<N: LogAccess>(
+    node: &Rc<N>,
+    reply: Box<dyn Reply>,
+    plan: impl AsyncFnOnce(&Rc<N>, &dyn Reply) -> Result<CallPlan, Status> + 'static,
+) {
+    node.spawn_with(|node| async move {
+        match plan(&node, &*reply).await {
+            Ok(CallPlan::Respond(response)) => reply.unary(response),
+            Ok(CallPlan::Propose(kind, request)) => node.propose(kind, &request, reply),
+            Err(status) => reply.fail(status),
+        }
+    });
+}
+
 /// First and longest polling interval of a read that waits for its client to take earlier responses.
-const CONGESTED_PAUSES: (Duration, Duration) =
-    (Duration::from_millis(1), Duration::from_millis(100));
+const CONGESTED_PAUSE_MIN: Duration = Duration::from_millis(1);
+const CONGESTED_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Calls `answer` once the client's connection is no longer congested with unread responses.
 #[cold]
@@ -88,13 +112,13 @@ pub(super) fn answer_later<N: Tasks>(
     answer: impl FnOnce(&Rc<N>, Box<dyn Reply>) + 'static,
 ) {
     node.spawn_with(|node| async move {
-        let (mut pause, pause_max) = CONGESTED_PAUSES;
+        let mut pause = CONGESTED_PAUSE_MIN;
         while reply.congested() {
             if reply.cancelled() {
                 return reply.fail(CANCELLED);
             }
             node.sleep(pause).await;
-            pause = pause_max.min(2 * pause);
+            pause = CONGESTED_PAUSE_MAX.min(2 * pause);
         }
         answer(&node, reply);
     });

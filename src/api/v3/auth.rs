@@ -29,6 +29,7 @@ use urd_store::auth::{Auth, AuthRequest, Authenticate, Caller, User};
 use urd_store::command::CommandKind;
 
 use super::access;
+use super::answers::{CallPlan, plan_in_task};
 use super::requests::decode;
 use super::waits::await_feature;
 use crate::auth::{Passwords, Tokens, new_token};
@@ -46,22 +47,12 @@ pub fn call<N: LogAccess>(
     credentials: Credentials,
     reply: Box<dyn Reply>,
 ) {
-    node.spawn_with(|node| async move {
-        if method == Method::Authenticate {
-            return reply.respond(authenticate(&node, &message, &credentials).await);
+    plan_in_task(node, reply, async move |node, reply| match method {
+        Method::Authenticate => {
+            authenticate(node, &message, &credentials).await.map(CallPlan::Respond)
         }
-        match read_or_prepare_change(&node, method, &message, &*reply).await {
-            Ok(Answer::Message(message)) => reply.unary(message),
-            Ok(Answer::Change(change)) => node.propose(CommandKind::Auth, &change, reply),
-            Err(status) => reply.fail(status),
-        }
+        _ => read_or_prepare_change(node, method, &message, reply).await,
     });
-}
-
-enum Answer {
-    Message(Encoded),
-    /// An encoded change of users or roles, to be proposed to raft. The client gets the proposal's outcome.
-    Change(Bytes),
 }
 
 /// Serves a read of users or roles. For a change, returns the request to propose, with its password hashed.
@@ -70,7 +61,7 @@ async fn read_or_prepare_change<N: LogAccess>(
     method: Method,
     message: &Bytes,
     reply: &dyn Reply,
-) -> Result<Answer, Status> {
+) -> Result<CallPlan, Status> {
     let change = match method {
         Method::AuthEnable => AuthRequest::Enable(decode(message)?),
         Method::AuthDisable => AuthRequest::Disable(decode(message)?),
@@ -87,9 +78,9 @@ async fn read_or_prepare_change<N: LogAccess>(
         Method::AuthRoleDelete => AuthRequest::RoleDelete(decode(message)?),
         Method::AuthRoleGrantPermission => AuthRequest::RoleGrantPermission(decode(message)?),
         Method::AuthRoleRevokePermission => AuthRequest::RoleRevokePermission(decode(message)?),
-        _ => return serve_read(node, method, message, reply).await.map(Answer::Message),
+        _ => return serve_read(node, method, message, reply).await.map(CallPlan::Respond),
     };
-    encode(node, &change).await.map(Answer::Change)
+    Ok(CallPlan::Propose(CommandKind::Auth, encode(node, &change).await?))
 }
 
 /// Serves the methods of the Auth service that change nothing, after a linearizable read.

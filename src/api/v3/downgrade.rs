@@ -17,39 +17,21 @@ use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, DOWNGRADE_TARGET, DOWNGRADE_VERSION_FORMAT, Status};
 use urd_store::command::{CommandKind, Downgrade};
 
+use super::answers::{CallPlan, plan_in_task};
 use super::requests::decode;
 use super::waits::await_feature;
 use crate::node::{LogAccess, linearizable};
 
 /// `Downgrade`: validates, enables or cancels a downgrade. It changes only the version of etcd that the cluster reports.
-pub fn downgrade<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let message = message.clone();
-    node.spawn_with(|node| async move {
-        match plan_downgrade(&node, &message).await {
-            Ok(DowngradePlan::Propose(change)) => {
-                node.propose(CommandKind::Downgrade, &change.encode_to_vec().into(), reply);
-            }
-            Ok(DowngradePlan::Answer(version)) => {
-                let header = Some(node.header(&node.published()));
-                reply.unary(Encoded::new(&DowngradeResponse { header, version }));
-            }
-            Err(status) => reply.fail(status),
-        }
-    });
-}
-
-enum DowngradePlan {
-    Propose(Downgrade),
-    /// Nothing is proposed: the client gets a response with this cluster version at once.
-    Answer(String),
+pub fn downgrade<N: LogAccess>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
+    plan_in_task(node, reply, async move |node, _| plan_downgrade(node, decode(&message)?).await);
 }
 
 /// Checks a request against the cluster's newest version and downgrade, and decides whether it needs an entry.
 async fn plan_downgrade<N: LogAccess>(
     node: &Rc<N>,
-    message: &Bytes,
-) -> Result<DowngradePlan, Status> {
-    let request: DowngradeRequest = decode(message)?;
+    request: DowngradeRequest,
+) -> Result<CallPlan, Status> {
     let action = DowngradeAction::try_from(request.action)
         .map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
     let requested = match action {
@@ -66,19 +48,23 @@ async fn plan_downgrade<N: LogAccess>(
     let target = match requested {
         // An entry with an empty target cancels the downgrade.
         None if is_enabled => String::new(),
-        // As in etcd, it is no error to cancel while no downgrade is enabled.
-        None => return Ok(DowngradePlan::Answer(cluster_version)),
         Some(requested) if requested != (major, previous_minor) => return Err(DOWNGRADE_TARGET),
         Some(_) if is_enabled => return Err(Rejected::DowngradeInProgress.into()),
-        Some(_) if action == DowngradeAction::Validate => {
-            return Ok(DowngradePlan::Answer(cluster_version));
+        Some(_) if action == DowngradeAction::Enable => format!("{major}.{previous_minor}.0"),
+        // A validation needs no entry. As in etcd, it is no error to cancel while no downgrade is enabled.
+        Some(_) | None => {
+            let response = DowngradeResponse {
+                header: Some(node.header(&published)),
+                version: cluster_version,
+            };
+            return Ok(CallPlan::Respond(Encoded::new(&response)));
         }
-        Some(_) => format!("{major}.{previous_minor}.0"),
     };
     // A view keeps its files, so release it before the wait.
     drop(published);
     await_feature(node, Feature::Downgrade, "downgrades").await?;
-    Ok(DowngradePlan::Propose(Downgrade { target, version: cluster_version }))
+    let change = Downgrade { target, version: cluster_version };
+    Ok(CallPlan::Propose(CommandKind::Downgrade, change.encode_to_vec().into()))
 }
 
 /// The major and the minor number of a version such as `3.6`, `3.6.1` or `3.6.0-rc.1+build`. `None` if it is malformed.

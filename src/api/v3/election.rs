@@ -46,12 +46,12 @@ pub(super) fn call<N: ApiNode>(
 ) {
     let node = Rc::clone(&agent.node);
     respond_in_task(&node, reply, async move |_, reply| match method {
-        Method::Lock => lock(&agent, &message, reply).await,
-        Method::Unlock => unlock(&agent, &message).await,
-        Method::Campaign => campaign(&agent, &message, reply).await,
-        Method::Proclaim => proclaim(&agent, &message).await,
-        Method::Leader => leader(&agent, &message).await,
-        _ => resign(&agent, &message).await,
+        Method::Lock => lock(&agent, decode(&message)?, reply).await,
+        Method::Unlock => unlock(&agent, decode(&message)?).await,
+        Method::Campaign => campaign(&agent, decode(&message)?, reply).await,
+        Method::Proclaim => proclaim(&agent, decode(&message)?).await,
+        Method::Leader => leader(&agent, decode(&message)?).await,
+        _ => resign(&agent, decode(&message)?).await,
     });
 }
 
@@ -66,10 +66,10 @@ fn not_leader() -> Status {
 /// `Campaign`. The response comes when the caller is elected.
 async fn campaign<N: ApiNode>(
     agent: &QueueAgent<N>,
-    message: &Bytes,
+    request: CampaignRequest,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    let CampaignRequest { name, lease, value } = decode(message)?;
+    let CampaignRequest { name, lease, value } = request;
     let queue_key = QueueKey::create(agent, &name, LeaseId(lease), value.clone()).await?;
     // As in etcd, a repeated campaign with the same lease updates the candidate's value at once, even before it is elected.
     if queue_key.previous_value.as_ref().is_some_and(|previous_value| *previous_value != value)
@@ -116,11 +116,14 @@ fn required_leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
 }
 
 /// `Proclaim`: changes the value of the leader's key. A lease that was granted only for this call is revoked if that fails.
-async fn proclaim<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<Encoded, Status> {
-    let ProclaimRequest { leader, value } = decode(message)?;
-    let leader = required_leader_key(leader)?;
+async fn proclaim<N: ApiNode>(
+    agent: &QueueAgent<N>,
+    request: ProclaimRequest,
+) -> Result<Encoded, Status> {
+    let leader = required_leader_key(request.leader)?;
     let lease = QueueLease::use_or_grant(agent, LeaseId(leader.lease)).await?;
-    match put_if_created_at(agent, &leader.key, Revision(leader.rev), lease.id, value).await {
+    match put_if_created_at(agent, &leader.key, Revision(leader.rev), lease.id, request.value).await
+    {
         Ok(header) => Ok(Encoded::new(&ProclaimResponse { header })),
         Err(status) => {
             lease.revoke_if_new(agent).await;
@@ -130,19 +133,23 @@ async fn proclaim<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<
 }
 
 /// `Resign`. It is no error if the caller is not elected any more.
-async fn resign<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<Encoded, Status> {
-    let ResignRequest { leader } = decode(message)?;
-    let LeaderKey { key, rev, .. } = required_leader_key(leader)?;
+async fn resign<N: ApiNode>(
+    agent: &QueueAgent<N>,
+    request: ResignRequest,
+) -> Result<Encoded, Status> {
+    let LeaderKey { key, rev, .. } = required_leader_key(request.leader)?;
     let response: TxnResponse =
         agent.call(Method::Txn, &delete_if_created_at(&key, Revision(rev))).await?;
     Ok(Encoded::new(&ResignResponse { header: response.header }))
 }
 
 /// `Leader`: the key and value of the election's leader, which has the oldest key under the election's name.
-async fn leader<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<Encoded, Status> {
-    let LeaderRequest { name } = decode(message)?;
+async fn leader<N: ApiNode>(
+    agent: &QueueAgent<N>,
+    request: LeaderRequest,
+) -> Result<Encoded, Status> {
     let oldest: RangeResponse =
-        agent.call(Method::Range, &oldest_key_request(&prefix_of(&name))).await?;
+        agent.call(Method::Range, &oldest_key_request(&prefix_of(&request.name))).await?;
     let kv = oldest.kvs.into_iter().next().ok_or_else(|| election_error("election: no leader"))?;
     Ok(Encoded::new(&LeaderResponse { header: oldest.header, kv: Some(kv) }))
 }

@@ -30,9 +30,8 @@ fn refuses_reads<N: StateAccess>(node: &N) -> bool {
 
 /// The health status. As in etcd, no leader is needed: serializable reads still work, and probes would otherwise restart the
 /// remaining members of a cluster that has lost its quorum.
-fn health_response(is_not_serving: bool) -> HealthCheckResponse {
-    let status = if is_not_serving { ServingStatus::NotServing } else { ServingStatus::Serving };
-    HealthCheckResponse { status: status.into() }
+fn serving_unless(refuses_clients: bool) -> ServingStatus {
+    if refuses_clients { ServingStatus::NotServing } else { ServingStatus::Serving }
 }
 
 /// Answers `Health.Check`. The empty service name represents the whole server.
@@ -43,46 +42,35 @@ pub fn check<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Statu
         NEW_CLIENTS_SERVICE => node.published().sheds_clients,
         _ => return Err(Status::new(Code::NotFound, "unknown service")),
     };
-    Ok(Encoded::new(&health_response(is_not_serving)))
+    Ok(Encoded::new(&HealthCheckResponse { status: serving_unless(is_not_serving).into() }))
 }
 
 /// Answers `Health.List` with only the status of the whole server, under the empty service name.
 pub fn list<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let HealthListRequest {} = decode(message)?;
-    let statuses = [(String::new(), health_response(refuses_reads(node)))].into();
+    let status = serving_unless(refuses_reads(node)).into();
+    let statuses = [(String::new(), HealthCheckResponse { status })].into();
     Ok(Encoded::new(&HealthListResponse { statuses }))
 }
 
 /// `Health.Watch`: sends the status and each change of it, until either side ends the stream. Only the empty service name, the
 /// whole server, is known.
 pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let is_known_service = match decode::<HealthCheckRequest>(message) {
-        Ok(request) => request.service.is_empty(),
+    let mut status = match decode::<HealthCheckRequest>(message) {
+        Ok(request) if request.service.is_empty() => serving_unless(refuses_reads(&**node)),
+        Ok(_) => ServingStatus::ServiceUnknown,
         Err(status) => return reply.fail(status),
     };
-    let mut is_not_serving = refuses_reads(&**node);
-    let unknown_service = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
     let mut stream = reply.stream();
-    stream.send(Encoded::new(&if is_known_service {
-        health_response(is_not_serving)
-    } else {
-        unknown_service
-    }));
+    stream.send(Encoded::new(&HealthCheckResponse { status: status.into() }));
     node.spawn_with(|node| async move {
         let reporting = async {
             loop {
-                let changed = async {
-                    if is_known_service {
-                        wait_for_change(&*node, is_not_serving).await
-                    } else {
-                        pending().await
-                    }
-                };
+                let changed = async { Some(next_status(&*node, status).await) };
                 let client_gone = poll_fn(|context| stream.poll_cancelled(context));
-                is_not_serving =
-                    or(after(client_gone, None), after(changed, Some(!is_not_serving))).await?;
+                status = or(after(client_gone, None), changed).await?;
                 // No flow control is needed: the status changes only with a migration's phase, or with authentication.
-                stream.send(Encoded::new(&health_response(is_not_serving)));
+                stream.send(Encoded::new(&HealthCheckResponse { status: status.into() }));
             }
         };
         if let Some(status) = until_stopped(node.drained(), reporting).await {
@@ -91,17 +79,20 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     });
 }
 
-/// Waits until the health status of the whole server differs from `is_not_serving`.
-async fn wait_for_change<N: Tasks>(node: &N, is_not_serving: bool) {
+/// Waits until the health status of the whole server differs from `reported`, and returns it. An unknown service never changes.
+async fn next_status<N: Tasks>(node: &N, reported: ServingStatus) -> ServingStatus {
+    let was_refusing = match reported {
+        ServingStatus::Serving => false,
+        ServingStatus::NotServing => true,
+        _ => return pending().await,
+    };
     if node.state().limits.requires_auth {
         // Nothing signals a change of authentication, so poll for it.
-        while refuses_reads(node) == is_not_serving {
+        while refuses_reads(node) == was_refusing {
             node.sleep(AUTH_POLL_INTERVAL).await;
         }
     } else {
-        node.state()
-            .migration
-            .wait_for(|progress| progress.is_incomplete() != is_not_serving)
-            .await;
+        node.state().migration.wait_for(|progress| progress.is_incomplete() != was_refusing).await;
     }
+    serving_unless(!was_refusing)
 }

@@ -57,13 +57,20 @@ pub fn keep_alive<N: LeaderAccess>(
     });
 }
 
+/// A keep-alive whose response is not sent yet.
+struct PendingRenewal {
+    /// The response, still without its TTL.
+    response: LeaseKeepAliveResponse,
+    /// The channel that will bring the TTL, or the error that ends the stream.
+    pending_ttl: Result<oneshot::Receiver<LeaseResponse>, Status>,
+}
+
 struct KeepAlives<N> {
     node: Rc<N>,
     credentials: Credentials,
     stream: Box<dyn ReplyStream>,
-    /// Responses in request order, each with the channel that will bring its TTL, or with an error that ends the stream.
-    pending_responses:
-        VecDeque<(LeaseKeepAliveResponse, Result<oneshot::Receiver<LeaseResponse>, Status>)>,
+    /// In the order of the requests.
+    pending_responses: VecDeque<PendingRenewal>,
     /// The client has closed its sending side.
     is_input_closed: bool,
 }
@@ -72,10 +79,11 @@ impl<N: LeaderAccess> KeepAlives<N> {
     /// Answers a batch of keep-alives. Ready when the stream ends: with its status, or with `None` if the client has gone.
     fn poll_serve(&mut self, context: &mut Context<'_>) -> Poll<Option<Status>> {
         for _ in 0..KEEP_ALIVES_PER_PASS {
-            if let Some(status) = self.read_requests(context) {
+            if let Err(status) = self.read_requests(context) {
                 return Poll::Ready(Some(status));
             }
-            let Some((response, pending_ttl)) = self.pending_responses.front_mut() else {
+            let Some(PendingRenewal { response, pending_ttl }) = self.pending_responses.front_mut()
+            else {
                 return if self.is_input_closed {
                     Poll::Ready(Some(Status::OK))
                 } else {
@@ -102,19 +110,20 @@ impl<N: LeaderAccess> KeepAlives<N> {
         Poll::Pending
     }
 
-    /// Reads keep-alive requests until the stream's queue is full. Returns a status if the stream must end.
-    fn read_requests(&mut self, context: &mut Context<'_>) -> Option<Status> {
+    /// Reads keep-alive requests until the stream's queue is full. An error ends the stream.
+    fn read_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         while !self.is_input_closed
             && self.pending_responses.len() < limits::KEEP_ALIVES_PER_STREAM
             && let Poll::Ready(request) = self.stream.poll_request(context)
         {
-            match request.map(|message| decode::<LeaseKeepAliveRequest>(&message?)) {
-                Some(Ok(request)) => self.renew(LeaseId(request.id)),
-                Some(Err(status)) => return Some(status),
+            match request {
+                Some(message) => {
+                    self.renew(LeaseId(decode::<LeaseKeepAliveRequest>(&message?)?.id))
+                }
                 None => self.is_input_closed = true,
             }
         }
-        None
+        Ok(())
     }
 
     /// Starts to renew a lease, and queues the response, whose TTL is filled in later. A denied renewal ends the stream, after
@@ -126,7 +135,7 @@ impl<N: LeaderAccess> KeepAlives<N> {
         // As in etcd, the response's header has the revision from before the lease is renewed.
         let header = self.node.header(&published);
         let response = LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl: 0 };
-        self.pending_responses.push_back((response, pending_ttl));
+        self.pending_responses.push_back(PendingRenewal { response, pending_ttl });
     }
 
     /// Checks that the user may renew a lease. As in etcd, that needs write permission for all keys of the lease.

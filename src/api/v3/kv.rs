@@ -139,8 +139,10 @@ fn encode_compressed<N: StateAccess, M: Message>(
     let may_compress = message.len() >= compressed::VALUE_BYTES_MIN
         && node.state().limits.compresses_values
         && node.published().view.members().version().has(Feature::CompressedValues);
-    let request = if may_compress { compress() } else { None };
-    request.map(|request| request.encode_to_vec().into())
+    if !may_compress {
+        return None;
+    }
+    compress().map(|request| request.encode_to_vec().into())
 }
 
 /// How often a physical compaction checks whether the revisions are removed.

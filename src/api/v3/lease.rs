@@ -141,7 +141,12 @@ async fn time_to_live_response<N: LeaderAccess>(
             prost::encoding::bytes::encode(KEYS_FIELD, &key.to_vec(), out.buffer());
         })
     };
-    build_in_slices(&**node, reply, encoded, Vec::new(), append_keys).await
+    build_in_slices(
+        &**node,
+        reply,
+        Listing { encoded, next_position: Some(Vec::new()), append_slice: append_keys },
+    )
+    .await
 }
 
 /// Protobuf's field number of `LeaseTimeToLiveResponse.keys`.
@@ -165,7 +170,16 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
             out.append(&LeaseLeasesResponse { header: None, leases });
             Ok(next_id)
         };
-        build_in_slices(&**node, reply, encoded, LeaseId(i64::MIN), append_leases).await
+        build_in_slices(
+            &**node,
+            reply,
+            Listing {
+                encoded,
+                next_position: Some(LeaseId(i64::MIN)),
+                append_slice: append_leases,
+            },
+        )
+        .await
     });
 }
 
@@ -188,14 +202,14 @@ pub(super) async fn check_list_permission<N: Tasks>(
         let view = view.clone();
         let caller = caller.clone();
         let check_slice = move || {
-            // The outer error is damage in a file, and the inner one a denied permission.
-            let mut permitted = Ok(Ok(()));
-            let resume_id = view.for_each_lease(from, LEASES_PER_CHECK, |id, _| {
-                if permitted == Ok(Ok(())) {
-                    permitted = view.permit_lease_keys(caller.as_ref(), id);
+            let mut ids = Vec::new();
+            let resume_id = view.for_each_lease(from, LEASES_PER_CHECK, |id, _| ids.push(id))?;
+            for id in ids {
+                if let Err(denied) = view.permit_lease_keys(caller.as_ref(), id)? {
+                    return Ok(Err(denied));
                 }
-            })?;
-            Ok(permitted?.map(|()| resume_id))
+            }
+            Ok(Ok(resume_id))
         };
         next_id = fail_if_damaged_or_rejected(node, node.run_store_read(check_slice).await)?;
         // Let other work run. A timeout of this wait is ignored, and the permission check goes on.
@@ -204,23 +218,34 @@ pub(super) async fn check_list_permission<N: Tasks>(
     Ok(())
 }
 
-/// Builds a long list response in slices, with other work between them. `append_slice` appends one, and returns where the list
-/// continues, or `None` at its end.
+/// A response with a long list, of which a part is encoded.
+struct Listing<P, F> {
+    encoded: Encoded,
+    /// The key or lease id at which the list continues. `None` at its end.
+    next_position: Option<P>,
+    /// Appends some items from a position on, and returns the next position.
+    append_slice: F,
+}
+
+impl<P, F: FnMut(P, &mut Encoded) -> Checked<Option<P>>> Listing<P, F> {
+    /// Encodes the next slice of the list, if it has one.
+    fn step(&mut self) -> Checked<()> {
+        if let Some(position) = self.next_position.take() {
+            self.next_position = (self.append_slice)(position, &mut self.encoded)?;
+        }
+        Ok(())
+    }
+}
+
+/// Completes a long list response in slices, with other work between them.
 async fn build_in_slices<N: Tasks, P: Send + 'static>(
     node: &N,
     reply: &dyn Reply,
-    mut encoded: Encoded,
-    first_position: P,
-    mut append_slice: impl FnMut(P, &mut Encoded) -> Checked<Option<P>> + Send + 'static,
+    mut listing: Listing<P, impl FnMut(P, &mut Encoded) -> Checked<Option<P>> + Send + 'static>,
 ) -> Result<Encoded, Status> {
-    let mut next_position;
-    ((append_slice, encoded), next_position) =
-        run_read_step(node, (append_slice, encoded), move |(append_slice, out)| {
-            append_slice(first_position, out)
-        })
-        .await?;
-    if next_position.is_none() {
-        return Ok(encoded);
+    (listing, ()) = run_read_step(node, listing, Listing::step).await?;
+    if listing.next_position.is_none() {
+        return Ok(listing.encoded);
     }
     // A shard builds only a few large responses at a time, which limits their memory.
     let listings_in_progress = &node.state().large_responses;
@@ -235,13 +260,11 @@ async fn build_in_slices<N: Tasks, P: Send + 'static>(
     let remaining_slices = async {
         loop {
             wait_for_turn(node, &share).await?;
-            check_deliverable(reply, &encoded)?;
-            let Some(position) = next_position else { return Ok(encoded) };
-            ((append_slice, encoded), next_position) =
-                run_read_step(node, (append_slice, encoded), move |(append_slice, out)| {
-                    append_slice(position, out)
-                })
-                .await?;
+            check_deliverable(reply, &listing.encoded)?;
+            if listing.next_position.is_none() {
+                return Ok(listing.encoded);
+            }
+            (listing, ()) = run_read_step(node, listing, Listing::step).await?;
         }
     };
     let response = remaining_slices.await;

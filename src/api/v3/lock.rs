@@ -11,17 +11,16 @@ use urd_rpc::status::{Code, Status};
 
 use super::agent::QueueAgent;
 use super::queue::QueueKey;
-use super::requests::decode;
 use crate::node::ApiNode;
 
 /// `Lock`. The response comes when the caller has the lock.
 pub(super) async fn lock<N: ApiNode>(
     agent: &QueueAgent<N>,
-    message: &Bytes,
+    request: LockRequest,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    let LockRequest { name, lease } = decode(message)?;
-    let queue_key = QueueKey::create(agent, &name, LeaseId(lease), Bytes::new()).await?;
+    let queue_key =
+        QueueKey::create(agent, &request.name, LeaseId(request.lease), Bytes::new()).await?;
     let expired = || Status::new(Code::Unknown, "mutex: session is expired");
     let holder = queue_key.wait_until_first(agent, reply).await?.ok_or_else(expired)?;
     Ok(Encoded::new(&LockResponse { header: holder.header, key: holder.key }))
@@ -30,10 +29,9 @@ pub(super) async fn lock<N: ApiNode>(
 /// `Unlock`. It is no error if the key does not exist.
 pub(super) async fn unlock<N: ApiNode>(
     agent: &QueueAgent<N>,
-    message: &Bytes,
+    request: UnlockRequest,
 ) -> Result<Encoded, Status> {
-    let UnlockRequest { key } = decode(message)?;
-    let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-    let DeleteRangeResponse { header, .. } = agent.call(Method::DeleteRange, &request).await?;
+    let deletion = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
+    let DeleteRangeResponse { header, .. } = agent.call(Method::DeleteRange, &deletion).await?;
     Ok(Encoded::new(&UnlockResponse { header }))
 }

@@ -46,11 +46,11 @@ pub(super) fn call<N: ApiNode>(
     reply: Box<dyn Reply>,
 ) {
     respond_in_task(node, reply, async move |node, reply| match method {
-        Method::Defragment => defragment(&**node, &message, reply).await,
-        Method::Hash => hash(&**node, &message, reply).await,
-        Method::HashKv | Method::RepairHashKv => hash_kv(&**node, &message, reply).await,
-        Method::MoveLeader => move_leader(&**node, &message).await,
-        _ => scrub(&**node, &message, reply).await,
+        Method::Defragment => defragment(&**node, decode(&message)?, reply).await,
+        Method::Hash => hash(&**node, decode(&message)?, reply).await,
+        Method::HashKv | Method::RepairHashKv => hash_kv(&**node, decode(&message)?, reply).await,
+        Method::MoveLeader => move_leader(&**node, decode(&message)?).await,
+        _ => scrub(&**node, decode(&message)?, reply).await,
     });
 }
 
@@ -129,10 +129,9 @@ pub fn alarm<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>)
 /// `Defragment`: returns free space to the file system without blocking requests. As in etcd, the response has no header.
 async fn defragment<N: MaintenanceAccess>(
     node: &N,
-    message: &Bytes,
+    _: DefragmentRequest,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    let DefragmentRequest {} = decode(message)?;
     let defragmentation_number = node.defragment();
     while !reply.cancelled() {
         if node.is_draining() {
@@ -150,10 +149,9 @@ async fn defragment<N: MaintenanceAccess>(
 /// `Scrub`: responds after a whole check of the member's files, or once damage is known. Waiting calls share the next check.
 async fn scrub<N: Tasks + MaintenanceAccess>(
     node: &N,
-    message: &Bytes,
+    _: ScrubRequest,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    let ScrubRequest {} = decode(message)?;
     let scrub_number = node.state().scrubs.request();
     while !reply.cancelled() {
         let ScrubState {
@@ -188,10 +186,9 @@ async fn scrub<N: Tasks + MaintenanceAccess>(
 /// `Hash` of the whole store.
 async fn hash<N: MaintenanceAccess>(
     node: &N,
-    message: &Bytes,
+    _: HashRequest,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    let HashRequest {} = decode(message)?;
     let hashing = async {
         let published = node.published();
         let start = Instant::now();
@@ -207,11 +204,10 @@ async fn hash<N: MaintenanceAccess>(
 /// `HashKV` of the keys' history up to a revision.
 async fn hash_kv<N: MaintenanceAccess>(
     node: &N,
-    message: &Bytes,
+    request: HashKvRequest,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    let HashKvRequest { revision } = decode(message)?;
-    let revision = Revision(revision);
+    let revision = Revision(request.revision);
     let hash =
         unless_cancelled(reply, hash_history(node, &reply.scheduler_share(), revision)).await?;
     Ok(Encoded::new(&hash))
@@ -260,8 +256,12 @@ async fn run_in_turns<N: Tasks, T: Send + 'static>(
 }
 
 /// `MoveLeader`: responds once the target member leads. As in etcd, the response has no header.
-async fn move_leader<N: LeaderAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
-    let MoveLeaderRequest { target_id } = decode(message)?;
-    node.move_leader(MemberId(target_id)).await.unwrap_or(Err(Unavailable::Stopped.into()))?;
+async fn move_leader<N: LeaderAccess>(
+    node: &N,
+    request: MoveLeaderRequest,
+) -> Result<Encoded, Status> {
+    node.move_leader(MemberId(request.target_id))
+        .await
+        .unwrap_or(Err(Unavailable::Stopped.into()))?;
     Ok(Encoded::new(&MoveLeaderResponse::default()))
 }

@@ -121,12 +121,14 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         Method::MemberList => cluster::member_list(node, &message, reply),
         Method::Alarm => maintenance::alarm(node, &message, reply),
         Method::Status => reply.respond(maintenance::status(&**node, &message)),
-        Method::Defragment | Method::Hash | Method::HashKv | Method::MoveLeader => {
-            maintenance::call(node, method, message, reply);
-        }
-        Method::Scrub | Method::RepairHashKv => maintenance::call(node, method, message, reply),
+        Method::Defragment
+        | Method::Hash
+        | Method::HashKv
+        | Method::MoveLeader
+        | Method::Scrub
+        | Method::RepairHashKv => maintenance::call(node, method, message, reply),
         Method::Snapshot => snapshot::snapshot(node, &message, reply),
-        Method::Downgrade => downgrade::downgrade(node, &message, reply),
+        Method::Downgrade => downgrade::downgrade(node, message, reply),
         Method::AuthEnable
         | Method::AuthDisable
         | Method::AuthStatus

@@ -16,7 +16,7 @@ use urd_proto::grpc_reflection_v1::{
 };
 use urd_proto::schema::{FILES, ProtoFile};
 use urd_rpc::encoded::Encoded;
-use urd_rpc::reply::ReplyStream;
+use urd_rpc::reply::{Cancelled, ReplyStream};
 use urd_rpc::status::{Code, Status};
 
 use super::requests::decode;
@@ -83,12 +83,11 @@ pub async fn serve(mut stream: Box<dyn ReplyStream>, drained: impl Future<Output
 /// Answers reflection requests. Returns the status that ends the stream, or `None` if the client has gone.
 async fn answer_requests(stream: &mut dyn ReplyStream) -> Option<Status> {
     loop {
-        // The outer `None` means that the client has gone, and the inner one that it has closed its sending side.
-        let request = poll_fn(|context| match stream.poll_cancelled(context).is_ready() {
-            true => Poll::Ready(None),
-            false => stream.poll_request(context).map(Some),
+        let request = poll_fn(|context| match stream.poll_cancelled(context) {
+            Poll::Ready(()) => Poll::Ready(Err(Cancelled)),
+            Poll::Pending => stream.poll_request(context).map(Ok),
         });
-        let Some(request) = request.await? else { return Some(Status::OK) };
+        let Some(request) = request.await.ok()? else { return Some(Status::OK) };
         // Wait until the client has read earlier responses, so that they do not pile up in memory.
         poll_fn(|context| stream.poll_ready(context)).await.ok()?;
         match request.and_then(|request| respond(&request)) {

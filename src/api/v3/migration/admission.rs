@@ -10,6 +10,7 @@ use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::AuthenticateRequest;
+use urd_proto::urdpb::StatusResponse;
 use urd_rpc::Redacted;
 use urd_rpc::call::Call;
 use urd_rpc::encoded::Encoded;
@@ -61,7 +62,10 @@ pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
             Ok(Err(refusal)) => call.reply.fail(refusal),
             // If etcd is unreachable, anybody gets the migration's status, which explains why other calls are refused.
             Err(problem) if call.method == Method::MigrationStatus => {
-                call.reply.unary(Encoded::new(&status::local_status(&*node, problem)));
+                call.reply.unary(Encoded::new(&StatusResponse {
+                    problem,
+                    ..status::local_status(&*node)
+                }));
             }
             Err(problem) => call.reply.fail(unchecked_caller_error(call.method, &problem)),
         }

@@ -28,19 +28,19 @@ const UPPER_HALF_MASK: u64 = 0xffff_ffff_0000_0000;
 
 /// A made-up member id that identifies the alarms of one attempt to switch from etcd to this cluster.
 pub(super) fn new_member_id<N: Tasks>(node: &N) -> u64 {
-    MARK | timestamp_ms(node)
+    MARK | u64::from(timestamp_ms(node))
 }
 
 /// The age of the alarms that Urd raised at etcd under the made-up `member_id`, whose lower half is a timestamp.
 pub(super) fn age<N: Tasks>(node: &N, member_id: u64) -> Duration {
-    let age_ms = timestamp_ms(node).wrapping_sub(member_id) & !UPPER_HALF_MASK;
-    // A negative age, which has wrapped around, counts as 0: the member that raised the alarm may have a clock that is ahead.
-    Duration::from_millis(if age_ms > !UPPER_HALF_MASK / 2 { 0 } else { age_ms })
+    let age_ms = timestamp_ms(node).wrapping_sub(member_id as u32).cast_signed();
+    // A negative age counts as 0: the member that raised the alarm may have a clock that is ahead.
+    Duration::from_millis(u64::try_from(age_ms).unwrap_or(0))
 }
 
 /// The lower 32 bits of the Unix time in milliseconds: the timestamp in the made-up member ids of Urd's alarms at etcd.
-fn timestamp_ms<N: Tasks>(node: &N) -> u64 {
-    (node.unix_nanoseconds() / 1_000_000) as u64 & !UPPER_HALF_MASK
+fn timestamp_ms<N: Tasks>(node: &N) -> u32 {
+    (node.unix_nanoseconds() / 1_000_000) as u32
 }
 
 /// All alarms of etcd.

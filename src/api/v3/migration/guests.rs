@@ -78,19 +78,20 @@ async fn wait_for_users<N: ApiNode>(
 ) -> Result<(), Status> {
     let mut is_enabled_at_etcd = false;
     while node.state().migration.is_on() && !node.is_auth_enabled() {
-        let request = async { Some(client.is_auth_enabled().await) };
+        let request = async { client.is_auth_enabled().await.map_err(Status::from) };
         let response = if needs_etcd {
             request.await
         } else {
-            with_timeout(node, AUTH_QUERY_TIMEOUT, request, || None).await
+            with_timeout(node, AUTH_QUERY_TIMEOUT, request, || Err(Unavailable::TimedOut.into()))
+                .await
         };
         match response {
-            Some(Ok(true)) => is_enabled_at_etcd = true,
-            Some(Ok(false)) => break,
-            Some(Err(status)) if needs_etcd => return Err(Status::from(status)),
+            Ok(true) => is_enabled_at_etcd = true,
+            Ok(false) => break,
+            Err(status) if needs_etcd => return Err(status),
             // Without a response, go on waiting only if etcd has reported before that authentication is enabled.
-            Some(Err(_)) | None if !is_enabled_at_etcd => break,
-            Some(Err(_)) | None => {}
+            Err(_) if !is_enabled_at_etcd => break,
+            Err(_) => {}
         }
         node.sleep(USERS_POLL_INTERVAL).await;
     }

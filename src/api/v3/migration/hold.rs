@@ -21,6 +21,7 @@ use urd_store::mirror::{Release, Step};
 use super::common::{ASK_TIMEOUT, within_ask_timeout};
 use super::switch::{newest_etcd_revision, precondition_error, propose_step};
 use crate::node::{LeaderAccess, LogAccess, Tasks, ask_leader, fail_if_damaged, with_timeout};
+use crate::v3::answers::{CallPlan, plan_in_task};
 
 /// How long a client's request about a migrated lease waits for etcd to report the lease's TTL.
 const ETCD_TTL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,20 +35,16 @@ pub(in crate::v3) fn revoke<N: LeaderAccess>(
     message: Bytes,
     reply: Box<dyn Reply>,
 ) {
-    node.spawn_with(|node| async move {
-        let local_ttl = match ask_leader(&*node, LeaseRequest::Remaining(id)).await {
-            Ok(local_ttl) => local_ttl,
-            Err(unavailable) => return reply.fail(unavailable.into()),
-        };
-        match remaining_ttl(&*node, id, local_ttl).await {
-            Err(status) => reply.fail(status),
-            Ok(longest_ttl) if longest_ttl > local_ttl => reply.fail(precondition_error(&format!(
+    plan_in_task(node, reply, async move |node, _| {
+        let local_ttl = ask_leader(&**node, LeaseRequest::Remaining(id)).await?;
+        if remaining_ttl(&**node, id, local_ttl).await? > local_ttl {
+            return Err(precondition_error(&format!(
                 "lease {:016x} may be in use at etcd, whose clients would not learn that it was revoked: renew it in this \
                  cluster first, or stop etcd and run `urdctl migrate release`",
                 id.0
-            ))),
-            Ok(_) => node.propose(CommandKind::LeaseRevoke, &message, reply),
+            )));
         }
+        Ok(CallPlan::Propose(CommandKind::LeaseRevoke, message))
     });
 }
 

@@ -8,13 +8,15 @@ use std::rc::Rc;
 use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_base::version::Feature;
-use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
-use urd_rpc::status::{Code, Status};
+use urd_proto::urdpb::{FinishRequest, FinishResponse};
+use urd_rpc::status::{Code, Status, fixed};
 use urd_store::mirror::{End, StandbyFailover};
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within_ask_timeout};
-use super::switch::{newest_etcd_revision, precondition_error, take_over};
+use super::switch::{named_check, newest_etcd_revision, precondition_error, take_over};
 use crate::node::{LogAccess, fail_if_damaged, linearizable};
+
+const INVALID_BUMP: Status = fixed(Code::InvalidArgument, "urd: --bump-revision is out of range");
 
 /// Ends the migration although its source is unreachable, so that this cluster takes writes. Clients may have seen revisions that
 /// were not copied, so the revision is raised by `bump_revision` and compacted: they then read their keys again.
@@ -22,24 +24,19 @@ pub(super) async fn finish<N: LogAccess>(
     node: &Rc<N>,
     request: FinishRequest,
 ) -> Result<FinishResponse, Status> {
-    let bump = Some(request.bump_revision).filter(|bump| *bump > 0);
-    let invalid_bump =
-        || Status::new(Code::InvalidArgument, "urd: --bump-revision is out of range");
-    let bump = bump.ok_or_else(invalid_bump)?;
+    if request.bump_revision <= 0 {
+        return Err(INVALID_BUMP);
+    }
     // Fail early, before the wait for the source. The copy may advance meanwhile, so the revision is read again after it.
     copied_revision(node).await?;
     let unreachable_reason = confirm_source_unreachable(node).await?;
-    let checks = vec![Check {
-        name: "the source does not respond".to_owned(),
-        passed: true,
-        text: unreachable_reason,
-    }];
+    let checks = vec![named_check("the source does not respond", Ok(unreachable_reason))];
     let Revision(revision) = copied_revision(node).await?;
     // Stay well below the bound of revisions: members accept no higher ones from each other.
-    let raised_revision = revision
-        .checked_add(bump)
-        .filter(|raised_revision| raised_revision.cast_unsigned() <= NUMBER_MAX / 2);
-    let raised_revision = raised_revision.ok_or_else(invalid_bump)?;
+    let raised_revision = match revision.checked_add(request.bump_revision) {
+        Some(raised) if raised.cast_unsigned() <= NUMBER_MAX / 2 => raised,
+        _ => return Err(INVALID_BUMP),
+    };
     if !request.dry_run {
         take_over(node, End::Failover(StandbyFailover { revision, raised: raised_revision }))
             .await?;

@@ -90,24 +90,22 @@ pub(super) fn call<N: ApiNode>(
 ) {
     // Use a task that outlives a cancelled call, so that the switch from etcd to this cluster is never left half done.
     respond_in_task(node, reply, async move |node, _| match method {
-        Method::MigrationStatus => status(&**node, &message).await,
-        Method::MigrationFinish => finish(node, &message).await,
-        Method::MigrationRelease => release(node, &message).await,
-        _ => abort(node, &message).await,
+        Method::MigrationStatus => status(&**node, decode(&message)?).await,
+        Method::MigrationFinish => finish(node, decode(&message)?).await,
+        Method::MigrationRelease => release(node, decode(&message)?).await,
+        _ => abort(node, decode(&message)?).await,
     });
 }
 
-async fn status<N: LeaderAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
-    let urdpb::StatusRequest {} = decode(message)?;
+async fn status<N: LeaderAccess>(node: &N, _: urdpb::StatusRequest) -> Result<Encoded, Status> {
     Ok(Encoded::new(&status::status(node).await?))
 }
 
 /// `urdctl migrate finish`. The response also counts the held leases: those that do not expire here while etcd may renew them.
 async fn finish<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
-    message: &Bytes,
+    request: urdpb::FinishRequest,
 ) -> Result<Encoded, Status> {
-    let request: urdpb::FinishRequest = decode(message)?;
     let response = match request.source_lost {
         true => lost::finish(node, request).await?,
         false => switch::finish(node, request.dry_run).await?,
@@ -118,8 +116,7 @@ async fn finish<N: LogAccess + MaintenanceAccess>(
 }
 
 /// `urdctl migrate release`: lets the leases that were copied from etcd expire in this cluster, and responds with their number.
-async fn release<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
-    let urdpb::ReleaseRequest {} = decode(message)?;
+async fn release<N: LogAccess>(node: &Rc<N>, _: urdpb::ReleaseRequest) -> Result<Encoded, Status> {
     let released_leases = hold::release(node).await?;
     Ok(Encoded::new(&urdpb::ReleaseResponse {
         header: Some(node.header(&node.published())),
@@ -129,8 +126,7 @@ async fn release<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Encoded,
 
 /// `urdctl migrate abort`: aborts the migration, and disarms the alarms with which a switch may have stopped etcd's writes. If
 /// that fails, `problem` in the response says why.
-async fn abort<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
-    let urdpb::AbortRequest {} = decode(message)?;
+async fn abort<N: LogAccess>(node: &Rc<N>, _: urdpb::AbortRequest) -> Result<Encoded, Status> {
     // Propose no abort without a migration: the cluster may have members that are too old to apply its entry.
     if node.published().view.migration_record().is_none() {
         return Err(Rejected::NotMigrating.into());

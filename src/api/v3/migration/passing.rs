@@ -37,6 +37,8 @@ use crate::v3::requests::{decode, decode_txn};
 /// Pause before a forwarded write is retried, if etcd has rejected it because `urdctl migrate finish` has stopped etcd's writes.
 const BLOCKED_RETRY_PAUSE: Duration = Duration::from_millis(20);
 const BLOCKED_RETRIES_MAX: u32 = 100;
+/// Bytes reserved for an encoded `ResponseHeader`.
+const HEADER_BYTES: usize = 64;
 
 /// Whether a request goes to etcd while this cluster follows it.
 pub(in crate::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
@@ -185,7 +187,7 @@ async fn await_copy_of_response<N: StateAccess>(
         return Err(Unavailable::TimedOut.into());
     }
     let header = node.header_at(&node.published(), revision);
-    let mut encoded = Encoded::with_capacity(response.len() + 64);
+    let mut encoded = Encoded::with_capacity(response.len() + HEADER_BYTES);
     encoded.buffer().extend_from_slice(&response);
     // Append this member's header to etcd's response: protobuf decoders merge both headers, and use the later values.
     encoded.append(&ResponseWithHeader { header: Some(header) });

@@ -21,13 +21,13 @@ pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, 
     let migration = &node.state().migration;
     let holds_leases = node.published().view.lease_hold().is_some();
     if !holds_leases && matches!(migration.progress().phase, None | Some(Phase::Aborted)) {
-        return Ok(local_status(node, String::new()));
+        return Ok(local_status(node));
     }
     let Some(client) = migration.client() else {
         let held_leases = hold::count_held_leases(node).await?;
         let remains =
             if holds_leases { Some(Remains { held_leases, ..Remains::default() }) } else { None };
-        return Ok(StatusResponse { remains, ..local_status(node, NO_CLIENT.to_owned()) });
+        return Ok(StatusResponse { remains, problem: NO_CLIENT.to_owned(), ..local_status(node) });
     };
     let remains = async {
         if holds_leases { Some(find_remaining_clients(node, client).await) } else { None }
@@ -35,7 +35,7 @@ pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, 
     let (revision_and_version, remains) =
         zip(within_ask_timeout(node, etcd_revision_and_version(client)), remains).await;
     let remains = remains.transpose()?;
-    let response = StatusResponse { remains, ..local_status(node, String::new()) };
+    let response = StatusResponse { remains, ..local_status(node) };
     Ok(match revision_and_version {
         Ok((Revision(etcd_revision), etcd_version)) => {
             let failure = migration.recent_failure().unwrap_or_default();
@@ -45,8 +45,8 @@ pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, 
     })
 }
 
-/// The migration's status without a request to etcd: only this member's phase and revision, and `problem`.
-pub(super) fn local_status<N: StateAccess>(node: &N, problem: String) -> StatusResponse {
+/// The migration's status without a request to etcd: only this member's phase and revision.
+pub(super) fn local_status<N: StateAccess>(node: &N) -> StatusResponse {
     let phase = match node.state().migration.progress().phase {
         None => urdpb::Phase::None,
         Some(Phase::Copying) => urdpb::Phase::Copying,
@@ -58,7 +58,7 @@ pub(super) fn local_status<N: StateAccess>(node: &N, problem: String) -> StatusR
     let revision = view.migration_record().map_or(view.revision().0, |mirror| mirror.revision);
     let header = Some(node.header(&node.published()));
     let phase = phase.into();
-    StatusResponse { header, phase, revision, problem, ..StatusResponse::default() }
+    StatusResponse { header, phase, revision, ..StatusResponse::default() }
 }
 
 /// etcd's newest revision and its version.

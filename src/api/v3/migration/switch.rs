@@ -126,10 +126,11 @@ async fn give_up<N: LogAccess>(
     tracing::warn!(%reason, "giving the switch up");
     let reason = reason.trim_start_matches("urd: ");
     match undo_switch(node, client, &[alarm_member_id]).await {
-        // The migration has ended. etcd stays read-only, so its newest revision is the last copied one.
-        Ok(true) => Ok(newest_etcd_revision(client, CALL_TIMEOUT).await.unwrap_or_default()),
-        // The switch is undone.
-        Ok(false) => Err(precondition_error(&format!(
+        // etcd stays read-only, so its newest revision is the last copied one.
+        Ok(UndoOutcome::MigrationEnded) => {
+            Ok(newest_etcd_revision(client, CALL_TIMEOUT).await.unwrap_or_default())
+        }
+        Ok(UndoOutcome::Undone) => Err(precondition_error(&format!(
             "the switch was given up, and etcd takes writes again: {reason}; `urdctl migrate finish --dry-run` \
              says whether it can be tried again"
         ))),
@@ -147,14 +148,14 @@ async fn compare_hashes_after_switch<N: MaintenanceAccess>(
     client: &Client,
     revision: Revision,
 ) -> (u32, Check) {
-    let (hash, passed, text) = match compare_hashes(node, client, revision).await {
-        Ok(hash) => (hash, true, format!("{hash} at revision {revision}")),
+    let name = "HashKV after the switch";
+    match compare_hashes(node, client, revision).await {
+        Ok(hash) => (hash, named_check(name, Ok(format!("{hash} at revision {revision}")))),
         Err(status) => {
             tracing::error!(reason = %status.message, "cannot say that the data are equal after the migration");
-            (0, false, status.message.into_owned())
+            (0, named_check(name, Err(status.message.into_owned())))
         }
-    };
-    (hash, Check { name: "HashKV after the switch".to_owned(), passed, text })
+    }
 }
 
 /// Stops etcd's writes, waits until the copy is complete, and ends the migration. `alarm_member_id` is the made-up member id of
@@ -229,8 +230,15 @@ fn elapsed_ms(begun: Instant) -> i64 {
     i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX)
 }
 
+/// The result of an attempt to undo a switch from etcd.
+pub(super) enum UndoOutcome {
+    Undone,
+    /// Nothing was undone, because this cluster takes writes already.
+    MigrationEnded,
+}
+
 /// Undoes a switch from etcd: returns to [`Phase::Following`], and then disarms the alarms of `alarm_member_ids`, which block
-/// etcd's writes. Returns true, and undoes nothing, if the migration had already ended.
+/// etcd's writes.
 ///
 /// # Errors
 /// etcd does not respond, so the alarms may still be raised.
@@ -238,10 +246,10 @@ pub(super) async fn undo_switch<N: LogAccess>(
     node: &Rc<N>,
     client: &Client,
     alarm_member_ids: &[u64],
-) -> Result<bool, Status> {
+) -> Result<UndoOutcome, Status> {
     while let Err(status) = set_phase(node, Phase::Following).await {
         match node.published().view.migration_record().map(|mirror| mirror.phase()) {
-            None => return Ok(true),
+            None => return Ok(UndoOutcome::MigrationEnded),
             Some(Phase::Aborted) => break,
             Some(_) => tracing::warn!(reason = %status.message, "cannot end the switch yet"),
         }
@@ -255,7 +263,7 @@ pub(super) async fn undo_switch<N: LogAccess>(
         }
         node.sleep(RETRY_PAUSE).await;
     }
-    Ok(false)
+    Ok(UndoOutcome::Undone)
 }
 
 pub(super) async fn set_phase<N: LogAccess>(node: &Rc<N>, phase: Phase) -> Result<(), Status> {
@@ -300,25 +308,18 @@ async fn compare_hashes<N: MaintenanceAccess>(
     let begun = Instant::now();
     loop {
         let at_revision = hash_both(node, client, revision).await;
-        if let Ok((local, etcd)) = &at_revision
-            && is_equal(local, etcd)
+        if let Ok(hashes) = &at_revision
+            && hashes.agree()
         {
-            return Ok(local.hash);
+            return Ok(hashes.local.hash);
         }
         // Also hash at revision 0, meaning the newest: etcd's releases differ in how they hash a just compacted revision.
         let at_newest = hash_both(node, client, Revision(0)).await?;
-        let is_at_revision = |response: &HashKvResponse| {
-            response.header.as_ref().is_some_and(|header| header.revision == revision.0)
-        };
-        // Use that pair only if `revision` is the newest one on both sides.
-        let (local, etcd) = if is_at_revision(&at_newest.0) && is_at_revision(&at_newest.1) {
-            at_newest
-        } else {
-            at_revision?
-        };
-        if is_equal(&local, &etcd) {
-            return Ok(local.hash);
+        let hashes = if at_newest.is_newest_on_both(revision) { at_newest } else { at_revision? };
+        if hashes.agree() {
+            return Ok(hashes.local.hash);
         }
+        let HashPair { local, etcd } = hashes;
         // Different hashes are an error, unless this cluster still lacks etcd's last compaction, which arrives a second late.
         if local.compact_revision == etcd.compact_revision || begun.elapsed() > COMPACTION_TIMEOUT {
             return Err(precondition_error(&format!(
@@ -330,23 +331,39 @@ async fn compare_hashes<N: MaintenanceAccess>(
     }
 }
 
-fn is_equal(local: &HashKvResponse, etcd: &HashKvResponse) -> bool {
-    (local.hash, local.compact_revision) == (etcd.hash, etcd.compact_revision)
+/// The responses of this member and of etcd to the same `HashKV` request.
+struct HashPair {
+    local: HashKvResponse,
+    etcd: HashKvResponse,
 }
 
-/// Runs `HashKV` at `revision` (0: the newest) on this member and on etcd. Returns the responses in that order.
+impl HashPair {
+    fn agree(&self) -> bool {
+        self.local.hash == self.etcd.hash
+            && self.local.compact_revision == self.etcd.compact_revision
+    }
+
+    /// Whether `revision` was the newest one on both sides.
+    fn is_newest_on_both(&self, revision: Revision) -> bool {
+        [self.local.header, self.etcd.header]
+            .iter()
+            .all(|header| header.is_some_and(|header| header.revision == revision.0))
+    }
+}
+
+/// Runs `HashKV` at `revision` (0: the newest) on this member and on etcd.
 async fn hash_both<N: MaintenanceAccess>(
     node: &Rc<N>,
     client: &Client,
     revision: Revision,
-) -> Result<(HashKvResponse, HashKvResponse), Status> {
+) -> Result<HashPair, Status> {
     let request = HashKvRequest { revision: revision.0 };
     let share = Share::default();
     let local = maintenance::hash_history(&**node, &share, revision);
     let path = Method::HashKv.path();
     let etcd = client.unary_within::<_, HashKvResponse>(HASH_TIMEOUT, path, request);
     let (local, etcd) = zip(local, etcd).await;
-    Ok((local?, etcd?))
+    Ok(HashPair { local: local?, etcd: etcd? })
 }
 
 /// The error `FailedPrecondition` of a command of `urdctl migrate`.
@@ -356,45 +373,49 @@ pub(super) fn precondition_error(reason: &str) -> Status {
 
 /// Runs the checks that `urdctl migrate finish` needs to pass. Returns their results, and the time that hashing the data took.
 async fn run_checks<N: MaintenanceAccess>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Duration) {
-    let mut checks = Vec::new();
+    let etcd_members = named_check("members of etcd", check_etcd_members(client).await);
     let mut hash_time = Duration::ZERO;
-    let mut add_check = |name: &str, result: Result<String, String>| {
-        let passed = result.is_ok();
-        let text = result.unwrap_or_else(|text| text);
-        checks.push(Check { name: name.to_owned(), passed, text });
-    };
-    let members = check_etcd_members(client).await;
-    let is_etcd_reachable = members.is_ok();
-    add_check("members of etcd", members);
-    if !is_etcd_reachable {
-        return (checks, hash_time);
+    if !etcd_members.passed {
+        return (vec![etcd_members], hash_time);
     }
-    add_check("alarms of etcd", check_etcd_alarms(client, can_hold_leases(&**node)).await);
-    add_check("clients of etcd", check_etcd_clients(&**node, client).await);
-    add_check("members of this cluster", check_own_members(&**node));
-    add_check("quota", check_quota(node));
+    let mut checks = vec![
+        etcd_members,
+        named_check("alarms of etcd", check_etcd_alarms(client, can_hold_leases(&**node)).await),
+        named_check("clients of etcd", check_etcd_clients(&**node, client).await),
+        named_check("members of this cluster", check_own_members(&**node)),
+        named_check("quota", check_quota(node)),
+    ];
     let error_text = |status: Status| status.message.into_owned();
     match newest_etcd_revision(client, CALL_TIMEOUT).await {
-        Err(status) => add_check("lag", Err(error_text(status))),
+        Err(status) => checks.push(named_check("lag", Err(error_text(status)))),
         // Refuse an etcd that never had a key: its empty copy would look like a cluster whose migration has not begun.
-        Ok(Revision(..=1)) => add_check(
+        Ok(Revision(..=1)) => checks.push(named_check(
             "data",
             Err("etcd has never had a key: start Urd without --migrate-from instead".to_owned()),
-        ),
+        )),
         Ok(revision) => {
             let lag = check_lag(&**node, revision).await;
             let has_caught_up = lag.is_ok();
-            add_check("lag", lag);
+            checks.push(named_check("lag", lag));
             if has_caught_up {
                 let begun = Instant::now();
                 let compared = compare_hashes(node, client, revision).await;
                 hash_time = begun.elapsed();
                 let text = |hash| format!("{hash} at revision {revision}, in {hash_time:?}");
-                add_check("HashKV", compared.map(text).map_err(error_text));
+                checks.push(named_check("HashKV", compared.map(text).map_err(error_text)));
             }
         }
     }
     (checks, hash_time)
+}
+
+/// A line of the report of `urdctl migrate finish`. The check has passed if `finding` is `Ok`.
+pub(super) fn named_check(name: &str, finding: Result<String, String>) -> Check {
+    Check {
+        name: name.to_owned(),
+        passed: finding.is_ok(),
+        text: finding.unwrap_or_else(|text| text),
+    }
 }
 
 /// The check of etcd's endpoints before a switch. It passes if one of them can be used. The text describes each.
@@ -408,10 +429,10 @@ async fn check_etcd_members(client: &Client) -> Result<String, String> {
             Err(reason) => unusable.push(format!("{endpoint} does not answer ({reason})")),
         }
     }
-    let is_none_usable = usable.is_empty();
-    usable.append(&mut unusable);
-    let text = usable.join(", ");
-    if is_none_usable { Err(text) } else { Ok(text) }
+    if usable.is_empty() {
+        return Err(unusable.join(", "));
+    }
+    Ok([usable, unusable].concat().join(", "))
 }
 
 /// Whether all members support `Feature::MigrationHold`: they can keep leases copied from etcd from expiring, and can disarm the
@@ -459,8 +480,9 @@ async fn check_etcd_clients<N: StateAccess>(node: &N, client: &Client) -> Result
 
 /// Whether this cluster has any lease.
 fn has_leases<N: StateAccess>(node: &N) -> Result<bool, Status> {
-    let first = node.published().view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {});
-    Ok(fail_if_damaged(node, first)?.is_some())
+    // A listing of no leases only returns the id at which it would continue.
+    let first_id = node.published().view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {});
+    Ok(fail_if_damaged(node, first_id)?.is_some())
 }
 
 /// The check of this cluster before a switch from etcd: it needs a leader, and a connection to each member.
