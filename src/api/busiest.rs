@@ -31,6 +31,13 @@ const PREFIX_BYTES_MAX: usize = 256;
 /// Key prefixes or client addresses with their calls a second, the busiest first.
 pub type Rates = Vec<(Vec<u8>, f64)>;
 
+/// The busiest key prefixes and clients of all shards.
+#[derive(Default)]
+pub struct BusiestRates {
+    pub prefixes: Rates,
+    pub clients: Rates,
+}
+
 /// A shard's call counts by key prefix and by client, for one finished sampling period.
 #[derive(Debug)]
 struct Period {
@@ -147,16 +154,18 @@ impl Sampler {
 
     /// The busiest key prefixes, and the busiest clients, summed over each shard's last finished sampling period.
     #[must_use]
-    pub fn rates(&self) -> (Rates, Rates) {
+    pub fn rates(&self) -> BusiestRates {
         let now = Instant::now();
         let periods = self.busiest.0.iter().filter_map(ArcSwapOption::load_full);
         // Skip outdated counts: a shard without calls publishes no new sampling period, so its last one may be old.
         let recent: Vec<_> =
             periods.filter(|period| now.duration_since(period.ended) < 2 * PERIOD).collect();
-        (
-            highest_rates(recent.iter().map(|period| (period.seconds(), &period.prefixes))),
-            highest_rates(recent.iter().map(|period| (period.seconds(), &period.clients))),
-        )
+        BusiestRates {
+            prefixes: highest_rates(
+                recent.iter().map(|period| (period.seconds(), &period.prefixes)),
+            ),
+            clients: highest_rates(recent.iter().map(|period| (period.seconds(), &period.clients))),
+        }
     }
 
     /// Counts a sampled call for its key prefix and its client, with the weight of `calls_per_sample` calls. First publishes the

@@ -127,8 +127,16 @@ pub trait LeaderAccess: LogAccess {
     fn move_leader(&self, to: MemberId) -> oneshot::Receiver<Result<(), Error>>;
     /// Waits until no leader has been known for three election timeouts.
     fn leader_lost(&self) -> impl Future<Output = ()> + 'static;
-    /// The leader, and when this member learned of it, in nanoseconds of Unix time. `None` if no leader is known.
-    fn leader_since(&self) -> Option<(MemberId, i64)>;
+    /// `None` if no leader is known.
+    fn known_leader(&self) -> Option<KnownLeader>;
+}
+
+/// The leader that a member follows.
+#[derive(Clone, Copy)]
+pub struct KnownLeader {
+    pub id: MemberId,
+    /// When the shard learned of this leader, in nanoseconds of Unix time.
+    pub since: i64,
 }
 
 /// Lets a shard's watchers subscribe to changes of the store, and delay the compaction of events that they need.

@@ -16,7 +16,7 @@ use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use urd_rpc::responses;
 
-use crate::busiest::Sampler;
+use crate::busiest::{BusiestRates, Sampler};
 use crate::http::paths::query_number;
 use crate::http::user::{CallerRank, caller_rank};
 use crate::member_report::{MemberReport, UpkeepReport};
@@ -171,7 +171,8 @@ fn alarms_json<N: StateAccess>(node: &N) -> Value {
 
 /// The key prefixes and clients with the highest request rates, as JSON. Prefixes are in base64, since they may have any bytes.
 fn busiest_json<N: StateAccess>(node: &N) -> Value {
-    let (prefixes, clients) = node.state().sampler.as_ref().map(Sampler::rates).unwrap_or_default();
+    let BusiestRates { prefixes, clients } =
+        node.state().sampler.as_ref().map(Sampler::rates).unwrap_or_default();
     let prefix =
         |(name, rate): &(Vec<u8>, f64)| json!({"prefix": BASE64.encode(name), "rate": rate});
     let client = |(name, rate): &(Vec<u8>, f64)| json!({"address": String::from_utf8_lossy(name), "rate": rate});

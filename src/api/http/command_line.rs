@@ -8,24 +8,23 @@ pub(super) fn arguments() -> Vec<String> {
 
 /// Replaces the values of the flags with passwords by `***`, for pages that need no authentication.
 fn hide_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
-    let mut is_next_secret = false;
-    let hide = |argument: String| {
-        if std::mem::take(&mut is_next_secret) {
-            return HIDDEN.to_owned();
-        }
-        let (flag, has_inline_value) = match argument.split_once('=') {
-            Some((flag, _)) => (flag, true),
-            None => (&*argument, false),
-        };
-        // The value of `--discovery-user` is hidden like a password, since it may have the form `name:password`.
-        let is_secret = flag.ends_with("-password") || flag.ends_with("-discovery-user");
-        if !flag.starts_with('-') || !is_secret {
-            return argument;
-        }
-        is_next_secret = !has_inline_value;
-        if has_inline_value { format!("{flag}={HIDDEN}") } else { argument }
-    };
-    arguments.map(hide).collect()
+    let mut shown: Vec<String> = Vec::new();
+    for argument in arguments {
+        let follows_secret_flag = shown
+            .last()
+            .is_some_and(|previous| !previous.contains('=') && is_secret_flag(previous));
+        shown.push(match argument.split_once('=') {
+            _ if follows_secret_flag => HIDDEN.to_owned(),
+            Some((flag, _)) if is_secret_flag(flag) => format!("{flag}={HIDDEN}"),
+            _ => argument,
+        });
+    }
+    shown
+}
+
+/// Whether a flag's value may have a password. That of `--discovery-user` may have the form `name:password`.
+fn is_secret_flag(flag: &str) -> bool {
+    flag.starts_with('-') && (flag.ends_with("-password") || flag.ends_with("-discovery-user"))
 }
 
 #[cfg(test)]

@@ -68,15 +68,15 @@ impl Check {
             Self::DiskSpace if node.published().is_disk_full => {
                 Err("the disk is full: writes are refused, reads go on".to_owned())
             }
-            Self::NonLearner if roles.is_arbiter => fail_if_some(Some(ARBITER)),
+            Self::NonLearner if roles.is_arbiter => fail(ARBITER),
             Self::NonLearner if node.is_learner() && !roles.learner_serves_clients => {
                 Err("not supported for learner".to_owned())
             }
             Self::Responsive if node.upkeep().longest_stop() > STOP_WHILE_ALIVE_MAX => {
-                fail_if_some(Some(SHARD_STALLED))
+                fail(SHARD_STALLED)
             }
             Self::LinearizableRead if node.upkeep().longest_stop() > STOP_WHILE_READY_MAX => {
-                fail_if_some(Some(SHARD_STALLED))
+                fail(SHARD_STALLED)
             }
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
             // With `--initial-root-password-file`, a member refuses clients while authentication is disabled. A starting member
@@ -84,15 +84,13 @@ impl Check {
             Self::SerializableRead | Self::LinearizableRead
                 if required_auth::is_unmet(&**node) && !node.is_starting() =>
             {
-                fail_if_some(Some(required_auth::REASON))
+                fail(required_auth::REASON)
             }
             Self::SerializableRead => fail_if_some(migration::why_incomplete(&**node)),
             Self::LinearizableRead if node.is_starting() => {
                 Err(format!("{}{}", self::STARTING, super::etcd_peers::not_ready_suffix()))
             }
-            Self::LinearizableRead if node.published().sheds_clients => fail_if_some(Some(
-                "this member cannot keep up with the cluster, and sends its clients to the others",
-            )),
+            Self::LinearizableRead if node.published().sheds_clients => fail(SHEDS_CLIENTS),
             // Without a leader or a quorum, this check fails when its linearizable read times out.
             Self::LinearizableRead => {
                 fail_if_some(migration::why_incomplete(&**node))?;
@@ -110,7 +108,12 @@ fn damage_reason(node: &impl LogAccess) -> Option<&'static str> {
 
 /// Fails a health check with `obstacle` as its reason, if there is one.
 fn fail_if_some(obstacle: Option<&str>) -> Result<(), String> {
-    obstacle.map_or(Ok(()), |reason| Err(format!("urd: {reason}")))
+    obstacle.map_or(Ok(()), fail)
+}
+
+/// Fails a health check for a reason that etcd does not have.
+fn fail(reason: &str) -> Result<(), String> {
+    Err(format!("urd: {reason}"))
 }
 
 /// The checks of `/livez` or `/readyz`.
@@ -195,9 +198,10 @@ pub(super) async fn health<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     parameters: &HealthQuery<'_>,
 ) -> Response<Bytes> {
-    let reason = find_fault(node, parameters).await;
-    node.upkeep().count_check("health", "", reason.is_empty());
-    let healthy = reason.is_empty();
+    let fault = find_fault(node, parameters).await;
+    let healthy = fault.is_none();
+    node.upkeep().count_check("health", /* check */ "", healthy);
+    let reason = fault.unwrap_or_default();
     // The JSON is formatted by hand, so that its fields have the same order as in etcd.
     let body = format!("{{\"health\":\"{healthy}\",\"reason\":{}}}", serde_json::json!(reason));
     match healthy {
@@ -206,32 +210,31 @@ pub(super) async fn health<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-/// The reason why a member is not healthy, as etcd words it. Empty if it is healthy.
+/// The reason why a member is not healthy, as etcd words it. `None` if it is healthy.
 async fn find_fault<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     parameters: &HealthQuery<'_>,
-) -> String {
+) -> Option<String> {
     let published = node.published();
     let alarms = published.view.alarms(AlarmType::None);
     let mut raised = alarms.iter().map(|alarm| alarm.alarm().as_str_name());
     let alarm = raised.find(|name| parameters.values("exclude").all(|excluded| excluded != *name));
     if let Some(alarm) = alarm {
-        return format!("ALARM {alarm}");
+        return Some(format!("ALARM {alarm}"));
     }
     let check = match parameters.values("serializable").next() {
         Some("true") => Check::SerializableRead,
-        _ if damage_reason(&**node).is_some() => return "DAMAGED FILES".to_owned(),
-        _ if published.leader.is_none() => return "RAFT NO LEADER".to_owned(),
+        _ if damage_reason(&**node).is_some() => return Some("DAMAGED FILES".to_owned()),
+        _ if published.leader.is_none() => return Some("RAFT NO LEADER".to_owned()),
         _ => Check::LinearizableRead,
     };
-    match check.run(node).await {
-        Ok(()) => String::new(),
-        Err(error) => format!("RANGE ERROR:{error}"),
-    }
+    check.run(node).await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
 /// The reason in a failed probe of a member that does not accept clients yet.
 pub const STARTING: &str = "the member is starting";
+const SHEDS_CLIENTS: &str =
+    "this member cannot keep up with the cluster, and sends its clients to the others";
 const SHARD_STALLED: &str = "a shard of this member does not run: it may wait for the disk";
 /// The reason why an arbiter is not ready, and refuses the v2 API.
 pub(super) const ARBITER: &str = "an arbiter serves no clients";

@@ -33,11 +33,10 @@ pub fn redirect_to(
     clean_path: &str,
     status: StatusCode,
 ) -> Response<Bytes> {
-    let mut location = escape(clean_path);
-    if let Some(query) = request.uri().query() {
-        location.push('?');
-        location.push_str(query);
-    }
+    let location = match request.uri().query() {
+        Some(query) => format!("{}?{query}", escape(clean_path)),
+        None => escape(clean_path),
+    };
     let mut response = if [Method::GET, Method::HEAD].contains(request.method()) {
         let html_location = location.replace('&', "&amp;").replace('\'', "&#39;");
         let html_location =

@@ -26,7 +26,7 @@ etcd_server_has_leader 0
 etcd_server_is_leader 0
 # HELP urd_damaged Whether this member knows of damage in its files that is not repaired yet.
 # TYPE urd_damaged gauge
-urd_damaged ";
+";
 
 /// Answers probes on `--listen-metrics-urls` until the member has opened its data directory.
 pub struct Starting {
@@ -57,8 +57,7 @@ fn respond(request: &Request<Bytes>, reason: &str) -> Response<Bytes> {
     match request.uri().path() {
         path if !is_monitoring(path) => not_found(),
         "/metrics" => {
-            // `METRICS` ends with the name `urd_damaged`, whose value is appended here.
-            let page = format!("{METRICS}{}\n", u8::from(reason == REPAIRING));
+            let page = format!("{METRICS}urd_damaged {}\n", u8::from(reason == REPAIRING));
             with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page)
         }
         // A starting member passes this check: Kubernetes manifests for an etcd without `/livez` use it as their liveness probe.

@@ -15,21 +15,31 @@ use urd_store::auth::User;
 use crate::node::{LogAccess, Tasks, linearizable};
 use crate::{required_auth, v3};
 
-/// Authenticates an HTTP request by password, token, or else client certificate. Returns the user's name and password hash, or
-/// `None` if the credentials are missing or wrong.
+/// The v3 user of an HTTP request.
+#[derive(Clone)]
+pub(crate) struct HttpUser {
+    pub(crate) name: Arc<str>,
+    /// The user's bcrypt hash when the request was authenticated.
+    pub(crate) password_hash: Bytes,
+}
+
+/// Authenticates an HTTP request by password, token, or else client certificate. `None` if the credentials are missing or wrong.
 pub(crate) async fn identify<N: LogAccess>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
-) -> Result<Option<(Arc<str>, Bytes)>, Status> {
-    let name_and_hash = |user: &User| (Arc::clone(user.name()), user.password_hash().clone());
+) -> Result<Option<HttpUser>, Status> {
+    let http_user = |user: &User| HttpUser {
+        name: Arc::clone(user.name()),
+        password_hash: user.password_hash().clone(),
+    };
     let authorization = request.headers().get(header::AUTHORIZATION).map(|value| value.as_bytes());
     if let Some((name, password)) = authorization.and_then(parse_basic_auth) {
         let published = node.published();
         let user = published.view.auth().user(&name).filter(|user| !user.has_no_password());
         let Some(user) = user else { return Ok(None) };
         let is_match = v3::auth::password_matches(node, user, &Redacted(password.into())).await?;
-        return Ok(if is_match { Some(name_and_hash(user)) } else { None });
+        return Ok(if is_match { Some(http_user(user)) } else { None });
     }
     // Ignore the client certificate of a request with `Origin`: a browser presents it for the scripts and forms of any site.
     if authorization.is_none() && request.headers().contains_key(header::ORIGIN) {
@@ -45,7 +55,7 @@ pub(crate) async fn identify<N: LogAccess>(
         if caller.revision != auth.revision() {
             return None;
         }
-        auth.user(&caller.user).map(name_and_hash)
+        auth.user(&caller.user).map(http_user)
     };
     let user_found = find_user();
     // An unknown auth token may be too new for this shard. Retry after a linearizable read, by which time it has arrived.
@@ -110,7 +120,7 @@ pub(crate) fn parse_basic_auth(value: &[u8]) -> Option<(String, Vec<u8>)> {
         return None;
     }
     let plain = STANDARD.decode(encoded).ok()?;
-    let colon = plain.iter().position(|&byte| byte == b':')?;
-    let (name, password) = plain.split_at(colon);
-    Some((String::from_utf8(name.to_vec()).ok()?, password.get(1..)?.to_vec()))
+    let mut halves = plain.splitn(2, |&byte| byte == b':');
+    let name = String::from_utf8(halves.next()?.to_vec()).ok()?;
+    Some((name, halves.next()?.to_vec()))
 }

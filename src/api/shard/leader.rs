@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use urd_base::ids::MemberId;
 
+use crate::node::KnownLeader;
+
 /// Tracks the leader as one shard sees it, and since when there has been none.
 #[derive(Default)]
 pub(super) struct LeaderWatch {
@@ -13,8 +15,7 @@ pub(super) struct LeaderWatch {
     leaderless_since: Cell<Option<Instant>>,
     /// Whether no leader has been known for three election timeouts.
     pub(super) is_lost: watch::Sender<bool>,
-    /// The current leader, and when this shard learned of it, in nanoseconds of Unix time. `None` without a leader.
-    leader_and_start: Cell<Option<(MemberId, i64)>>,
+    known: Cell<Option<KnownLeader>>,
 }
 
 impl LeaderWatch {
@@ -35,10 +36,10 @@ impl LeaderWatch {
         &self,
         leader: Option<MemberId>,
         unix_nanoseconds: impl Fn() -> i64,
-    ) -> Option<(MemberId, i64)> {
-        if leader != self.leader_and_start.get().map(|(leader, _)| leader) {
-            self.leader_and_start.set(leader.map(|leader| (leader, unix_nanoseconds())));
+    ) -> Option<KnownLeader> {
+        if leader != self.known.get().map(|known| known.id) {
+            self.known.set(leader.map(|id| KnownLeader { id, since: unix_nanoseconds() }));
         }
-        self.leader_and_start.get()
+        self.known.get()
     }
 }

@@ -9,15 +9,28 @@ use urd_base::random::SplitMix64;
 use urd_member::RequestKey;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 
-/// When a lease request was made, and the sender for its response. The sender is `None` after a timeout.
-type Waiter = (Instant, Option<oneshot::Sender<LeaseResponse>>);
+/// A caller that waits for the response to a lease request.
+struct LeaseWaiter {
+    requested_at: Instant,
+    /// `None` once the caller has a response, such as a timeout.
+    sender: Option<oneshot::Sender<LeaseResponse>>,
+}
+
+impl LeaseWaiter {
+    /// Sends `response`, unless the caller has one already or has gone.
+    fn respond(&mut self, response: LeaseResponse) {
+        if let Some(sender) = self.sender.take() {
+            sender.send(response).ok();
+        }
+    }
+}
 
 /// The lease requests of one shard that wait for a response.
 pub(super) struct LeaseRequests {
     /// The requests that are not sent to the log shard yet, each with its key in `waiters`.
     unsent: RefCell<Vec<(RequestKey, LeaseRequest)>>,
     /// The callers that wait for a response, whether or not their request has been sent to the log shard yet.
-    waiters: RefCell<Slab<Waiter>>,
+    waiters: RefCell<Slab<LeaseWaiter>>,
     /// Chooses ids for new leases.
     pub(super) ids: RefCell<SplitMix64>,
 }
@@ -39,7 +52,10 @@ impl LeaseRequests {
         request: LeaseRequest,
         waiter: oneshot::Sender<LeaseResponse>,
     ) {
-        let key = self.waiters.borrow_mut().insert((now, Some(waiter)));
+        let key = self
+            .waiters
+            .borrow_mut()
+            .insert(LeaseWaiter { requested_at: now, sender: Some(waiter) });
         self.unsent.borrow_mut().push((key, request));
     }
 
@@ -52,12 +68,8 @@ impl LeaseRequests {
     pub(super) fn deliver_responses(&self, responses: Vec<(RequestKey, LeaseResponse)>) {
         let mut waiters = self.waiters.borrow_mut();
         for (key, response) in responses {
-            let (_, waiter) =
-                waiters.try_remove(key).expect("invariant: a lease request has one response");
-            if let Some(waiter) = waiter {
-                // The response is dropped if the client has disconnected.
-                waiter.send(response).ok();
-            }
+            let waiter = waiters.try_remove(key);
+            waiter.expect("invariant: a lease request has one response").respond(response);
         }
     }
 
@@ -67,10 +79,10 @@ impl LeaseRequests {
         is_overdue: impl Fn(Instant) -> bool,
         response: LeaseResponse,
     ) {
-        let mut waiters = self.waiters.borrow_mut();
-        let overdue = waiters.iter_mut().filter(|(_, (requested_at, _))| is_overdue(*requested_at));
-        for waiter in overdue.filter_map(|(_, (_, waiter))| waiter.take()) {
-            waiter.send(response).ok();
+        for (_, waiter) in self.waiters.borrow_mut().iter_mut() {
+            if is_overdue(waiter.requested_at) {
+                waiter.respond(response);
+            }
         }
     }
 }

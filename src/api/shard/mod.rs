@@ -91,47 +91,59 @@ impl<H: ShardHost> Shard<H> {
     /// Spawns this shard's background tasks, which notify watchers, send client requests to the log shard, and time them out.
     /// The host grants the [turns](ShardState::turns) of large reads.
     pub fn start(self: &Rc<Self>) {
-        self.spawn_with(|shard| async move {
-            loop {
-                shard.events_signal.wait().await;
-                // Let the log shard send a notification for the next change again.
-                shard.host.watching().is_notified.store(false, SeqCst);
-                // `|` does not short-circuit, so both APIs deliver some events in each step.
-                while v3::watch::deliver_events(&*shard) | v2::deliver_events(&*shard) {
-                    shard.host.pause().await;
-                }
+        self.spawn_with(Self::run_event_delivery);
+        self.spawn_with(Self::run_progress_notifications);
+        self.spawn_with(Self::run_request_sending);
+        self.spawn_with(Self::run_timeouts);
+    }
+
+    /// Delivers the events of each newly published view to the watchers of both APIs. Never returns.
+    async fn run_event_delivery(self: Rc<Self>) {
+        loop {
+            self.events_signal.wait().await;
+            // Let the log shard send a notification for the next change again.
+            self.host.watching().is_notified.store(false, SeqCst);
+            // `|` does not short-circuit, so both APIs deliver some events in each step.
+            while v3::watch::deliver_events(&*self) | v2::deliver_events(&*self) {
+                self.host.pause().await;
             }
-        });
-        self.spawn_with(|shard| async move {
-            loop {
-                shard.sleep(shard.state.limits.watch_progress_interval).await;
-                let mut next_stream = Some(0);
-                while let Some(stream) = next_stream {
-                    next_stream = shard.state.watchers.borrow_mut().send_periodic_progress(stream);
-                    shard.host.pause().await;
-                }
+        }
+    }
+
+    /// Sends progress notifications to idle watchers, once in each `--watch-progress-notify-interval`. Never returns.
+    async fn run_progress_notifications(self: Rc<Self>) {
+        loop {
+            self.sleep(self.state.limits.watch_progress_interval).await;
+            let mut next_stream = Some(0);
+            while let Some(stream) = next_stream {
+                next_stream = self.state.watchers.borrow_mut().send_periodic_progress(stream);
+                self.host.pause().await;
             }
-        });
-        self.spawn_with(|shard| async move {
-            loop {
-                shard.send_signal.wait().await;
-                // Yield first, so that all runnable tasks can add their requests to the batch.
-                futures_lite::future::yield_now().await;
-                shard.send_requests();
-                shard.catch_up_with_etcd();
-            }
-        });
-        self.spawn_with(|shard| async move {
-            loop {
-                let now = shard.host.tick().await;
-                shard.end_overdue(now);
-                let leader = shard.host.publication().load().leader;
-                // As in etcd, the leader counts as lost after three election timeouts without one.
-                let leaderless_timeout = 3 * shard.state.limits.election_timeout;
-                shard.leader.update_leader_since(leader, || shard.host.unix_nanoseconds());
-                shard.leader.update_is_lost(leader, now, leaderless_timeout);
-            }
-        });
+        }
+    }
+
+    /// Sends the requests that the services have queued, at the end of each pass of the executor. Never returns.
+    async fn run_request_sending(self: Rc<Self>) {
+        loop {
+            self.send_signal.wait().await;
+            // Yield first, so that all runnable tasks can add their requests to the batch.
+            futures_lite::future::yield_now().await;
+            self.send_requests();
+            self.catch_up_with_etcd();
+        }
+    }
+
+    /// At each tick, fails the overdue requests, and records whether the leader has changed or is lost. Never returns.
+    async fn run_timeouts(self: Rc<Self>) {
+        loop {
+            let now = self.host.tick().await;
+            self.end_overdue(now);
+            let leader = self.host.publication().load().leader;
+            // As in etcd, the leader counts as lost after three election timeouts without one.
+            let leaderless_timeout = 3 * self.state.limits.election_timeout;
+            self.leader.update_leader_since(leader, || self.host.unix_nanoseconds());
+            self.leader.update_is_lost(leader, now, leaderless_timeout);
+        }
     }
 
     /// Admits a call, and passes it to its service. The response goes to `call.reply`, now or later.

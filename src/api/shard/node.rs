@@ -21,8 +21,8 @@ use super::Shard;
 use super::host::ShardHost;
 use super::waiter::WriteWaiter;
 use crate::node::{
-    HostUpkeep, LeaderAccess, LogAccess, MaintenanceAccess, StateAccess, Tasks, V2Response,
-    WatchAccess,
+    HostUpkeep, KnownLeader, LeaderAccess, LogAccess, MaintenanceAccess, StateAccess, Tasks,
+    V2Response, WatchAccess,
 };
 use crate::read::WaitingRead;
 use crate::state::ShardState;
@@ -192,6 +192,7 @@ impl<H: ShardHost> LeaderAccess for Shard<H> {
         receiver
     }
 
+    /// A random positive id: 0 stands for no lease.
     fn random_lease_id(&self) -> LeaseId {
         let id = self.lease_requests.ids.borrow_mut().draw() & i64::MAX as u64;
         LeaseId(id.max(1) as i64)
@@ -209,7 +210,7 @@ impl<H: ShardHost> LeaderAccess for Shard<H> {
         wait_until_true(&self.leader.is_lost)
     }
 
-    fn leader_since(&self) -> Option<(MemberId, i64)> {
+    fn known_leader(&self) -> Option<KnownLeader> {
         self.leader.update_leader_since(self.host.publication().load().leader, || {
             self.host.unix_nanoseconds()
         })

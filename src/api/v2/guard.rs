@@ -7,7 +7,6 @@
 //! mark, by which the store rejects it. Before any other write the member makes a linearizable read, and checks the user again.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
@@ -19,7 +18,7 @@ use urd_store::auth::ROOT;
 
 use super::auth::access;
 use super::refusal::{V2Refusal, refusal};
-use crate::http::user::identify;
+use crate::http::user::{HttpUser, identify};
 use crate::limits::ServiceLimits;
 use crate::node::{LogAccess, Tasks, linearizable};
 
@@ -38,8 +37,8 @@ pub(super) enum Denied {
 /// The result of a v2 request's access check, kept so that access can be checked again on later states of the store.
 #[derive(Clone, Default)]
 pub(super) struct Admission {
-    /// The name and password hash of the request's v3 user. `None` if the request needed no user.
-    user: Option<(Arc<str>, Bytes)>,
+    /// The request's v3 user. `None` if the request needed no user.
+    user: Option<HttpUser>,
     /// The write has no user. The store rejects its entry if authentication requires a user by the time it is applied.
     pub(super) is_guest: bool,
 }
@@ -52,9 +51,9 @@ impl Admission {
 
     /// Whether the v2 request was authenticated as a v3 user who, in `view`, has the role `root` and an unchanged password.
     pub(super) fn is_root(&self, view: &View) -> bool {
-        self.user.as_ref().is_some_and(|(name, hash)| {
+        self.user.as_ref().is_some_and(|HttpUser { name, password_hash }| {
             let user = view.auth().user(name);
-            user.is_some_and(|user| user.has_role(ROOT) && user.password_hash() == hash)
+            user.is_some_and(|user| user.has_role(ROOT) && user.password_hash() == password_hash)
         })
     }
 }
@@ -121,7 +120,7 @@ async fn check_locally<N: LogAccess>(
     }
     let user = identify(node, client, request).await.map_err(Denied::Unavailable)?;
     let admission = Admission { user, is_guest: false };
-    let user = admission.user.as_ref().map(|(name, _)| name);
+    let user = admission.user.as_ref().map(|user| &*user.name);
     if let Some(user) = user {
         // The audit log records the user, also of a denied request.
         access::report_user(request, user);
@@ -129,7 +128,7 @@ async fn check_locally<N: LogAccess>(
     if admission.permits_access(limits, &node.published().view) {
         return Ok(admission);
     }
-    log_denial(&**node, client, user.map_or("", |user| user));
+    log_denial(&**node, client, user.unwrap_or_default());
     Err(Denied::NotRoot)
 }
 

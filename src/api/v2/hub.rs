@@ -194,7 +194,7 @@ impl V2WatchHub {
         if watch_ids.is_empty() {
             return;
         }
-        let event_json = Bytes::from(json::event(&event.event(), false));
+        let event_json = Bytes::from(json::event(&event.event()));
         for watch_id in watch_ids {
             self.watches[watch_id].add(event.index(), &event_json);
         }

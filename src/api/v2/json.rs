@@ -6,17 +6,19 @@ use urd_base::go::push_json;
 use urd_base::rfc3339::Rfc3339Time;
 use urd_store::v2::{EventNode, V2Error, V2Event};
 
-/// An event as JSON. With `is_action_only`, only its action: `node` and `prevNode` are left out.
-pub(super) fn event(event: &V2Event, is_action_only: bool) -> String {
+/// An event as JSON.
+pub(super) fn event(event: &V2Event) -> String {
     let mut text = format!(r#"{{"action":"{}""#, event.action.name());
-    if !is_action_only {
-        push_node(begin_field(&mut text, "node"), &event.node);
-        if let Some(previous) = &event.prev_node {
-            push_node(begin_field(&mut text, "prevNode"), previous);
-        }
+    push_node(begin_field(&mut text, "node"), &event.node);
+    if let Some(previous) = &event.prev_node {
+        push_node(begin_field(&mut text, "prevNode"), previous);
     }
-    text.push_str("}\n");
-    text
+    text + "}\n"
+}
+
+/// An event as JSON without its nodes, for `noValueOnSuccess`.
+pub(super) fn action_only(event: &V2Event) -> String {
+    format!("{{\"action\":\"{}\"}}\n", event.action.name())
 }
 
 /// The JSON body of an error about a v2 key. An empty `cause` is left out.
@@ -158,12 +160,12 @@ mod tests {
             index: 5,
         };
         assert_eq!(
-            event(&set, false),
+            event(&set),
             "{\"action\":\"set\",\"node\":{\"key\":\"/a\",\"value\":\"\",\"modifiedIndex\":5,\
              \"createdIndex\":5},\"prevNode\":{\"key\":\"/a\",\"value\":\"1\",\"expiration\":\
              \"2026-11-29T15:48:08.53517043Z\",\"ttl\":100,\"modifiedIndex\":4,\"createdIndex\":4}}\n"
         );
-        assert_eq!(event(&set, true), "{\"action\":\"set\"}\n");
+        assert_eq!(action_only(&set), "{\"action\":\"set\"}\n");
 
         let root = |nodes| V2Event {
             action: EventAction::Get,
@@ -171,12 +173,9 @@ mod tests {
             prev_node: None,
             index: 5,
         };
+        assert_eq!(event(&root(Vec::new())), "{\"action\":\"get\",\"node\":{\"dir\":true}}\n");
         assert_eq!(
-            event(&root(Vec::new()), false),
-            "{\"action\":\"get\",\"node\":{\"dir\":true}}\n"
-        );
-        assert_eq!(
-            event(&root(vec![file("/a", "1", 4), file("/b", "2", 5)]), false),
+            event(&root(vec![file("/a", "1", 4), file("/b", "2", 5)])),
             "{\"action\":\"get\",\"node\":{\"dir\":true,\"nodes\":[\
              {\"key\":\"/a\",\"value\":\"1\",\"modifiedIndex\":4,\"createdIndex\":4},\
              {\"key\":\"/b\",\"value\":\"2\",\"modifiedIndex\":5,\"createdIndex\":5}]}}\n"

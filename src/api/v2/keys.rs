@@ -108,12 +108,12 @@ async fn read<N: LogAccess>(
     let counter = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
     counter.fetch_add(1, Relaxed);
     let (listing, listing_bytes) = read?;
-    if listing_bytes <= JSON_ON_SHARD_BYTES_MAX {
-        return Ok(event_response(&published, &listing, false));
-    }
-    // Encode a large listing on another thread, so that it does not block the shard.
     let index = listing.index;
-    let json = node.compute(move || json::event(&listing, false)).await;
+    let json = match listing_bytes {
+        ..=JSON_ON_SHARD_BYTES_MAX => json::event(&listing),
+        // Encode a large listing on another thread, so that it does not block the shard.
+        _ => node.compute(move || json::event(&listing)).await,
+    };
     Ok(with_indexes(Body::Whole(json.into()), &published, index))
 }
 
@@ -157,8 +157,7 @@ fn start_watch<N: Tasks + WatchAccess>(
     admission: Admission,
 ) -> Result<Response<Body>, V2Error> {
     let published = node.published();
-    let KeyParameters { recursive, stream, wait_index, .. } = *parameters;
-    let watch = V2WatchBody::new(node, path, recursive, stream, wait_index, admission)?;
+    let watch = V2WatchBody::new(node, path, parameters, admission)?;
     Ok(with_indexes(Body::Pieces(Box::new(watch)), &published, published.view.v2_index()))
 }
 
@@ -202,8 +201,11 @@ async fn write<N: LogAccess>(
         status if status == Rejected::UserNameEmpty.into() => denial_error(Denied::NotRoot),
         status => internal_error(status),
     })??;
-    let is_action_only = parameters.no_value_on_success && !action.deletes();
-    Ok(event_response(&node.published(), &applied_event, is_action_only))
+    let body = match parameters.no_value_on_success && !action.deletes() {
+        true => json::action_only(&applied_event),
+        false => json::event(&applied_event),
+    };
+    Ok(event_response(&node.published(), &applied_event, body))
 }
 
 /// The expiry time `ttl` seconds after `now`, in nanoseconds of Unix time. `None` on overflow: the key then never expires.
@@ -211,14 +213,9 @@ fn expiration(now: i64, ttl: u64) -> Option<i64> {
     now.checked_add(i64::try_from(ttl).ok()?.checked_mul(NANOSECONDS)?)
 }
 
-/// The response with an event as JSON, and status 201 if it has created a node. With `is_action_only`, the JSON has only the
-/// action.
-fn event_response(published: &Published, event: &V2Event, is_action_only: bool) -> Response<Body> {
-    let mut response = with_indexes(
-        Body::Whole(json::event(event, is_action_only).into()),
-        published,
-        event.index,
-    );
+/// The response with an event's JSON as its `body`, and status 201 if the event has created a node.
+fn event_response(published: &Published, event: &V2Event, body: String) -> Response<Body> {
+    let mut response = with_indexes(Body::Whole(body.into()), published, event.index);
     if event.is_created() {
         *response.status_mut() = StatusCode::CREATED;
     }

@@ -40,15 +40,16 @@ pub(super) async fn serve<N: LogAccess>(
     {
         return refusal.into_response();
     }
+    let id_text = rest.strip_prefix('/').unwrap_or(rest);
     let outcome = match *method {
         Method::GET => get(&**node, rest),
         Method::POST => add(node, request, admission).await,
         // As in etcd's router, DELETE and PUT get status 405 if the path has no member id.
-        Method::DELETE | Method::PUT if ["", "/"].contains(&rest) => {
+        Method::DELETE | Method::PUT if id_text.is_empty() => {
             Ok(responses::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"))
         }
-        Method::DELETE => remove(node, rest, admission).await,
-        _ => update(node, request, rest, admission).await,
+        Method::DELETE => remove(node, id_text, admission).await,
+        _ => update(node, request, id_text, admission).await,
     };
     into_cluster_response(node.state().identity.cluster, outcome)
 }
@@ -98,9 +99,9 @@ async fn add<N: LogAccess>(
     Ok(responses::json(StatusCode::CREATED, member_json(&added) + "\n"))
 }
 
-/// Answers `DELETE /v2/members/ID`. `rest` has the id, and `admission` the request's v3 user, if any.
-async fn remove<N: LogAccess>(node: &Rc<N>, rest: &str, admission: &Admission) -> V2Result {
-    let (id, id_text) = parse_member_id(rest)?;
+/// Answers `DELETE /v2/members/ID`. `admission` has the request's v3 user, if any.
+async fn remove<N: LogAccess>(node: &Rc<N>, id_text: &str, admission: &Admission) -> V2Result {
+    let id = parse_member_id(id_text)?;
     check_permission(&**node, admission)?;
     check_known(&**node, id, id_text)?;
     let change = Command::MemberRemove(MemberRemoveRequest { id: id.0 });
@@ -108,14 +109,14 @@ async fn remove<N: LogAccess>(node: &Rc<N>, rest: &str, admission: &Admission) -
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
-/// Answers `PUT /v2/members/ID`: replaces a member's peer URLs. `rest` has the id, and `admission` the request's v3 user, if any.
+/// Answers `PUT /v2/members/ID`: replaces a member's peer URLs. `admission` has the request's v3 user, if any.
 async fn update<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
-    rest: &str,
+    id_text: &str,
     admission: &Admission,
 ) -> V2Result {
-    let (id, id_text) = parse_member_id(rest)?;
+    let id = parse_member_id(id_text)?;
     let peer_ur_ls = peer_urls(request)?;
     check_permission(&**node, admission)?;
     check_known(&**node, id, id_text)?;
@@ -130,20 +131,18 @@ async fn update<N: LogAccess>(
 /// While v3's authentication is enabled, rejects membership changes as etcd does, except from a v3 user with the role `root`.
 fn check_permission<N: StateAccess>(node: &N, admission: &Admission) -> Result<(), V2Refusal> {
     let published = node.published();
-    if admission.is_root(&published.view) {
-        return Ok(());
+    if published.view.auth().is_enabled() && !admission.is_root(&published.view) {
+        return Err(V2Refusal::internal());
     }
-    // An anonymous caller passes this check only while authentication is disabled.
-    published.view.auth().check_root(None).map_err(|rejected| change_error(&rejected.into(), ""))
+    Ok(())
 }
 
-/// Parses the member id in `rest`, the path after `/v2/members`. Also returns the id's text, for error messages.
-fn parse_member_id(rest: &str) -> Result<(MemberId, &str), V2Refusal> {
-    let id_text = rest.strip_prefix('/').unwrap_or(rest);
+/// Parses a member id in hexadecimal. Fails with 404 for any other text.
+fn parse_member_id(id_text: &str) -> Result<MemberId, V2Refusal> {
     // `from_str_radix` alone would also accept a leading plus sign.
     let is_hexadecimal = id_text.bytes().all(|byte| byte.is_ascii_hexdigit());
     match u64::from_str_radix(id_text, 16) {
-        Ok(id) if is_hexadecimal => Ok((MemberId(id), id_text)),
+        Ok(id) if is_hexadecimal => Ok(MemberId(id)),
         _ => Err(unknown_member(id_text)),
     }
 }
@@ -151,7 +150,7 @@ fn parse_member_id(rest: &str) -> Result<(MemberId, &str), V2Refusal> {
 /// Fails with 410 if the member was removed, and with 404 if it is unknown. `id_text` is its id as the client wrote it.
 fn check_known<N: StateAccess>(node: &N, id: MemberId, id_text: &str) -> Result<(), V2Refusal> {
     let published = node.published();
-    if published.view.is_removed(id) {
+    if published.view.members().is_removed(id) {
         return Err(refusal(StatusCode::GONE, format!("Member permanently removed: {id_text}")));
     }
     published.view.members().get(id).map(drop).ok_or_else(|| unknown_member(id_text))
@@ -261,16 +260,13 @@ mod tests {
 
     #[test]
     fn reads_hexadecimal_ids() {
-        assert_eq!(
-            parse_member_id("/2e1259d415f2a040").unwrap(),
-            (MemberId(0x2e12_59d4_15f2_a040), "2e1259d415f2a040")
-        );
-        for (rest, status, body) in [
-            ("/xx", 404, r#"{"message":"No such member: xx"}"#),
-            ("/+1", 404, r#"{"message":"No such member: +1"}"#),
-            ("/1/", 404, r#"{"message":"No such member: 1/"}"#),
+        assert_eq!(parse_member_id("2e1259d415f2a040").unwrap(), MemberId(0x2e12_59d4_15f2_a040));
+        for (id_text, status, body) in [
+            ("xx", 404, r#"{"message":"No such member: xx"}"#),
+            ("+1", 404, r#"{"message":"No such member: +1"}"#),
+            ("1/", 404, r#"{"message":"No such member: 1/"}"#),
         ] {
-            let response = parse_member_id(rest).unwrap_err().into_response();
+            let response = parse_member_id(id_text).unwrap_err().into_response();
             assert_eq!(
                 (response.status().as_u16(), &response.body()[..]),
                 (status, body.as_bytes())

@@ -67,15 +67,18 @@ pub async fn serve<N: ApiNode>(
         let admitted = guard::admit(node, client, request, EndpointGroup::Keys).await;
         return keys::serve(node, client.connection, request, key, admitted).await;
     }
-    let endpoint_group =
-        if below(&path, "/v2/auth").is_some() { EndpointGroup::Auth } else { EndpointGroup::Other };
+    let auth_path = below(&path, "/v2/auth");
+    let endpoint_group = match auth_path {
+        Some(_) => EndpointGroup::Auth,
+        None => EndpointGroup::Other,
+    };
     let admission = match guard::admit(node, client, request, endpoint_group).await {
         Ok(admission) => admission,
         Err(denied) => return V2Refusal::from(denied).into_response().map(Body::Whole),
     };
     let response = if let Some(rest) = below(&path, "/v2/members") {
         members::serve(node, request, rest, &admission).await
-    } else if let Some(rest) = below(&path, "/v2/auth") {
+    } else if let Some(rest) = auth_path {
         auth::serve(node, request, rest).await
     } else {
         match path.as_str() {

@@ -24,10 +24,11 @@ pub(super) fn self_stats<N: LeaderAccess + MaintenanceAccess>(node: &N) -> Respo
     let own_id = node.state().identity.member;
     let name = published.view.members().get(own_id).map_or("", |member| &member.name);
     let state = if published.leader == Some(own_id) { "StateLeader" } else { "StateFollower" };
-    let leader_since = node.leader_since();
+    let leader = node.known_leader();
     let now = node.unix_nanoseconds();
-    let leader_uptime = leader_since.map_or(0, |(_, since)| now.saturating_sub(since));
-    let leader_uptime = Duration::from_nanos(u64::try_from(leader_uptime).unwrap_or(0));
+    let leader_since = leader.map_or(now, |leader| leader.since);
+    let leader_uptime =
+        Duration::from_nanos(u64::try_from(now.saturating_sub(leader_since)).unwrap_or(0));
     let traffic = node.upkeep().peer_traffic();
     let received: u64 = traffic.iter().map(|peer| peer.received_appends).sum();
     let sent: u64 = traffic.iter().map(|peer| peer.sent_appends).sum();
@@ -36,9 +37,9 @@ pub(super) fn self_stats<N: LeaderAccess + MaintenanceAccess>(node: &N) -> Respo
          \"uptime\":\"{}\",\"startTime\":\"{}\"}},\"recvAppendRequestCnt\":{received},\"sendAppendRequestCnt\":{sent}}}",
         json::quoted(name),
         Rfc3339Time(node.state().started),
-        leader_since.map_or(String::new(), |(id, _)| id.to_string()),
+        leader.map_or(String::new(), |leader| leader.id.to_string()),
         GoDuration(leader_uptime),
-        Rfc3339Time(leader_since.map_or(now, |(_, since)| since)),
+        Rfc3339Time(leader_since),
     );
     responses::json(StatusCode::OK, text)
 }

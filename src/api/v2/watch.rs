@@ -16,6 +16,7 @@ use urd_store::v2::{EventSearch, Interest, V2Error, V2Path};
 use super::guard::Admission;
 use super::hub::MissedSince;
 use super::json;
+use super::parameters::KeyParameters;
 use super::refusal::v2_fail_if_damaged;
 use crate::node::{StateAccess, Tasks, WatchAccess, fail_if_damaged};
 
@@ -42,25 +43,26 @@ pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
 }
 
 impl<N: Tasks + WatchAccess> V2WatchBody<N> {
-    /// Watches `path` from index `wait_index` on. 0: from now on. The watch ends once `admission`, the check of its v3 user,
-    /// fails.
+    /// Watches `path` from the request's `waitIndex` on, or from now on if that is 0. The watch ends once `admission`, the check
+    /// of its v3 user, fails.
     ///
     /// # Errors
     /// The history no longer has that index.
     pub(super) fn new(
         node: &Rc<N>,
         path: V2Path,
-        recursive: bool,
-        is_stream: bool,
-        wait_index: u64,
+        parameters: &KeyParameters,
         admission: Admission,
     ) -> Result<Self, V2Error> {
         let store_index = node.published().view.v2_index();
         let mut watch = Self {
             node: Rc::clone(node),
-            interest: Interest { path, recursive, hidden: true },
-            is_stream,
-            next_index: if wait_index == 0 { store_index + 1 } else { wait_index },
+            interest: Interest { path, recursive: parameters.recursive, hidden: true },
+            is_stream: parameters.stream,
+            next_index: match parameters.wait_index {
+                0 => store_index + 1,
+                wait_index => wait_index,
+            },
             hub_id: None,
             has_ended: false,
             admission,
@@ -88,13 +90,11 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
             last_read_index,
             self.is_stream,
         ));
-        let is_first = hub.len() == 1;
-        drop(hub);
         // For the statistics, `waiters` counts the watches that wait now, and `waits` all since the start.
         self.node.state().v2_tally.waiters.fetch_add(1, Relaxed);
         self.node.state().v2_tally.waits.fetch_add(1, Relaxed);
         // A shard reads new v2 events only while it has watches.
-        if is_first {
+        if hub.len() == 1 {
             self.node.set_v2_watching(true);
         }
     }
@@ -105,10 +105,8 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         let Some(hub_id) = self.hub_id.take() else { return };
         let mut hub = self.node.state().v2_watchers.borrow_mut();
         hub.unregister(hub_id);
-        let was_last = hub.is_empty();
-        drop(hub);
         self.node.state().v2_tally.waiters.fetch_sub(1, Relaxed);
-        if was_last {
+        if hub.is_empty() {
             self.node.set_v2_watching(false);
         }
     }
@@ -130,7 +128,7 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
                 published.view.v2_event_since(&self.interest, self.next_index, EVENTS_PER_SLICE);
             match v2_fail_if_damaged(&*self.node, search)?? {
                 EventSearch::Found(event) => {
-                    return Poll::Ready(Ok((event.index, json::event(&event, false).into())));
+                    return Poll::Ready(Ok((event.index, json::event(&event).into())));
                 }
                 EventSearch::NotYet => self.register(published.view.v2_index()),
                 EventSearch::More(next_index) => {

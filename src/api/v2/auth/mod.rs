@@ -23,6 +23,12 @@ use crate::node::{LogAccess, fail_if_damaged, linearizable};
 /// Most attempts to update a user or a role. An attempt fails if another request has changed the same one meanwhile.
 const UPDATE_ATTEMPTS_MAX: usize = 16;
 
+/// The directory below `/v2/auth` that a request is for.
+enum AuthDirectory {
+    Users,
+    Roles,
+}
+
 /// Answers a request to `/v2/auth`. `rest` is the path after that prefix.
 pub(super) async fn serve<N: LogAccess>(
     node: &Rc<N>,
@@ -45,9 +51,9 @@ pub(super) async fn serve<N: LogAccess>(
             serve_enable(node, method).await,
         );
     }
-    let (is_for_users, name) = match (below(rest, records::USERS), below(rest, records::ROLES)) {
-        (Some(name), _) => (true, name),
-        (_, Some(name)) => (false, name),
+    let (directory, name) = match (below(rest, records::USERS), below(rest, records::ROLES)) {
+        (Some(name), _) => (AuthDirectory::Users, name),
+        (_, Some(name)) => (AuthDirectory::Roles, name),
         (None, None) => return responses::not_found(),
     };
     let name = name.strip_prefix('/').unwrap_or(name);
@@ -64,15 +70,15 @@ pub(super) async fn serve<N: LogAccess>(
     if let Err(refusal) = access::require_root(node, request).await {
         return refusal.into_response();
     }
-    let outcome = match (is_for_users, name, method) {
-        (true, "", _) => list_users(node).await,
-        (false, "", _) => list_roles(node).await,
-        (true, name, &Method::GET) => get_user(node, name).await,
-        (false, name, &Method::GET) => get_role(node, name).await,
-        (true, name, &Method::PUT) => put_user(node, name, request.body()).await,
-        (false, name, &Method::PUT) => put_role(node, name, request.body()).await,
-        (true, name, _) => delete_user(node, name).await,
-        (false, name, _) => delete_role(node, name).await,
+    let outcome = match (directory, name, method) {
+        (AuthDirectory::Users, "", _) => list_users(node).await,
+        (AuthDirectory::Roles, "", _) => list_roles(node).await,
+        (AuthDirectory::Users, name, &Method::GET) => get_user(node, name).await,
+        (AuthDirectory::Roles, name, &Method::GET) => get_role(node, name).await,
+        (AuthDirectory::Users, name, &Method::PUT) => put_user(node, name, request.body()).await,
+        (AuthDirectory::Roles, name, &Method::PUT) => put_role(node, name, request.body()).await,
+        (AuthDirectory::Users, name, _) => delete_user(node, name).await,
+        (AuthDirectory::Roles, name, _) => delete_role(node, name).await,
     };
     into_cluster_response(node.state().identity.cluster, outcome)
 }
@@ -113,10 +119,10 @@ async fn serve_enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
         Method::PUT if is_enabled => return Err(conflict("already enabled")),
         Method::DELETE if !is_enabled => return Err(conflict("already disabled")),
         Method::PUT => {
-            if find_user(node, ROOT).await?.is_none() {
+            if find(node, records::user, ROOT).await?.is_none() {
                 return Err(conflict("No root user available, please create one"));
             }
-            if find_role(node, GUEST).await?.is_none() {
+            if find(node, records::role, GUEST).await?.is_none() {
                 // If the v2 API has so far required a v3 user with the role `root`, create v2's guest role without permissions.
                 // etcd's default guest role would open all v2 keys to unauthenticated clients.
                 let guest = match guard::is_guarded(&node.state().limits, &view) {
@@ -130,26 +136,19 @@ async fn serve_enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
         }
         _ => "false",
     };
-    records::propose_write(node, WriteAction::Set, AUTH_ENABLED, enabled_value, 0).await?;
+    records::propose_write(node, WriteAction::Set, AUTH_ENABLED, enabled_value, records::ANY_INDEX)
+        .await?;
     ok_empty()
 }
 
-/// Reads a v2 user linearizably, with the modified index of its record. `None` if it does not exist.
-async fn find_user<N: LogAccess>(
+/// Looks up the user or role `name` after a linearizable read. `read` is [`records::user`] or [`records::role`].
+async fn find<N: LogAccess, T: Send + 'static>(
     node: &Rc<N>,
+    read: fn(&View, &str) -> Checked<T>,
     name: &str,
-) -> Result<Option<(V2User, u64)>, V2Refusal> {
+) -> Result<T, V2Refusal> {
     let name = name.to_owned();
-    read_linearizably(node, move |view| records::user(view, &name)).await
-}
-
-/// Reads a v2 role linearizably, with the modified index of its record. `None` if it does not exist.
-async fn find_role<N: LogAccess>(
-    node: &Rc<N>,
-    name: &str,
-) -> Result<Option<(V2Role, u64)>, V2Refusal> {
-    let name = name.to_owned();
-    read_linearizably(node, move |view| records::role(view, &name)).await
+    read_linearizably(node, move |view| read(view, &name)).await
 }
 
 fn not_found_error(kind: &str, name: &str) -> V2Refusal {
@@ -235,7 +234,8 @@ async fn list_roles<N: LogAccess>(node: &Rc<N>) -> V2Result {
 
 /// Answers `GET /v2/auth/roles/NAME`.
 async fn get_role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
-    let (role, _) = find_role(node, name).await?.ok_or_else(|| not_found_error("Role", name))?;
+    let (role, _) =
+        find(node, records::role, name).await?.ok_or_else(|| not_found_error("Role", name))?;
     ok_json(role.to_json())
 }
 
@@ -255,7 +255,7 @@ async fn put_user<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Resu
         }
         (true, false) => update_user(node, request).await,
         (false, true) => create_user(node, request, StatusCode::OK).await,
-        (false, false) => match find_user(node, name).await? {
+        (false, false) => match find(node, records::user, name).await? {
             Some(_) => update_user(node, request).await,
             None => create_user(node, request, StatusCode::CREATED).await,
         },
@@ -270,12 +270,10 @@ async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCod
     }
     let mut user = user.with_root_role_if_root();
     user.password = access::hash(node, user.password).await?;
-    if !records::create(node, records::USERS, &user.name, &user.to_json(/* with_password */ true))
-        .await?
-    {
+    if !records::create(node, records::USERS, &user.name, &user.to_record()).await? {
         return Err(conflict(format!("User {} already exists.", user.name)));
     }
-    Ok(responses::json(status, user.to_json(/* with_password */ false) + "\n"))
+    Ok(responses::json(status, user.to_json() + "\n"))
 }
 
 /// Applies the grants, revocations and new password of `request` to a stored user. Starts over if another request
@@ -283,7 +281,7 @@ async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCod
 async fn update_user<N: LogAccess>(node: &Rc<N>, request: V2User) -> V2Result {
     let mut password_hash = None;
     for _ in 0..UPDATE_ATTEMPTS_MAX {
-        let stored = find_user(node, &request.name).await?;
+        let stored = find(node, records::user, &request.name).await?;
         let (stored, modified_index) =
             stored.ok_or_else(|| not_found_error("User", &request.name))?;
         let mut changed = stored.with_changes(&request)?;
@@ -301,12 +299,12 @@ async fn update_user<N: LogAccess>(node: &Rc<N>, request: V2User) -> V2Result {
             node,
             records::USERS,
             &request.name,
-            &changed.to_json(/* with_password */ true),
+            &changed.to_record(),
             modified_index,
         )
         .await?
         {
-            return ok_json(changed.to_json(/* with_password */ false));
+            return ok_json(changed.to_json());
         }
     }
     Err(V2Refusal::internal())
@@ -358,7 +356,7 @@ async fn put_role<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Resu
 /// between the read and the write.
 async fn update_role<N: LogAccess>(node: &Rc<N>, request: V2Role) -> V2Result {
     for _ in 0..UPDATE_ATTEMPTS_MAX {
-        let stored = find_role(node, &request.name).await?;
+        let stored = find(node, records::role, &request.name).await?;
         let (stored, modified_index) =
             stored.ok_or_else(|| not_found_error("Role", &request.name))?;
         let changed = stored.with_changes(&request)?;

@@ -60,17 +60,19 @@ impl V2User {
         })
     }
 
-    /// The user as JSON. `with_password` is set for the stored record, and not for responses to clients.
-    pub(super) fn to_json(&self, with_password: bool) -> String {
-        let name = json::quoted(&self.name);
-        let roles = names_json(&self.roles);
-        match with_password {
-            true => format!(
-                r#"{{"user":{name},"password":{},"roles":{roles}}}"#,
-                json::quoted(&self.password)
-            ),
-            false => format!(r#"{{"user":{name},"roles":{roles}}}"#),
-        }
+    /// The user as JSON for clients, without its password.
+    pub(super) fn to_json(&self) -> String {
+        format!(r#"{{"user":{},"roles":{}}}"#, json::quoted(&self.name), names_json(&self.roles))
+    }
+
+    /// The JSON of the user's stored record, with the hash of its password.
+    pub(super) fn to_record(&self) -> String {
+        format!(
+            r#"{{"user":{},"password":{},"roles":{}}}"#,
+            json::quoted(&self.name),
+            json::quoted(&self.password),
+            names_json(&self.roles)
+        )
     }
 
     /// Adds the role `root` to the user `root`, which always has it.
@@ -310,7 +312,7 @@ mod tests {
             assert_eq!(V2User::parse(body.as_bytes()), Err(MalformedAuthJson), "{body}");
         }
         let user = V2User { name: "a".to_owned(), password: "h".to_owned(), ..V2User::default() };
-        assert_eq!(V2User::parse(user.to_json(true).as_bytes()), Ok(user.clone()));
-        assert_eq!(user.to_json(false), r#"{"user":"a","roles":null}"#);
+        assert_eq!(V2User::parse(user.to_record().as_bytes()), Ok(user.clone()));
+        assert_eq!(user.to_json(), r#"{"user":"a","roles":null}"#);
     }
 }

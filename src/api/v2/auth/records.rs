@@ -15,17 +15,26 @@ use crate::v2::refusal::{V2Refusal, refusal};
 pub(super) const USERS: &str = "/users";
 pub(super) const ROLES: &str = "/roles";
 
+/// As the `prev_index` of a write: the record's modified index is not compared.
+pub(super) const ANY_INDEX: u64 = 0;
+
 /// The v2 path at which a user or role is stored. `None` if the name is invalid.
 fn record_path(directory: &str, name: &str) -> Option<String> {
     let is_name = !["", ".", ".."].contains(&name) && !name.contains('/');
     if is_name { Some(format!("{directory}/{name}")) } else { None }
 }
 
+/// The node at `path` in the tree of users and roles, with a directory's direct children. `None` if it does not exist.
+fn read_node(view: &View, path: &str) -> Checked<Option<v2::EventNode>> {
+    // The time matters only for TTLs, which these nodes do not have.
+    let found = view.v2_get(&V2Path::auth(path), /* recursive */ false, /* now */ 0)?;
+    Ok(found.ok().map(|event| event.node))
+}
+
 /// The JSON of a stored user or role, and its modified index. `None` if it does not exist.
 fn find_record(view: &View, directory: &str, name: &str) -> Checked<Option<(bytes::Bytes, u64)>> {
     let Some(path) = record_path(directory, name) else { return Ok(None) };
-    let found = view.v2_get(&V2Path::auth(&path), false, 0)?.ok();
-    Ok(found.and_then(|event| Some((event.node.value?, event.node.modified_index))))
+    Ok(read_node(view, &path)?.and_then(|node| Some((node.value?, node.modified_index))))
 }
 
 /// Reads a stored user, with the modified index of its v2 node. `None` if the record is missing or malformed.
@@ -47,8 +56,7 @@ pub(super) fn role(view: &View, name: &str) -> Checked<Option<(V2Role, u64)>> {
 
 /// The sorted names of all users or of all roles, depending on `directory`.
 pub(super) fn names(view: &View, directory: &str) -> Checked<Vec<String>> {
-    let found = view.v2_get(&V2Path::auth(directory), false, 0)?;
-    let nodes = found.map(|found| found.node.nodes).unwrap_or_default();
+    let nodes = read_node(view, directory)?.map(|node| node.nodes).unwrap_or_default();
     let last_segment = |key: &str| key.rsplit('/').next().unwrap_or_default().to_owned();
     Ok(nodes.iter().map(|node| last_segment(&node.key)).collect())
 }
@@ -61,7 +69,7 @@ pub(super) async fn create<N: LogAccess>(
     record: &str,
 ) -> Result<bool, V2Refusal> {
     let path = record_path(directory, name).ok_or_else(V2Refusal::internal)?;
-    propose_write(node, WriteAction::Create, &path, record, 0).await
+    propose_write(node, WriteAction::Create, &path, record, ANY_INDEX).await
 }
 
 /// Replaces a stored user or role. False if its modified index is no longer `modified_index`.
@@ -83,7 +91,7 @@ pub(super) async fn remove<N: LogAccess>(
     name: &str,
 ) -> Result<bool, V2Refusal> {
     let Some(path) = record_path(directory, name) else { return Ok(false) };
-    propose_write(node, WriteAction::Delete, &path, "", 0).await
+    propose_write(node, WriteAction::Delete, &path, "", ANY_INDEX).await
 }
 
 /// Proposes a write of a record: a user, a role, or whether authentication is enabled. `prev_index` is the modified index that
