@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::Poll;
 
 use urd_client::lookup;
 use urd_client::tls::{HANDSHAKE_RECORD, TlsIdentity};
@@ -176,16 +176,12 @@ async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
 
 /// Waits for the client's first bytes, which show whether it speaks HTTP/2 or HTTP/1.1. `None` if the connection ends first.
 async fn detect_protocol(transport: &ClientTransport, control: &Control) -> Option<Protocol> {
-    let mut protocol = None;
-    let sniffing = transport.drive(|context| {
+    let sniffing = transport.drive(|context| match control.must_drain.get() {
         // During a graceful shutdown, a connection that has sent no request is closed without waiting.
-        if !control.must_drain.get() {
-            protocol = ready!(transport.poll_protocol(context));
-        }
-        Poll::Ready(())
+        true => Poll::Ready(None),
+        false => transport.poll_protocol(context),
     });
-    sniffing.await;
-    protocol
+    sniffing.await?
 }
 
 /// Sends the remaining bytes and waits until the client closes its side. To close a socket with unread input resets the
@@ -195,13 +191,7 @@ async fn linger(transport: &ClientTransport, connections: &Connections, control:
         return;
     }
     control.enter_phase(ConnectionPhase::Linger, connections.current_tick());
-    let mut is_sending_shut_down = false;
-    let lingering = transport.drive(|context| {
-        if !is_sending_shut_down && ready!(transport.poll_shutdown(context)).is_err() {
-            return Poll::Ready(());
-        }
-        is_sending_shut_down = true;
-        transport.poll_discard(context).map(drop)
-    });
-    lingering.await;
+    if let Some(Ok(())) = transport.drive(|context| transport.poll_shutdown(context)).await {
+        transport.drive(|context| transport.poll_discard(context)).await;
+    }
 }

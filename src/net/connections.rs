@@ -262,6 +262,7 @@ impl Connections {
         // Connection timeouts are counted in ticks, so check them only when a new tick has begun.
         if tick != self.tick.replace(tick) {
             for (_, control) in self.controls.borrow().iter() {
+                control.ping_if_silent(&self.options, tick);
                 if control.close_if_timed_out(&self.options, tick) {
                     increase(&self.statistics.timeouts, 1);
                 }

@@ -118,39 +118,49 @@ impl Control {
         }
     }
 
-    /// Asks the connection's task to close if one of its timeouts has passed, and returns true the first time. Also requests a
-    /// keepalive ping when due. `tick` is the current time, in units of `options.tick`.
-    pub(super) fn close_if_timed_out(&self, options: &Options, tick: u64) -> bool {
-        // Compare with `>` so that no timeout fires early: the wait may have begun at the very end of the tick `since`.
-        let has_passed =
-            |since: u64, limit: Duration| tick.saturating_sub(since) > options.ticks(limit);
-        let phase_since = self.phase_since.get();
-        let mut timed_out = match self.phase.get() {
+    /// Asks the task of an HTTP/2 connection for a keepalive ping if the client has been silent for `keepalive_interval`, unless
+    /// an earlier ping is unanswered. `tick` is the current time, in units of `options.tick`.
+    pub(super) fn ping_if_silent(&self, options: &Options, tick: u64) {
+        let is_enabled =
+            !options.keepalive_interval.is_zero() && !options.keepalive_timeout.is_zero();
+        let can_ping =
+            self.phase.get() == ConnectionPhase::Http2 && self.ping_sent_tick.get().is_none();
+        if is_enabled
+            && can_ping
+            && options.has_passed(options.keepalive_interval, self.last_received_tick.get(), tick)
+        {
+            self.ping_sent_tick.set(Some(tick));
+            self.must_ping.set(true);
+            self.wake();
+        }
+    }
+
+    /// Whether one of the connection's timeouts has passed. `tick` is the current time, in units of `options.tick`.
+    fn has_timed_out(&self, options: &Options, tick: u64) -> bool {
+        let has_passed = |since: Option<u64>, limit| {
+            since.is_some_and(|since| options.has_passed(limit, since, tick))
+        };
+        let phase_since = Some(self.phase_since.get());
+        let is_phase_overdue = match self.phase.get() {
             ConnectionPhase::Handshake => has_passed(phase_since, options.handshake_timeout),
             ConnectionPhase::Http1Idle => has_passed(phase_since, options.http1_idle_timeout),
             ConnectionPhase::Linger => has_passed(phase_since, LINGER_TIMEOUT),
             ConnectionPhase::Http1Busy => false,
-            ConnectionPhase::Http2 => match self.ping_sent_tick.get() {
-                Some(ping_tick) => has_passed(ping_tick, options.keepalive_timeout),
-                None => {
-                    if !options.keepalive_interval.is_zero()
-                        && !options.keepalive_timeout.is_zero()
-                        && has_passed(self.last_received_tick.get(), options.keepalive_interval)
-                    {
-                        self.ping_sent_tick.set(Some(tick));
-                        self.must_ping.set(true);
-                        self.wake();
-                    }
-                    false
-                }
-            },
+            ConnectionPhase::Http2 => {
+                has_passed(self.ping_sent_tick.get(), options.keepalive_timeout)
+            }
         };
-        timed_out |=
-            self.blocked_since.get().is_some_and(|since| has_passed(since, options.send_timeout));
         // Unread responses hold memory, so under memory pressure a client that reads none of them is disconnected.
-        timed_out |= self.unread_since.get().is_some_and(|since| has_passed(since, UNREAD_TIMEOUT))
+        let holds_scarce_memory = has_passed(self.unread_since.get(), UNREAD_TIMEOUT)
             && options.memory.pressure() > MemoryPressure::Low;
-        if !timed_out || self.must_close.get() {
+        is_phase_overdue
+            || holds_scarce_memory
+            || has_passed(self.blocked_since.get(), options.send_timeout)
+    }
+
+    /// Asks the connection's task to close if one of its timeouts has passed at `tick`. Returns true the first time.
+    pub(super) fn close_if_timed_out(&self, options: &Options, tick: u64) -> bool {
+        if !self.has_timed_out(options, tick) || self.must_close.get() {
             return false;
         }
         self.must_close.set(true);
@@ -171,6 +181,7 @@ mod tests {
             let control = Control::new(0);
             control.enter_phase(ConnectionPhase::Http2, 0);
             let day = options.ticks(Duration::from_hours(24));
+            control.ping_if_silent(&options, day);
             assert!(!control.close_if_timed_out(&options, day));
             assert_eq!(control.close_if_timed_out(&options, 2 * day), is_closed);
         }

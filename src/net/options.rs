@@ -57,6 +57,12 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Whether `limit` has surely passed between two ticks. The wait may have begun at the very end of `since_tick`, so that tick
+    /// does not count.
+    pub(super) fn has_passed(&self, limit: Duration, since_tick: u64, now_tick: u64) -> bool {
+        now_tick.saturating_sub(since_tick) > self.ticks(limit)
+    }
+
     /// Converts `duration` to a number of intervals between timeout checks (`self.tick`), rounded up.
     pub(super) fn ticks(&self, duration: Duration) -> u64 {
         let tick = self.tick.as_nanos().max(1);

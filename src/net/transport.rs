@@ -84,22 +84,26 @@ impl ClientTransport {
                 && self.send_buffer.borrow().len() < SMALL_SEND_BUFFER_BYTES)
     }
 
-    /// Runs a part of the connection's task: polls `step` until it is ready, or the connection must close. Each poll may read up
-    /// to `RECEIVE_BYTES_PER_POLL` bytes, and then yields.
-    pub(super) async fn drive(&self, mut step: impl FnMut(&mut Context<'_>) -> Poll<()>) {
+    /// Runs a part of the connection's task: polls `step` until it is ready. `None` if the connection must close first. Each
+    /// poll may read up to `RECEIVE_BYTES_PER_POLL` bytes, and then yields.
+    pub(super) async fn drive<T>(
+        &self,
+        mut step: impl FnMut(&mut Context<'_>) -> Poll<T>,
+    ) -> Option<T> {
         poll_fn(|context| {
             self.control.register_waker(context);
             self.begin_poll();
-            if self.control.must_close.get() || step(context).is_ready() {
-                return Poll::Ready(());
+            if self.control.must_close.get() {
+                return Poll::Ready(None);
             }
+            let progress = step(context);
             // No socket event follows if reading has stopped at the limit, or if a blocked write has space again.
-            if self.must_wake_itself() {
+            if progress.is_pending() && self.must_wake_itself() {
                 context.waker().wake_by_ref();
             }
-            Poll::Pending
+            progress.map(Some)
         })
-        .await;
+        .await
     }
 
     /// Receives bytes until they show the protocol. They stay unread. `None` if the socket is closed or broken.

@@ -61,16 +61,13 @@ pub fn serve<S: Service>(
 ) -> impl Future<Output = ()> + 'static {
     let server = Server { wire: Rc::clone(&client.wire) };
     async move {
-        let handler = service_fn(|request| {
-            let service = Rc::clone(&service);
-            async move {
-                let response =
-                    match read_whole_body(request, message_bytes_max, &Arc::default()).await {
-                        Ok(request) => service.http(Scope::Clients, &Rc::default(), request).await,
-                        Err(refusal) => refusal.map(Body::Whole),
-                    };
-                Ok::<_, Infallible>(response.map(|body| ResponseBody { body, _busy_guard: None }))
-            }
+        let handler = service_fn(|request| async {
+            let response = match read_whole_body(request, message_bytes_max, &Arc::default()).await
+            {
+                Ok(request) => service.http(Scope::Clients, &Rc::default(), request).await,
+                Err(refusal) => refusal.map(Body::Whole),
+            };
+            Ok::<_, Infallible>(response.map(|body| ResponseBody { body, _busy_guard: None }))
         });
         // Ignore the connection's error: it concerns only the client.
         hyper_builder().serve_connection(server, handler).await.ok();
@@ -93,8 +90,7 @@ impl hyper::rt::Read for Server {
             return Poll::Pending;
         }
         let taken = wire.to_server.len().min(buffer.remaining());
-        buffer.put_slice(wire.to_server.get(..taken).unwrap_or_default());
-        wire.to_server.drain(..taken);
+        buffer.put_slice(wire.to_server.drain(..taken).as_slice());
         Poll::Ready(Ok(()))
     }
 }

@@ -203,6 +203,21 @@ enum ResponseProgress<'a> {
     Begun(Body),
 }
 
+impl ResponseProgress<'_> {
+    /// Ready with the unsent rest of the response's body, once the response has begun.
+    fn poll_body(&mut self, context: &mut Context<'_>) -> Poll<&mut Body> {
+        if let Self::Awaited(response) = self
+            && let Poll::Ready(response) = response.as_mut().poll(context)
+        {
+            *self = Self::Begun(response.into_body());
+        }
+        match self {
+            Self::Awaited(_) => Poll::Pending,
+            Self::Begun(body) => Poll::Ready(body),
+        }
+    }
+}
+
 struct Socket<'a> {
     transport: &'a ClientTransport,
     protocol: WebSocketContext,
@@ -281,30 +296,20 @@ impl Socket<'_> {
     /// Sends the response's available pieces, a frame each, until the socket blocks. Returns true at the response's end.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnded> {
         while !self.is_socket_full {
-            let (mut piece, ends_response) = match &mut self.response {
-                ResponseProgress::Awaited(response) => match response.as_mut().poll(context) {
-                    Poll::Ready(response) => {
-                        self.response = ResponseProgress::Begun(response.into_body());
-                        continue;
-                    }
-                    Poll::Pending => return Ok(false),
-                },
-                ResponseProgress::Begun(Body::Whole(bytes)) if bytes.is_empty() => return Ok(true),
-                ResponseProgress::Begun(Body::Whole(bytes)) => (std::mem::take(bytes), true),
-                ResponseProgress::Begun(Body::Pieces(pieces)) => match pieces.poll_piece(context) {
-                    Poll::Ready(Some(piece)) => (piece, false),
-                    // The response has broken off within a line. End the connection, so that the client notices.
-                    Poll::Ready(None) if pieces.is_cut_off() => return Err(ConnectionEnded),
-                    // The last line has no line end. An empty final frame completes its websocket message.
-                    Poll::Ready(None) if self.is_sending_message => (Bytes::new(), true),
-                    Poll::Ready(None) => return Ok(true),
-                    Poll::Pending => return Ok(false),
-                },
+            let Poll::Ready(body) = self.response.poll_body(context) else { break };
+            let mut piece = match body.poll_piece(context) {
+                Poll::Ready(Some(piece)) => piece,
+                // The response has broken off within a line. End the connection, so that the client notices.
+                Poll::Ready(None) if body.is_cut_off() => return Err(ConnectionEnded),
+                // The last line has no line end. Add one, which completes its websocket message.
+                Poll::Ready(None) if self.is_sending_message => Bytes::from_static(b"\n"),
+                Poll::Ready(None) => return Ok(true),
+                Poll::Pending => break,
             };
             // Each line of the response is one websocket message, without its line end.
             let ends_line = piece.ends_with(b"\n");
             piece.truncate(piece.len() - usize::from(ends_line));
-            let ends_message = ends_response || ends_line;
+            let ends_message = ends_line || matches!(body, Body::Whole(_));
             let is_continuation = std::mem::replace(&mut self.is_sending_message, !ends_message);
             let kind = OpCode::Data(if is_continuation { Data::Continue } else { Data::Text });
             let frame = Message::Frame(Frame::message(piece, kind, ends_message));
