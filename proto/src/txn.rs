@@ -19,6 +19,10 @@ pub const PROST_REJECTED_DEPTH: usize = 50;
 
 /// Field number of `RequestOp.request_txn` and `ResponseOp.response_txn`.
 const NESTED_TXN_FIELD: u32 = 4;
+/// Field numbers of the lists of operations in `TxnRequest` and `TxnResponse`.
+const SUCCESS_FIELD: u32 = 2;
+const FAILURE_FIELD: u32 = 3;
+const RESPONSES_FIELD: u32 = 3;
 
 /// A message that can be nested in itself: `TxnRequest` or `TxnResponse`.
 pub trait Nesting: Message + Default {
@@ -34,10 +38,10 @@ pub trait Nesting: Message + Default {
 
 impl Nesting for TxnRequest {
     type Op = RequestOp;
-    const OPS_FIELDS: &[u32] = &[2, 3];
+    const OPS_FIELDS: &[u32] = &[SUCCESS_FIELD, FAILURE_FIELD];
 
     fn ops(&mut self, field: u32) -> &mut Vec<RequestOp> {
-        if field == 2 { &mut self.success } else { &mut self.failure }
+        if field == SUCCESS_FIELD { &mut self.success } else { &mut self.failure }
     }
 
     /// Takes the nested transaction out of `op`. Returns an empty transaction if `op` is another kind of operation.
@@ -55,7 +59,7 @@ impl Nesting for TxnRequest {
 
 impl Nesting for TxnResponse {
     type Op = ResponseOp;
-    const OPS_FIELDS: &[u32] = &[3];
+    const OPS_FIELDS: &[u32] = &[RESPONSES_FIELD];
 
     fn ops(&mut self, _: u32) -> &mut Vec<ResponseOp> {
         &mut self.responses
@@ -74,16 +78,22 @@ impl Nesting for TxnResponse {
     }
 }
 
-/// Yields number and content of each length-delimited protobuf field. If `message` is malformed, the last item is `None`.
-pub fn delimited_fields(mut message: &[u8]) -> impl Iterator<Item = Option<(u32, &[u8])>> {
+/// A message is not valid protobuf.
+#[derive(Debug)]
+pub struct MalformedMessage;
+
+/// Yields number and content of each length-delimited protobuf field. An error is the last item.
+pub fn delimited_fields(
+    mut message: &[u8],
+) -> impl Iterator<Item = Result<(u32, &[u8]), MalformedMessage>> {
     std::iter::from_fn(move || {
         while !message.is_empty() {
             match next_field(&mut message) {
-                Some((field, Some(content))) => return Some(Some((field, content))),
+                Some((field, Some(content))) => return Some(Ok((field, content))),
                 Some((_, None)) => {}
                 None => {
                     message = &[];
-                    return Some(None);
+                    return Some(Err(MalformedMessage));
                 }
             }
         }
@@ -132,14 +142,14 @@ impl Census {
         // The length of each list, by its protobuf field number: 1 to 3 are a request's `compare`, `success` and `failure`.
         let mut list_lengths = [0; 4];
         for field in delimited_fields(message) {
-            let (field, op) = field?;
+            let (field, op) = field.ok()?;
             let Some(list_length) = list_lengths.get_mut(field as usize) else { continue };
             *list_length += 1;
             if !M::OPS_FIELDS.contains(&field) {
                 continue;
             }
             for field in delimited_fields(op) {
-                let (NESTED_TXN_FIELD, nested_message) = field? else { continue };
+                let (NESTED_TXN_FIELD, nested_message) = field.ok()? else { continue };
                 let nested = Self::of::<M>(nested_message, depth + 1)?;
                 census.items += nested.items;
                 census.depth = census.depth.max(nested.depth);

@@ -72,7 +72,7 @@ impl Assembler {
             };
         };
         match parse_frame_head(&self.body, self.bytes_max, encoding)? {
-            Some((_, message_bytes)) if body_bytes > HEAD_BYTES + message_bytes => {
+            Some(head) if body_bytes > head.frame_bytes => {
                 Err(Status::new(Code::Internal, "grpc: more than one request message in the call"))
             }
             _ => Ok(()),
@@ -88,15 +88,15 @@ impl Assembler {
         self.body = Vec::new();
     }
 
-    /// Returns the request message, once the whole body has arrived. A plain HTTP body, which has no `frame_encoding`, is
+    /// Takes the request message, once the whole body has arrived. A plain HTTP body, which has no `frame_encoding`, is
     /// returned as it is. A gRPC body must be exactly one frame.
-    pub(super) fn finish(self) -> Result<Bytes, Status> {
-        let mut body = Bytes::from(self.body);
+    pub(super) fn finish(&mut self) -> Result<Bytes, Status> {
+        let mut body = Bytes::from(std::mem::take(&mut self.body));
         let Some(encoding) = self.frame_encoding else { return Ok(body) };
         match parse_frame_head(&body, self.bytes_max, encoding)? {
-            Some((is_compressed, message_bytes)) if body.len() == HEAD_BYTES + message_bytes => {
+            Some(head) if body.len() == head.frame_bytes => {
                 body.advance(HEAD_BYTES);
-                if is_compressed { gzip::decompress(&body, self.bytes_max) } else { Ok(body) }
+                if head.is_compressed { gzip::decompress(&body, self.bytes_max) } else { Ok(body) }
             }
             _ if body.is_empty() => {
                 Err(Status::new(Code::Internal, "grpc: no request message in the call"))
@@ -151,12 +151,10 @@ impl GrpcDeframer {
             return Ok(Some(std::mem::take(&mut self.bytes).freeze()));
         };
         match parse_frame_head(&self.bytes, bytes_max, encoding)? {
-            Some((is_compressed, message_bytes))
-                if self.bytes.len() >= HEAD_BYTES + message_bytes =>
-            {
-                self.bytes.advance(HEAD_BYTES);
-                let message = self.bytes.split_to(message_bytes);
-                let message = match is_compressed {
+            Some(head) if self.bytes.len() >= head.frame_bytes => {
+                let mut message = self.bytes.split_to(head.frame_bytes);
+                message.advance(HEAD_BYTES);
+                let message = match head.is_compressed {
                     true => gzip::decompress(&message, bytes_max)?,
                     false => Bytes::copy_from_slice(&message),
                 };
@@ -171,19 +169,24 @@ impl GrpcDeframer {
     }
 }
 
-/// Reads a gRPC frame's head: whether the message is compressed, and its length, which must not exceed `bytes_max`. `None`
-/// while the head is incomplete.
+struct GrpcFrameHead {
+    is_compressed: bool,
+    /// Size of the head and the message together.
+    frame_bytes: usize,
+}
+
+/// Reads the head of a gRPC frame, whose message must not exceed `bytes_max`. `None` while the head is incomplete.
 fn parse_frame_head(
     bytes: &[u8],
     bytes_max: usize,
     encoding: Encoding,
-) -> Result<Option<(bool, usize)>, Status> {
+) -> Result<Option<GrpcFrameHead>, Status> {
     let Some((&[compression_flag, a, b, c, d], _)) = bytes.split_first_chunk::<HEAD_BYTES>() else {
         return Ok(None);
     };
-    match compression_flag {
-        0 => {}
-        1 if encoding == Encoding::Gzip => {}
+    let is_compressed = match compression_flag {
+        0 => false,
+        1 if encoding == Encoding::Gzip => true,
         1 => {
             let text = "grpc: compressed flag set with identity or empty encoding";
             return Err(Status::new(Code::Internal, text));
@@ -192,10 +195,12 @@ fn parse_frame_head(
             let text = format!("grpc: received unexpected payload format {other}");
             return Err(Status::new(Code::Internal, text));
         }
-    }
+    };
     let length = u32::from_be_bytes([a, b, c, d]);
     match usize::try_from(length) {
-        Ok(length) if length <= bytes_max => Ok(Some((compression_flag == 1, length))),
+        Ok(length) if length <= bytes_max => {
+            Ok(Some(GrpcFrameHead { is_compressed, frame_bytes: HEAD_BYTES + length }))
+        }
         _ => Err(too_large(length, bytes_max)),
     }
 }

@@ -8,6 +8,8 @@ pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const HEAD_BYTES: usize = 9;
 /// HTTP/2's default size limit of a frame's payload. Neither the server nor the load generator advertises a higher one.
 pub const PAYLOAD_BYTES_MAX: usize = 16_384;
+/// The stream id of a frame that is about the whole connection.
+pub const WHOLE_CONNECTION: u32 = 0;
 /// Largest stream id. A connection that has used it must be replaced.
 pub const STREAM_ID_MAX: u32 = (1 << 31) - 1;
 pub const WINDOW_MAX: i64 = (1 << 31) - 1;
@@ -30,6 +32,7 @@ pub mod kind {
 
 /// Frame flags. The meaning of a bit depends on the frame type.
 pub mod flag {
+    pub const NONE: u8 = 0;
     pub const ACK: u8 = 0x1;
     pub const END_STREAM: u8 = 0x1;
     pub const END_HEADERS: u8 = 0x4;
@@ -53,7 +56,7 @@ pub struct FrameHeader {
     pub length: usize,
     pub kind: u8,
     pub flags: u8,
-    /// The stream id. 0 for a frame about the whole connection.
+    /// The stream id, or [`WHOLE_CONNECTION`].
     pub stream: u32,
 }
 

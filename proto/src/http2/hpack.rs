@@ -83,6 +83,30 @@ pub const TABLE_BYTES_DEFAULT: usize = 4096;
 /// Bytes that HPACK adds to the name and value in the size of a table entry or a header field (RFC 7541, section 4.1).
 pub const ENTRY_OVERHEAD_BYTES: usize = 32;
 
+/// The name index of a literal field whose name is in no table, and follows as a string.
+pub const NEW_NAME: usize = 0;
+
+/// The first byte of an item in a header block: a bit pattern for its type, and then the first bits of an integer (RFC 7541,
+/// sections 5 and 6).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Prefix {
+    pattern: u8,
+    integer_bits: u32,
+}
+
+impl Prefix {
+    /// A field that is a whole table entry. The integer is its index.
+    pub const INDEXED: Self = Self { pattern: 0x80, integer_bits: 7 };
+    /// A literal field that enters the dynamic table. The integer is the index of its name.
+    pub const WITH_INDEXING: Self = Self { pattern: 0x40, integer_bits: 6 };
+    /// A literal field that does not enter the dynamic table. The integer is the index of its name.
+    pub const WITHOUT_INDEXING: Self = Self { pattern: 0x00, integer_bits: 4 };
+    /// A dynamic table size update. The integer is the new size limit.
+    pub const TABLE_SIZE_UPDATE: Self = Self { pattern: 0x20, integer_bits: 5 };
+    /// A string. The integer is its length. The highest bit is set if the string is Huffman-coded.
+    const STRING: Self = Self { pattern: 0x00, integer_bits: 7 };
+}
+
 /// Why a header block could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
@@ -229,14 +253,13 @@ impl HeaderDecoder {
             // The first byte's leading zeros select an indexed field, a literal or a table size update (RFC 7541, section 6).
             match first_byte.leading_zeros() {
                 0 => {
-                    let (name, value) = self.look_up(take_integer(&mut block, 7)?)?;
+                    let (name, value) = self.look_up(take_integer(&mut block, Prefix::INDEXED)?)?;
                     fields.push(name, value);
                 }
-                // A literal with incremental indexing, which enters the dynamic table.
-                1 => self.take_literal(&mut block, 6, true, fields)?,
-                2 => self.resize_table(take_integer(&mut block, 5)?)?,
-                // A literal without indexing, or one that is never indexed.
-                _ => self.take_literal(&mut block, 4, false, fields)?,
+                1 => self.take_literal(&mut block, Prefix::WITH_INDEXING, fields)?,
+                2 => self.resize_table(take_integer(&mut block, Prefix::TABLE_SIZE_UPDATE)?)?,
+                // A literal that is never indexed is decoded in the same way.
+                _ => self.take_literal(&mut block, Prefix::WITHOUT_INDEXING, fields)?,
             }
             // Bound the work: each further byte of the block could expand to a large entry of the dynamic table.
             if fields.is_over_twice_the_limit() {
@@ -256,24 +279,22 @@ impl HeaderDecoder {
         Ok(entry.name_and_value())
     }
 
-    /// Decodes a literal field from `block` into `fields`. Its name is a table index of `prefix_bits` bits, or follows as a
-    /// string if that index is 0.
+    /// Decodes a literal field from `block` into `fields`. With [`Prefix::WITH_INDEXING`], also adds it to the dynamic table.
     fn take_literal(
         &mut self,
         block: &mut &[u8],
-        prefix_bits: u32,
-        adds_to_table: bool,
+        prefix: Prefix,
         fields: &mut HeaderFields,
     ) -> Result<(), HeaderError> {
         let field_begin = fields.next_field_offset();
-        match take_integer(block, prefix_bits)? {
-            0 => take_string(block, &mut fields.bytes)?,
+        match take_integer(block, prefix)? {
+            NEW_NAME => take_string(block, &mut fields.bytes)?,
             // Take only the name from the table entry.
             index => fields.bytes.extend_from_slice(self.look_up(index)?.0),
         }
         let name_end = fields.bytes.len();
         take_string(block, &mut fields.bytes)?;
-        if adds_to_table {
+        if prefix == Prefix::WITH_INDEXING {
             let bytes = fields.bytes.get(field_begin..).unwrap_or_default().into();
             self.add_to_table(Entry { bytes, name_bytes: name_end - field_begin });
         }
@@ -313,7 +334,7 @@ impl HeaderDecoder {
 /// Decodes an HPACK string into `out`. Its first bit shows whether it is Huffman-coded (RFC 7541, section 5.2).
 fn take_string(block: &mut &[u8], out: &mut Vec<u8>) -> Result<(), HeaderError> {
     let huffman_coded = block.first().ok_or(HeaderError::Truncated)? & 0x80 != 0;
-    let length = take_integer(block, 7)?;
+    let length = take_integer(block, Prefix::STRING)?;
     let string = block.split_off(..length).ok_or(HeaderError::Truncated)?;
     if huffman_coded {
         return huffman::decode(string, out).ok_or(HeaderError::Huffman);
@@ -322,13 +343,13 @@ fn take_string(block: &mut &[u8], out: &mut Vec<u8>) -> Result<(), HeaderError> 
     Ok(())
 }
 
-/// Reads an integer that begins with the last `prefix_bits` bits of a byte (RFC 7541, section 5.1).
-fn take_integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, HeaderError> {
+/// Reads an integer that begins in a byte of the form `prefix` (RFC 7541, section 5.1).
+fn take_integer(block: &mut &[u8], prefix: Prefix) -> Result<usize, HeaderError> {
     /// The most continuation bytes of an HPACK integer. Five carry 35 bits, more than any length in a frame needs.
     const CONTINUATION_BYTES_MAX: u32 = 5;
 
     let &first = block.split_off_first().ok_or(HeaderError::Truncated)?;
-    let mask = (1usize << prefix_bits) - 1;
+    let mask = (1usize << prefix.integer_bits) - 1;
     let mut value = usize::from(first) & mask;
     // A prefix of all ones means that further bytes follow, each with 7 bits, the lowest first.
     if value < mask {
@@ -344,18 +365,17 @@ fn take_integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, HeaderErro
     Err(HeaderError::IntegerTooLarge)
 }
 
-/// Appends a header field as an HPACK literal. The first byte has `type_bits` in its high bits, and `prefix_bits` bits for the
-/// index of the name in the static table. With index 0 the name follows as a string.
+/// Appends a header field as an HPACK literal. `name_index` is the table index of its name, or [`NEW_NAME`]. Only in that
+/// case is `name` written.
 pub fn put_literal(
     out: &mut Vec<u8>,
-    type_bits: u8,
-    prefix_bits: u32,
+    prefix: Prefix,
     name_index: usize,
     name: &[u8],
     value: &[u8],
 ) {
-    put_integer(out, type_bits, prefix_bits, name_index);
-    if name_index == 0 {
+    put_integer(out, prefix, name_index);
+    if name_index == NEW_NAME {
         put_string(out, name);
     }
     put_string(out, value);
@@ -363,19 +383,19 @@ pub fn put_literal(
 
 /// Appends a string without Huffman code.
 pub fn put_string(out: &mut Vec<u8>, string: &[u8]) {
-    put_integer(out, 0, 7, string.len());
+    put_integer(out, Prefix::STRING, string.len());
     out.extend_from_slice(string);
 }
 
-/// Appends an HPACK integer. Its first byte has `type_bits` in the high bits, and the integer's prefix in the low `prefix_bits`.
+/// Appends an HPACK integer that begins in a byte of the form `prefix`.
 #[inline(always)]
-pub fn put_integer(out: &mut Vec<u8>, type_bits: u8, prefix_bits: u32, value: usize) {
-    let mask = (1usize << prefix_bits) - 1;
+pub fn put_integer(out: &mut Vec<u8>, prefix: Prefix, value: usize) {
+    let mask = (1usize << prefix.integer_bits) - 1;
     if value < mask {
-        out.push(type_bits | value as u8);
+        out.push(prefix.pattern | value as u8);
         return;
     }
-    out.push(type_bits | mask as u8);
+    out.push(prefix.pattern | mask as u8);
     // The rest has the same form as a varint of protobuf.
     encode_varint((value - mask) as u64, out);
 }

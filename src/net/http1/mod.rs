@@ -173,7 +173,7 @@ async fn read_whole_body(
         let Ok(data) = frame.map_err(unreadable)?.into_data() else { continue };
         body_bytes += data.len();
         if body_bytes > bytes_max {
-            return Err(plain(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n"));
+            return Err(gateway::body_too_large());
         }
         if Allowance::at_pressure(memory.pressure()).refuses_body(body_bytes) {
             kept_body = None;

@@ -9,7 +9,7 @@
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::poll_fn;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
@@ -28,7 +28,7 @@ use urd_rpc::{
 
 use super::head::CallMetadata;
 use super::session::Session;
-use super::stream::{CallState, ResponseEnd};
+use super::stream::{CallState, DeadlineKind, ResponseEnd, StreamHandle};
 use crate::connections::{Connections, Expire};
 use crate::control::Control;
 use crate::options::Allowance;
@@ -126,28 +126,13 @@ impl Calls {
         }
     }
 
-    /// Sets or removes a call's deadline. `is_body_timeout`: it is the server's timeout for receiving the body, not
-    /// `grpc-timeout`.
-    pub(super) fn set_deadline(
-        self: &Rc<Self>,
-        slot: usize,
-        at: Option<Instant>,
-        is_body_timeout: bool,
-    ) {
-        let deadline = at.map(|at| {
-            let calls: Weak<Self> = Rc::downgrade(self);
-            self.connections.insert_deadline(at, calls, slot)
-        });
-        let unused_deadline = match self.session.borrow_mut().streams.get_mut(slot) {
-            Some(stream) => {
-                stream.call.is_body_timeout = is_body_timeout;
-                std::mem::replace(&mut stream.call.deadline, deadline)
-            }
-            // The stream is gone, so the new deadline is removed again.
-            None => deadline,
-        };
-        if let Some(unused_deadline) = unused_deadline {
-            self.connections.remove_deadline(unused_deadline);
+    /// Makes the call in `slot` expire at the time `at`. It must have no deadline yet.
+    pub(super) fn set_deadline(self: &Rc<Self>, slot: usize, at: Instant, kind: DeadlineKind) {
+        if let Some(stream) = self.session.borrow_mut().streams.get_mut(slot) {
+            debug_assert!(stream.call.deadline.is_none(), "invariant: a call gets one deadline");
+            stream.call.deadline =
+                Some(self.connections.insert_deadline(at, Rc::<Self>::downgrade(self), slot));
+            stream.call.deadline_kind = kind;
         }
     }
 
@@ -187,11 +172,16 @@ impl Calls {
     }
 
     /// Records that the service gets the request in `slot`. The request and its `bytes` count against the connection's
-    /// limits until [`Calls::release`].
+    /// limits until [`Calls::release`]. The server's timeout for its body ends, while a deadline of the client stays.
     pub(super) fn mark_in_service(&self, slot: usize, bytes: usize) {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(slot) {
             stream.call.is_in_service = true;
             stream.call.request_bytes = bytes;
+            if stream.call.deadline_kind == DeadlineKind::BodyTimeout
+                && let Some(deadline) = stream.call.deadline.take()
+            {
+                self.connections.remove_deadline(deadline);
+            }
         }
         self.bytes_in_service.set(self.bytes_in_service.get() + bytes);
         self.requests_in_service.set(self.requests_in_service.get() + 1);
@@ -277,12 +267,13 @@ impl Calls {
         call
     }
 
-    pub(super) fn stream_id(&self, slot: usize) -> Option<u32> {
-        self.session.borrow().streams.get(slot).map(|stream| stream.id)
+    /// A handle for the stream that is in `slot` now. `None` if the slot is empty.
+    pub(super) fn stream_handle(&self, slot: usize) -> Option<StreamHandle> {
+        self.session.borrow().streams.get(slot).map(|stream| StreamHandle { slot, id: stream.id })
     }
 
-    /// Whether stream `id` is still in `slot`, and waits for a response.
-    pub(super) fn awaits_response(&self, slot: usize, id: u32) -> bool {
+    /// Whether the stream is still in its slot, and waits for a response.
+    pub(super) fn awaits_response(&self, StreamHandle { slot, id }: StreamHandle) -> bool {
         let session = self.session.borrow();
         session.streams.get(slot).is_some_and(|stream| stream.id == id && !stream.is_answered())
     }

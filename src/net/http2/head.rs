@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
-use http::{HeaderName, HeaderValue, Method as HttpMethod, Request, StatusCode, Uri, Version};
+use http::{HeaderName, HeaderValue, Request, StatusCode, Version};
 use urd_proto::http2::hpack::HeaderFields;
 use urd_rpc::counters::ClientVersion;
 use urd_rpc::trace_parent::TraceParent;
@@ -55,9 +55,6 @@ pub(super) struct Http2RequestHead {
     pub(super) encoding: Encoding,
 }
 
-/// A gRPC call's method, timeout and message encoding.
-type CallParameters = (Method, Option<Duration>, Encoding);
-
 /// The raw values of the request headers that the server interprets.
 #[derive(Default)]
 struct KnownHeaders<'a> {
@@ -88,23 +85,19 @@ pub(super) fn read(fields: &HeaderFields) -> Result<Http2RequestHead, MalformedH
         return Err(MalformedHeaders);
     }
     let content_length = known.content_length.map(parse_content_length).transpose()?;
-    let (target, timeout, encoding) = if known.content_type.is_some_and(grpc::is_grpc) {
-        match parse_call(http_method, path, &known) {
-            Ok((method, timeout, encoding)) => {
-                (RequestTarget::Call(method, known.metadata()), timeout, encoding)
-            }
-            Err((http_status, status)) => {
-                (RequestTarget::Refused(http_status, status), None, Encoding::Identity)
-            }
+    let target = if known.content_type.is_some_and(grpc::is_grpc) {
+        match parse_call(http_method, path, content_length, &known) {
+            Ok(head) => return Ok(head),
+            Err((http_status, status)) => RequestTarget::Refused(http_status, status),
         }
     } else if Method::parse(path).is_some() {
         // The path is a gRPC method's, but the content type is not gRPC's.
-        (RequestTarget::Unsupported, None, Encoding::Identity)
+        RequestTarget::Unsupported
     } else {
-        let parts = Box::new(to_http_parts(fields, http_method, path, known.authority)?);
-        (RequestTarget::Http(parts), None, Encoding::Identity)
+        let parts = to_http_parts(fields, http_method, path, known.authority);
+        RequestTarget::Http(Box::new(parts.map_err(|_| MalformedHeaders)?))
     };
-    Ok(Http2RequestHead { target, timeout, content_length, encoding })
+    Ok(Http2RequestHead { target, timeout: None, content_length, encoding: Encoding::Identity })
 }
 
 /// Checks the names of trailers. Their values are not used.
@@ -191,12 +184,13 @@ fn parse_content_length(text: &[u8]) -> Result<u64, MalformedHeaders> {
     digits.parse().map_err(|_| MalformedHeaders)
 }
 
-/// Reads the method, the timeout and the message encoding of a gRPC call. The error is the response to an invalid call.
+/// Reads the head of a gRPC call. The error is the response to an invalid call.
 fn parse_call(
     http_method: &[u8],
     path: &str,
+    content_length: Option<u64>,
     known: &KnownHeaders<'_>,
-) -> Result<CallParameters, (StatusCode, Status)> {
+) -> Result<Http2RequestHead, (StatusCode, Status)> {
     if http_method != b"POST" {
         let method = String::from_utf8_lossy(http_method);
         let text = format!("a gRPC call needs the method POST, not {method}");
@@ -213,41 +207,39 @@ fn parse_call(
     }
     let encoding = known.encoding.map(grpc::parse_encoding).transpose();
     let encoding = encoding.map_err(|status| (StatusCode::OK, status))?.unwrap_or_default();
-    Ok((method, timeout, encoding))
+    Ok(Http2RequestHead {
+        target: RequestTarget::Call(method, known.metadata()),
+        timeout,
+        content_length,
+        encoding,
+    })
 }
 
 /// Converts the header fields of a non-gRPC request to the `http` crate's form. `:authority` replaces a missing `Host`.
+/// Fails for an invalid field, and for more fields than a `HeaderMap` can hold.
 fn to_http_parts(
     fields: &HeaderFields,
     method: &[u8],
     path: &str,
     authority: Option<&[u8]>,
-) -> Result<Parts, MalformedHeaders> {
-    let mut request = Request::new(());
-    *request.version_mut() = Version::HTTP_2;
-    *request.method_mut() = HttpMethod::from_bytes(method).map_err(|_| MalformedHeaders)?;
-    *request.uri_mut() = path.parse::<Uri>().map_err(|_| MalformedHeaders)?;
+) -> http::Result<Parts> {
+    let mut request =
+        Request::builder().version(Version::HTTP_2).method(method).uri(path).body(())?;
     let headers = request.headers_mut();
     for (name, value) in fields.iter().filter(|(name, _)| name.first() != Some(&b':')) {
-        let name = HeaderName::from_bytes(name).map_err(|_| MalformedHeaders)?;
-        let value = HeaderValue::from_bytes(value).map_err(|_| MalformedHeaders)?;
-        // A request with more headers than a `HeaderMap` can hold counts as malformed.
-        headers.try_append(name, value).map_err(|_| MalformedHeaders)?;
+        headers.try_append(HeaderName::from_bytes(name)?, HeaderValue::from_bytes(value)?)?;
     }
     if let Some(authority) = authority {
-        let value = HeaderValue::from_bytes(authority).map_err(|_| MalformedHeaders)?;
         headers
-            .try_entry(http::header::HOST)
-            .map_err(|_| MalformedHeaders)?
-            .or_try_insert(value)
-            .map_err(|_| MalformedHeaders)?;
+            .try_entry(http::header::HOST)?
+            .or_try_insert(HeaderValue::from_bytes(authority)?)?;
     }
     Ok(request.into_parts().0)
 }
 
 #[cfg(test)]
 mod tests {
-    use urd_proto::http2::hpack::{HeaderDecoder, put_literal};
+    use urd_proto::http2::hpack::{HeaderDecoder, NEW_NAME, Prefix, put_literal};
 
     use super::*;
 
@@ -263,7 +255,13 @@ mod tests {
     fn fields(list: &[(&str, &str)]) -> HeaderFields {
         let mut block = Vec::new();
         for (name, value) in list {
-            put_literal(&mut block, 0, 4, 0, name.as_bytes(), value.as_bytes());
+            put_literal(
+                &mut block,
+                Prefix::WITHOUT_INDEXING,
+                NEW_NAME,
+                name.as_bytes(),
+                value.as_bytes(),
+            );
         }
         let mut fields = HeaderFields::new(4096);
         HeaderDecoder::new(0).decode(&block, &mut fields).unwrap();

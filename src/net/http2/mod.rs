@@ -48,10 +48,11 @@ use self::guard::{FloodGuard, FloodLimits};
 use self::head::{CallMetadata, RequestTarget};
 use self::sender::Sender;
 use self::session::{Session, SessionEvent, Shutdown};
+use self::stream::{DeadlineKind, StreamHandle};
 use super::acks::AckAge;
 use super::connections::{Connections, Expire};
 use super::control::{ConnectionPhase, Control};
-use super::gateway::too_many_requests;
+use super::gateway::{body_too_large, too_many_requests};
 use super::options::{
     Allowance, BYTES_PER_EXTRA_REQUEST, IDLE_FRAMES_PER_SECOND, REQUESTS_PER_POLL,
     RESETS_PER_SECOND,
@@ -135,11 +136,10 @@ struct Connection<'a, S> {
     served: &'a Rc<ServedConnection<S>>,
     /// Received bytes that are left for the next poll.
     unread: Vec<u8>,
-    /// Streams that were opened in the current poll without a complete body, and may need a body timeout: slot, and stream id
-    /// to detect a reused slot.
-    awaiting_body: Vec<(usize, u32)>,
-    /// Complete requests that wait because the connection is at its limits: slot, and stream id to detect a reused slot.
-    waiting_requests: VecDeque<(usize, u32)>,
+    /// Streams that were opened in the current poll without a complete body, and may need a body timeout.
+    awaiting_body: Vec<StreamHandle>,
+    /// Complete requests that wait because the connection is at its limits.
+    waiting_requests: VecDeque<StreamHandle>,
     /// Number of requests passed to the service in the current poll of the connection's task. Large ones count as several.
     requests_in_poll: usize,
     /// The current time, cached for one poll of the connection's task. `None` until it is first needed.
@@ -150,18 +150,16 @@ struct Connection<'a, S> {
 /// The body of a non-gRPC request that is passed on as it arrives.
 struct IncomingPieces {
     calls: Rc<Calls>,
-    slot: usize,
-    /// The request's HTTP/2 stream id, to detect that its slot in the table of streams was reused for a new stream.
-    id: u32,
+    stream: StreamHandle,
 }
 
 impl BodyPieces for IncomingPieces {
     /// The next bytes of a streamed non-gRPC request body. The body ends early if its stream was reset or its response has ended.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if !self.calls.awaits_response(self.slot, self.id) {
+        if !self.calls.awaits_response(self.stream) {
             return Poll::Ready(None);
         }
-        let piece = self.calls.session().poll_request(self.slot, context);
+        let piece = self.calls.session().poll_request(self.stream.slot, context);
         piece.map(|piece| piece.and_then(Result::ok))
     }
 }
@@ -281,7 +279,7 @@ impl<S: Service> Connection<'_, S> {
             SessionEvent::Refused(slot, status) => self.refuse_arriving_body(slot, &status),
             SessionEvent::Reset(slot) => {
                 if self.calls.session().awaits_service(slot) {
-                    self.waiting_requests.retain(|(waiting_slot, _)| *waiting_slot != slot);
+                    self.waiting_requests.retain(|waiting| waiting.slot != slot);
                     self.calls.release(slot);
                 }
             }
@@ -334,9 +332,9 @@ impl<S: Service> Connection<'_, S> {
             }
             // A request stream goes to the JSON gateway at once, before its body arrives.
             Some(RequestTarget::Http(parts)) => {
-                let Some(id) = self.calls.stream_id(slot) else { return };
+                let Some(stream) = self.calls.stream_handle(slot) else { return };
                 self.requests_in_poll += 1;
-                let body = IncomingPieces { calls: Rc::clone(self.calls), slot, id };
+                let body = IncomingPieces { calls: Rc::clone(self.calls), stream };
                 self.start_http(slot, *parts, Body::Pieces(Box::new(body)));
             }
         }
@@ -344,8 +342,7 @@ impl<S: Service> Connection<'_, S> {
 
     /// Sets the deadline that the client has asked for with `grpc-timeout`.
     fn set_timeout(&mut self, slot: usize, timeout: Duration) {
-        let now = self.now();
-        self.calls.set_deadline(slot, Some(now + timeout), false);
+        self.calls.set_deadline(slot, self.now() + timeout, DeadlineKind::GrpcTimeout);
     }
 
     /// Sets the deadline of a request that the service gets only with its whole body. Without a `timeout` of the client, it gets
@@ -354,9 +351,7 @@ impl<S: Service> Connection<'_, S> {
         match timeout {
             Some(Duration::ZERO) => return self.calls.expire(slot),
             Some(timeout) => self.set_timeout(slot, timeout),
-            None if !is_complete => {
-                self.awaiting_body.extend(self.calls.stream_id(slot).map(|id| (slot, id)))
-            }
+            None if !is_complete => self.awaiting_body.extend(self.calls.stream_handle(slot)),
             None => {}
         }
         if is_complete {
@@ -373,9 +368,7 @@ impl<S: Service> Connection<'_, S> {
         if self.waiting_requests.is_empty() && self.calls.has_capacity() {
             self.start_request(slot);
         } else {
-            // Keep the stream id, too: another stream may reuse the slot while the request waits.
-            let id = self.calls.stream_id(slot);
-            self.waiting_requests.extend(id.map(|id| (slot, id)));
+            self.waiting_requests.extend(self.calls.stream_handle(slot));
             self.calls.has_waiting_requests.set(true);
         }
     }
@@ -383,10 +376,10 @@ impl<S: Service> Connection<'_, S> {
     /// Passes waiting requests to the service, as far as the connection's limits allow.
     fn start_waiting_requests(&mut self) {
         while self.requests_in_poll < REQUESTS_PER_POLL && self.calls.has_capacity() {
-            let Some((slot, stream_id)) = self.waiting_requests.pop_front() else { break };
+            let Some(stream) = self.waiting_requests.pop_front() else { break };
             // Skip a call that has ended, for example at its deadline, while the connection's limits held it back.
-            if self.calls.awaits_response(slot, stream_id) {
-                self.start_request(slot);
+            if self.calls.awaits_response(stream) {
+                self.start_request(stream.slot);
             }
         }
         // While this flag is set, a call that ends wakes the connection's task.
@@ -396,13 +389,9 @@ impl<S: Service> Connection<'_, S> {
     /// Passes a complete request to the service.
     fn start_request(&mut self, slot: usize) {
         self.requests_in_poll += 1;
-        let Some((target, body, is_body_timeout)) = self.calls.session().take_request(slot) else {
+        let Some((target, body)) = self.calls.session().take_request(slot) else {
             return;
         };
-        // The body has arrived, so the server's timeout for it ends. A client's own deadline stays.
-        if is_body_timeout {
-            self.calls.set_deadline(slot, None, false);
-        }
         // A large request counts as several against the per-poll limit. Use its decompressed size: on the wire it may be tiny.
         self.requests_in_poll += body.as_ref().map_or(0, Bytes::len) / BYTES_PER_EXTRA_REQUEST;
         let allowance = self.calls.session().bounds.allowance;
@@ -472,31 +461,23 @@ impl<S: Service> Connection<'_, S> {
 
     /// Refuses a request whose body is invalid or too large: with a gRPC status or an HTTP error, depending on `target`.
     fn refuse_body(&self, slot: usize, target: &RequestTarget, status: &Status) {
-        if matches!(target, RequestTarget::Http(_))
-            && *status == Unavailable::TooManyRequests.into()
-        {
-            self.calls.respond_http(slot, too_many_requests());
-        } else if matches!(target, RequestTarget::Http(_)) {
-            let text = "the request body is too large\n";
-            self.calls.respond_http(slot, plain(StatusCode::PAYLOAD_TOO_LARGE, text));
-        } else {
-            self.calls.refuse(slot, StatusCode::OK, status);
+        match target {
+            RequestTarget::Http(_) if *status == Unavailable::TooManyRequests.into() => {
+                self.calls.respond_http(slot, too_many_requests())
+            }
+            RequestTarget::Http(_) => self.calls.respond_http(slot, body_too_large()),
+            _ => self.calls.refuse(slot, StatusCode::OK, status),
         }
     }
 
     /// Sets a deadline for the body of each newly opened request that is still incomplete, unless the client has set one.
     fn set_body_timeouts(&mut self) {
-        for (slot, stream_id) in std::mem::take(&mut self.awaiting_body) {
-            let needs_body_timeout =
-                (self.calls.session().streams.get(slot)).is_some_and(|stream| {
-                    stream.id == stream_id
-                        && !stream.request.ended
-                        && !stream.is_answered()
-                        && stream.call.deadline.is_none()
-                });
+        for StreamHandle { slot, id } in std::mem::take(&mut self.awaiting_body) {
+            let needs_body_timeout = (self.calls.session().streams.get(slot))
+                .is_some_and(|stream| stream.id == id && stream.needs_body_timeout());
             if needs_body_timeout {
                 let deadline = self.now() + self.connections.options().body_timeout;
-                self.calls.set_deadline(slot, Some(deadline), true);
+                self.calls.set_deadline(slot, deadline, DeadlineKind::BodyTimeout);
             }
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_rpc::status::DEADLINE_EXCEEDED;
-use urd_rpc::{Code, Encoded, Method, Status};
+use urd_rpc::{Code, Encoded, Method, Scope, Status};
 
 use super::failure::Http2Failure;
 use super::guard::{FloodGuard, FloodLimits};
@@ -18,6 +18,9 @@ use super::session::{Session, SessionEvent};
 use super::stream::ResponseEnd;
 use crate::grpc::{Assembler, Encoding, GrpcDeframer};
 use crate::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
+
+/// Size of the filler that replaces the text of an HTTP error.
+const ERROR_BODY_BYTES: usize = 30;
 
 /// Extracts a unary call's gRPC message, maybe gzipped, from the body chunks `pieces`. `Err` is the status for the client.
 pub fn unframe<'a>(
@@ -125,20 +128,19 @@ impl Probe {
         }
     }
 
-    /// Handles the head of a new request as a real connection does. `is_complete`: it has no body. The 20 bytes of an error body
-    /// are an arbitrary size.
+    /// Handles the head of a new request as a real connection does. `is_complete`: it has no body.
     fn on_request_head(
         &mut self,
         slot: usize,
         timeout: Option<Duration>,
         is_complete: bool,
     ) -> Option<Effect> {
-        match self.session.take_early_target(slot, true) {
+        match self.session.take_early_target(slot, Scope::Clients.has_grpc()) {
             Some(RequestTarget::Refused(http_status, status)) => {
                 Some(self.refuse(slot, http_status, &status))
             }
             Some(RequestTarget::Unsupported) => {
-                self.respond_http(slot, 20);
+                self.respond_http(slot, ERROR_BODY_BYTES);
                 Some(Effect::Refused(Code::Unimplemented))
             }
             // A request whose body is a stream goes to the fuzzer at once. Others wait for their whole body (`None`).
@@ -157,8 +159,7 @@ impl Probe {
 
     /// Reports a completely received request to the fuzzer, which acts as the service, or refuses its invalid body.
     fn on_complete_request(&mut self, slot: usize) -> Option<Effect> {
-        let (target, body, _) = self.session.take_request(slot)?;
-        match (target, body) {
+        match self.session.take_request(slot)? {
             (RequestTarget::Call(method, _), Ok(message)) => {
                 Some(self.start(slot, Effect::Call(slot, method, message)))
             }
@@ -177,10 +178,10 @@ impl Probe {
         effect
     }
 
-    /// Refuses a request whose body is invalid or too large. For plain HTTP, 30 arbitrary bytes replace the error text.
+    /// Refuses a request whose body is invalid or too large.
     fn refuse_body(&mut self, slot: usize, target: &RequestTarget, status: &Status) -> Effect {
         if matches!(target, RequestTarget::Http(_)) {
-            self.respond_http(slot, 30);
+            self.respond_http(slot, ERROR_BODY_BYTES);
             return Effect::Refused(status.code);
         }
         self.refuse(slot, StatusCode::OK, status)

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use slab::Slab;
-use urd_proto::http2::frame::ErrorCode;
+use urd_proto::http2::frame::{ErrorCode, flag};
 use urd_rpc::status::DROPPED;
 use urd_rpc::{Cancelled, Code, Encoded, Status};
 
@@ -71,13 +71,13 @@ impl Session {
     /// Writes the whole response to a non-gRPC request. Body bytes that flow control does not allow yet are queued.
     pub(super) fn respond_http(&mut self, slot: usize, response: Response<Bytes>) {
         let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
-        let (parts, body) = response.into_parts();
-        stream.response.begun = true;
-        stream.response.ended = body.is_empty();
-        self.sender.write_http_head(stream.id, parts.status, &parts.headers, body.is_empty());
+        let (head, body) = response.into_parts();
         if body.is_empty() {
+            stream.response.ended = true;
+            self.sender.write_http_head(stream.id, head.status, &head.headers, flag::END_STREAM);
             self.close_if_done(slot);
         } else {
+            self.begin_http(slot, &head);
             self.queue_data(slot, body);
             self.end(slot, ResponseEnd::Plain);
         }
@@ -88,7 +88,7 @@ impl Session {
         let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
 
         stream.response.begun = true;
-        self.sender.write_http_head(stream.id, head.status, &head.headers, false);
+        self.sender.write_http_head(stream.id, head.status, &head.headers, flag::NONE);
     }
 
     /// Writes the headers of a streamed gRPC response.

@@ -10,10 +10,12 @@
 
 use http::{HeaderMap, StatusCode};
 use urd_proto::http2::frame::{
-    ErrorCode, FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_MAX, WINDOW_DEFAULT, WINDOW_MAX, flag, kind,
+    ErrorCode, FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_MAX, WHOLE_CONNECTION, WINDOW_DEFAULT,
+    WINDOW_MAX, flag, kind,
 };
 use urd_proto::http2::hpack::{
-    ENTRY_OVERHEAD_BYTES, STATIC_ENTRIES, TABLE_BYTES_DEFAULT, put_integer, put_literal,
+    ENTRY_OVERHEAD_BYTES, NEW_NAME, Prefix, STATIC_ENTRIES, TABLE_BYTES_DEFAULT, put_integer,
+    put_literal,
 };
 use urd_rpc::{Code, Status};
 
@@ -32,11 +34,8 @@ const STATUS_INDEX: usize = 8;
 /// Size of the entries `content-type: application/grpc` and `grpc-status: 0` in the client's dynamic table.
 const GRPC_ENTRIES_BYTES: usize =
     2 * ENTRY_OVERHEAD_BYTES + CONTENT_TYPE.len() + GRPC_CONTENT_TYPE.len() + GRPC_STATUS.len() + 1;
-/// HPACK's bit patterns and prefix lengths: literal with indexing, literal without indexing, indexed field, table size update.
-const WITH_INDEXING: (u8, u32) = (0x40, 6);
-const WITHOUT_INDEXING: (u8, u32) = (0x00, 4);
-const INDEXED: (u8, u32) = (0x80, 7);
-const TABLE_SIZE_UPDATE: (u8, u32) = (0x20, 5);
+/// The HPACK index of the entry that was last added to the dynamic table.
+const NEWEST_ENTRY_INDEX: usize = STATIC_ENTRIES + 1;
 /// Bytes of data after which the acknowledgement of a ping is no longer held back. This is half of HTTP/2's default window:
 /// with less in use, gRPC's clients do not widen it.
 const UNMEASURED_BYTES_MAX: usize = 32 << 10;
@@ -120,7 +119,7 @@ impl Sender {
     /// Writes the acknowledgement of a ping, if one is held back.
     pub(super) fn write_held_ack(&mut self) {
         if let Some(payload) = self.held_ack.take() {
-            self.write_frame(kind::PING, flag::ACK, 0, &payload);
+            self.write_frame(kind::PING, flag::ACK, WHOLE_CONNECTION, &payload);
             self.data_bytes_since_ack = 0;
         }
     }
@@ -167,7 +166,7 @@ impl Sender {
     /// that measures the bandwidth, which does not count as a flood.
     pub(super) fn write_frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let frame_offset = self.buffer.len();
-        let is_extendable = kind == kind::DATA && flags == 0;
+        let is_extendable = kind == kind::DATA && flags == flag::NONE;
         self.last_data_frame =
             if is_extendable { Some(LastDataFrame { stream, frame_offset }) } else { None };
         self.expects_bandwidth_probe |=
@@ -177,7 +176,7 @@ impl Sender {
     }
 
     pub(super) fn write_reset(&mut self, stream: u32, code: ErrorCode) {
-        self.write_frame(kind::RST_STREAM, 0, stream, &code.0.to_be_bytes());
+        self.write_frame(kind::RST_STREAM, flag::NONE, stream, &code.0.to_be_bytes());
     }
 
     /// Writes a GOAWAY frame. The server handles no stream after `last_stream_id`. `reason` is the frame's debug data.
@@ -185,11 +184,11 @@ impl Sender {
         let payload =
             [&last_stream_id.to_be_bytes()[..], &code.0.to_be_bytes()[..], reason.as_bytes()]
                 .concat();
-        self.write_frame(kind::GOAWAY, 0, 0, &payload);
+        self.write_frame(kind::GOAWAY, flag::NONE, WHOLE_CONNECTION, &payload);
     }
 
     pub(super) fn write_window_update(&mut self, stream: u32, bytes: u32) {
-        self.write_frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
+        self.write_frame(kind::WINDOW_UPDATE, flag::NONE, stream, &bytes.to_be_bytes());
     }
 
     /// Writes as much of `data` as the send buffer and both flow-control windows allow. Returns the number of bytes written.
@@ -204,20 +203,7 @@ impl Sender {
             let window_bytes =
                 usize::try_from(self.connection_window.min(*stream_window)).unwrap_or_default();
             let rest = data.get(written..).unwrap_or_default();
-            let appended_bytes =
-                self.extend_last_data_frame(stream, rest.get(..window_bytes).unwrap_or(rest));
-            let piece_bytes = if appended_bytes > 0 {
-                appended_bytes
-            } else {
-                let piece_bytes = rest.len().min(window_bytes).min(PAYLOAD_BYTES_MAX);
-                self.write_frame(
-                    kind::DATA,
-                    0,
-                    stream,
-                    rest.get(..piece_bytes).unwrap_or_default(),
-                );
-                piece_bytes
-            };
+            let piece_bytes = self.append_data(stream, rest.get(..window_bytes).unwrap_or(rest));
             self.data_bytes_since_ack = self.data_bytes_since_ack.saturating_add(piece_bytes);
             self.connection_window -= piece_bytes as i64;
             *stream_window -= piece_bytes as i64;
@@ -226,23 +212,29 @@ impl Sender {
         written
     }
 
-    /// Appends data to the buffer's last frame, if that is an unsent DATA frame of `stream`. Returns the bytes appended. This
-    /// avoids a frame for each small message, which some clients treat as a flood attack.
-    fn extend_last_data_frame(&mut self, stream: u32, data: &[u8]) -> usize {
-        let Some(LastDataFrame { stream: last_stream, frame_offset }) = self.last_data_frame else {
-            return 0;
+    /// Appends as much of `data` as fits into one DATA frame, and returns that length. Extends the buffer's last frame if
+    /// possible. This avoids a frame for each small message, which some clients treat as a flood attack.
+    fn append_data(&mut self, stream: u32, data: &[u8]) -> usize {
+        let Some(frame_offset) = self.extendable_frame(stream) else {
+            let piece = data.get(..PAYLOAD_BYTES_MAX).unwrap_or(data);
+            self.write_frame(kind::DATA, flag::NONE, stream, piece);
+            return piece.len();
         };
-        if last_stream != stream || frame_offset < self.sent_bytes {
-            return 0;
-        }
-        let Some(payload_bytes) = self.buffer.len().checked_sub(frame_offset + HEAD_BYTES) else {
-            return 0;
-        };
-        let appended_bytes = data.len().min(PAYLOAD_BYTES_MAX.saturating_sub(payload_bytes));
-        self.buffer.extend_from_slice(data.get(..appended_bytes).unwrap_or_default());
+        let free_bytes = frame_offset + HEAD_BYTES + PAYLOAD_BYTES_MAX - self.buffer.len();
+        let piece = data.get(..free_bytes).unwrap_or(data);
+        self.buffer.extend_from_slice(piece);
         // Rewrite the frame's head with its new length.
-        self.set_head(frame_offset, kind::DATA, 0, stream);
-        appended_bytes
+        self.set_head(frame_offset, kind::DATA, flag::NONE, stream);
+        piece.len()
+    }
+
+    /// The offset of the buffer's last frame, if that is an unsent DATA frame of `stream` and is not full.
+    fn extendable_frame(&self, stream: u32) -> Option<usize> {
+        let last = self
+            .last_data_frame
+            .filter(|last| last.stream == stream && last.frame_offset >= self.sent_bytes)?;
+        let payload_bytes = self.buffer.len().checked_sub(last.frame_offset + HEAD_BYTES)?;
+        if payload_bytes < PAYLOAD_BYTES_MAX { Some(last.frame_offset) } else { None }
     }
 
     /// Ends a stream without trailers.
@@ -257,24 +249,25 @@ impl Sender {
         let table = &mut self.hpack_table;
         // `content-type` enters the client's HPACK table once, if it fits. `grpc-status: 0` enters later, and shifts its index.
         if table.has_content_type {
-            let index = STATIC_ENTRIES + 1 + usize::from(table.has_status);
-            // `INDEXED` has HPACK's bit pattern and prefix length for a reference to a table entry.
-            put_integer(&mut self.buffer, INDEXED.0, INDEXED.1, index);
+            let index = NEWEST_ENTRY_INDEX + usize::from(table.has_status);
+            put_integer(&mut self.buffer, Prefix::INDEXED, index);
         } else {
             table.has_content_type = table.bytes_max >= GRPC_ENTRIES_BYTES;
-            let (bit_pattern, prefix_bits) =
-                if table.has_content_type { WITH_INDEXING } else { WITHOUT_INDEXING };
+            let prefix = if table.has_content_type {
+                Prefix::WITH_INDEXING
+            } else {
+                Prefix::WITHOUT_INDEXING
+            };
             put_literal(
                 &mut self.buffer,
-                bit_pattern,
-                prefix_bits,
+                prefix,
                 CONTENT_TYPE_INDEX,
-                b"",
+                CONTENT_TYPE.as_bytes(),
                 GRPC_CONTENT_TYPE,
             );
         }
         if encoding == Encoding::Gzip {
-            self.put_unindexed(0, b"grpc-encoding", b"gzip");
+            self.put_unindexed(NEW_NAME, b"grpc-encoding", b"gzip");
         }
         self.end_header_block(frame_offset, stream, flag::END_HEADERS);
     }
@@ -295,38 +288,35 @@ impl Sender {
     ) {
         let frame_offset = self.begin_header_block();
         self.put_http_status(http_status);
-        // The first argument is the name's index in HPACK's static table, or 0 if the name follows.
-        self.put_unindexed(CONTENT_TYPE_INDEX, b"", GRPC_CONTENT_TYPE);
+        self.put_unindexed(CONTENT_TYPE_INDEX, CONTENT_TYPE.as_bytes(), GRPC_CONTENT_TYPE);
         self.put_grpc_status(status);
         // gRPC requires `grpc-accept-encoding` if the request's encoding was refused.
         if status.code == Code::Unimplemented {
-            self.put_unindexed(0, b"grpc-accept-encoding", grpc::ENCODINGS);
+            self.put_unindexed(NEW_NAME, b"grpc-accept-encoding", grpc::ENCODINGS);
         }
         self.end_header_block(frame_offset, stream, flag::END_HEADERS | flag::END_STREAM);
     }
 
-    /// Writes the headers of a response that is not gRPC. `ends_stream`: there is no body.
+    /// Writes the headers of a response that is not gRPC. `end_flag` is `END_STREAM` if no body follows, or else `NONE`.
     pub(super) fn write_http_head(
         &mut self,
         stream: u32,
         http_status: StatusCode,
         headers: &HeaderMap,
-        ends_stream: bool,
+        end_flag: u8,
     ) {
         let frame_offset = self.begin_header_block();
         self.put_http_status(http_status);
         for (name, value) in headers {
-            // Index 0: the name is written out, not taken from HPACK's static table.
-            self.put_unindexed(0, name.as_ref(), value.as_bytes());
+            self.put_unindexed(NEW_NAME, name.as_ref(), value.as_bytes());
         }
-        let end_flag = if ends_stream { flag::END_STREAM } else { 0 };
         self.end_header_block(frame_offset, stream, flag::END_HEADERS | end_flag);
     }
 
-    /// Writes a field that does not enter the client's table. `name_index` is its name in HPACK's static table, or 0 for `name`.
+    /// Writes a field that does not enter the client's table. `name_index` is the index of `name` in HPACK's static table, or
+    /// [`NEW_NAME`].
     fn put_unindexed(&mut self, name_index: usize, name: &[u8], value: &[u8]) {
-        let (bit_pattern, prefix_bits) = WITHOUT_INDEXING;
-        put_literal(&mut self.buffer, bit_pattern, prefix_bits, name_index, name, value);
+        put_literal(&mut self.buffer, Prefix::WITHOUT_INDEXING, name_index, name, value);
     }
 
     /// Writes the field `:status`. 200 is a whole entry of HPACK's static table; other codes take only the name from it.
@@ -334,7 +324,7 @@ impl Sender {
         if http_status == StatusCode::OK {
             self.buffer.push(ENCODED_STATUS_200);
         } else {
-            self.put_unindexed(STATUS_INDEX, b"", http_status.as_str().as_bytes());
+            self.put_unindexed(STATUS_INDEX, b":status", http_status.as_str().as_bytes());
         }
     }
 
@@ -343,26 +333,17 @@ impl Sender {
         let table = &mut self.hpack_table;
         let is_ok = status.code == Code::Ok;
         if is_ok && table.has_status {
-            // Refer to the newest entry of the dynamic table. `INDEXED` has HPACK's bit pattern and prefix length for that.
-            return put_integer(&mut self.buffer, INDEXED.0, INDEXED.1, STATIC_ENTRIES + 1);
+            return put_integer(&mut self.buffer, Prefix::INDEXED, NEWEST_ENTRY_INDEX);
         }
         // Add `grpc-status: 0` to the HPACK table only after `content-type`, so that the indexes of both are known.
         let enters_table = is_ok && table.has_content_type;
         table.has_status |= enters_table;
-        let (bit_pattern, prefix_bits) =
-            if enters_table { WITH_INDEXING } else { WITHOUT_INDEXING };
+        let prefix = if enters_table { Prefix::WITH_INDEXING } else { Prefix::WITHOUT_INDEXING };
         let code = (status.code as u32).to_string();
-        put_literal(
-            &mut self.buffer,
-            bit_pattern,
-            prefix_bits,
-            0,
-            GRPC_STATUS.as_bytes(),
-            code.as_bytes(),
-        );
+        put_literal(&mut self.buffer, prefix, NEW_NAME, GRPC_STATUS.as_bytes(), code.as_bytes());
         if !status.message.is_empty() {
             let message = grpc::encode_message(&status.message);
-            self.put_unindexed(0, b"grpc-message", &message);
+            self.put_unindexed(NEW_NAME, b"grpc-message", &message);
         }
     }
 
@@ -373,14 +354,12 @@ impl Sender {
         let frame_offset = self.buffer.len();
         self.buffer.extend_from_slice(&[0; HEAD_BYTES]);
         if std::mem::take(&mut self.hpack_table.needs_size_update) {
-            // Resize the client's HPACK table to 0 first, which evicts all its entries. `TABLE_SIZE_UPDATE` has the instruction's
-            // bit pattern and prefix length.
-            put_integer(&mut self.buffer, TABLE_SIZE_UPDATE.0, TABLE_SIZE_UPDATE.1, 0);
+            // Resize the client's HPACK table to 0 first, which evicts all its entries.
+            put_integer(&mut self.buffer, Prefix::TABLE_SIZE_UPDATE, 0);
             if self.hpack_table.bytes_max > 0 {
                 put_integer(
                     &mut self.buffer,
-                    TABLE_SIZE_UPDATE.0,
-                    TABLE_SIZE_UPDATE.1,
+                    Prefix::TABLE_SIZE_UPDATE,
                     self.hpack_table.bytes_max,
                 );
             }
@@ -413,7 +392,7 @@ impl Sender {
         let frame_count = block.len().div_ceil(PAYLOAD_BYTES_MAX);
         for (nth, piece) in block.chunks(PAYLOAD_BYTES_MAX).enumerate() {
             let kind = if nth == 0 { kind::HEADERS } else { kind::CONTINUATION };
-            let mut frame_flags = if nth == 0 { flags & !flag::END_HEADERS } else { 0 };
+            let mut frame_flags = if nth == 0 { flags & !flag::END_HEADERS } else { flag::NONE };
             if nth + 1 == frame_count {
                 frame_flags |= flag::END_HEADERS;
             }

@@ -23,12 +23,12 @@ use http::{HeaderMap, StatusCode};
 use slab::Slab;
 use urd_base::error::Unavailable;
 use urd_proto::http2::frame::{
-    ErrorCode, FrameHeader as FrameHead, HEAD_BYTES, STREAM_ID_MAX, WINDOW_DEFAULT, WINDOW_MAX,
-    flag, kind, setting,
+    ErrorCode, FrameHeader as FrameHead, HEAD_BYTES, STREAM_ID_MAX, WHOLE_CONNECTION,
+    WINDOW_DEFAULT, WINDOW_MAX, flag, kind, setting,
 };
 use urd_proto::http2::hpack::HeaderFields;
 use urd_rpc::fair::MemoryPressure;
-use urd_rpc::{Code, Status, gateway};
+use urd_rpc::{Code, Status};
 
 use super::failure::{Http2Failure, frame_size_error, protocol_error};
 use super::guard::FloodGuard;
@@ -36,12 +36,17 @@ use super::head::{self, Http2RequestHead, RequestTarget};
 use super::incoming::{Incoming, check_frame_length, reuse_fields};
 use super::sender::Sender;
 use super::stream::{CallState, Http2Stream, IncomingRequest, ReceiveWindow, ResponseState};
-use crate::grpc::{Assembler, GrpcDeframer};
 use crate::options::{Allowance, CONNECTION_WINDOW_BYTES, HEADER_LIST_BYTES, STREAM_WINDOW_BYTES};
 
 /// Payloads of the server's pings, by which it recognizes the acknowledgements.
 const PING_SHUTDOWN: [u8; 8] = *b"shutdown";
 const PING_KEEPALIVE: [u8; 8] = *b"urd live";
+/// Size of a stream's priority in a PRIORITY or HEADERS frame. This server ignores priorities.
+const PRIORITY_BYTES: usize = 5;
+const ERROR_CODE_BYTES: usize = 4;
+const WINDOW_TOO_LARGE: Http2Failure =
+    Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large");
+
 /// The effect of a received frame on a request. Each `usize` is the stream's slot in `Session::streams`.
 #[derive(Debug)]
 pub(super) enum SessionEvent {
@@ -113,10 +118,13 @@ impl Session {
             settings.extend_from_slice(&name.to_be_bytes());
             settings.extend_from_slice(&value.to_be_bytes());
         }
-        sender.write_frame(kind::SETTINGS, 0, 0, &settings);
+        sender.write_frame(kind::SETTINGS, flag::NONE, WHOLE_CONNECTION, &settings);
         // SETTINGS cannot change the connection's receive window, so raise it from HTTP/2's default with a WINDOW_UPDATE.
         let window_default = u32::try_from(WINDOW_DEFAULT).unwrap_or_default();
-        sender.write_window_update(0, CONNECTION_WINDOW_BYTES.saturating_sub(window_default));
+        sender.write_window_update(
+            WHOLE_CONNECTION,
+            CONNECTION_WINDOW_BYTES.saturating_sub(window_default),
+        );
         Self {
             bounds: SessionBounds {
                 streams_max: usize::try_from(streams_max).unwrap_or(usize::MAX),
@@ -162,8 +170,7 @@ impl Session {
                 return Ok(event);
             }
         }
-        self.incoming.keep_partial_frame(input);
-        *input = &[];
+        self.incoming.keep_partial_frame(std::mem::take(input));
         Ok(None)
     }
 
@@ -194,7 +201,7 @@ impl Session {
                 Ok(None)
             }
             kind::PUSH_PROMISE => Err(protocol_error("a client cannot push")),
-            kind::PRIORITY if payload.len() != 5 => Err(frame_size_error()),
+            kind::PRIORITY if payload.len() != PRIORITY_BYTES => Err(frame_size_error()),
             // Ignore PRIORITY frames and unknown types, but count them against the flood limit.
             _ => Ok(self.guard.count_idle_frame().map(|()| None)?),
         }
@@ -202,7 +209,7 @@ impl Session {
 
     /// The slot of an open stream. `None` if it is closed. An error if it was never opened.
     fn find_open_slot(&self, stream_id: u32) -> Result<Option<usize>, Http2Failure> {
-        if stream_id == 0 || stream_id > self.last_stream_id {
+        if stream_id == WHOLE_CONNECTION || stream_id > self.last_stream_id {
             return Err(protocol_error("a frame for a stream that was not opened"));
         }
         Ok(self.open_streams.get(&stream_id).copied())
@@ -221,7 +228,7 @@ impl Session {
             return Err(Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window exceeded"));
         }
         if let Some(increment) = self.receive_window.refill() {
-            self.sender.write_window_update(0, increment);
+            self.sender.write_window_update(WHOLE_CONNECTION, increment);
         }
         let chunk = strip_padding(head, payload)?;
         let ends_stream = head.has(flag::END_STREAM);
@@ -318,8 +325,7 @@ impl Session {
         }
         let mut block = strip_padding(head, payload)?;
         if head.has(flag::PRIORITY) {
-            // Skip the five bytes of the stream's priority, which this server ignores.
-            block = block.get(5..).ok_or_else(frame_size_error)?;
+            block = block.get(PRIORITY_BYTES..).ok_or_else(frame_size_error)?;
         }
         let ends_stream = head.has(flag::END_STREAM);
         if head.has(flag::END_HEADERS) {
@@ -390,7 +396,7 @@ impl Session {
         }
         if fields.overflowed() {
             let http_status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-            self.sender.write_http_head(id, http_status, &HeaderMap::new(), true);
+            self.sender.write_http_head(id, http_status, &HeaderMap::new(), flag::END_STREAM);
             // The response is complete, so ask the client not to send the body.
             if !ends_stream {
                 self.sender.write_reset(id, ErrorCode::NO_ERROR);
@@ -407,37 +413,10 @@ impl Session {
                 return None;
             }
         };
-        let Http2RequestHead { target, timeout, content_length, encoding } = head;
-        // A body is collected whole in `body`, unless the method streams its requests: then it goes to `streamed_body`.
-        let body = match target {
-            RequestTarget::Http(ref parts)
-                if gateway::is_gateway_request(&parts.method, parts.uri.path()) =>
-            {
-                Assembler::plain(gateway::body_bytes_max(message_bytes_max))
-            }
-            RequestTarget::Http(_) => Assembler::plain(message_bytes_max),
-            _ => Assembler::framed(message_bytes_max, encoding),
-        };
-        let streamed_body = match &target {
-            RequestTarget::Call(method, _) if method.streams_requests() => {
-                Some(GrpcDeframer::new(encoding))
-            }
-            RequestTarget::Http(parts) if gateway::streams_requests(parts.uri.path()) => {
-                Some(GrpcDeframer::plain())
-            }
-            _ => None,
-        };
-        let receive_window = ReceiveWindow::new(STREAM_WINDOW_BYTES);
+        let Http2RequestHead { timeout, encoding, .. } = head;
         let slot = self.streams.insert(Http2Stream {
             id,
-            request: IncomingRequest {
-                target: Some(target),
-                body,
-                receive_window,
-                missing_content_bytes: content_length,
-                streamed_body,
-                ended: ends_stream,
-            },
+            request: IncomingRequest::new(head, ends_stream, message_bytes_max),
             response: ResponseState {
                 send_window: self.initial_send_window,
                 encoding,
@@ -456,7 +435,7 @@ impl Session {
         head: FrameHead,
         payload: &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
-        if payload.len() != 4 {
+        if payload.len() != ERROR_CODE_BYTES {
             return Err(frame_size_error());
         }
         let open_slot = self.find_open_slot(head.stream)?;
@@ -480,7 +459,7 @@ impl Session {
 
     /// Handles a SETTINGS frame: validates and applies the client's settings, and acknowledges them.
     fn handle_settings(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
-        if head.stream != 0 {
+        if head.stream != WHOLE_CONNECTION {
             return Err(protocol_error("settings of a stream"));
         }
         self.guard.count_idle_frame()?;
@@ -512,22 +491,21 @@ impl Session {
             self.set_initial_send_window(value)?;
         }
         self.incoming.has_settings = true;
-        self.sender.write_frame(kind::SETTINGS, flag::ACK, 0, &[]);
+        self.sender.write_frame(kind::SETTINGS, flag::ACK, WHOLE_CONNECTION, &[]);
         Ok(())
     }
 
     /// Sets the initial send window, and shifts the windows of all streams by the change (RFC 9113, section 6.9.2).
     fn set_initial_send_window(&mut self, value: u32) -> Result<(), Http2Failure> {
-        let overflow = Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large");
         let value = i64::from(value);
         if value > WINDOW_MAX {
-            return Err(overflow);
+            return Err(WINDOW_TOO_LARGE);
         }
         let change = value - std::mem::replace(&mut self.initial_send_window, value);
         let slots: Vec<usize> = self.open_streams.values().copied().collect();
         for slot in slots {
             if !self.streams.get_mut(slot).is_some_and(|stream| stream.widen_send_window(change)) {
-                return Err(overflow);
+                return Err(WINDOW_TOO_LARGE);
             }
             self.write_pending(slot);
         }
@@ -537,7 +515,7 @@ impl Session {
     /// Acknowledges a client's ping, unless it sends too many. The acknowledgement of the server's shutdown ping proves that the
     /// client has received the first GOAWAY, so the final one follows.
     fn handle_ping(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
-        if head.stream != 0 {
+        if head.stream != WHOLE_CONNECTION {
             return Err(protocol_error("a ping on a stream"));
         }
         let Ok(payload) = payload.try_into() else { return Err(frame_size_error()) };
@@ -565,18 +543,18 @@ impl Session {
         head: FrameHead,
         payload: &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
-        let Ok(increment) = payload.try_into().map(u32::from_be_bytes) else {
-            return Err(frame_size_error());
-        };
+        let increment =
+            payload.try_into().map(u32::from_be_bytes).map_err(|_| frame_size_error())?;
         // Clear the reserved highest bit: an increment has 31 bits, as a stream id has.
         let increment = increment & STREAM_ID_MAX;
-        if head.stream == 0 {
-            return match (increment, self.sender.widen_send_window(increment)) {
-                (0, _) => Err(protocol_error("a window update of 0")),
-                (_, false) => {
-                    Err(Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large"))
-                }
-                (_, true) => Ok(None),
+        if head.stream == WHOLE_CONNECTION {
+            if increment == 0 {
+                return Err(protocol_error("a window update of 0"));
+            }
+            return if self.sender.widen_send_window(increment) {
+                Ok(None)
+            } else {
+                Err(WINDOW_TOO_LARGE)
             };
         }
         let Some(slot) = self.find_open_slot(head.stream)? else { return Ok(None) };
@@ -621,22 +599,21 @@ impl Session {
         self.streams.get(slot).is_some_and(|stream| !stream.call.is_in_service)
     }
 
-    /// Takes a complete request from its stream: its parsed headers, its body, and whether its deadline is only the server's
-    /// timeout for receiving the body.
+    /// Takes a complete request from its stream: its target (gRPC method or HTTP head), and its body or the status that refuses
+    /// the body. `None` if the request was taken before, or `slot` is empty.
     pub(super) fn take_request(
         &mut self,
         slot: usize,
-    ) -> Option<(RequestTarget, Result<Bytes, Status>, bool)> {
-        let Http2Stream { request, call, .. } = self.streams.get_mut(slot)?;
+    ) -> Option<(RequestTarget, Result<Bytes, Status>)> {
+        let request = &mut self.streams.get_mut(slot)?.request;
         let target = request.target.take()?;
-        let body = std::mem::replace(&mut request.body, Assembler::plain(0));
-        self.bodies_bytes -= body.len();
-        Some((target, body.finish(), call.is_body_timeout))
+        self.bodies_bytes -= request.body.len();
+        Some((target, request.body.finish()))
     }
 
     /// Sends a keepalive ping.
     pub(super) fn send_keepalive_ping(&mut self) {
-        self.sender.write_frame(kind::PING, 0, 0, &PING_KEEPALIVE);
+        self.sender.write_frame(kind::PING, flag::NONE, WHOLE_CONNECTION, &PING_KEEPALIVE);
     }
 
     /// Begins a graceful shutdown: open streams are served, and new ones until the client has received the GOAWAY.
@@ -645,7 +622,7 @@ impl Session {
             self.shutdown = Shutdown::Announced;
             self.sender.write_goaway(STREAM_ID_MAX, ErrorCode::NO_ERROR, "");
             // The acknowledgement of this ping proves that the client has received the GOAWAY. The final GOAWAY then follows.
-            self.sender.write_frame(kind::PING, 0, 0, &PING_SHUTDOWN);
+            self.sender.write_frame(kind::PING, flag::NONE, WHOLE_CONNECTION, &PING_SHUTDOWN);
         }
     }
 

@@ -6,11 +6,12 @@ use std::task::Context;
 use bytes::Bytes;
 use urd_base::waker::WakerSlot;
 use urd_proto::http2::frame::WINDOW_MAX;
-use urd_rpc::Status;
+use urd_rpc::{Status, gateway};
 
-use super::head::RequestTarget;
+use super::head::{Http2RequestHead, RequestTarget};
 use crate::deadline;
 use crate::grpc::{Assembler, Encoding, GrpcDeframer};
+use crate::options::STREAM_WINDOW_BYTES;
 
 /// A receive window (RFC 9113, section 5.2): the bytes that the client may send before the next window update.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +69,38 @@ pub(super) struct IncomingRequest {
 }
 
 impl IncomingRequest {
+    /// A request whose head has arrived. `ended`: it has no body. The body will be collected whole in `body`, unless the method
+    /// streams its requests: then it goes to `streamed_body`.
+    #[inline(always)]
+    pub(super) fn new(head: Http2RequestHead, ended: bool, message_bytes_max: usize) -> Self {
+        let body = match &head.target {
+            RequestTarget::Http(parts)
+                if gateway::is_gateway_request(&parts.method, parts.uri.path()) =>
+            {
+                Assembler::plain(gateway::body_bytes_max(message_bytes_max))
+            }
+            RequestTarget::Http(_) => Assembler::plain(message_bytes_max),
+            _ => Assembler::framed(message_bytes_max, head.encoding),
+        };
+        let streamed_body = match &head.target {
+            RequestTarget::Call(method, _) if method.streams_requests() => {
+                Some(GrpcDeframer::new(head.encoding))
+            }
+            RequestTarget::Http(parts) if gateway::streams_requests(parts.uri.path()) => {
+                Some(GrpcDeframer::plain())
+            }
+            _ => None,
+        };
+        Self {
+            target: Some(head.target),
+            body,
+            receive_window: ReceiveWindow::new(STREAM_WINDOW_BYTES),
+            missing_content_bytes: head.content_length,
+            streamed_body,
+            ended,
+        }
+    }
+
     pub(super) fn buffered_bytes(&self) -> usize {
         self.body.len() + self.streamed_body.as_ref().map_or(0, GrpcDeframer::len)
     }
@@ -100,12 +133,28 @@ pub(super) enum ResponseEnd {
     Plain,
 }
 
+/// The origin of a call's deadline.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum DeadlineKind {
+    /// The client's `grpc-timeout`, which lasts until the call ends.
+    #[default]
+    GrpcTimeout,
+    /// The server's timeout for receiving the request's body, which lasts until the service gets the request.
+    BodyTimeout,
+}
+
+/// Names a stream that may end meanwhile. The id shows whether another stream has reused its slot in `Session::streams`.
+#[derive(Clone, Copy)]
+pub(super) struct StreamHandle {
+    pub(super) slot: usize,
+    pub(super) id: u32,
+}
+
 /// The state of the gRPC call or HTTP request on an HTTP/2 stream, such as its deadline and its waiting tasks.
 #[derive(Debug, Default)]
 pub(super) struct CallState {
     pub(super) deadline: Option<deadline::DeadlineKey>,
-    /// The deadline is the server's timeout for receiving the body, and is removed when the body is complete.
-    pub(super) is_body_timeout: bool,
+    pub(super) deadline_kind: DeadlineKind,
     /// Size of the request in bytes. Until the call ends, it counts against the connection's memory limit for running calls.
     pub(super) request_bytes: usize,
     /// Whether the stream's request was passed to the service that handles it.
@@ -129,6 +178,11 @@ impl Http2Stream {
     /// Whether no response can follow: the stream was reset, or its response has ended.
     pub(super) fn is_answered(&self) -> bool {
         self.reset || self.response.ended || self.response.end.is_some()
+    }
+
+    /// Whether the server waits for the rest of the request, and no deadline limits that wait.
+    pub(super) fn needs_body_timeout(&self) -> bool {
+        !self.request.ended && !self.is_answered() && self.call.deadline.is_none()
     }
 
     pub(super) fn pending_bytes(&self) -> usize {

@@ -89,7 +89,7 @@ fn evicts_the_oldest_entries() {
 
     // A field that is too large for the table empties it.
     let mut large = Vec::new();
-    put_literal(&mut large, 0x40, 6, 0, b"name", &[b'v'; 300]);
+    put_literal(&mut large, Prefix::WITH_INDEXING, NEW_NAME, b"name", &[b'v'; 300]);
     assert_eq!(decode_with(&mut decoder, &large).unwrap()[0].1.len(), 300);
     assert_eq!((decoder.table_bytes, decoder.entries.len()), (0, 0));
 }
@@ -98,7 +98,7 @@ fn evicts_the_oldest_entries() {
 fn a_smaller_table_drops_entries_and_a_larger_one_is_refused() {
     let mut decoder = HeaderDecoder::new(100);
     let mut block = Vec::new();
-    put_literal(&mut block, 0x40, 6, 0, b"name", b"value");
+    put_literal(&mut block, Prefix::WITH_INDEXING, NEW_NAME, b"name", b"value");
     decode_with(&mut decoder, &block).unwrap();
     assert_eq!(decode_with(&mut decoder, &[0x80 | 62]), list(&[("name", "value")]));
     assert_eq!(decode_with(&mut decoder, &[0x20, 0x3f, 69, 0x82]), list(&[(":method", "GET")]));
@@ -163,9 +163,9 @@ fn malformed_blocks_are_refused() {
 fn a_list_is_bounded() {
     let mut decoder = HeaderDecoder::new(TABLE_BYTES_DEFAULT);
     let mut block = Vec::new();
-    put_literal(&mut block, 0x40, 6, 0, b"name", &[b'v'; 3000]);
+    put_literal(&mut block, Prefix::WITH_INDEXING, NEW_NAME, b"name", &[b'v'; 3000]);
     block.extend([0x80 | 62; 4]);
-    put_literal(&mut block, 0x40, 6, 0, b"last", b"one");
+    put_literal(&mut block, Prefix::WITH_INDEXING, NEW_NAME, b"last", b"one");
     let mut fields = HeaderFields::new(10_000);
     decoder.decode(&block, &mut fields).unwrap();
     assert!(fields.overflowed());

@@ -1,6 +1,6 @@
 //! A session without sockets, frame by frame.
 
-use urd_proto::http2::hpack::put_literal;
+use urd_proto::http2::hpack::{NEW_NAME, Prefix, put_literal};
 use urd_rpc::Encoded;
 
 use super::super::guard::{FloodGuard, FloodLimits};
@@ -43,7 +43,7 @@ fn block(extra: &[(&str, &str)]) -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
     let fields = [(":path", PUT), ("content-type", "application/grpc")];
     for (name, value) in fields.iter().chain(extra) {
-        put_literal(&mut block, 0x40, 6, 0, name.as_bytes(), value.as_bytes());
+        put_literal(&mut block, Prefix::WITH_INDEXING, NEW_NAME, name.as_bytes(), value.as_bytes());
     }
     block
 }
@@ -231,7 +231,7 @@ fn malformed_requests_reset_their_stream() {
 fn frames_for_a_closed_stream_are_skipped() {
     let mut session = session_with_settings();
     feed(&mut session, &call(1, b"x")).unwrap();
-    let (_, body, _) = session.take_request(0).unwrap();
+    let (_, body) = session.take_request(0).unwrap();
     assert_eq!(body.unwrap(), b"x"[..]);
     session.respond_unary(0, encoded(3)).unwrap();
     session.release(0);
@@ -366,7 +366,13 @@ fn requests_of_a_stream_that_the_service_does_not_read_are_bounded() {
     for (name, value) in
         [(":path", "/etcdserverpb.Watch/Watch"), ("content-type", "application/grpc")]
     {
-        put_literal(&mut head, 0, 4, 0, name.as_bytes(), value.as_bytes());
+        put_literal(
+            &mut head,
+            Prefix::WITHOUT_INDEXING,
+            NEW_NAME,
+            name.as_bytes(),
+            value.as_bytes(),
+        );
     }
     feed(&mut session, &frame(kind::HEADERS, CALL, 1, &head)).unwrap();
     session.streams[0].call.is_in_service = true;

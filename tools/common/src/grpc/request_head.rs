@@ -5,7 +5,8 @@
 
 use super::login::Token;
 use urd_proto::http2::hpack::{
-    ENTRY_OVERHEAD_BYTES, STATIC_ENTRIES, TABLE_BYTES_DEFAULT, put_integer, put_literal,
+    ENTRY_OVERHEAD_BYTES, NEW_NAME, Prefix, STATIC_ENTRIES, TABLE_BYTES_DEFAULT, put_integer,
+    put_literal,
 };
 
 /// The values for the HTTP/2 headers of gRPC requests: `:authority`, the `:path` of each method, and the auth token.
@@ -80,8 +81,7 @@ fn path_field(path: &str) -> Field<'_> {
 /// Appends the headers specific to the gRPC method `path`: `hasleader` for `Watch`, which Kubernetes and etcdctl also send.
 fn put_method_fields(block: &mut Vec<u8>, path: &str) {
     if path == "/etcdserverpb.Watch/Watch" {
-        // HPACK's "literal without indexing" (0x00, with a 4-bit index). The index 0 means that the name follows as text.
-        put_literal(block, 0x00, 4, 0, b"hasleader", b"true");
+        put_literal(block, Prefix::WITHOUT_INDEXING, NEW_NAME, b"hasleader", b"true");
     }
 }
 
@@ -177,8 +177,13 @@ impl HeadEncoder {
     fn encode_without_table(&self, method_index: usize) -> Vec<u8> {
         let mut block = METHOD_AND_SCHEME.to_vec();
         for (name_index, name, value) in self.fields(method_index) {
-            // HPACK's "literal without indexing" (0x00, with a 4-bit index of the name).
-            put_literal(&mut block, 0x00, 4, name_index, name.as_bytes(), value.as_bytes());
+            put_literal(
+                &mut block,
+                Prefix::WITHOUT_INDEXING,
+                name_index,
+                name.as_bytes(),
+                value.as_bytes(),
+            );
         }
         put_method_fields(&mut block, self.head.paths[method_index]);
         block
@@ -202,9 +207,13 @@ impl HeadEncoder {
                     put_table_index(&mut block, insertion_count, first_shared + nth - 1)
                 }
                 _ => {
-                    // HPACK's "literal with incremental indexing" (0x40, with a 6-bit index of the name) adds the field to the
-                    // table.
-                    put_literal(&mut block, 0x40, 6, name_index, name.as_bytes(), value.as_bytes());
+                    put_literal(
+                        &mut block,
+                        Prefix::WITH_INDEXING,
+                        name_index,
+                        name.as_bytes(),
+                        value.as_bytes(),
+                    );
                     insertion_count += 1;
                 }
             }
@@ -238,7 +247,7 @@ impl HeadEncoder {
 /// Appends the HPACK index of a field in the dynamic table, to which `insertion_count` fields were added so far. The newest field
 /// has the lowest index, right after those of the static table.
 fn put_table_index(block: &mut Vec<u8>, insertion_count: usize, insertion_number: usize) {
-    put_integer(block, 0x80, 7, STATIC_ENTRIES + insertion_count - insertion_number);
+    put_integer(block, Prefix::INDEXED, STATIC_ENTRIES + insertion_count - insertion_number);
 }
 
 #[cfg(test)]

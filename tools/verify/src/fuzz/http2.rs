@@ -7,7 +7,7 @@ use fastrand::Rng;
 use urd_net::probe::{Effect, Probe};
 use urd_proto::http2::frame::{FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_MAX, flag, kind};
 use urd_proto::http2::hpack::{
-    HeaderDecoder, HeaderFields, TABLE_BYTES_DEFAULT, put_literal, put_string,
+    HeaderDecoder, HeaderFields, NEW_NAME, Prefix, TABLE_BYTES_DEFAULT, put_literal, put_string,
 };
 use urd_tools::grpc::request_head::{HeadEncoder, RequestHead};
 
@@ -271,7 +271,13 @@ fn change(frame: &mut Frame, other: &[u8], random: &mut Rng) {
             // A new header block.
             frame.payload = block(&[(":path", "/health"), ("te", "trailers")]);
             let name: String = (0..random.usize(..6)).map(|_| random.lowercase()).collect();
-            put_literal(&mut frame.payload, 0x40, 6, random.usize(..70), name.as_bytes(), b"v");
+            put_literal(
+                &mut frame.payload,
+                Prefix::WITH_INDEXING,
+                random.usize(..70),
+                name.as_bytes(),
+                b"v",
+            );
         }
         _ => mutate::bytes(&mut frame.payload, other, random),
     }
@@ -288,7 +294,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
     for (name, value) in fields {
-        put_literal(&mut block, 0x40, 6, 0, name.as_bytes(), value.as_bytes());
+        put_literal(&mut block, Prefix::WITH_INDEXING, NEW_NAME, name.as_bytes(), value.as_bytes());
     }
     block
 }
