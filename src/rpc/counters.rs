@@ -160,7 +160,6 @@ impl CallCounters {
             count.add(1);
         }
         let took = start.elapsed();
-        // Two histograms get the duration: `took` has all calls, and `requests` has one for failures and one for successes.
         counters.durations.observe_as_only_writer(took);
         counters.durations_by_success[usize::from(code == Code::Ok)].observe_as_only_writer(took);
         took

@@ -14,6 +14,8 @@ impl Encoded {
     pub const HEAD_BYTES: usize = 5;
     /// Bytes to reserve before a protobuf field's content, for gRPC's frame head and the field's tag and length.
     pub const FIELD_HEAD_BYTES: usize = 24;
+    /// A frame head with the compression flag set, and no length yet.
+    const COMPRESSED_HEAD: [u8; Self::HEAD_BYTES] = [1, 0, 0, 0, 0];
 
     /// An empty message with space for `payload_bytes` bytes, after the bytes that are reserved for gRPC's frame head.
     pub fn with_capacity(payload_bytes: usize) -> Self {
@@ -24,10 +26,7 @@ impl Encoded {
 
     /// An empty message whose frame head has the compression flag set. The caller appends compressed bytes.
     pub fn compressed() -> Self {
-        let mut buffer = BytesMut::new();
-        buffer.put_u8(1);
-        buffer.put_bytes(0, Self::HEAD_BYTES - 1);
-        Self { buffer }
+        Self { buffer: BytesMut::from(&Self::COMPRESSED_HEAD[..]) }
     }
 
     pub fn new(message: &impl prost::Message) -> Self {
@@ -84,9 +83,9 @@ impl Encoded {
     /// Writes the message's length into gRPC's frame head, and returns the frame. `None` if the length does not fit four bytes.
     pub fn frame(&mut self) -> Option<&[u8]> {
         let length = u32::try_from(self.payload_len()).ok()?;
-        let (head, _) = self.buffer.split_at_mut_checked(Self::HEAD_BYTES)?;
-        let (_flag, length_bytes) = head.split_first_mut()?;
-        length_bytes.copy_from_slice(&length.to_be_bytes());
+        let [_flag, length_bytes @ ..] =
+            self.buffer.first_chunk_mut::<{ Encoded::HEAD_BYTES }>()?;
+        *length_bytes = length.to_be_bytes();
         Some(&self.buffer)
     }
 
@@ -152,8 +151,7 @@ impl Frames {
     /// Splits the buffer into its messages, without copying. Each has a frame head: a compression flag and the length.
     pub fn into_messages(mut self) -> impl Iterator<Item = Encoded> {
         std::iter::from_fn(move || {
-            let [_, length @ ..] = *self.bytes.first_chunk::<{ Encoded::HEAD_BYTES }>()?;
-            let payload_bytes = u32::from_be_bytes(length) as usize;
+            let payload_bytes = self.sizes().next()?;
             Some(Encoded { buffer: self.bytes.split_to(Encoded::HEAD_BYTES + payload_bytes) })
         })
     }

@@ -92,6 +92,12 @@ pub trait Reply: Respond {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cancelled;
 
+impl From<Cancelled> for Status {
+    fn from(_: Cancelled) -> Self {
+        CANCELLED
+    }
+}
+
 /// A stream of messages to a client. Dropped without [`ReplyStream::finish`], it ends the call with an internal error.
 pub trait ReplyStream {
     /// Ready once the client has taken enough for the next message to be queued.

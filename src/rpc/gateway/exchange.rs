@@ -108,8 +108,7 @@ impl Exchange {
     /// Converts a whole response message from protobuf to JSON. The result is charged to the memory budget if it is large.
     fn convert(&self, message: Bytes) -> Result<Bytes, Status> {
         let (json_prefix, json_suffix) = self.envelope();
-        // Reserve space for base64, which encodes three bytes as four.
-        let mut json = Vec::with_capacity(256 + message.len() / 3 * 4);
+        let mut json = json_buffer(message.len());
         json.extend_from_slice(json_prefix);
         if (self.route.write_response)(message.clone(), &mut json).is_err() {
             // Start over with the incremental converter: prost cannot decode the response to a deeply nested transaction.
@@ -129,8 +128,7 @@ impl Exchange {
     fn convert_part(&self, state: &mut State, part: &[u8]) -> Result<Bytes, Status> {
         let Some(writer) = &mut state.large_message_writer else { return Ok(Bytes::new()) };
         let (json_prefix, json_suffix) = self.envelope();
-        // Reserve space for base64, which encodes three bytes as four.
-        let mut json = Vec::with_capacity(256 + part.len() / 3 * 4);
+        let mut json = json_buffer(part.len());
         if !writer.has_begun() {
             json.extend_from_slice(json_prefix);
         }
@@ -145,6 +143,12 @@ impl Exchange {
     fn is_stream(&self) -> bool {
         self.route.method.streaming() != Streaming::Unary
     }
+}
+
+/// An empty buffer for the JSON of `protobuf_bytes` bytes. Its capacity is an estimate: base64 encodes three bytes as four.
+fn json_buffer(protobuf_bytes: usize) -> Vec<u8> {
+    const NAMES_AND_NUMBERS_BYTES: usize = 256;
+    Vec::with_capacity(NAMES_AND_NUMBERS_BYTES + protobuf_bytes / 3 * 4)
 }
 
 /// Queues a service's response for the gateway's HTTP client. Dropping it ends an unfinished call with an internal error.
@@ -408,10 +412,7 @@ impl Drop for ClientEnd {
     fn drop(&mut self) {
         let mut state = self.exchange.state.borrow_mut();
         state.has_client_left = true;
-        let mut service_waker = std::mem::take(&mut state.service_waker);
-        // Release the borrow before waking the service, which may use the call's state at once.
-        drop(state);
-        service_waker.wake();
+        state.service_waker.wake();
     }
 }
 

@@ -31,8 +31,8 @@ struct Object {
     message: &'static MessageType,
     /// The offset in the encoded response at which the protobuf message of this JSON object ends.
     end: usize,
-    /// The protobuf number of the field last written to this JSON object, and whether it is a repeated field.
-    last_field: Option<(u32, bool)>,
+    /// The field that was last written to this JSON object.
+    last_field: Option<&'static Field>,
 }
 
 struct Malformed;
@@ -164,13 +164,12 @@ impl JsonWriter {
 
 impl Object {
     /// Writes the JSON before a value: a comma, and the field's name unless the value continues a list.
-    fn begin_value(&mut self, field: &Field, json: &mut Vec<u8>) {
-        let this_field = (field.number, field.is_list);
-        if field.is_list && self.last_field == Some(this_field) {
+    fn begin_value(&mut self, field: &'static Field, json: &mut Vec<u8>) {
+        if field.is_list && self.last_field.is_some_and(|last| last.number == field.number) {
             return json.push(b',');
         }
         self.end_list(json);
-        if self.last_field.replace(this_field).is_some() {
+        if self.last_field.replace(field).is_some() {
             json.push(b',');
         }
         json.push(b'"');
@@ -178,9 +177,9 @@ impl Object {
         json.extend_from_slice(if field.is_list { b"\":[" } else { b"\":" });
     }
 
-    /// Closes the JSON array of the object's last field, if that is a repeated field. `last_field` has its number and that flag.
+    /// Closes the JSON array of the object's last field, if that is a repeated field.
     fn end_list(&self, json: &mut Vec<u8>) {
-        if let Some((_, true)) = self.last_field {
+        if self.last_field.is_some_and(|last| last.is_list) {
             json.push(b']');
         }
     }

@@ -50,13 +50,16 @@ struct Fields {
 }
 
 impl Fields {
-    /// Appends `name:value` to the text, unless the field has its default value.
-    fn add(mut self, name: &str, value: impl Display, is_default: bool) -> Self {
-        if !is_default {
-            let space = if self.text.is_empty() { "" } else { " " };
-            write!(self.text, "{space}{name}:{value}").expect("invariant: a String takes any text");
-        }
+    /// Appends `name:value` to the text.
+    fn always(mut self, name: &str, value: impl Display) -> Self {
+        let space = if self.text.is_empty() { "" } else { " " };
+        write!(self.text, "{space}{name}:{value}").expect("invariant: a String takes any text");
         self
+    }
+
+    /// Appends `name:value` to the text, unless the field has its default value.
+    fn add(self, name: &str, value: impl Display, is_default: bool) -> Self {
+        if is_default { self } else { self.always(name, value) }
     }
 
     fn bytes(self, name: &str, value: &Bytes) -> Self {
@@ -147,13 +150,13 @@ fn compare(compare: &Compare) -> String {
         .add("result", result.as_str_name(), result == CompareResult::Equal)
         .add("target", target.as_str_name(), target == CompareTarget::Version)
         .bytes("key", &compare.key);
-    // The operand is written even if it is zero: `false` means that it does not count as a default value.
+    // The operand is written even if it is zero.
     let fields = match &compare.target_union {
-        Some(TargetUnion::Version(version)) => fields.add("version", version, false),
-        Some(TargetUnion::CreateRevision(it)) => fields.add("create_revision", it, false),
-        Some(TargetUnion::ModRevision(it)) => fields.add("mod_revision", it, false),
-        Some(TargetUnion::Value(value)) => fields.add("value_size", value.len(), false),
-        Some(TargetUnion::Lease(lease)) => fields.add("lease", lease, false),
+        Some(TargetUnion::Version(version)) => fields.always("version", version),
+        Some(TargetUnion::CreateRevision(it)) => fields.always("create_revision", it),
+        Some(TargetUnion::ModRevision(it)) => fields.always("mod_revision", it),
+        Some(TargetUnion::Value(value)) => fields.always("value_size", value.len()),
+        Some(TargetUnion::Lease(lease)) => fields.always("lease", lease),
         None => fields,
     };
     fields.bytes("range_end", &compare.range_end).text + " "
