@@ -101,11 +101,13 @@ pub struct IoChoice {
 }
 
 impl IoChoice {
+    /// io_uring if it works for so many executors, or else epoll.
     fn best(executors: usize) -> Self {
         check_rings(executors)
             .map_or_else(|uring_error| Self::epoll(Some(uring_error)), Self::uring)
     }
 
+    /// Chooses io_uring, and enables it in `urd_wal` too.
     fn uring(level: RingLevel) -> Self {
         urd_wal::disk::ring::enable();
         Self { io: Io::Uring, uring_error: None, level: Some(level) }
@@ -177,12 +179,13 @@ fn check_rings(executors: usize) -> Result<RingLevel, NoRing> {
         return Err(NoRing::TooOld);
     }
     raise_locked_memory_limit()?;
-    // Each executor has `GLOMMIO_RINGS` rings of glommio, and one `Ring`. Both ranges begin at 1: `ring` above and the `Ring` in
-    // the last line complete the numbers.
-    let glommio_rings = (1..GLOMMIO_RINGS * executors).map(|_| IoUring::new(GLOMMIO_RING_ENTRIES));
-    let _glommio_rings = glommio_rings.collect::<io::Result<Vec<_>>>()?;
-    let _executor_rings = (1..executors).map(|_| Ring::new()).collect::<io::Result<Vec<_>>>()?;
-    Ok(Ring::new()?.level())
+    // Each executor has `GLOMMIO_RINGS` rings of glommio, and one `Ring`. All of them must exist at the same time.
+    let mut glommio_rings = vec![ring];
+    while glommio_rings.len() < GLOMMIO_RINGS * executors {
+        glommio_rings.push(IoUring::new(GLOMMIO_RING_ENTRIES)?);
+    }
+    let rings = (0..executors.max(1)).map(|_| Ring::new()).collect::<io::Result<Vec<_>>>()?;
+    Ok(rings.last().expect("invariant: the range is not empty").level())
 }
 
 /// Raises `RLIMIT_MEMLOCK` if it is too low for glommio. Only a privileged process can raise the hard limit.

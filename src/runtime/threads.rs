@@ -67,7 +67,7 @@ impl Shared {
 }
 
 impl Pool {
-    /// A pool of up to `threads_max` threads, which run on `cpus`.
+    /// A pool of up to `threads_max` threads, which run on `cpus`. If that is empty, they inherit the caller's CPUs.
     pub fn new(name: &'static str, threads_max: usize, cpus: Vec<usize>) -> Self {
         Self {
             name,

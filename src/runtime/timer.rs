@@ -8,6 +8,9 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use futures_lite::future::or;
+use urd_base::race::after;
+
 use super::alarm::Alarm;
 use super::entered::{Current, current};
 
@@ -34,11 +37,7 @@ pub fn next_tick(interval: Duration) -> Instant {
 
 /// Runs `work` for at most `duration`. Returns `None` if it takes longer.
 pub async fn within<T>(duration: Duration, work: impl Future<Output = T>) -> Option<T> {
-    let timed_out = async {
-        sleep(duration).await;
-        None
-    };
-    futures_lite::future::or(async { Some(work.await) }, timed_out).await
+    or(async { Some(work.await) }, after(sleep(duration), None)).await
 }
 
 /// A future that completes at its deadline, and stays ready from then on. Its first poll is always pending.

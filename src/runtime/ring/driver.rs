@@ -161,7 +161,12 @@ impl EventfdReader {
             return;
         }
         let eventfd = Fd(self.mailbox.eventfd.as_raw_fd());
-        let entry = opcode::Read::new(eventfd, self.eventfd_counter.as_ptr().cast(), 8).build();
+        let entry = opcode::Read::new(
+            eventfd,
+            self.eventfd_counter.as_ptr().cast(),
+            size_of::<AtomicU64>() as u32,
+        )
+        .build();
         // SAFETY: `self` keeps the eventfd open, and does not touch `eventfd_counter`.
         unsafe { ring.queue(entry, self.clone(), Urgency::Later) };
     }

@@ -28,6 +28,8 @@ use super::queue::{RequestOwner, Ring, RingRequestKey, Urgency};
 
 /// A socket that has more unread buffers than this stops its multishot receive.
 const UNREAD_BUFFERS_MAX: usize = 2;
+/// After a burst of this size, the ring only polls the socket.
+const BULK_BYTES_MIN: usize = UNREAD_BUFFERS_MAX * BUFFER_BYTES + 1;
 
 /// Whether a read consumes the bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -105,8 +107,7 @@ impl Inbound {
         }
         if matches!(state.source, Source::Idle) {
             // After a large burst, only poll: `recv` then copies straight to the caller, without the ring's buffers.
-            let is_bulk =
-                std::mem::take(&mut state.burst_bytes) > UNREAD_BUFFERS_MAX * BUFFER_BYTES;
+            let is_bulk = std::mem::take(&mut state.burst_bytes) >= BULK_BYTES_MIN;
             state.source = self.queue_receive_or_poll(ring, !is_bulk && mode == ReadMode::Take);
         }
         state.reader_waker.register(context.waker());
@@ -246,7 +247,7 @@ impl RequestOwner for Inbound {
         state.source = state.next_source(ring, result, flags);
         if matches!(state.source, Source::Stopping) {
             // The reader lags. Record a large burst, so that its next wait is a poll, and not another multishot receive.
-            state.burst_bytes = (UNREAD_BUFFERS_MAX + 1) * BUFFER_BYTES;
+            state.burst_bytes = BULK_BYTES_MIN;
         }
         state.reader_waker.wake();
     }

@@ -214,7 +214,7 @@ impl Ring {
         }
     }
 
-    /// Whether requests are left that the kernel has not taken yet.
+    /// Whether requests must be submitted soon: urgent ones, or those that the kernel has not taken at the last attempt.
     pub(super) fn has_urgent(&self) -> bool {
         self.has_urgent_entries.get()
     }
