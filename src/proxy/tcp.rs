@@ -117,11 +117,10 @@ impl Gateway {
     }
 }
 
-/// Whether a connection to `address` arrives at a listener on `listen`. One on all addresses also has the loopback addresses.
+/// Whether a connection to `address` arrives at a listener on `listen`. One on all addresses also has the loopback addresses
+/// of both IP families: see [`tcp::listen`].
 fn reaches(address: SocketAddr, listen: SocketAddr) -> bool {
-    let is_covered = listen.ip().is_unspecified()
-        && address.ip().is_loopback()
-        && address.is_ipv4() == listen.is_ipv4();
+    let is_covered = listen.ip().is_unspecified() && address.ip().is_loopback();
     address.port() == listen.port() && (address.ip() == listen.ip() || is_covered)
 }
 
@@ -149,8 +148,7 @@ impl TargetMember {
     /// Opens a TCP connection to this member, within `CONNECT_TIMEOUT`.
     async fn connect(&self) -> io::Result<TcpStream> {
         let Endpoint { host, port } = &self.endpoint;
-        let connecting = timeout(CONNECT_TIMEOUT, TcpStream::connect((&**host, *port)));
-        connecting.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        timeout(CONNECT_TIMEOUT, TcpStream::connect((&**host, *port))).await?
     }
 }
 
@@ -244,6 +242,14 @@ mod tests {
         assert!(is_reached("127.0.0.1:1", "0.0.0.0:1"));
         assert!(!is_reached("127.0.0.1:2", "0.0.0.0:1"));
         assert!(!is_reached("10.0.0.1:1", "0.0.0.0:1"));
+    }
+
+    #[test]
+    fn a_listener_on_all_addresses_is_reached_in_the_other_ip_family() {
+        for (address, listen) in [("127.0.0.1:1", "[::]:1"), ("[::1]:1", "0.0.0.0:1")] {
+            assert!(reaches(address.parse().unwrap(), listen.parse().unwrap()), "{listen}");
+        }
+        assert!(!reaches("127.0.0.1:1".parse().unwrap(), "[::1]:1".parse().unwrap()));
     }
 
     #[test]
