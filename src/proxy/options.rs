@@ -13,7 +13,9 @@ use urd_client::{SourceCluster, connect};
 use urd_net as net;
 use urd_rpc::Scope;
 
-use super::grpc::{GrpcProxy, ProxySettings, RegistrationSettings, SelfSignedCertificate};
+use super::grpc::{
+    GrpcProxy, ProxyListener, ProxySettings, RegistrationSettings, SelfSignedCertificate,
+};
 use super::tcp::{Endpoint, Gateway};
 
 /// Flags of `gateway start`.
@@ -269,11 +271,11 @@ impl GrpcOptions {
     pub fn check(&self) -> Result<GrpcProxy, String> {
         let tls = self.tls.check()?;
         let is_encrypted = tls.has_certificate() || self.tls.auto_tls;
-        let mut listeners = vec![(
-            Scope::Clients,
-            listen_address("--listen-addr", &self.listen_addr)?,
+        let mut listeners = vec![ProxyListener {
+            scope: Scope::Clients,
+            address: listen_address("--listen-addr", &self.listen_addr)?,
             is_encrypted,
-        )];
+        }];
         if !self.metrics_addr.is_empty() {
             let url = Url::parse(&self.metrics_addr).map_err(|error| {
                 format!("--metrics-addr: {error}: write it like http://127.0.0.1:23791")
@@ -282,8 +284,11 @@ impl GrpcOptions {
                 return Err(format!("--metrics-addr: {url} needs --cert-file and --key-file"));
             }
             let address = join_host_port(url.host(), url.port());
-            let address = listen_address("--metrics-addr", &address)?;
-            listeners.push((Scope::Metrics, address, url.is_encrypted()));
+            listeners.push(ProxyListener {
+                scope: Scope::Metrics,
+                address: listen_address("--metrics-addr", &address)?,
+                is_encrypted: url.is_encrypted(),
+            });
         }
         let self_signed = if self.tls.auto_tls && !tls.has_certificate() {
             Some(SelfSignedCertificate {
@@ -322,16 +327,14 @@ impl GrpcOptions {
 
     /// How this proxy registers in the cluster's keys, so that proxies list each other in `MemberList`. `None`: it does not.
     fn resolver(&self) -> Result<Option<RegistrationSettings>, String> {
-        let prefix = self.resolver_prefix.clone();
-        let ttl = self.resolver_ttl;
-        match (prefix.is_empty(), ttl) {
-            (true, 0) => Ok(None),
-            (true, _) => Err("--resolver-ttl needs a --resolver-prefix".into()),
-            (false, 0) => Err("--resolver-prefix needs a --resolver-ttl of 1 or more".into()),
-            (false, _) if self.advertise_client_url.is_empty() => {
+        match (self.resolver_prefix.as_str(), self.resolver_ttl) {
+            ("", 0) => Ok(None),
+            ("", _) => Err("--resolver-ttl needs a --resolver-prefix".into()),
+            (_, 0) => Err("--resolver-prefix needs a --resolver-ttl of 1 or more".into()),
+            _ if self.advertise_client_url.is_empty() => {
                 Err("--resolver-prefix needs an --advertise-client-url".into())
             }
-            (false, _) => Ok(Some(RegistrationSettings { prefix, ttl })),
+            (prefix, ttl) => Ok(Some(RegistrationSettings { prefix: prefix.to_owned(), ttl })),
         }
     }
 }

@@ -10,9 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use urd_api::v3::requests::is_heavy;
 use urd_proto::etcdserverpb::request_op::Request;
-use urd_proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use urd_rpc::Method;
 
 /// Largest number of cached responses, as in etcd's proxy.
@@ -31,6 +29,8 @@ struct KeyRange {
     begin: Bytes,
     end: Bytes,
 }
+
+const ALL_KEYS: KeyRange = KeyRange { begin: Bytes::new(), end: Bytes::from_static(&[0]) };
 
 impl KeyRange {
     /// Whether `key` is in this range. As in etcd, an empty end means only the key `begin`, and `\0` means no upper bound.
@@ -74,44 +74,53 @@ pub(super) struct MissedRead {
     write_count_at_miss: u64,
 }
 
+pub(super) enum CacheLookup {
+    /// The cached response.
+    Hit(Bytes),
+    /// Pass this to [`Cache::insert_unless_stale`] with the cluster's response.
+    Miss(MissedRead),
+    /// The request is linearizable or malformed.
+    Uncacheable,
+}
+
 impl Cache {
-    /// Looks up a range request: `Ok` is a hit, and `Err` a miss to pass to [`Cache::insert_unless_stale`] with the cluster's
-    /// response. `None` if the request is not serializable.
-    pub(super) fn find(
-        &mut self,
-        token: &Option<Bytes>,
-        message: &Bytes,
-    ) -> Option<Result<Bytes, MissedRead>> {
-        let request = RangeRequest::decode(message.clone()).ok().filter(|it| it.serializable)?;
+    /// Looks up the encoded range request of a client with `token`, and counts the hit or miss.
+    pub(super) fn find(&mut self, token: &Option<Bytes>, message: &Bytes) -> CacheLookup {
+        let request = match RangeRequest::decode(message.clone()) {
+            Ok(request) if request.serializable => request,
+            _ => return CacheLookup::Uncacheable,
+        };
         let key = (token.clone(), message.clone());
         if let Some(cached) = self.responses.get(&key)
             && cached.cached_at.elapsed() < AGE_MAX
         {
             self.hits += 1;
-            return Some(Ok(cached.message.clone()));
+            return CacheLookup::Hit(cached.message.clone());
         }
         self.misses += 1;
         let key_range = KeyRange { begin: request.key, end: request.range_end };
-        Some(Err(MissedRead { key, key_range, write_count_at_miss: self.write_count }))
+        CacheLookup::Miss(MissedRead { key, key_range, write_count_at_miss: self.write_count })
+    }
+
+    /// Whether a write through the proxy may have changed the keys of `read` since it has missed the cache.
+    fn may_be_stale(&self, read: &MissedRead) -> bool {
+        let writes_since_miss =
+            usize::try_from(self.write_count - read.write_count_at_miss).unwrap_or(usize::MAX);
+        match self.recent_writes.len().checked_sub(writes_since_miss) {
+            Some(first) => {
+                self.recent_writes.range(first..).any(|write| write.overlaps(&read.key_range))
+            }
+            // Some of these writes are no longer remembered.
+            None => true,
+        }
     }
 
     /// Caches `message`, the response to `read`, unless a concurrent write through the proxy may have changed the keys read.
     pub(super) fn insert_unless_stale(&mut self, read: MissedRead, message: &Bytes) {
-        let MissedRead { key, key_range, write_count_at_miss } = read;
-        // If some writes since the miss are no longer remembered, they may have changed the keys.
-        let writes_since_miss =
-            usize::try_from(self.write_count - write_count_at_miss).unwrap_or(usize::MAX);
-        let are_all_remembered = writes_since_miss <= self.recent_writes.len();
-        if !are_all_remembered
-            || self
-                .recent_writes
-                .iter()
-                .rev()
-                .take(writes_since_miss)
-                .any(|write| write.overlaps(&key_range))
-        {
+        if self.may_be_stale(&read) {
             return;
         }
+        let MissedRead { key, key_range, .. } = read;
         self.remove(&key);
         self.cached_bytes += message.len();
         let cached =
@@ -164,16 +173,13 @@ impl Cache {
 
 /// The key ranges that a request may write. Empty for a malformed request, which writes nothing.
 fn written_ranges(method: Method, message: &Bytes) -> Vec<KeyRange> {
-    let mut key_ranges = Vec::new();
-    match method {
-        Method::Put => key_ranges.extend(PutRequest::decode(message.clone()).map(range_of_put)),
+    let request = match method {
+        Method::Put => PutRequest::decode(message.clone()).map(Request::RequestPut),
         Method::DeleteRange => {
-            key_ranges.extend(DeleteRangeRequest::decode(message.clone()).map(range_of_delete));
+            DeleteRangeRequest::decode(message.clone()).map(Request::RequestDeleteRange)
         }
         Method::Txn if !is_heavy(method, message) => {
-            if let Ok(txn) = urd_proto::txn::decode(message) {
-                add_ranges_of_txn(txn, &mut key_ranges);
-            }
+            urd_proto::txn::decode(message).map(Request::RequestTxn)
         }
         // Treat all keys as written: these requests do not name the keys that they write, or cost too much to decode.
         Method::Txn
@@ -182,31 +188,29 @@ fn written_ranges(method: Method, message: &Bytes) -> Vec<KeyRange> {
         | Method::Unlock
         | Method::Campaign
         | Method::Proclaim
-        | Method::Resign => {
-            key_ranges.push(KeyRange { begin: Bytes::new(), end: Bytes::from_static(&[0]) });
-        }
-        _ => {}
+        | Method::Resign => return vec![ALL_KEYS],
+        _ => return Vec::new(),
+    };
+    let mut key_ranges = Vec::new();
+    if let Ok(request) = request {
+        add_written_ranges(request, &mut key_ranges);
     }
     key_ranges
 }
 
-fn range_of_put(put: PutRequest) -> KeyRange {
-    KeyRange { begin: put.key, end: Bytes::new() }
-}
-
-fn range_of_delete(delete: DeleteRangeRequest) -> KeyRange {
-    KeyRange { begin: delete.key, end: delete.range_end }
-}
-
-/// Adds the key ranges that a transaction may write, in either branch, to `key_ranges`.
-fn add_ranges_of_txn(txn: TxnRequest, key_ranges: &mut Vec<KeyRange>) {
-    for RequestOp { request } in txn.success.into_iter().chain(txn.failure) {
-        match request {
-            Some(Request::RequestPut(put)) => key_ranges.push(range_of_put(put)),
-            Some(Request::RequestDeleteRange(delete)) => key_ranges.push(range_of_delete(delete)),
-            Some(Request::RequestTxn(txn)) => add_ranges_of_txn(txn, key_ranges),
-            Some(Request::RequestRange(_)) | None => {}
+/// Adds the key ranges that `request` may write to `key_ranges`. Both branches of a transaction count.
+fn add_written_ranges(request: Request, key_ranges: &mut Vec<KeyRange>) {
+    match request {
+        Request::RequestPut(put) => key_ranges.push(KeyRange { begin: put.key, end: Bytes::new() }),
+        Request::RequestDeleteRange(delete) => {
+            key_ranges.push(KeyRange { begin: delete.key, end: delete.range_end })
         }
+        Request::RequestTxn(txn) => {
+            for request in txn.success.into_iter().chain(txn.failure).filter_map(|op| op.request) {
+                add_written_ranges(request, key_ranges);
+            }
+        }
+        Request::RequestRange(_) => {}
     }
 }
 
@@ -228,15 +232,20 @@ mod tests {
     fn responses_are_cached_until_their_keys_are_written() {
         let mut cache = Cache::default();
         let message = range("a", "c", true);
-        assert!(cache.find(&None, &range("a", "c", false)).is_none(), "a linearizable read");
-        let read = cache.find(&None, &message).unwrap().err().unwrap();
+        assert!(
+            matches!(cache.find(&None, &range("a", "c", false)), CacheLookup::Uncacheable),
+            "a linearizable read"
+        );
+        let CacheLookup::Miss(read) = cache.find(&None, &message) else { panic!("no miss") };
         cache.insert_unless_stale(read, &Bytes::from_static(b"response"));
         let other = Some(Bytes::from_static(b"token"));
-        assert!(cache.find(&other, &message).unwrap().is_err(), "another user's");
+        assert!(matches!(cache.find(&other, &message), CacheLookup::Miss(_)), "another user's");
         cache.invalidate(Method::Put, &put("c"));
-        assert!(cache.find(&None, &message).unwrap().is_ok_and(|cached| cached == "response"));
+        assert!(
+            matches!(cache.find(&None, &message), CacheLookup::Hit(cached) if cached == "response")
+        );
         cache.invalidate(Method::Put, &put("b"));
-        let read = cache.find(&None, &message).unwrap().err().unwrap();
+        let CacheLookup::Miss(read) = cache.find(&None, &message) else { panic!("no miss") };
         cache.invalidate(Method::Put, &put("a"));
         cache.insert_unless_stale(read, &Bytes::from_static(b"older than the write"));
         assert_eq!((cache.len(), cache.cached_bytes, cache.keys_by_age.len()), (0, 0, 0));

@@ -11,13 +11,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
-use urd_api::node::until_stopped;
 use urd_api::v3::requests::decode;
 use urd_base::error::Unavailable;
 use urd_base::ids::LeaseId;
 use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use urd_rpc::status::fixed;
+use urd_rpc::status::{CANCELLED, fixed};
 use urd_rpc::{Code, Method, ReplyStream, Status};
 use urd_runtime as runtime;
 
@@ -47,10 +46,8 @@ pub(super) async fn keep_alive(
         has_sent_last_request: false,
     };
     let serving = poll_fn(|context| client.poll(&mut *stream, context));
-    let end = until_stopped(proxy.wait_for_shutdown(), serving).await;
-    if let Some(status) = end {
-        stream.finish(status);
-    }
+    let status = proxy.until_shutdown(serving).await;
+    stream.finish(status);
 }
 
 /// The channel to the task that has the stream to the cluster for all clients with `token`. Starts the task if there is none.
@@ -75,49 +72,45 @@ struct KeepAliveClient {
 
 impl KeepAliveClient {
     /// Serves a client's keep-alive stream until it ends: passes its requests to the task that renews leases at the cluster, and
-    /// sends the responses in the order of the requests. Returns the final status, or `None` if the client has cancelled.
+    /// sends the responses in the order of the requests. Fails with `CANCELLED` if the client has cancelled.
     fn poll(
         &mut self,
         stream: &mut dyn ReplyStream,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Status>> {
+    ) -> Poll<Result<(), Status>> {
         loop {
             while !self.has_sent_last_request && self.pending_renewals.len() < PENDING_RENEWALS_MAX
             {
                 match stream.poll_request(context) {
-                    Poll::Ready(Some(message)) => match message.and_then(|it| decode(&it)) {
-                        Ok(LeaseKeepAliveRequest { id }) => {
-                            let (reply, pending) = oneshot::channel();
-                            // A failed send drops `reply`, which ends this stream below.
-                            self.renewals.send(Renewal { lease: LeaseId(id), reply }).ok();
-                            self.pending_renewals.push_back(pending);
-                        }
-                        Err(status) => return Poll::Ready(Some(status)),
-                    },
+                    Poll::Ready(Some(message)) => self.request_renewal(decode(&message?)?),
                     Poll::Ready(None) => self.has_sent_last_request = true,
                     Poll::Pending => break,
                 }
             }
             if stream.poll_cancelled(context).is_ready() {
-                return Poll::Ready(None);
+                return Poll::Ready(Err(CANCELLED));
             }
             let Some(oldest) = self.pending_renewals.front_mut() else {
                 return if self.has_sent_last_request {
-                    Poll::Ready(Some(Status::OK))
+                    Poll::Ready(Ok(()))
                 } else {
                     Poll::Pending
                 };
             };
-            if ready!(stream.poll_ready(context)).is_err() {
-                return Poll::Ready(None);
-            }
-            match ready!(Pin::new(oldest).poll(context)) {
-                Ok(Ok(response)) => stream.send(encode_for_client(&response)),
-                Ok(Err(status)) => return Poll::Ready(Some(status)),
-                Err(_) => return Poll::Ready(Some(Unavailable::Stopped.into())),
-            }
+            ready!(stream.poll_ready(context))?;
+            let response =
+                ready!(Pin::new(oldest).poll(context)).map_err(|_| Unavailable::Stopped)?;
+            stream.send(encode_for_client(&response?));
             self.pending_renewals.pop_front();
         }
+    }
+
+    /// Passes a request to the task that renews leases at the cluster, and queues the channel of its response.
+    fn request_renewal(&mut self, request: LeaseKeepAliveRequest) {
+        let (reply, pending) = oneshot::channel();
+        // A failed send drops `reply`. `poll` then ends the client's stream.
+        self.renewals.send(Renewal { lease: LeaseId(request.id), reply }).ok();
+        self.pending_renewals.push_back(pending);
     }
 }
 

@@ -33,8 +33,7 @@ use urd_system::certificate::own_certificate;
 pub use self::settings::{ProxySettings, RegistrationSettings};
 
 pub struct GrpcProxy {
-    /// For each listener: the services that it offers, its address, and whether it uses TLS.
-    pub listeners: Vec<(Scope, SocketAddr, bool)>,
+    pub listeners: Vec<ProxyListener>,
     pub tls: tls::Settings,
     /// Set if the proxy creates a self-signed certificate (`--auto-tls`).
     pub self_signed: Option<SelfSignedCertificate>,
@@ -44,6 +43,13 @@ pub struct GrpcProxy {
     pub sync_interval: Duration,
     pub connections: net::Options,
     pub settings: ProxySettings,
+}
+
+/// An address on which the proxy listens.
+pub struct ProxyListener {
+    pub scope: Scope,
+    pub address: SocketAddr,
+    pub is_encrypted: bool,
 }
 
 /// The self-signed certificate of `--auto-tls`.
@@ -61,7 +67,7 @@ impl GrpcProxy {
         let identity = match &self.self_signed {
             Some(SelfSignedCertificate { directory, validity_years }) => {
                 let hosts: Vec<String> =
-                    self.listeners.iter().map(|(_, address, _)| address.ip().to_string()).collect();
+                    self.listeners.iter().map(|it| it.address.ip().to_string()).collect();
                 let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
                 Some(own_certificate(directory, "proxy", &self.tls, &hosts, *validity_years)?)
             }
@@ -73,7 +79,7 @@ impl GrpcProxy {
             tls::watch(identity, "client");
         }
         let mut listeners = Vec::new();
-        for (scope, address, is_encrypted) in self.listeners {
+        for ProxyListener { scope, address, is_encrypted } in self.listeners {
             let bound = net::Bound::bind(address)?;
             let identity = if is_encrypted { identity.clone() } else { None };
             tracing::info!(?scope, %address, is_encrypted, "listening for gRPC proxy client requests");

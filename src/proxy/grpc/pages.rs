@@ -31,32 +31,34 @@ const HEALTH_CHECK_KEY: &str = "a";
 /// Serves the proxy's HTTP pages. `/metrics` and `/health` are about the cluster. `/proxy/metrics` has the proxy's own metrics,
 /// and `/proxy/health` also tests a watch.
 pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<Bytes> {
-    let health_result = match request.uri().path() {
-        "/metrics" => {
-            return match proxy.client.get("/metrics").await {
-                Ok(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4", text),
-                Err(error) => {
-                    plain(StatusCode::INTERNAL_SERVER_ERROR, format!("{}\n", error.message()))
-                }
-            };
-        }
+    match request.uri().path() {
+        "/metrics" => match proxy.client.get("/metrics").await {
+            Ok(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4", text),
+            Err(error) => {
+                plain(StatusCode::INTERNAL_SERVER_ERROR, format!("{}\n", error.message()))
+            }
+        },
         "/proxy/metrics" => {
             let text = metrics::text(&saved_work(proxy), &proxy.calls);
-            return with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text);
+            with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text)
         }
         "/health" | "/proxy/health" if request.method() != http::Method::GET => {
             let mut refused = plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
             refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
-            return refused;
+            refused
         }
-        "/health" => check_read(proxy).await,
+        "/health" => health_response(check_read(proxy).await),
         "/proxy/health" => match check_read(proxy).await {
-            Ok(()) => check_watch(proxy).await,
-            failed => failed,
+            Ok(()) => health_response(check_watch(proxy).await),
+            failed => health_response(failed),
         },
-        _ => return plain(StatusCode::NOT_FOUND, "404 page not found\n"),
-    };
-    let reason = health_result.err().unwrap_or_default();
+        _ => plain(StatusCode::NOT_FOUND, "404 page not found\n"),
+    }
+}
+
+/// The response to a health check, in etcd's form. The error of `checked` is the reason why the check has failed.
+fn health_response(checked: Result<(), String>) -> Response<Bytes> {
+    let reason = checked.err().unwrap_or_default();
     // The JSON is formatted by hand, so that its fields have the same order as in etcd.
     let body =
         |health| format!("{{\"health\":\"{health}\",\"reason\":{}}}", serde_json::json!(reason));

@@ -6,9 +6,12 @@ use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_lite::future::or;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot, watch};
+use urd_base::error::Unavailable;
 use urd_base::ids::{LeaseId, Revision};
+use urd_base::race::after;
 use urd_client::{Client, Metadata, Raw};
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::header::ResponseWithHeader;
@@ -17,7 +20,7 @@ use urd_rpc::counters::CallCounters;
 use urd_rpc::status::too_large;
 use urd_rpc::{Code, Encoded, Method, Status};
 
-use super::cache::Cache;
+use super::cache::{Cache, CacheLookup};
 use super::settings::ProxySettings;
 use super::users::TokenUsers;
 use super::watch::hub::ProxyWatchHub;
@@ -80,6 +83,15 @@ impl Proxy {
         }
     }
 
+    /// Runs `serving`, which serves a client's stream, until it ends or the proxy shuts down. Returns the stream's final status.
+    pub(super) async fn until_shutdown(
+        &self,
+        serving: impl Future<Output = Result<(), Status>>,
+    ) -> Status {
+        let stopped = after(self.wait_for_shutdown(), Err(Unavailable::Stopped.into()));
+        or(stopped, serving).await.err().unwrap_or(Status::OK)
+    }
+
     /// Handles a unary call, and returns its response: from the cache, or by a request to the cluster.
     pub(super) async fn respond(
         &self,
@@ -115,13 +127,13 @@ impl Proxy {
     ) -> Result<Bytes, Status> {
         let lookup = self.cache.borrow_mut().find(&metadata.token, &message);
         match lookup {
-            Some(Ok(response)) => Ok(response),
-            Some(Err(miss)) => {
+            CacheLookup::Hit(response) => Ok(response),
+            CacheLookup::Miss(miss) => {
                 let response = self.forward(Method::Range, metadata, message).await?;
                 self.cache.borrow_mut().insert_unless_stale(miss, &response);
                 Ok(response)
             }
-            None => self.forward(Method::Range, metadata, message).await,
+            CacheLookup::Uncacheable => self.forward(Method::Range, metadata, message).await,
         }
     }
 

@@ -13,6 +13,7 @@ use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, Member, PutRequest, PutResponse, RangeRequest,
     RangeResponse,
 };
+use urd_proto::keys::prefix_end;
 use urd_rpc::{Method, Status};
 use urd_runtime as runtime;
 
@@ -73,10 +74,8 @@ pub(super) async fn registered_proxies(
     resolver: &RegistrationSettings,
 ) -> Result<Vec<Member>, Status> {
     let prefix = format!("{}/", resolver.prefix);
-    // `0` is the byte after `/`, so the range has all keys under `PREFIX/`.
-    let range_end = format!("{}0", resolver.prefix);
-    let range =
-        RangeRequest { key: prefix.into(), range_end: range_end.into(), ..RangeRequest::default() };
+    let range_end = prefix_end(prefix.as_bytes());
+    let range = RangeRequest { key: prefix.into(), range_end, ..RangeRequest::default() };
     let found: RangeResponse = call_cluster(proxy, Method::Range, &range).await?;
     Ok(found.kvs.iter().filter_map(|pair| parse_registration(&pair.value)).collect())
 }

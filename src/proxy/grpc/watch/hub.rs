@@ -100,6 +100,14 @@ impl Upstream {
     }
 }
 
+/// The keys in the hub of a client's new watch stream, and of the stream to the cluster that it uses.
+pub struct OpenedStream {
+    pub stream_key: usize,
+    pub upstream: usize,
+    /// If so, the caller must start the task of the stream to the cluster.
+    pub is_upstream_new: bool,
+}
+
 /// Counts of the proxy's watches, for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProxyWatchCounts {
@@ -151,28 +159,15 @@ impl ProxyWatchHub {
         Revision(self.header.revision)
     }
 
-    /// Adds a client's watch stream, and returns its key in `streams`. All streams of one `identity` share a stream to the
-    /// cluster, an upstream. If that is new, the second value is its key, and the caller must start its task.
-    pub fn open_stream(
-        &mut self,
-        identity: WatchIdentity,
-        needs_leader: bool,
-    ) -> (usize, Option<usize>) {
-        let existing_upstream = self.upstream_by_identity.get(&identity).copied();
-        let upstream = existing_upstream.unwrap_or_else(|| {
-            let upstream = Upstream { identity: identity.clone(), ..Upstream::default() };
-            let upstream = self.upstreams.insert(upstream);
-            self.upstream_by_identity.insert(identity, upstream);
-            upstream
+    /// Adds a client's watch stream. All streams of one `identity` share a stream to the cluster, an upstream.
+    pub fn open_stream(&mut self, identity: WatchIdentity, needs_leader: bool) -> OpenedStream {
+        let is_upstream_new = !self.upstream_by_identity.contains_key(&identity);
+        let upstream = *self.upstream_by_identity.entry(identity).or_insert_with_key(|identity| {
+            self.upstreams.insert(Upstream { identity: identity.clone(), ..Upstream::default() })
         });
         self.upstreams[upstream].stream_count += 1;
-        let stream = self.streams.insert(ProxyWatchStream {
-            upstream,
-            needs_leader,
-            ..ProxyWatchStream::default()
-        });
-        let new_upstream = if existing_upstream.is_none() { Some(upstream) } else { None };
-        (stream, new_upstream)
+        let stream = ProxyWatchStream { upstream, needs_leader, ..ProxyWatchStream::default() };
+        OpenedStream { stream_key: self.streams.insert(stream), upstream, is_upstream_new }
     }
 
     /// Removes a client's watch stream and its watchers. Wakes the task of its stream to the cluster, which ends if it is unused.
@@ -224,12 +219,13 @@ impl ProxyWatchHub {
             options: EventOptions::new(request),
             upstream: self.streams[stream].upstream,
         };
+        let next_revision = Revision(request.start_revision);
+        let feed_key = self.find_or_open_feed(topic, next_revision);
         let watcher = self.watchers.insert(ProxyWatcher {
             stream,
             id,
-            // A placeholder, which `assign_feed` replaces.
-            feed_key: usize::MAX,
-            next_revision: Revision(request.start_revision),
+            feed_key,
+            next_revision,
             next_batch_number: 0,
             wants_progress_notify: request.progress_notify,
             accepts_fragments: request.fragment,
@@ -237,7 +233,7 @@ impl ProxyWatchHub {
             is_ready: false,
         });
         self.streams[stream].watchers.insert(id, watcher);
-        self.assign_feed(watcher, topic);
+        self.attach(watcher, feed_key);
     }
 
     /// Sends the response that a watcher cannot be created.
@@ -256,27 +252,26 @@ impl ProxyWatchHub {
         WatchResponse { header: Some(self.header), ..WatchResponse::default() }
     }
 
-    /// Assigns a watcher to a shared watch that has the events it needs, or else opens a new one at the cluster.
-    fn assign_feed(&mut self, watcher_key: usize, topic: Topic) {
-        let start = self.watchers[watcher_key].next_revision;
+    /// The key of a shared watch that has the events from revision `start` on. Opens one at the cluster if there is none.
+    fn find_or_open_feed(&mut self, topic: Topic, start: Revision) -> usize {
         let same_topic = self.feeds_by_topic.get(&topic).into_iter().flatten().copied();
         let suitable = same_topic.filter(|feed_key| self.feeds[*feed_key].can_serve(start));
         // Prefer the shared watch that has advanced furthest.
         let suitable = suitable.max_by_key(|feed_key| self.feeds[*feed_key].next_revision);
-        let feed_key = suitable.unwrap_or_else(|| {
+        suitable.unwrap_or_else(|| {
             let feed_key = self.feeds.insert(Feed::new(topic.clone(), start));
             self.feeds_by_topic.entry(topic).or_default().push(feed_key);
             self.request_feed(feed_key);
             feed_key
-        });
-        self.attach(watcher_key, feed_key);
+        })
     }
 
     /// Moves a watcher from a shared watch that lacks its next events to one that has them.
     pub(super) fn reassign_feed(&mut self, watcher_key: usize) {
         let topic = self.feeds[self.watchers[watcher_key].feed_key].topic.clone();
         self.detach(watcher_key);
-        self.assign_feed(watcher_key, topic);
+        let feed_key = self.find_or_open_feed(topic, self.watchers[watcher_key].next_revision);
+        self.attach(watcher_key, feed_key);
     }
 
     /// Queues the request that creates a feed (a shared watch) at the cluster, from the first revision whose events have not
@@ -376,6 +371,7 @@ impl ProxyWatchHub {
             // Put the watcher at the end of its stream's queue, so that the other watchers get their turn.
             self.watchers[watcher_key].is_ready = true;
             self.streams[stream].ready_watchers.push_back(watcher_key);
+            // The header has the revision of the batch's last event.
             let header = ResponseHeader { revision: batch.next_revision().0 - 1, ..self.header };
             let template =
                 WatchResponse { watch_id: id, header: Some(header), ..Default::default() };

@@ -14,17 +14,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
-use urd_api::node::until_stopped;
 use urd_api::v3::requests::decode;
 use urd_api::v3::watch::{poll_done, send, watched_keys};
 use urd_base::error::Unavailable;
 use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use urd_rpc::status::CANCELLED;
 use urd_rpc::{Code, Method, ReplyStream, Status};
 use urd_runtime as runtime;
 
-use self::hub::ProxyWatchHub;
+use self::hub::{OpenedStream, ProxyWatchHub};
+use self::upstream::AffectedStreams;
 use super::proxy::{Proxy, decode_response, is_transient};
 use super::users::WatchIdentity;
 
@@ -40,19 +41,18 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 pub(super) async fn watch(proxy: Rc<Proxy>, metadata: Metadata, mut stream: Box<dyn ReplyStream>) {
     let Metadata { token, needs_leader } = metadata;
     let identity = proxy.users.borrow().identity(&token);
-    let (stream_key, upstream) = proxy.hub.borrow_mut().open_stream(identity.clone(), needs_leader);
-    if let Some(upstream) = upstream {
+    let OpenedStream { stream_key, upstream, is_upstream_new } =
+        proxy.hub.borrow_mut().open_stream(identity.clone(), needs_leader);
+    if is_upstream_new {
         runtime::spawn_local(run_upstream(Rc::clone(&proxy), upstream, identity.clone())).detach();
     }
     let client = Client { proxy: &proxy, stream_key, identity, token };
     let mut requests =
         RequestReader { client: &client, pending_create: None, has_sent_last_request: false };
     let serving = poll_fn(|context| poll_client_stream(&mut *stream, &mut requests, context));
-    let end = until_stopped(proxy.wait_for_shutdown(), serving).await;
+    let status = proxy.until_shutdown(serving).await;
     proxy.hub.borrow_mut().close_stream(stream_key);
-    if let Some(status) = end {
-        stream.finish(status);
-    }
+    stream.finish(status);
 }
 
 /// A client's watch stream.
@@ -137,38 +137,31 @@ fn cancel_reason(status: &Status) -> String {
 }
 
 /// Serves a client's watch stream: reads its requests, and then sends the responses that the hub of all watches has for it. Ready
-/// when the stream ends: with its status, or with `None` if the client has cancelled it.
+/// only with the error that ends the stream, which is `CANCELLED` if the client has gone.
 fn poll_client_stream(
     stream: &mut dyn ReplyStream,
     requests: &mut RequestReader<'_>,
     context: &mut Context<'_>,
-) -> Poll<Option<Status>> {
+) -> Poll<Result<(), Status>> {
     let Client { proxy, stream_key, .. } = *requests.client;
-    let has_stopped_early = match requests.take_requests(stream, context) {
-        Ok(has_stopped_early) => has_stopped_early,
-        Err(status) => return Poll::Ready(Some(status)),
-    };
+    let has_stopped_early = requests.take_requests(stream, context)?;
     if requests.has_sent_last_request && stream.poll_cancelled(context).is_ready() {
-        return Poll::Ready(None);
+        return Poll::Ready(Err(CANCELLED));
     }
     proxy.hub.borrow_mut().register_waker(stream_key, context.waker());
     loop {
         let mut hub = proxy.hub.borrow_mut();
         if let Some(status) = hub.take_end_status(stream_key) {
-            return Poll::Ready(Some(status));
+            return Poll::Ready(Err(status));
         }
         if !hub.has_output(stream_key) {
             break;
         }
-        if ready!(stream.poll_ready(context)).is_err() {
-            return Poll::Ready(None);
-        }
+        ready!(stream.poll_ready(context))?;
         let message = hub.pop_response(stream_key);
         drop(hub);
-        if let Some(message) = message
-            && let Err(status) = send(stream, message)
-        {
-            return Poll::Ready(Some(status));
+        if let Some(message) = message {
+            send(stream, message)?;
         }
     }
     if has_stopped_early {
@@ -253,7 +246,7 @@ async fn run_upstream_once(
             }
             // End the clients' watch streams, so that they reconnect with new tokens.
             if hub.is_resuming_feed(upstream_key) {
-                hub.end_streams(upstream_key, false, &end);
+                hub.end_streams(upstream_key, AffectedStreams::All, &end);
             }
         }
         *broken_since = None;
@@ -271,9 +264,13 @@ fn handle_broken_upstream(
 ) {
     hub.handle_upstream_loss(upstream_key);
     if !is_transient(status) {
-        hub.end_streams(upstream_key, false, status);
+        hub.end_streams(upstream_key, AffectedStreams::All, status);
     } else if broken_since.elapsed() > LEADERLESS_MAX {
-        hub.end_streams(upstream_key, true, &Unavailable::NoLeader.into());
+        hub.end_streams(
+            upstream_key,
+            AffectedStreams::RequiringLeader,
+            &Unavailable::NoLeader.into(),
+        );
     }
 }
 

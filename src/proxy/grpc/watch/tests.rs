@@ -141,7 +141,7 @@ fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
     let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 7, ..Cluster::default() };
     let mut watch = |fragment| {
-        let stream = hub.open_stream(WatchIdentity::Guest, false).0;
+        let stream = hub.open_stream(WatchIdentity::Guest, false).stream_key;
         hub.create_watcher(stream, &WatchCreateRequest { fragment, ..request(0) });
         stream
     };
@@ -172,7 +172,7 @@ fn watchers_of_the_same_keys_share_a_watch() {
     let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 7, ..Cluster::default() };
     let streams: Vec<usize> =
-        (0..100).map(|_| hub.open_stream(WatchIdentity::Guest, false).0).collect();
+        (0..100).map(|_| hub.open_stream(WatchIdentity::Guest, false).stream_key).collect();
     for stream in &streams {
         hub.create_watcher(*stream, &request(0));
     }
@@ -184,8 +184,8 @@ fn watchers_of_the_same_keys_share_a_watch() {
     cluster.put();
     cluster.settle(&mut hub);
     // One watcher begins in the past, and one after the newest revision that the proxy knows.
-    let past = hub.open_stream(WatchIdentity::Guest, false).0;
-    let now = hub.open_stream(WatchIdentity::Guest, false).0;
+    let past = hub.open_stream(WatchIdentity::Guest, false).stream_key;
+    let now = hub.open_stream(WatchIdentity::Guest, false).stream_key;
     hub.create_watcher(past, &request(8));
     hub.raise_revision(Revision(9));
     hub.create_watcher(now, &request(0));
@@ -204,8 +204,8 @@ fn an_older_start_gets_its_own_watch_until_it_has_caught_up() {
     let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster::default();
     (0..5).for_each(|_| cluster.put());
-    let now = hub.open_stream(WatchIdentity::Guest, false).0;
-    let past = hub.open_stream(WatchIdentity::Guest, false).0;
+    let now = hub.open_stream(WatchIdentity::Guest, false).stream_key;
+    let past = hub.open_stream(WatchIdentity::Guest, false).stream_key;
     hub.create_watcher(now, &request(0));
     cluster.settle(&mut hub);
     hub.create_watcher(past, &request(3));
@@ -226,7 +226,7 @@ fn a_compacted_start_ends_only_the_watchers_that_need_it() {
     let mut cluster = Cluster::default();
     (0..9).for_each(|_| cluster.put());
     cluster.compacted = 5;
-    let stream = hub.open_stream(WatchIdentity::Guest, false).0;
+    let stream = hub.open_stream(WatchIdentity::Guest, false).stream_key;
     hub.create_watcher(stream, &request(2));
     hub.create_watcher(stream, &request(7));
     cluster.settle(&mut hub);
@@ -241,8 +241,8 @@ fn a_compacted_start_ends_only_the_watchers_that_need_it() {
 fn a_compacted_start_does_not_end_other_watchers() {
     let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 10, ..Cluster::default() };
-    let live = hub.open_stream(WatchIdentity::Guest, false).0;
-    let old = hub.open_stream(WatchIdentity::Guest, false).0;
+    let live = hub.open_stream(WatchIdentity::Guest, false).stream_key;
+    let old = hub.open_stream(WatchIdentity::Guest, false).stream_key;
     hub.create_watcher(live, &request(0));
     cluster.settle(&mut hub);
     // Other keys were written since.
@@ -260,8 +260,8 @@ fn a_compacted_start_does_not_end_other_watchers() {
 fn a_start_in_the_future_does_not_delay_others() {
     let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 3, ..Cluster::default() };
-    let future = hub.open_stream(WatchIdentity::Guest, false).0;
-    let now = hub.open_stream(WatchIdentity::Guest, false).0;
+    let future = hub.open_stream(WatchIdentity::Guest, false).stream_key;
+    let now = hub.open_stream(WatchIdentity::Guest, false).stream_key;
     hub.create_watcher(future, &request(6));
     cluster.settle(&mut hub);
     hub.create_watcher(now, &request(0));
@@ -282,7 +282,7 @@ fn no_event_is_lost_or_repeated() {
         let mut cluster = Cluster { revision: 3, ..Default::default() };
         // Start and next expected revision of each watcher. 0: known when the watcher is created.
         let mut watchers: BTreeMap<usize, i64> = BTreeMap::new();
-        let keeper = hub.open_stream(WatchIdentity::Guest, false).0;
+        let keeper = hub.open_stream(WatchIdentity::Guest, false).stream_key;
         let check =
             |watchers: &mut BTreeMap<usize, i64>, stream: usize, response: &WatchResponse| {
                 let expected = watchers.get_mut(&stream).unwrap();
@@ -298,7 +298,7 @@ fn no_event_is_lost_or_repeated() {
             match random.u8(..100) {
                 0..30 => cluster.put(),
                 30..40 if watchers.len() < 8 => {
-                    let stream = hub.open_stream(WatchIdentity::Guest, false).0;
+                    let stream = hub.open_stream(WatchIdentity::Guest, false).stream_key;
                     let start =
                         if random.bool() { 0 } else { random.i64(4..=cluster.revision.max(4)) };
                     hub.create_watcher(stream, &request(start));

@@ -13,6 +13,19 @@ use super::feed::{
 };
 use super::hub::{ProxyWatchHub, ProxyWatcher, mark_ready};
 
+/// The keys of two feeds: the watchers of `from` move to `to`, and `from` ends.
+struct Merge {
+    from: usize,
+    to: usize,
+}
+
+/// Which of the client streams that share a stream to the cluster must end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AffectedStreams {
+    All,
+    RequiringLeader,
+}
+
 impl ProxyWatchHub {
     pub fn next_request(&mut self, upstream: usize) -> Option<WatchRequest> {
         self.upstreams[upstream].requests.pop_front()
@@ -55,16 +68,12 @@ impl ProxyWatchHub {
         next.is_some_and(|feed| self.feeds[feed].is_confirmed)
     }
 
-    /// Ends the client streams that share a stream to the cluster, with `status`: all of them, or only those that require a
-    /// leader.
-    pub fn end_streams(
-        &mut self,
-        upstream_key: usize,
-        only_leader_requiring: bool,
-        status: &Status,
-    ) {
+    /// Ends the `affected` client streams of a stream to the cluster, with `status`.
+    pub fn end_streams(&mut self, upstream_key: usize, affected: AffectedStreams, status: &Status) {
         for (_, stream) in &mut self.streams {
-            if stream.upstream == upstream_key && (stream.needs_leader || !only_leader_requiring) {
+            if stream.upstream == upstream_key
+                && (affected == AffectedStreams::All || stream.needs_leader)
+            {
                 stream.end_status = Some(status.clone());
                 stream.waker.wake();
             }
@@ -259,29 +268,24 @@ impl ProxyWatchHub {
     /// Merges a feed (a shared watch) with another one of the same keys, options and user, if one of the two has all events that
     /// the other's watchers need.
     fn try_merge(&mut self, feed_key: usize) {
-        let Some(feeds) =
-            self.feeds.get(feed_key).and_then(|feed| self.feeds_by_topic.get(&feed.topic))
-        else {
-            return;
-        };
-        let watcher_count = |feed: usize| self.feeds[feed].watchers.len();
-        let pairs = feeds.iter().filter(|other| **other != feed_key).flat_map(|other| {
-            // Try first to merge the shared watch with fewer watchers into the one with more.
-            let (small, large) = if watcher_count(feed_key) < watcher_count(*other) {
-                (feed_key, *other)
-            } else {
-                (*other, feed_key)
-            };
-            [(small, large), (large, small)]
-        });
-        let Some((from, to)) = { pairs }.find(|(from, to)| self.can_merge(*from, *to)) else {
-            return;
-        };
+        let Some(Merge { from, to }) = self.find_merge(feed_key) else { return };
         let watchers = std::mem::take(&mut self.feeds[from].watchers);
         self.drop_feed(from);
         for watcher_key in watchers {
             self.attach(watcher_key, to);
         }
+    }
+
+    /// Finds a possible merge of a feed (a shared watch) with another one of the same topic. If both directions are possible,
+    /// chooses the one that moves fewer watchers.
+    fn find_merge(&self, feed_key: usize) -> Option<Merge> {
+        let same_topic = self.feeds_by_topic.get(&self.feeds.get(feed_key)?.topic)?;
+        same_topic.iter().filter(|other| **other != feed_key).find_map(|&other| {
+            let mut merges =
+                [Merge { from: other, to: feed_key }, Merge { from: feed_key, to: other }];
+            merges.sort_by_key(|merge| self.feeds[merge.from].watchers.len());
+            merges.into_iter().find(|merge| self.can_merge(merge.from, merge.to))
+        })
     }
 
     /// Whether shared watch `to` can take over the watchers of `from`: it runs, does not lag `from`, and has their next events.
