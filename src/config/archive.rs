@@ -61,8 +61,7 @@ pub(super) fn read_restore(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Restore>, ConfigFailure> {
-    let has_discovery =
-        ["discovery-srv", "discovery-token"].iter().any(|flag| !settings.text(flag).is_empty());
+    let has_discovery = settings.is_given("discovery-srv") || settings.is_given("discovery-token");
     let backup_location = settings.read_optional("restore-from", |text| match text {
         _ if has_discovery => {
             Err("it needs --initial-cluster, and cannot be used with discovery".to_owned())
@@ -71,9 +70,11 @@ pub(super) fn read_restore(
         _ => Ok(text.to_owned()),
     })?;
     if backup_location.is_none() {
-        for name in ["restore-identity", "restore-timeline", "restore-to"] {
-            settings.warn_no_effect_without(name, "restore-from", warnings);
-        }
+        settings.warn_no_effect_without(
+            &["restore-identity", "restore-timeline", "restore-to"],
+            "restore-from",
+            warnings,
+        );
     }
     let timeline = settings.read_optional("restore-timeline", |text| Ok(text.to_owned()))?;
     let target = settings
@@ -127,10 +128,12 @@ pub(super) fn build(
         }
         (None, Some(directory)) => Destination::Directory(directory),
         (None, None) => {
-            for name in ["archive-interval", "archive-retention"] {
-                settings.warn_no_effect_without(name, "archive-dir", warnings);
-            }
-            settings.warn_no_effect_without("archive-recipient", "archive-url", warnings);
+            settings.warn_no_effect_without(
+                &["archive-interval", "archive-retention"],
+                "archive-dir",
+                warnings,
+            );
+            settings.warn_no_effect_without(&["archive-recipient"], "archive-url", warnings);
             return Ok(None);
         }
     };

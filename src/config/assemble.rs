@@ -9,14 +9,14 @@ use urd_base::url::Url;
 use urd_base::{limits, values};
 use urd_runtime::Io;
 
-use super::failure::ConfigFailure;
+use super::failure::{ConfigFailure, invalid};
 use super::origin::FlagOrigin;
 use super::settings::FlagValues;
 use super::{
     AutoCompaction, ClusterState, Config, InitialCluster, Keepalive, ListenUrl, archive, discovery,
     features, gates, logging, migration, monitoring, network, tls,
 };
-use crate::auth::{self, AuthOptions, TokenOptions};
+use crate::auth::{self, AuthOptions, BCRYPT_COST_DEFAULT, TokenOptions};
 use crate::{takeover, unattended};
 
 /// Builds the configuration from the values of the flags and their defaults. `Config::validate` checks it as a whole afterwards.
@@ -28,8 +28,8 @@ pub(super) fn config(
     let advertise_client_urls = advertise_client_urls(settings, warnings)?;
     features::warn_of_ignored_gates(settings, warnings)?;
     Ok(Config {
-        data_dir: given_data_dir(settings).unwrap_or_else(|| default_data_dir(settings)),
-        is_data_dir_given: given_data_dir(settings).is_some(),
+        data_dir: data_dir(settings),
+        is_data_dir_given: settings.is_given("data-dir"),
         wal_dir: settings.path("wal-dir"),
         listen_client_urls: read_listen_urls(settings, "listen-client-urls")?,
         listen_client_http_urls: read_listen_urls(settings, "listen-client-http-urls")?,
@@ -94,7 +94,11 @@ pub(super) fn config(
     })
 }
 
-fn default_data_dir(settings: &FlagValues) -> PathBuf {
+/// Reads `--data-dir`. Without it, the directory is named after the member.
+fn data_dir(settings: &FlagValues) -> PathBuf {
+    if settings.is_given("data-dir") {
+        return settings.text("data-dir").into();
+    }
     format!("{}.urd", settings.text("name")).into()
 }
 
@@ -189,7 +193,7 @@ fn watch_progress_notify_interval(
     Ok(interval.max(limits::WATCH_PROGRESS_INTERVAL_MIN))
 }
 
-/// Reads the flags for authentication. As in etcd, a token TTL of zero and a bcrypt cost out of range mean the default.
+/// Reads the flags for authentication. As in etcd, a token TTL of zero means the default.
 fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<AuthOptions, ConfigFailure> {
     let ttl_seconds = settings.read_zero_as_default("auth-token-ttl", values::unsigned)?;
     let tokens = settings
@@ -203,19 +207,26 @@ fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<AuthOptions
             );
         }
     }
+    Ok(AuthOptions {
+        tokens,
+        bcrypt_cost: bcrypt_cost(settings, warnings)?,
+        root_password_file: settings.path("initial-root-password-file"),
+    })
+}
+
+/// Reads `--bcrypt-cost`. As in etcd, a cost out of range means the default, with a warning.
+fn bcrypt_cost(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<u32, ConfigFailure> {
     let given_cost = settings.read("bcrypt-cost", values::unsigned)?;
-    let bcrypt_cost =
-        u32::try_from(given_cost).ok().filter(|cost| auth::BCRYPT_COSTS.contains(cost));
-    if bcrypt_cost.is_none() {
-        let origin = settings.origin("bcrypt-cost").message_suffix();
-        let default = auth::BCRYPT_COST_DEFAULT;
-        warnings.push(format!(
-            "--bcrypt-cost={given_cost}{origin} is not between 4 and 31, so {default} is used instead"
-        ));
+    if let Ok(cost) = u32::try_from(given_cost)
+        && auth::BCRYPT_COSTS.contains(&cost)
+    {
+        return Ok(cost);
     }
-    let bcrypt_cost = bcrypt_cost.unwrap_or(auth::BCRYPT_COST_DEFAULT);
-    let root_password_file = settings.path("initial-root-password-file");
-    Ok(AuthOptions { tokens, bcrypt_cost, root_password_file })
+    let origin = settings.origin("bcrypt-cost").message_suffix();
+    warnings.push(format!(
+        "--bcrypt-cost={given_cost}{origin} is not between 4 and 31, so {BCRYPT_COST_DEFAULT} is used instead"
+    ));
+    Ok(BCRYPT_COST_DEFAULT)
 }
 
 /// Reads `--v2-history`. The minimum is the number of events that etcd keeps, because clients rely on it.
@@ -235,10 +246,6 @@ fn auto_compaction(
     const HOUR: Duration = Duration::from_secs(3600);
     let text = settings.text("auto-compaction-retention");
     let plain_number = text.parse::<i64>().ok();
-    let invalid = |reason: &str| {
-        let text = format!("--auto-compaction-retention {text:?} {reason}");
-        Err(ConfigFailure::Invalid(text))
-    };
     let mut turn_off_with_warning = |reason: &str| {
         settings.warn_of_value(
             "auto-compaction-retention",
@@ -250,7 +257,9 @@ fn auto_compaction(
     match (settings.text("auto-compaction-mode"), plain_number) {
         (_, Some(0)) => Ok(AutoCompaction::Off),
         _ if text.is_empty() => Ok(AutoCompaction::Off),
-        (_, Some(..0)) => invalid("must not be negative"),
+        (_, Some(..0)) => {
+            invalid(format!("--auto-compaction-retention {text:?} must not be negative"))
+        }
         ("revision", Some(revisions)) => Ok(AutoCompaction::Revision(revisions)),
         (_, Some(hours)) => match u32::try_from(hours) {
             Ok(hours) => Ok(AutoCompaction::Periodic(HOUR * hours)),
@@ -269,11 +278,6 @@ fn auto_compaction(
             }
         },
     }
-}
-
-/// The value of `--data-dir`. `None` if the directory follows from the name of the member.
-fn given_data_dir(settings: &FlagValues) -> Option<PathBuf> {
-    if settings.is_set("data-dir") { settings.path("data-dir") } else { None }
 }
 
 /// Reads the URLs of the flag `name`. Fails for one that cannot be bound, such as one with a host name other than `localhost`.
@@ -303,10 +307,9 @@ fn advertise_client_urls(
     }
     let origin = settings.origin("listen-client-urls");
     if !matches!(origin, FlagOrigin::File { .. }) {
-        return Err(ConfigFailure::Invalid(
-            "--advertise-client-urls is required when --listen-client-urls is set explicitly"
-                .to_owned(),
-        ));
+        return invalid(
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+        );
     }
     if settings.read("listen-client-urls", values::urls)? != urls {
         let default = settings.text("advertise-client-urls");

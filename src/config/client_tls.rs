@@ -2,7 +2,7 @@
 
 use urd_base::tls;
 
-use super::failure::ConfigFailure;
+use super::failure::{ConfigFailure, invalid};
 use super::settings::FlagValues;
 
 /// Reads the TLS settings for connecting to another cluster from the three flags with the given names.
@@ -13,8 +13,9 @@ pub(super) fn read(
     let client_cert_file = settings.path(cert_flag);
     let client_key_file = settings.path(key_flag);
     if client_cert_file.is_some() != client_key_file.is_some() {
-        let reason = format!("--{cert_flag} and --{key_flag} must both be present or both absent");
-        return Err(ConfigFailure::Invalid(reason));
+        return invalid(format!(
+            "--{cert_flag} and --{key_flag} must both be present or both absent"
+        ));
     }
     let trusted_ca_file = settings.path(ca_flag);
     let default = tls::Settings::default();

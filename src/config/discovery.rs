@@ -8,7 +8,7 @@ use urd_base::url::{Url, has_scheme};
 use urd_base::values;
 
 use super::client_tls;
-use super::failure::ConfigFailure;
+use super::failure::{ConfigFailure, invalid};
 use super::settings::FlagValues;
 
 const SRV_FLAG: &str = "discovery-srv";
@@ -26,6 +26,9 @@ const DIAL_TIMEOUT_FLAG: &str = "discovery-dial-timeout";
 const REQUEST_TIMEOUT_FLAG: &str = "discovery-request-timeout";
 const KEEPALIVE_TIME_FLAG: &str = "discovery-keepalive-time";
 const KEEPALIVE_TIMEOUT_FLAG: &str = "discovery-keepalive-timeout";
+
+/// The flags by which a first start finds the other members. They exclude each other.
+const BOOTSTRAP_FLAGS: [&str; 3] = ["initial-cluster", SRV_FLAG, ENDPOINTS_FLAG];
 
 /// Minimum of `--discovery-keepalive-time`, as in gRPC for Go. Servers disconnect clients that ping more often than every 5 s.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
@@ -66,23 +69,16 @@ pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Discovery>, ConfigFailure> {
-    let is_given =
-        |name: &'static str| settings.is_set(name) && !trimmed_value(settings, name).is_empty();
-    let invalid = |reason: &str| Err(ConfigFailure::Invalid(reason.to_owned()));
+    let is_given = |name: &'static str| !trimmed_value(settings, name).is_empty();
     if !is_given(SRV_FLAG) {
-        settings.warn_no_effect_without(SRV_NAME_FLAG, SRV_FLAG, warnings);
+        settings.warn_no_effect_without(&[SRV_NAME_FLAG], SRV_FLAG, warnings);
     }
     let endpoints = values::list(settings.text(ENDPOINTS_FLAG));
     // The token and the endpoints need each other: fail if only one of them is set.
     if is_given(TOKEN_FLAG) == endpoints.is_empty() {
         return invalid("both --discovery-token and --discovery-endpoints must be set");
     }
-    if ["initial-cluster", SRV_FLAG, ENDPOINTS_FLAG]
-        .into_iter()
-        .filter(|&name| is_given(name))
-        .count()
-        > 1
-    {
+    if BOOTSTRAP_FLAGS.into_iter().filter(|&name| is_given(name)).count() > 1 {
         return invalid(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
              \"discovery-endpoints\" or \"discovery-srv\"",
@@ -109,9 +105,7 @@ pub(super) fn build(
         KEEPALIVE_TIME_FLAG,
         KEEPALIVE_TIMEOUT_FLAG,
     ];
-    for name in discovery_cluster_flags {
-        settings.warn_no_effect_without(name, ENDPOINTS_FLAG, warnings);
-    }
+    settings.warn_no_effect_without(&discovery_cluster_flags, ENDPOINTS_FLAG, warnings);
     Ok(None)
 }
 
@@ -119,7 +113,7 @@ pub(super) fn build(
 /// `--discovery-srv-name` without `--discovery-srv`. If the flag were ignored, each member would create a separate cluster.
 pub(super) fn first_start_error(settings: &FlagValues) -> Option<String> {
     let is_given = |name: &'static str| !trimmed_value(settings, name).is_empty();
-    if ["initial-cluster", SRV_FLAG, ENDPOINTS_FLAG].into_iter().any(is_given) {
+    if BOOTSTRAP_FLAGS.into_iter().any(is_given) {
         None
     } else if is_given("discovery") {
         Some(format!(
@@ -189,10 +183,10 @@ fn read_login(settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure>
             user: user.to_owned(),
             password: password.to_owned().into(),
         }),
-        _ => Err(ConfigFailure::Invalid(format!(
+        _ => invalid(format!(
             "--{USER_FLAG} and --{PASSWORD_FLAG} must both be present or both absent; set the password with the \
              variable ETCD_DISCOVERY_PASSWORD to keep it out of the list of processes"
-        ))),
+        )),
     }
 }
 

@@ -35,11 +35,11 @@ pub enum ConfigFailure {
     #[error("flag needs an argument: -{0}")]
     MissingValue(&'static str),
     /// A value with invalid syntax or out of range.
-    #[error("{}", invalid_value_text(.name, .boolean, .value, .origin, .reason))]
+    #[error("{}", invalid_value_text(name, *is_boolean, value, origin, reason))]
     InvalidValue {
         name: &'static str,
         /// Whether the flag is a boolean. Go's flag package has a different error text for booleans.
-        boolean: bool,
+        is_boolean: bool,
         value: String,
         /// Where the value was set.
         origin: FlagOrigin,
@@ -72,6 +72,11 @@ pub enum ConfigFailure {
     /// Values of flags contradict each other or are out of range. Holds the whole error text.
     #[error("{0}")]
     Invalid(String),
+}
+
+/// Fails with `text` as the whole error text.
+pub(super) fn invalid<T>(text: impl Into<String>) -> Result<T, ConfigFailure> {
+    Err(ConfigFailure::Invalid(text.into()))
 }
 
 /// Returns `; did you mean --x?`, or an empty text.
@@ -109,13 +114,13 @@ fn advice_for_stray_argument(preceding_boolean: Option<&str>, argument: &str) ->
 /// text of Go's flag package, which differs for a boolean flag.
 fn invalid_value_text(
     name: &str,
-    is_boolean: &bool,
+    is_boolean: bool,
     value: &str,
     origin: &FlagOrigin,
     reason: &str,
 ) -> String {
     match origin {
-        FlagOrigin::CommandLine if *is_boolean => {
+        FlagOrigin::CommandLine if is_boolean => {
             format!("invalid boolean value {value:?} for -{name}: {reason}")
         }
         FlagOrigin::CommandLine | FlagOrigin::Default => {

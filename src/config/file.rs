@@ -83,7 +83,8 @@ pub(super) fn read(
     let bytes = read_file(path)
         .map_err(|error| ConfigFailure::FileUnreadable { path: path.to_owned(), error })?;
     let mut reader = Reader { path, settings: FlagValues::default(), warnings };
-    let text = encoding::decode(&bytes).map_err(|(line, reason)| reader.error_at(line, reason))?;
+    let text =
+        encoding::decode(&bytes).map_err(|error| reader.error_at(error.line, error.reason))?;
     let document = yaml::parse(&text)
         .map_err(|error| reader.error_at(error.line, with_advice(error.reason, &text)))?;
     match document.root.value {
@@ -268,16 +269,17 @@ fn yaml_integer(text: &str) -> Option<i64> {
     values::integer(text).ok().or_else(|| hints::integer_from_float(&text.replace('_', "")))
 }
 
-/// The known key that is most similar to an unknown one, for "did you mean". A key with a dot is inside a section. Similarity
-/// runs from 0 to 1, and a key below the threshold is not suggested.
+/// The known key that is most similar to an unknown one, for "did you mean". A key with a dot is inside a section.
 fn most_similar_key(key: &str) -> Option<&'static str> {
+    /// A suggestion must be more similar than this, on a scale from 0 to 1, where 1 means equal.
+    const SIMILARITY_THRESHOLD: f64 = 0.7;
     if !key.contains('.') {
         return names::most_similar(key);
     }
     KEYS_TO_FLAGS
         .iter()
         .map(|(known_key, _)| (strsim::normalized_damerau_levenshtein(known_key, key), *known_key))
-        .filter(|(similarity, _)| *similarity > 0.7)
+        .filter(|(similarity, _)| *similarity > SIMILARITY_THRESHOLD)
         .max_by(|(one, _), (other, _)| one.total_cmp(other))
         .map(|(_, known_key)| known_key)
 }

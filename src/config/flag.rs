@@ -48,13 +48,12 @@ impl FlagKind {
             FlagKind::Level => drop(value.parse::<Level>()?),
             FlagKind::Gates => drop(gates::parse(value)?),
             FlagKind::Text | FlagKind::List | FlagKind::Ignored => {}
+            FlagKind::Choice(choices) if choices.contains(&value) => {}
             FlagKind::Choice(choices) => {
-                if !choices.contains(&value) {
-                    let choices = choices.join(", ");
-                    // The last choice may be empty, which is not listed.
-                    let choices = choices.trim_end_matches(", ");
-                    return Err(format!("invalid value; must be one of {choices}"));
-                }
+                // Some flags also accept an empty value, which is not listed.
+                let words: Vec<&str> =
+                    choices.iter().copied().filter(|it| !it.is_empty()).collect();
+                return Err(format!("invalid value; must be one of {}", words.join(", ")));
             }
             FlagKind::Choices(choices) => {
                 if let Some(invalid_item) = value.split(',').find(|item| !choices.contains(item)) {

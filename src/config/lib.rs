@@ -332,14 +332,11 @@ impl Config {
 
 impl fmt::Display for InitialCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut separator = "";
-        for (name, urls) in &self.members {
-            for url in urls {
-                write!(f, "{separator}{name}={url}")?;
-                separator = ",";
-            }
-        }
-        Ok(())
+        let entries = self
+            .members
+            .iter()
+            .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
+        f.write_str(&Vec::from_iter(entries).join(","))
     }
 }
 

@@ -112,8 +112,7 @@ impl Default for Config {
 /// The path of `--config-file`, or else of its variable. The variable is taken out of `environment` in both cases, so that it is
 /// not reported as ignored.
 fn config_file_path(settings: &FlagValues, environment: &mut Environment) -> Option<PathBuf> {
-    let flag = names::find("config-file").expect("invariant: the table has config-file");
-    let variable = environment.take(flag);
+    let variable = environment.take(names::known("config-file"));
     if settings.is_set("config-file") {
         return settings.path("config-file");
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 use urd_base::values;
 
-use super::failure::ConfigFailure;
+use super::failure::{ConfigFailure, invalid};
 use super::settings::FlagValues;
 use crate::log::{LoggingOptions, Output, Rotation};
 
@@ -18,7 +18,6 @@ pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<LoggingOptions, ConfigFailure> {
-    let invalid = |reason: String| Err(ConfigFailure::Invalid(reason));
     match settings.text("logger") {
         "zap" => {}
         // `capnslog` was the default of etcd 3.4, so it gives a warning and no error.
@@ -34,7 +33,7 @@ pub(super) fn build(
         output_names.push("default".to_owned());
     }
     if output_names.len() > 1 && output_names.iter().any(|name| name == "default") {
-        return invalid("multi logoutput for \"default\" is not supported yet".to_owned());
+        return invalid("multi logoutput for \"default\" is not supported yet");
     }
     if output_names.iter().any(|name| name == "systemd/journal") {
         let text =

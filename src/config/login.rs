@@ -2,7 +2,7 @@
 
 use urd_base::credentials::ClientCredentials;
 
-use super::failure::ConfigFailure;
+use super::failure::{ConfigFailure, invalid};
 use super::names;
 use super::origin::FlagOrigin;
 use super::settings::FlagValues;
@@ -23,22 +23,21 @@ impl LoginFlagNames {
         if settings.origin(self.password) != FlagOrigin::CommandLine {
             return Ok(());
         }
-        Err(ConfigFailure::Invalid(format!(
+        invalid(format!(
             "--{} would show the password in the list of processes: set the variable {}, or put the password in a file and set \
              --{}",
             self.password,
-            self.password_variable(),
+            names::known(self.password).variable_name(),
             self.password_file
-        )))
+        ))
     }
 
     /// Reads the user and the password from the flags that `self` names. Fails unless they give both or neither.
     pub(super) fn read(&self, settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure> {
         self.refuse_password_on_command_line(settings)?;
         let Self { user: user_flag, password_file: file_flag, .. } = self;
-        let variable = self.password_variable();
+        let variable = names::known(self.password).variable_name();
         let user = settings.text(self.user).to_owned();
-        let invalid = |reason| Err(ConfigFailure::Invalid(reason));
         match (settings.text(self.password), settings.path(self.password_file)) {
             ("", None) if user.is_empty() => Ok(ClientCredentials::None),
             ("", None) => invalid(format!(
@@ -55,10 +54,5 @@ impl LoginFlagNames {
                 Ok(ClientCredentials::Password { user, password: password.to_owned().into() })
             }
         }
-    }
-
-    /// The name of the environment variable that sets the password.
-    fn password_variable(&self) -> String {
-        names::find(self.password).expect("invariant: the table has the flag").variable_name()
     }
 }

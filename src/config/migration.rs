@@ -4,7 +4,7 @@ use urd_base::source::SourceCluster;
 use urd_base::url::Url;
 use urd_base::values;
 
-use super::failure::ConfigFailure;
+use super::failure::{ConfigFailure, invalid};
 use super::settings::FlagValues;
 use super::{client_tls, login};
 
@@ -27,13 +27,14 @@ pub(super) fn build(
     own_client_urls: &[Url],
     warnings: &mut Vec<String>,
 ) -> Result<Option<SourceCluster>, ConfigFailure> {
-    let invalid = |text: String| Err(ConfigFailure::Invalid(text));
     LOGIN_FLAGS.refuse_password_on_command_line(settings)?;
     let endpoints = settings.read(MIGRATE_FROM_FLAG, values::urls)?;
     if endpoints.is_empty() {
-        for name in [USER_FLAG, PASSWORD_FLAG, PASSWORD_FILE_FLAG, CA_FLAG, CERT_FLAG, KEY_FLAG] {
-            settings.warn_no_effect_without(name, MIGRATE_FROM_FLAG, warnings);
-        }
+        settings.warn_no_effect_without(
+            &[USER_FLAG, PASSWORD_FLAG, PASSWORD_FILE_FLAG, CA_FLAG, CERT_FLAG, KEY_FLAG],
+            MIGRATE_FROM_FLAG,
+            warnings,
+        );
         return Ok(None);
     }
     if let Some(url) = endpoints

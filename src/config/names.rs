@@ -7,6 +7,11 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
+/// The flag with a name that is written in the code. Panics if the table lacks it.
+pub(super) fn known(name: &str) -> &'static Flag {
+    find(name).expect("invariant: the table has every flag that the code reads")
+}
+
 /// Whether `name` differs from `known` by at most two typos, and by at most one for every three of its characters.
 pub(super) fn is_misspelt(name: &str, known: &str) -> bool {
     let changes = strsim::damerau_levenshtein(name, known);

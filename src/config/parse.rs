@@ -38,8 +38,7 @@ pub(super) fn command_line(
     let mut wants_version = false;
     // The previous argument, if it was a boolean flag without `=`. The error for `--pre-vote false` names it.
     let mut preceding_boolean = None;
-    while let Some(argument) = arguments.next() {
-        let argument = argument?;
+    while let Some(argument) = arguments.next().transpose()? {
         // `--` ends the flags, and a member takes no other arguments.
         if argument == "--" {
             let Some(word) = arguments.next() else { break };
@@ -78,7 +77,7 @@ pub(super) fn command_line(
 fn parse_version_value(value: &str) -> Result<bool, ConfigFailure> {
     values::boolean(value).map_err(|reason| ConfigFailure::InvalidValue {
         name: "version",
-        boolean: true,
+        is_boolean: true,
         value: value.to_owned(),
         origin: FlagOrigin::CommandLine,
         reason,

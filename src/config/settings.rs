@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use super::failure::ConfigFailure;
+use super::failure::{ConfigFailure, invalid};
 use super::flag::{Flag, FlagKind, Support};
 use super::origin::FlagOrigin;
 use super::table::FLAGS;
@@ -48,6 +48,11 @@ impl FlagValues {
         self.values.contains_key(name)
     }
 
+    /// Whether flag `name` is set, and its value is not empty.
+    pub(super) fn is_given(&self, name: &'static str) -> bool {
+        self.is_set(name) && !self.text(name).is_empty()
+    }
+
     /// Forgets the values of the flags whose names `is_kept` refuses.
     pub(super) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
         self.values.retain(|name, _| is_kept(name));
@@ -61,7 +66,7 @@ impl FlagValues {
     /// The value of flag `name`, or its default if it is not set. As in etcd, an empty list of URLs means the default too:
     /// systemd units may contain a variable that is not set.
     pub(super) fn text(&self, name: &'static str) -> &str {
-        let flag = flag_by_name(name);
+        let flag = names::known(name);
         match self.values.get(name) {
             Some(setting) if flag.kind != FlagKind::Urls || !setting.value.is_empty() => {
                 &setting.value
@@ -87,7 +92,7 @@ impl FlagValues {
     ) -> Result<T, ConfigFailure> {
         let value = self.text(name);
         parse(value).map_err(|reason| {
-            invalid_value_error(flag_by_name(name), value, self.origin(name), reason.to_string())
+            invalid_value_error(names::known(name), value, self.origin(name), reason.to_string())
         })
     }
 
@@ -124,15 +129,17 @@ impl FlagValues {
         ));
     }
 
-    /// Warns that flag `name`, if it is set, has no effect without flag `other`. Call it only if `other` is not set.
+    /// Warns that each flag in `names` that is set has no effect without flag `other`. Call it only if `other` is not set.
     pub(super) fn warn_no_effect_without(
         &self,
-        name: &'static str,
+        names: &[&'static str],
         other: &str,
         warnings: &mut Vec<String>,
     ) {
-        if !self.text(name).is_empty() && self.is_set(name) {
-            self.warn(name, &format!("has no effect without --{other}"), warnings);
+        for name in names {
+            if self.is_given(name) {
+                self.warn(name, &format!("has no effect without --{other}"), warnings);
+            }
         }
     }
 
@@ -163,9 +170,9 @@ impl FlagValues {
         };
         let name = old.name;
         if self.is_set(to) {
-            return Err(ConfigFailure::Invalid(format!(
+            return invalid(format!(
                 "cannot set --{name} and --{to} at the same time, please use --{to} only"
-            )));
+            ));
         }
         warnings.push(format!("--{name}{} is now called --{to}", setting.origin.message_suffix()));
         self.values.insert(to, setting);
@@ -188,10 +195,10 @@ impl FlagValues {
         let gates = self.text("feature-gates");
         let gate_setting = format!("{gate}={value}");
         if self.has_gate(gate) {
-            return Err(ConfigFailure::Invalid(format!(
+            return invalid(format!(
                 "cannot specify both flags: --{name} and --feature-gates={gates} at the same time, please just use \
                  --feature-gates={gate_setting}"
-            )));
+            ));
         }
         warnings.push(format!(
             "--{name}{} is now called --feature-gates={gate_setting}",
@@ -252,15 +259,7 @@ impl FlagValues {
     /// Appends to the text of `failure` where each flag that it names was set, such as in an environment variable.
     pub(super) fn with_origins(&self, failure: ConfigFailure) -> ConfigFailure {
         let ConfigFailure::Invalid(text) = failure else { return failure };
-        // Match whole names only: `--discovery` is not named by `--discovery-srv`.
-        let is_in_text = |name: &str| {
-            text.split("--").skip(1).any(|rest| {
-                let char_after_name = rest.strip_prefix(name).map(|rest| rest.chars().next());
-                char_after_name
-                    .is_some_and(|next| next.is_none_or(|c| c != '-' && !c.is_alphanumeric()))
-            })
-        };
-        let flags_in_text = self.values.iter().filter(|(name, _)| is_in_text(name));
+        let flags_in_text = self.values.iter().filter(|(name, _)| mentions_flag(&text, name));
         let origins: String =
             flags_in_text.map(|(_, setting)| setting.origin.message_suffix()).collect();
         ConfigFailure::Invalid(text + &origins)
@@ -268,7 +267,7 @@ impl FlagValues {
 
     /// The flags that are set, except to a value that describes what Urd does anyway, such as `--unsafe-no-fsync=false`.
     fn flags_without_harmless_value(&self) -> impl Iterator<Item = &'static Flag> {
-        let flags = self.names().map(flag_by_name);
+        let flags = self.names().map(names::known);
         flags.filter(|flag| !flag.harmless_values.contains(&self.values[flag.name].value.as_str()))
     }
 
@@ -304,8 +303,10 @@ impl FlagValues {
     }
 }
 
-fn flag_by_name(name: &str) -> &'static Flag {
-    names::find(name).expect("invariant: the table has every flag that the code reads")
+/// Whether `text` has `--NAME` as a whole word: `--discovery-srv` does not mention `discovery`.
+fn mentions_flag(text: &str, name: &str) -> bool {
+    let mut after_name = text.split("--").skip(1).filter_map(|rest| rest.strip_prefix(name));
+    after_name.any(|rest| !rest.starts_with(|next: char| next == '-' || next.is_alphanumeric()))
 }
 
 fn invalid_value_error(
@@ -314,10 +315,9 @@ fn invalid_value_error(
     origin: FlagOrigin,
     reason: String,
 ) -> ConfigFailure {
-    let is_boolean = flag.kind == FlagKind::Bool;
     ConfigFailure::InvalidValue {
         name: flag.name,
-        boolean: is_boolean,
+        is_boolean: flag.kind == FlagKind::Bool,
         value: value.to_owned(),
         origin,
         reason,

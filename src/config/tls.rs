@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use urd_base::tls::{self, CipherSuite, TlsVersion};
 use urd_base::values;
 
-use super::failure::ConfigFailure;
+use super::failure::{ConfigFailure, invalid};
 use super::origin::FlagOrigin;
 use super::settings::FlagValues;
 use super::{Config, ListenUrl, features, gates};
@@ -73,20 +73,24 @@ pub(super) fn build(
     warnings: &mut Vec<String>,
 ) -> Result<Tls, ConfigFailure> {
     let common = versions_and_cipher_suites(settings, warnings)?;
-    let (client, client_auto) = CLIENT_FLAGS.read(settings, &common, warnings)?;
-    let (peer, peer_auto) = PEER_FLAGS.read(settings, &common, warnings)?;
+    let client = CLIENT_FLAGS.read(settings, &common, warnings)?;
+    let peer = PEER_FLAGS.read(settings, &common, warnings)?;
     Ok(Tls {
         client,
         peer: tls::Settings { local_address: local_address(settings, warnings)?, ..peer },
-        client_auto,
-        peer_auto,
-        self_signed_years: settings.read("self-signed-cert-validity", |text| {
-            let is_in_file =
-                matches!(settings.origin("self-signed-cert-validity"), FlagOrigin::File { .. });
-            // As in etcd, a certificate validity of zero in the configuration file means one year.
-            let years = values::unsigned(text)?.max(u64::from(is_in_file));
-            u32::try_from(years).map_err(|_| "value out of range".to_owned())
-        })?,
+        client_auto: settings.read(CLIENT_FLAGS.auto_tls, values::boolean)?,
+        peer_auto: settings.read(PEER_FLAGS.auto_tls, values::boolean)?,
+        self_signed_years: self_signed_years(settings)?,
+    })
+}
+
+/// Reads `--self-signed-cert-validity`. As in etcd, zero in the configuration file means one year.
+fn self_signed_years(settings: &FlagValues) -> Result<u32, ConfigFailure> {
+    const NAME: &str = "self-signed-cert-validity";
+    let is_in_file = matches!(settings.origin(NAME), FlagOrigin::File { .. });
+    settings.read(NAME, |text| match values::unsigned(text)? {
+        0 if is_in_file => Ok(1),
+        years => u32::try_from(years).map_err(|_| "value out of range".to_owned()),
     })
 }
 
@@ -115,14 +119,13 @@ fn versions_and_cipher_suites(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<tls::Settings, ConfigFailure> {
-    let invalid = |text: String| Err(ConfigFailure::Invalid(text));
     let default = tls::Settings::default();
-    let read_version = |name, default| {
-        settings
-            .read(name, |text| if text.is_empty() { Ok(default) } else { TlsVersion::parse(text) })
-    };
-    let mut min_version = read_version("tls-min-version", default.min_version)?;
-    let max_version = read_version("tls-max-version", default.max_version)?;
+    let mut min_version = settings
+        .read_optional("tls-min-version", TlsVersion::parse)?
+        .unwrap_or(default.min_version);
+    let max_version = settings
+        .read_optional("tls-max-version", TlsVersion::parse)?
+        .unwrap_or(default.max_version);
     if min_version > max_version {
         return invalid(format!(
             "min version ({min_version}) is greater than max version ({max_version}): raise \
@@ -135,8 +138,7 @@ fn versions_and_cipher_suites(
     if min_version == TlsVersion::Tls13 && !listed_suites.is_empty() {
         return invalid(
             "cipher suites cannot be configured when only TLS1.3 is enabled: remove \
-             --cipher-suites"
-                .to_owned(),
+             --cipher-suites",
         );
     }
     let (supported, unsupported): (Vec<_>, Vec<_>) =
@@ -163,7 +165,7 @@ fn versions_and_cipher_suites(
 
 impl TlsFlagNames {
     /// Reads the TLS flags that `self` names: those for clients or those for peers. `common` has the TLS versions and cipher
-    /// suites. Also returns whether auto TLS is set. As in etcd:
+    /// suites. As in etcd:
     ///
     /// - With certificate files all flags count. The member then uses the files, even if auto TLS is set.
     /// - Without certificate files and auto TLS, the flags stay unless they contradict each other, which gives a warning.
@@ -173,7 +175,7 @@ impl TlsFlagNames {
         settings: &FlagValues,
         common: &tls::Settings,
         warnings: &mut Vec<String>,
-    ) -> Result<(tls::Settings, bool), ConfigFailure> {
+    ) -> Result<tls::Settings, ConfigFailure> {
         let file = |name| settings.path(name);
         let list = |name| values::list(settings.text(name));
         let is_auto = settings.read(self.auto_tls, values::boolean)?;
@@ -192,13 +194,13 @@ impl TlsFlagNames {
             ..common.clone()
         };
         if given.has_certificate() {
-            return Ok((given, is_auto));
+            return Ok(given);
         }
         if !is_auto {
-            return Ok((self.settings_without_certificate(given, common, warnings), false));
+            return Ok(self.settings_without_certificate(given, common, warnings));
         }
         warnings.extend(self.ignored_by_auto_tls(&given));
-        Ok((common.clone(), true))
+        Ok(common.clone())
     }
 
     /// The TLS settings of clients or peers if they have no certificate. Contradictory flags then give only a warning, because
@@ -301,9 +303,10 @@ impl Config {
         }
         PEER_FLAGS.validate(peer).map_err(ConfigFailure::Invalid)?;
         if *self_signed_years == 0 && (*client_auto || *peer_auto) {
-            let error = "selfSignedCertValidity is invalid,it should be greater than 0: set \
-                         --self-signed-cert-validity to a number of years";
-            return Err(ConfigFailure::Invalid(error.to_owned()));
+            return invalid(
+                "selfSignedCertValidity is invalid,it should be greater than 0: set \
+                 --self-signed-cert-validity to a number of years",
+            );
         }
         self.require_certificates()
     }
@@ -337,7 +340,7 @@ impl Config {
         } else {
             return Ok(());
         };
-        Err(ConfigFailure::Invalid(error))
+        invalid(error)
     }
 
     /// Warns of TLS flags without effect.

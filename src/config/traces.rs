@@ -33,9 +33,11 @@ pub(super) fn build(
     warnings: &mut Vec<String>,
 ) -> Result<Option<TraceOptions>, ConfigFailure> {
     if !settings.read(ENABLE_FLAG, values::boolean)? {
-        for name in [ADDRESS_FLAG, SERVICE_NAME_FLAG, INSTANCE_ID_FLAG, SAMPLING_RATE_FLAG] {
-            settings.warn_no_effect_without(name, ENABLE_FLAG, warnings);
-        }
+        settings.warn_no_effect_without(
+            &[ADDRESS_FLAG, SERVICE_NAME_FLAG, INSTANCE_ID_FLAG, SAMPLING_RATE_FLAG],
+            ENABLE_FLAG,
+            warnings,
+        );
         return Ok(None);
     }
     // As in etcd, an invalid collector address does not prevent the start: it turns tracing off with a warning.

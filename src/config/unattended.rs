@@ -52,8 +52,7 @@ fn resets_when_removed(
 
 /// Reads `--require-empty-archive`: whether a cluster refuses to begin without data while its archive has a backup.
 fn requires_empty_archive(settings: &FlagValues) -> Result<bool, ConfigFailure> {
-    let has_archive =
-        ["archive-url", "archive-dir"].iter().any(|name| !settings.text(name).is_empty());
+    let has_archive = settings.is_given("archive-url") || settings.is_given("archive-dir");
     settings.read("require-empty-archive", |text| match values::boolean(text)? {
         true if !has_archive => Err("it needs --archive-url or --archive-dir".to_owned()),
         is_required => Ok(is_required),

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use urd_base::limits;
 use urd_base::url::{Url, texts};
 
-use super::failure::ConfigFailure;
+use super::failure::{ConfigFailure, invalid};
 use super::{ClusterState, Config, InitialCluster, ListenAddress, ListenUrl};
 
 /// etcd's maximum of `--election-timeout`.
@@ -48,11 +48,10 @@ impl Config {
         };
         // Compare peer URLs only for a new cluster: an existing one knows a joining member by the URLs it was added with.
         if self.initial_cluster_state == ClusterState::New {
-            let (is_same, reason) = match are_same(listed_urls, &self.initial_advertise_peer_urls) {
-                Ok(is_same) => (is_same, String::new()),
-                Err(reason) => (false, format!(" ({reason})")),
-            };
-            if !is_same {
+            let comparison = are_same(listed_urls, &self.initial_advertise_peer_urls);
+            if comparison != Ok(true) {
+                let reason =
+                    comparison.err().map(|reason| format!(" ({reason})")).unwrap_or_default();
                 return invalid(format!(
                     "{}{reason}; both flags must have the same URLs for this member",
                     self.describe_peer_url_mismatch(listed_urls)
@@ -193,10 +192,6 @@ impl Config {
         }
         Ok(())
     }
-}
-
-fn invalid(reason: impl Into<String>) -> Result<(), ConfigFailure> {
-    Err(ConfigFailure::Invalid(reason.into()))
 }
 
 /// Whether two sockets cannot listen on these addresses at the same time.

@@ -207,6 +207,6 @@ fn is_standard_tag(tag: &Tag) -> bool {
     tag.is_yaml_core_schema() || tag.original() == "!"
 }
 
-fn malformed(line: usize, reason: String) -> MalformedYaml {
+pub(super) fn malformed(line: usize, reason: String) -> MalformedYaml {
     MalformedYaml { line, reason }
 }
