@@ -159,7 +159,7 @@ fn should_disarm_alarm_of(
     let view = driver.published();
     let is_unconnected =
         || view.members().get(member).is_some() && world.connection(member).is_none();
-    driver.node().leads() && (view.is_removed(member) || is_unconnected())
+    driver.node().leads() && (view.members().is_removed(member) || is_unconnected())
 }
 
 #[cfg(test)]

@@ -344,7 +344,7 @@ impl Applier<'_> {
             "invariant: a rejected request changes no key"
         );
         debug_assert!(
-            *change_count == 0 || writer.engine().change(writer.last_change().into()) != Ok(None),
+            *change_count == 0 || writer.engine().change(writer.last_change()) != Ok(None),
             "invariant: the history has each revision that a request makes"
         );
         self.state.meta.revision = writer.revision();

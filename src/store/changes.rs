@@ -1,14 +1,13 @@
 //! All changes that the store keeps, in the order of revisions, for copies of the store in etcd's format.
 //!
 //! Such a copy begins with its length. [`HistoryMeasure`] computes it, and divides the changes into blocks of similar length.
-//! [`View::for_each_change`] then reads a block. Both omit the changes that the last compaction made unreadable, even if
+//! [`for_each_kept_change`] then reads a block. Both omit the changes that the last compaction made unreadable, even if
 //! this member has not removed them yet: the rest is what an etcd has after that compaction.
 
 use bytes::BytesMut;
 use urd_base::ids::Revision;
-use urd_engine::{Checked, HistoryChange};
+use urd_engine::{ChangeId, Checked, HistoryChange};
 
-use super::change_id::MvccChangeId;
 use super::encoding::{KeyValueFields, KeyValueShape, delimited_field_bytes, encode_key};
 use super::record::LoadedKeyValue;
 use super::view::View;
@@ -29,8 +28,7 @@ pub struct ChangePlace {
 
 impl ChangePlace {
     fn of(change: &HistoryChange<'_>) -> Self {
-        let MvccChangeId { main, sub } = change.id.into();
-        Self { main, sub, is_deletion: !change.is_live }
+        Self { main: change.id.revision, sub: change.id.sub, is_deletion: !change.is_live }
     }
 }
 
@@ -64,7 +62,7 @@ impl ChangeKeyValue<'_> {
 pub struct HistoryMeasure {
     view: View,
     block_bytes_max: u64,
-    next_change: urd_engine::ChangeId,
+    next_change: ChangeId,
     blocks: Vec<ChangeBlock>,
 }
 
@@ -85,7 +83,7 @@ impl HistoryMeasure {
             }
             records_left =
                 records_left.saturating_sub(1 + change.value.len() / VALUE_BYTES_PER_RECORD);
-            if !self.view.survives_compaction(&change)? {
+            if !survives_compaction(&self.view, &change)? {
                 continue;
             }
             let encoded_bytes = match LoadedKeyValue::of_change(&change) {
@@ -112,39 +110,37 @@ impl HistoryMeasure {
     }
 }
 
-impl View {
-    /// Whether a change survives the last compaction, regardless of how much this member has physically removed so far.
-    pub(super) fn survives_compaction(&self, change: &HistoryChange<'_>) -> Checked<bool> {
-        let revision = MvccChangeId::from(change.id).main;
-        let compacted = self.compacted();
-        // Up to the compacted revision, a put survives if it is its key's newest change there, and a tombstone only at that
-        // revision itself. Once the removal has finished, all remaining changes are survivors.
-        Ok(match change.is_live {
-            _ if revision > compacted || self.finished_compaction() == compacted => true,
-            true => is_newest_at(self.snapshot(), change, compacted)?,
-            false => revision == compacted,
-        })
-    }
+/// Whether a change survives the last compaction, regardless of how much this member has physically removed so far.
+fn survives_compaction(view: &View, change: &HistoryChange<'_>) -> Checked<bool> {
+    let revision = change.id.revision;
+    let compacted = view.compacted();
+    // Up to the compacted revision, a put survives if it is its key's newest change there, and a tombstone only at that
+    // revision itself. Once the removal has finished, all remaining changes are survivors.
+    Ok(match change.is_live {
+        _ if revision > compacted || view.finished_compaction() == compacted => true,
+        true => is_newest_at(view.snapshot(), change, compacted)?,
+        false => revision == compacted,
+    })
+}
 
-    /// Calls `visit` for `change_count` consecutive changes from `first` on. Compacted changes are skipped, and not counted.
-    pub fn for_each_change(
-        &self,
-        first: ChangePlace,
-        change_count: usize,
-        mut visit: impl FnMut(ChangePlace, ChangeKeyValue<'_>),
-    ) -> Checked<()> {
-        let first = MvccChangeId { main: first.main, sub: first.sub };
-        let mut cursor = self.snapshot().changes(first.into())?;
-        let mut changes_left = change_count;
-        while changes_left > 0
-            && let Some(change) = cursor.try_next()?
-        {
-            if !self.survives_compaction(&change)? {
-                continue;
-            }
-            changes_left -= 1;
-            visit(ChangePlace::of(&change), ChangeKeyValue(&change));
+/// Calls `visit` for `change_count` consecutive changes from `first` on. Compacted changes are skipped, and not counted.
+pub fn for_each_kept_change(
+    view: &View,
+    first: ChangePlace,
+    change_count: usize,
+    mut visit: impl FnMut(ChangePlace, ChangeKeyValue<'_>),
+) -> Checked<()> {
+    let first = ChangeId { revision: first.main, sub: first.sub };
+    let mut cursor = view.snapshot().changes(first)?;
+    let mut changes_left = change_count;
+    while changes_left > 0
+        && let Some(change) = cursor.try_next()?
+    {
+        if !survives_compaction(view, &change)? {
+            continue;
         }
-        Ok(())
+        changes_left -= 1;
+        visit(ChangePlace::of(&change), ChangeKeyValue(&change));
     }
+    Ok(())
 }

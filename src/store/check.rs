@@ -13,10 +13,9 @@
 //! The time is proportional to the data. Tests end with this check, and tools can run it.
 
 use urd_base::ids::LeaseId;
-use urd_engine::Checked;
+use urd_engine::{ChangeId, Checked};
 
 use super::auth::{self, Auth};
-use super::change_id::MvccChangeId;
 use super::fault::{StoreFault, none_if_invalid};
 use super::keys;
 use super::lease::{self, Lease};
@@ -58,18 +57,18 @@ pub fn check_records(view: &View) -> Result<(), StoreFault> {
             return Err(StoreFault::new(&unreadable_record_message(key)));
         }
     }
-    let mut cursor = view.snapshot().changes(Default::default())?;
+    let mut cursor = view.snapshot().changes(ChangeId::default())?;
     while let Some(change) = cursor.try_next()? {
-        let id = MvccChangeId::from(change.id);
+        let revision = change.id.revision;
         let key = change.key.escape_ascii();
-        if id.main > view.revision() {
+        if revision > view.revision() {
             return Err(StoreFault::new(&format!(
                 "{key} has a change beyond revision {}",
                 view.revision()
             )));
         }
         if !record::is_valid_change(&change) {
-            return Err(StoreFault::new(&format!("{key} is not readable at revision {}", id.main)));
+            return Err(StoreFault::new(&format!("{key} is not readable at revision {revision}")));
         }
     }
     Ok(())

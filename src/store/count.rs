@@ -9,9 +9,8 @@ use std::sync::Arc;
 
 use urd_base::coverage::RarePath;
 use urd_base::mutex::Mutex;
-use urd_engine::{Checked, CountProgress, EngineReader};
+use urd_engine::{ChangeId, Checked, CountProgress, EngineReader};
 
-use super::change_id::MvccChangeId;
 use super::walk::UserKeyBounds;
 
 /// The most range counts in the cache. Each paginated list in progress needs one.
@@ -25,7 +24,7 @@ const INDEX_ENTRY_COST_BYTES: usize = 8;
 #[derive(Debug)]
 struct RangeCount {
     bounds: UserKeyBounds,
-    until: MvccChangeId,
+    until: ChangeId,
     key_count: u64,
 }
 
@@ -36,7 +35,7 @@ pub(super) struct RecentCounts(Mutex<VecDeque<Arc<RangeCount>>>);
 
 impl RecentCounts {
     /// The smallest cached key count as of `until`, among the ranges that contain `bounds` and have the same end.
-    fn find(&self, bounds: &UserKeyBounds, until: MvccChangeId) -> Option<Arc<RangeCount>> {
+    fn find(&self, bounds: &UserKeyBounds, until: ChangeId) -> Option<Arc<RangeCount>> {
         let contains = |cached: &&Arc<RangeCount>| {
             let UserKeyBounds { from, to, .. } = &cached.bounds;
             cached.until == until && *from <= bounds.from && bounds.to == *to
@@ -70,7 +69,7 @@ pub(super) struct Counter {
 struct PastCount {
     cache: Arc<RecentCounts>,
     bounds: UserKeyBounds,
-    until: MvccChangeId,
+    until: ChangeId,
     /// The cached key count of a range with the same end as `bounds` and an earlier start. If set, the result is this count minus
     /// the keys between the two starts.
     enclosing: Option<Arc<RangeCount>>,
@@ -92,7 +91,7 @@ impl Counter {
     pub(super) fn at_past_revision(
         cache: &Arc<RecentCounts>,
         bounds: &UserKeyBounds,
-        until: MvccChangeId,
+        until: ChangeId,
     ) -> Self {
         // The cached count for the previous page of a paginated list, if any, saves counting the whole range again.
         let enclosing = cache.find(bounds, until);
@@ -136,8 +135,7 @@ impl Counter {
         };
         // The engine's budget is in index entries. Convert to that unit and back, and allow one so that each call makes progress.
         let mut index_entries_left = (*budget_bytes / INDEX_ENTRY_COST_BYTES).max(1);
-        let counted_keys =
-            reader.count_at(progress, from, to, (*until).into(), &mut index_entries_left)?;
+        let counted_keys = reader.count_at(progress, from, to, *until, &mut index_entries_left)?;
         *budget_bytes = (index_entries_left * INDEX_ENTRY_COST_BYTES).min(*budget_bytes);
         let Some(counted_keys) = counted_keys else { return Ok(None) };
         self.key_count =

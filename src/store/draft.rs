@@ -11,14 +11,13 @@ use std::task::{Poll, ready};
 
 use prost::Message;
 use urd_base::ids::Revision;
-use urd_engine::Checked;
+use urd_engine::{ChangeId, Checked};
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     TxnResponse,
 };
 
-use super::change_id::MvccChangeId;
 use super::encoding::header;
 use super::failure::separate_damage;
 use super::mvcc::KeyWriter;
@@ -46,13 +45,13 @@ pub(super) struct DeferredRead {
     pub(super) operation_index: usize,
     request: RangeRequest,
     /// The response's key-values are read from the store as it was right after this change.
-    until: MvccChangeId,
+    until: ChangeId,
 }
 
 impl DeferredRead {
     /// Prepares the scan that reads the deferred key-values from `view`, as they were right after the change `until`.
     pub(super) fn begin_scan(&self, view: &View) -> Checked<Scan> {
-        assert!(self.until.main <= view.revision(), "invariant: the view contains the request");
+        assert!(self.until.revision <= view.revision(), "invariant: the view contains the request");
         let scan = separate_damage(Scan::new(view, &self.request, self.until))?;
         Ok(scan.expect("invariant: all operations were checked before the first one ran"))
     }
@@ -64,7 +63,7 @@ pub(super) struct Drafting {
     pub(super) reads: Vec<DeferredRead>,
     operation_count: usize,
     /// While a range deletion is paused: the last change before it began, and how many changes the request had made by then.
-    paused_deletion_start: Option<(MvccChangeId, u32)>,
+    paused_deletion_start: Option<(ChangeId, u32)>,
 }
 
 impl Drafting {
@@ -73,20 +72,17 @@ impl Drafting {
     pub(super) fn defer_range(
         &mut self,
         request: &RangeRequest,
-        last_change: MvccChangeId,
+        last_change: ChangeId,
         work: &mut usize,
     ) -> Operation {
         let reads_newest = request.revision <= 0;
-        let until = if reads_newest {
-            last_change
-        } else {
-            MvccChangeId::last_of(Revision(request.revision))
-        };
+        let until =
+            if reads_newest { last_change } else { ChangeId::last_of(Revision(request.revision)) };
         self.defer_read(request.clone(), until);
         self.count_operation();
         spend(work, work::OPERATION_COST);
         Operation::ResponseRange(RangeResponse {
-            header: header(last_change.main),
+            header: header(last_change.revision),
             ..Default::default()
         })
     }
@@ -138,7 +134,7 @@ impl Drafting {
     }
 
     /// Records that the current operation's response needs the key-values of `request`, as they were after the change `until`.
-    fn defer_read(&mut self, request: RangeRequest, until: MvccChangeId) {
+    fn defer_read(&mut self, request: RangeRequest, until: ChangeId) {
         self.reads.push(DeferredRead { operation_index: self.operation_count, request, until });
     }
 

@@ -22,24 +22,24 @@ pub struct DataFingerprint {
     hashes: [u32; 2],
 }
 
-impl View {
+impl DataFingerprint {
     /// A fingerprint of all data, by which the initial members of a cluster check that they were restored from the same backup.
     /// It does not depend on how far compacted changes are removed.
-    pub fn fingerprint(&self) -> Checked<DataFingerprint> {
+    pub fn of(view: &View) -> Checked<Self> {
         let keys_hash =
-            self.hash_kv(Revision(0))?.expect("invariant: the newest revision can be hashed");
+            view.hash_kv(Revision(0))?.expect("invariant: the newest revision can be hashed");
         let mut tables_hash = 0;
-        let mut records = self.snapshot().cursor_at(&[])?;
+        let mut records = view.snapshot().cursor_at(&[])?;
         while let Some((key, value)) = records.try_next()? {
             // Skip the meta record: it says how far this member has removed compacted changes, which differs between members.
             if key != keys::META_KEY {
                 tables_hash = crc32c_append(crc32c_append(tables_hash, key), value);
             }
         }
-        Ok(DataFingerprint {
-            origin: self.members().history().map(|history| history.origin),
-            index: self.applied().0,
-            term: self.term().0,
+        Ok(Self {
+            origin: view.members().history().map(|history| history.origin),
+            index: view.applied().0,
+            term: view.term().0,
             revision: keys_hash.revision,
             compacted: keys_hash.compact_revision,
             hashes: [keys_hash.hash, tables_hash],

@@ -21,9 +21,8 @@ use bytes::{BufMut, BytesMut};
 use crc32c::{crc32c, crc32c_append, crc32c_combine};
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::{Checked, HistoryChange, ReplacedVersions};
+use urd_engine::{ChangeId, Checked, HistoryChange, ReplacedVersions};
 
-use super::change_id::MvccChangeId;
 use super::changes::ChangeKeyValue;
 use super::view::View;
 use super::walk::{Direction, UserKeyBounds, Walk, WalkProgress};
@@ -62,13 +61,13 @@ pub struct HashScan {
     /// The changes from the beginning of the history up to the first that `later` has.
     earlier: ChangeHasher,
     /// The change at which `earlier` continues.
-    next_change: MvccChangeId,
+    next_change: ChangeId,
 }
 
 /// The CRC-32C of consecutive changes.
 #[derive(Debug, Default)]
 struct ChangeHasher {
-    first_change: Option<MvccChangeId>,
+    first_change: Option<ChangeId>,
     hash: u32,
     hashed_bytes: usize,
     /// Encoded changes that are not hashed yet. They are gathered because CRC-32C is faster on long inputs.
@@ -82,12 +81,11 @@ impl ChangeHasher {
         if self.unhashed.len() >= HASHED_AT_ONCE_BYTES {
             self.flush();
         }
-        let id = MvccChangeId::from(change.id);
-        self.first_change.get_or_insert(id);
+        self.first_change.get_or_insert(change.id);
         let len_before = self.unhashed.len();
-        self.unhashed.put_i64(id.main.0);
+        self.unhashed.put_i64(change.id.revision.0);
         self.unhashed.put_u8(b'_');
-        self.unhashed.put_u64(id.sub.into());
+        self.unhashed.put_u64(change.id.sub.into());
         if !change.is_live {
             self.unhashed.put_u8(b't');
         }
@@ -156,12 +154,12 @@ impl HashScan {
             replaced: None,
             live_key_search: Walk::new(
                 UserKeyBounds::all(),
-                MvccChangeId::last_of(revision),
+                ChangeId::last_of(revision),
                 Direction::Ascending,
             ),
             later: ChangeHasher::default(),
             earlier: ChangeHasher::default(),
-            next_change: MvccChangeId::first_of(Revision(0)),
+            next_change: ChangeId::first_of(Revision(0)),
         }
     }
 
@@ -211,7 +209,7 @@ impl HashScan {
         // Find all overwritten or deleted versions that HashKV skips. That may take several calls. If this scan passes the
         // compacted revision, it goes on to `revision`, and so it hashes the end of the history.
         let hash_if_later = |change: &HistoryChange<'_>| {
-            let is_later = MvccChangeId::from(change.id).main > (*compacted).max(Revision(0));
+            let is_later = change.id.revision > (*compacted).max(Revision(0));
             let bytes = if is_later { later.add(change) } else { change.value.len() };
             // Twice the usual overhead, since each change also causes a look-up.
             2 * CHANGE_COST_BYTES + bytes
@@ -220,9 +218,9 @@ impl HashScan {
             return Ok(false);
         }
         let is_earlier =
-            |id: &MvccChangeId| id.main <= *revision && Some(*id) != later.first_change;
-        let mut changes = reader.changes((*next_change).into())?;
-        while let Some(id) = changes.peek()?.map(MvccChangeId::from).filter(is_earlier) {
+            |id: &ChangeId| id.revision <= *revision && Some(*id) != later.first_change;
+        let mut changes = reader.changes(*next_change)?;
+        while let Some(id) = changes.peek()?.filter(is_earlier) {
             if budget_bytes == 0 {
                 *next_change = id;
                 return Ok(false);
@@ -234,7 +232,7 @@ impl HashScan {
                 continue;
             }
             let change = changes.try_next()?.expect("invariant: it was peeked");
-            if id.main > *compacted || change.is_live {
+            if id.revision > *compacted || change.is_live {
                 budget_bytes = budget_bytes.saturating_sub(earlier.add(&change));
             }
         }
@@ -249,7 +247,7 @@ pub struct StoreHash {
     hash: u32,
     /// The next key to hash in the store's unversioned tables, such as leases and users. `None` once all are hashed.
     next_table_key: Option<Vec<u8>>,
-    next_change: urd_engine::ChangeId,
+    next_change: ChangeId,
 }
 
 impl StoreHash {

@@ -8,11 +8,10 @@ use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
-use urd_engine::Checked;
+use urd_engine::{ChangeId, Checked};
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 
-use super::change_id::MvccChangeId;
 use super::draft::{DeferredRead, OPERATION_BYTES, ResponseDraft};
 use super::encoding::{
     KVS_TAG, KeyValueFields, KeyValueShape, delimited_field_bytes, encode_tagged,
@@ -252,7 +251,7 @@ enum Piece {
 
 #[derive(Debug)]
 struct LongValue {
-    id: MvccChangeId,
+    id: ChangeId,
     /// Number of the value's bytes that were already written to the response.
     written_bytes: usize,
     /// A long value, decompressed once for all parts of the response. `None` if it is stored plain, or too long to keep.

@@ -56,7 +56,6 @@ pub mod watch;
 mod alarm;
 mod application;
 mod apply;
-mod change_id;
 mod changes;
 mod check;
 mod compactions;
@@ -101,7 +100,7 @@ mod work;
 #[cfg(test)]
 mod tests;
 
-pub use changes::{ChangeBlock, ChangeKeyValue, ChangePlace, HistoryMeasure};
+pub use changes::{ChangeBlock, ChangeKeyValue, ChangePlace, HistoryMeasure, for_each_kept_change};
 pub use check::{check, check_records};
 pub use draft::ResponseDraft;
 pub use fault::StoreFault;
@@ -109,7 +108,7 @@ pub use hash::{HashKv, HashScan, StoreHash};
 pub use large::{LargeMessage, LargeRead};
 pub use meta::Stamp;
 pub use outcome::{CommandOutcome, CommandResponse};
-pub use prefetch::{LookUp, prefetch};
+pub use prefetch::{LookUp, look_up_puts, prefetch, prefetch_leases, request_leaves};
 pub use range_scan::{RangeScan, RangeStart, RangeStep, RangeTail};
 pub use record::{KeyRecord, VersionRecord};
 pub use store::Store;

@@ -8,11 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message;
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
-use urd_engine::{Checked, Damage, Engine};
+use urd_engine::{ChangeId, Checked, Damage, Engine};
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::AlarmMember;
 
-use super::change_id::MvccChangeId;
 use super::compressed::compress_if_worthwhile;
 use super::fault::StoreFault;
 use super::lease::Lease;
@@ -161,7 +160,7 @@ impl ImportedTables {
 /// The newest changes of live keys that name a missing lease. As in etcd, such a key is kept without a lease.
 #[derive(Clone, Debug, Default)]
 pub struct Orphans {
-    changes: BTreeSet<MvccChangeId>,
+    changes: BTreeSet<ChangeId>,
 }
 
 /// A store that is being built from changes, which arrive in the order of revisions.
@@ -169,7 +168,7 @@ pub struct Orphans {
 pub struct Loader {
     engine: Engine,
     orphans: Orphans,
-    last_change: Option<MvccChangeId>,
+    last_change: Option<ChangeId>,
     scratch: Scratch,
     compression_buffer: Vec<u8>,
 }
@@ -204,7 +203,7 @@ impl Loader {
             let lease = if orphans.changes.contains(&change_id) { Lease::NONE } else { put.lease };
             KeyRecord { lease, value: compress_if_worthwhile(put.value, compression_buffer), ..put }
         });
-        KeyWriter::new(engine, scratch, change_id.main).write_copied(
+        KeyWriter::new(engine, scratch, change_id.revision).write_copied(
             change_id,
             change.key,
             put.as_ref(),
@@ -228,9 +227,7 @@ impl Loader {
             if !tables.leases.contains(&lease) {
                 // Nothing is written here: this only finds the key's newest change.
                 let (_, newest) = self.engine.look_up_for_write(key)?;
-                orphans
-                    .changes
-                    .insert(newest.expect("invariant: an attached key is live").id.into());
+                orphans.changes.insert(newest.expect("invariant: an attached key is live").id);
             }
         }
         Ok(if orphans.changes.len() > self.orphans.changes.len() { Some(orphans) } else { None })
@@ -264,8 +261,8 @@ impl Loader {
 /// Validates an imported change, and checks that it comes after `last_change`. Returns its id, and stores that in `last_change`.
 fn check_next_change<E>(
     change: &ImportedChange<'_>,
-    last_change: &mut Option<MvccChangeId>,
-) -> Result<MvccChangeId, LoadError<E>> {
+    last_change: &mut Option<ChangeId>,
+) -> Result<ChangeId, LoadError<E>> {
     let refused = |reason| LoadError::Change { revision: change.revision, sub: change.sub, reason };
     let id = checked_change_id(change).map_err(refused)?;
     if last_change.replace(id) >= Some(id) {
@@ -275,7 +272,7 @@ fn check_next_change<E>(
 }
 
 /// The id of an imported change. Fails if its key is empty, or a revision or its version is out of range.
-fn checked_change_id(change: &ImportedChange<'_>) -> Result<MvccChangeId, &'static str> {
+fn checked_change_id(change: &ImportedChange<'_>) -> Result<ChangeId, &'static str> {
     let main = change.revision;
     let is_in_range = u64::try_from(main.0).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);
     let sub = match u32::try_from(change.sub) {
@@ -293,5 +290,5 @@ fn checked_change_id(change: &ImportedChange<'_>) -> Result<MvccChangeId, &'stat
             return Err("version out of range");
         }
     }
-    Ok(MvccChangeId { main, sub })
+    Ok(ChangeId { revision: main, sub })
 }

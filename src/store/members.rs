@@ -117,11 +117,12 @@ impl Members {
         self.list.is_empty()
     }
 
-    pub(super) fn removed(&self) -> &[MemberId] {
+    /// The ids of the removed members, in ascending order.
+    pub fn removed(&self) -> &[MemberId] {
         &self.removed
     }
 
-    pub(super) fn is_removed(&self, id: MemberId) -> bool {
+    pub fn is_removed(&self, id: MemberId) -> bool {
         self.removed.binary_search(&id).is_ok()
     }
 

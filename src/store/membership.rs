@@ -17,7 +17,6 @@ use super::keys;
 use super::members::{Member, Members, remove_member, write_member};
 use super::outcome::CommandResponse;
 use super::state::StoreState;
-use super::view::View;
 
 struct MembershipEditor<'a> {
     engine: &'a mut Engine,
@@ -177,11 +176,5 @@ fn response(state: &StoreState, command: &Command) -> CommandResponse {
         // No client waits for these two, so they share a response without content.
         Command::ClusterVersion(_) | Command::Identify(_) => CommandResponse::ClusterVersion,
         _ => unreachable!("invariant: the caller hands over requests about members"),
-    }
-}
-
-impl View {
-    pub fn is_removed(&self, id: MemberId) -> bool {
-        self.members().is_removed(id)
     }
 }

@@ -12,10 +12,9 @@ use std::task::Poll;
 use urd_base::coverage::RarePath;
 use urd_base::error::Rejected;
 use urd_base::ids::{LeaseId, Revision};
-use urd_engine::{Checked, Engine, EngineReader, InsertionPoint};
+use urd_engine::{ChangeId, Checked, Engine, EngineReader, InsertionPoint};
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
-use super::change_id::MvccChangeId;
 use super::compressed::ValueEncoding;
 use super::failure::RequestFailure;
 use super::keys;
@@ -83,10 +82,10 @@ impl<'a> KeyWriter<'a> {
     }
 
     /// The last change so far, of this request or an earlier one.
-    pub(super) fn last_change(&self) -> MvccChangeId {
+    pub(super) fn last_change(&self) -> ChangeId {
         match self.change_count.checked_sub(1) {
-            Some(sub) => MvccChangeId { main: self.revision_before.next(), sub },
-            None => MvccChangeId::last_of(self.revision_before),
+            Some(sub) => ChangeId { revision: self.revision_before.next(), sub },
+            None => ChangeId::last_of(self.revision_before),
         }
     }
 
@@ -95,8 +94,8 @@ impl<'a> KeyWriter<'a> {
     }
 
     /// The id for the request's next key change: the request's new revision, and the next sub-revision.
-    fn take_next_change_id(&mut self) -> MvccChangeId {
-        let change = MvccChangeId { main: self.revision_before.next(), sub: self.change_count };
+    fn take_next_change_id(&mut self) -> ChangeId {
+        let change = ChangeId { revision: self.revision_before.next(), sub: self.change_count };
         self.change_count =
             self.change_count.checked_add(1).expect("invariant: fewer keys than u32::MAX");
         change
@@ -109,7 +108,7 @@ impl<'a> KeyWriter<'a> {
         let lease_before = previous.map_or(Lease::NONE, |previous| previous.lease);
         let lease = if request.ignore_lease { lease_before } else { LeaseId(request.lease) };
         let (create_revision, version) =
-            previous.map_or((change_id.main, 1), |it| (it.create_revision, it.version + 1));
+            previous.map_or((change_id.revision, 1), |it| (it.create_revision, it.version + 1));
         // With `ignore_value` the old value is copied, because it borrows from the engine that is about to be written.
         let old_value;
         let value = match previous {
@@ -130,7 +129,7 @@ impl<'a> KeyWriter<'a> {
     /// the key may be missing. `change_id` must be later than all stored changes. Without a record, the change is a deletion.
     pub(super) fn write_copied(
         &mut self,
-        change_id: MvccChangeId,
+        change_id: ChangeId,
         key: &[u8],
         record: Option<&KeyRecord<'_>>,
     ) -> Checked<()> {
@@ -161,7 +160,7 @@ impl<'a> KeyWriter<'a> {
         &mut self,
         insertion_point: InsertionPoint,
         lease_before: LeaseId,
-        change_id: MvccChangeId,
+        change_id: ChangeId,
         key: &[u8],
         record: Option<&KeyRecord<'_>>,
     ) {
@@ -254,14 +253,14 @@ impl<'a> KeyWriter<'a> {
 pub(super) fn append(
     engine: &mut Engine,
     insertion_point: InsertionPoint,
-    change_id: MvccChangeId,
+    change_id: ChangeId,
     key: &[u8],
     record: Option<&KeyRecord<'_>>,
     metadata: &mut Vec<u8>,
 ) {
-    let Some(record) = record else { return engine.delete(insertion_point, change_id.into(), key) };
+    let Some(record) = record else { return engine.delete(insertion_point, change_id, key) };
     record.encode_metadata_and_length(change_id, metadata);
-    engine.put(insertion_point, change_id.into(), key, metadata, record.value.stored_bytes());
+    engine.put(insertion_point, change_id, key, metadata, record.value.stored_bytes());
 }
 
 /// Checks that a put's lease exists, and that its key exists if the put has `ignore_value` or `ignore_lease`.

@@ -139,11 +139,3 @@ fn for_each_operation(response: &mut Operation, visit: &mut impl FnMut(&mut Oper
         for_each_operation(nested, visit);
     }
 }
-
-impl View {
-    /// Fills in all key-values of a draft response at once. Call it on the first view published after the request was applied.
-    pub fn complete(&self, response: CommandResponse) -> Checked<CommandResponse> {
-        let CommandResponse::Draft(draft) = response else { return Ok(response) };
-        Ok(draft.complete(self, usize::MAX)?.expect("invariant: work is left"))
-    }
-}

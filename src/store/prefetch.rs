@@ -74,36 +74,34 @@ fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-impl View {
-    /// Looks up the newest version of each key that `batch` puts in its commands at the positions `commands`, a group of commands
-    /// at a time. `residence` says whether the index is in memory or on disk.
-    pub fn look_up(
-        &self,
-        batch: &Batch,
-        mut commands: Range<usize>,
-        residence: Residence,
-    ) -> Vec<LookUp> {
-        let mut look_ups = Vec::new();
-        while !commands.is_empty() {
-            let look_up = LookUp::of(self.snapshot(), batch, commands.clone(), residence);
-            commands.start = look_up.commands.end;
-            look_ups.push(look_up);
-        }
-        look_ups
+/// Looks up the newest version of each key that `batch` puts in its commands at the positions `commands`, a group of commands
+/// at a time. `residence` says whether the index is in memory or on disk.
+pub fn look_up_puts(
+    view: &View,
+    batch: &Batch,
+    mut commands: Range<usize>,
+    residence: Residence,
+) -> Vec<LookUp> {
+    let mut look_ups = Vec::new();
+    while !commands.is_empty() {
+        let look_up = LookUp::of(view.snapshot(), batch, commands.clone(), residence);
+        commands.start = look_up.commands.end;
+        look_ups.push(look_up);
     }
+    look_ups
+}
 
-    /// Asks the kernel to read the index leaves of all keys that `commands` put, so that the disk reads them in parallel.
-    pub fn request_leaves(&self, commands: &[Command]) {
+/// Asks the kernel to read the index leaves of all keys that `commands` put, so that the disk reads them in parallel.
+pub fn request_leaves(view: &View, commands: &[Command]) {
+    // A damaged file is ignored here: the read that needs these pages will report it.
+    view.snapshot().request_keys(put_keys(commands)).ok();
+}
+
+/// Prefetches the records of `leases`, and up to `keys_max` attached keys of each.
+pub fn prefetch_leases(view: &View, leases: &[LeaseId], keys_max: usize) {
+    for &id in leases {
         // A damaged file is ignored here: the read that needs these pages will report it.
-        self.snapshot().request_keys(put_keys(commands)).ok();
-    }
-
-    /// Prefetches the records of `leases`, and up to `keys_max` attached keys of each.
-    pub fn prefetch_leases(&self, leases: &[LeaseId], keys_max: usize) {
-        for &id in leases {
-            // A damaged file is ignored here: the read that needs these pages will report it.
-            black_box((self.lease(id).ok(), self.count_attached(id, keys_max).ok()));
-        }
+        black_box((view.lease(id).ok(), view.count_attached(id, keys_max).ok()));
     }
 }
 

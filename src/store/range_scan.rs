@@ -3,11 +3,10 @@
 use bytes::BytesMut;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::Checked;
+use urd_engine::{ChangeId, Checked};
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_proto::mvccpb::KeyValue;
 
-use super::change_id::MvccChangeId;
 use super::encoding::{KeyValueFields, KeyValueShape, header, to_key_value};
 use super::failure::{RequestFailure, separate_damage};
 use super::record::LiveKeyValue;
@@ -93,7 +92,7 @@ impl RangeScan {
 /// Prepares the scan of a range request at its revision. Fails for a compacted or future revision.
 #[inline]
 fn new_scan(view: &View, request: &RangeRequest) -> Result<Scan, RequestFailure> {
-    let until = MvccChangeId::last_of(view.meta().revision_to_read(Revision(request.revision))?);
+    let until = ChangeId::last_of(view.meta().revision_to_read(Revision(request.revision))?);
     Scan::new(view, request, until)
 }
 

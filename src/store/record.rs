@@ -12,9 +12,8 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::{LeaseId, Revision};
-use urd_engine::{Checked, EngineReader, HistoryChange, IndexEntry};
+use urd_engine::{ChangeId, Checked, EngineReader, HistoryChange, IndexEntry};
 
-use super::change_id::MvccChangeId;
 use super::value::{StoredValue, UnreadValue, ValueForm};
 
 const HAS_LEASE: u8 = 1 << 1;
@@ -39,7 +38,7 @@ pub type KeyRecord<'a> = VersionRecord<StoredValue<'a>>;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LiveKeyValue<'a, V = UnreadValue<'a>> {
     pub(super) key: &'a [u8],
-    pub(super) id: MvccChangeId,
+    pub(super) id: ChangeId,
     pub(super) record: VersionRecord<V>,
 }
 
@@ -53,14 +52,14 @@ impl<'a> LiveKeyValue<'a> {
         if !entry.is_live {
             return None;
         }
-        let id = MvccChangeId::from(entry.id);
         // After the metadata, the index entry has the value's uncompressed length.
         let make_value = |form, mut after_metadata: &[u8]| {
             let len = decode_varint(&mut after_metadata).expect(CHECKED_WHEN_STORED) as usize;
             UnreadValue { form, len, reader, id: entry.id }
         };
-        let record = VersionRecord::read(id, entry.payload, make_value).expect(CHECKED_WHEN_STORED);
-        Some(Self { key: entry.key, id, record })
+        let record =
+            VersionRecord::read(entry.id, entry.payload, make_value).expect(CHECKED_WHEN_STORED);
+        Some(Self { key: entry.key, id: entry.id, record })
     }
 
     /// This key-value with the bytes of its value, from the history.
@@ -85,29 +84,29 @@ impl<'a> LoadedKeyValue<'a> {
         if !change.is_live {
             return None;
         }
-        let id = MvccChangeId::from(change.id);
         let make_value = |form, _| StoredValue::stored(form, change.value);
-        let record = KeyRecord::read(id, change.metadata, make_value).expect(CHECKED_WHEN_STORED);
-        Some(Self { key: change.key, id, record })
+        let record =
+            KeyRecord::read(change.id, change.metadata, make_value).expect(CHECKED_WHEN_STORED);
+        Some(Self { key: change.key, id: change.id, record })
     }
 
     /// Reads the key-value that change `id` wrote. Panics if `reader` lacks that change, or if it is a deletion.
-    pub(super) fn read_existing(reader: &'a EngineReader, id: MvccChangeId) -> Checked<Self> {
-        let live = reader.change(id.into())?.and_then(|change| Self::of_change(&change));
+    pub(super) fn read_existing(reader: &'a EngineReader, id: ChangeId) -> Checked<Self> {
+        let live = reader.change(id)?.and_then(|change| Self::of_change(&change));
         Ok(live.expect("invariant: a snapshot keeps its versions"))
     }
 }
 
 impl<V> LiveKeyValue<'_, V> {
     pub(super) fn mod_revision(&self) -> Revision {
-        self.id.main
+        self.id.revision
     }
 }
 
 /// Checks a stored change for damage: a put's metadata must decode, and its value must decompress to the recorded length.
 pub(super) fn is_valid_change(change: &HistoryChange<'_>) -> bool {
     let mut recorded_length = None;
-    let record = KeyRecord::read(change.id.into(), change.metadata, |form, mut rest| {
+    let record = KeyRecord::read(change.id, change.metadata, |form, mut rest| {
         recorded_length = decode_varint(&mut rest).ok();
         StoredValue::stored(form, change.value)
     });
@@ -122,27 +121,27 @@ impl<V> VersionRecord<V> {
     /// closure `make_value` gets the value's compression and the bytes after the metadata. `None` if the metadata are invalid.
     #[inline]
     pub(super) fn read<'a>(
-        change_id: MvccChangeId,
+        change_id: ChangeId,
         bytes: &'a [u8],
         make_value: impl FnOnce(ValueForm, &'a [u8]) -> V,
     ) -> Option<Self> {
         let (&flags, mut rest) = bytes.split_first()?;
         let mut next_varint = || decode_varint(&mut rest).ok().map(u64::cast_signed);
         // The create revision is stored as its distance from the change's revision.
-        let age = next_varint().filter(|age| (0..=change_id.main.0).contains(age))?;
+        let age = next_varint().filter(|age| (0..=change_id.revision.0).contains(age))?;
         let version = next_varint().filter(|version| *version >= 0)?;
         let lease = LeaseId(if flags & HAS_LEASE == 0 { 0 } else { next_varint()? });
         let value = make_value(ValueForm::from_number(flags >> FORM_SHIFT)?, rest);
-        Some(Self { create_revision: Revision(change_id.main.0 - age), version, lease, value })
+        Some(Self { create_revision: Revision(change_id.revision.0 - age), version, lease, value })
     }
 }
 
 impl KeyRecord<'_> {
     /// Clears `buffer` and encodes the key-value's metadata into it: flags, create revision, version and lease.
     #[inline]
-    pub(super) fn encode_metadata(&self, change_id: MvccChangeId, buffer: &mut Vec<u8>) {
+    pub(super) fn encode_metadata(&self, change_id: ChangeId, buffer: &mut Vec<u8>) {
         debug_assert!(
-            self.create_revision <= change_id.main,
+            self.create_revision <= change_id.revision,
             "invariant: a key is created before it is changed"
         );
         buffer.clear();
@@ -150,7 +149,7 @@ impl KeyRecord<'_> {
         let lease_flag = if has_lease { HAS_LEASE } else { 0 };
         buffer.push(lease_flag | (self.value.form() as u8) << FORM_SHIFT);
         // The create revision is stored as its distance from the change's revision.
-        encode_varint((change_id.main.0 - self.create_revision.0) as u64, buffer);
+        encode_varint((change_id.revision.0 - self.create_revision.0) as u64, buffer);
         encode_varint(self.version as u64, buffer);
         if has_lease {
             encode_varint(self.lease.0 as u64, buffer);
@@ -158,7 +157,7 @@ impl KeyRecord<'_> {
     }
 
     #[inline]
-    pub(super) fn encode_metadata_and_length(&self, change_id: MvccChangeId, buffer: &mut Vec<u8>) {
+    pub(super) fn encode_metadata_and_length(&self, change_id: ChangeId, buffer: &mut Vec<u8>) {
         self.encode_metadata(change_id, buffer);
         encode_varint(self.value.len() as u64, buffer);
     }

@@ -15,11 +15,10 @@ use std::ops::ControlFlow;
 
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::{Checked, EngineReader};
+use urd_engine::{ChangeId, Checked, EngineReader};
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
-use super::change_id::MvccChangeId;
 use super::count::Counter;
 use super::encoding::KeyValueShape;
 use super::failure::RequestFailure;
@@ -124,7 +123,7 @@ impl Scan {
     pub(super) fn new(
         view: &View,
         request: &RangeRequest,
-        until: MvccChangeId,
+        until: ChangeId,
     ) -> Result<Self, RequestFailure> {
         let order = SortOrder::try_from(request.sort_order);
         let order = order.map_err(|_| Rejected::InvalidSortOption)?;
@@ -138,7 +137,7 @@ impl Scan {
         // revision, in steps for a past one.
         let counter = if !may_stop_early(request) {
             Counter::by_visiting()
-        } else if until == MvccChangeId::last_of(view.revision()) {
+        } else if until == ChangeId::last_of(view.revision()) {
             let (from, to) = bounds.range();
             Counter::known(reader.count(from, to)?)
         } else {

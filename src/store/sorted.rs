@@ -6,10 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use urd_engine::{Checked, EngineReader};
+use urd_engine::{ChangeId, Checked, EngineReader};
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
-use super::change_id::MvccChangeId;
 use super::encoding::{KeyValueFields, KeyValueShape};
 use super::record::LiveKeyValue;
 use super::walk::{WalkProgress, find_at};
@@ -43,7 +42,7 @@ impl SortKey {
 #[derive(Clone, Debug)]
 struct SortedKey {
     key: Box<[u8]>,
-    id: MvccChangeId,
+    id: ChangeId,
     /// Size of the key-value in the response.
     encoded_bytes: u64,
 }

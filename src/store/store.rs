@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use urd_base::ids::{Index, MemberId, Revision, Term};
+use urd_base::ids::{Index, Revision, Term};
 use urd_engine::{
     AllowedJobs, Checked, Damage, Disk, Engine, EngineError, EngineJob, EngineReader,
     EngineStatistics, JobKind, JobResult, JobStatistics,
@@ -418,11 +418,6 @@ impl Store {
     /// The members as of the last applied entry, published or not.
     pub fn members(&self) -> &Members {
         &self.state.members
-    }
-
-    /// Whether a member was removed, as of the last applied entry.
-    pub fn is_removed(&self, id: MemberId) -> bool {
-        self.state.members.is_removed(id)
     }
 
     /// The users and roles as of the last applied entry, published or not.

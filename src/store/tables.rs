@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use urd_base::ids::{LeaseId, MemberId};
+use urd_base::ids::LeaseId;
 use urd_engine::Checked;
 
 use super::keys;
@@ -23,6 +23,27 @@ pub enum ExportedTable {
 }
 
 impl ExportedTable {
+    /// Calls `visit` for the table's records, with the keys and in the order of etcd's bucket, until it returns false. Begins
+    /// at the bucket's key `from`; empty means the first.
+    pub fn for_each_entry(
+        self,
+        view: &View,
+        from: &[u8],
+        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Checked<()> {
+        for Range { start, end } in self.engine_ranges(from) {
+            let mut cursor = view.snapshot().cursor_in(&start, end)?;
+            while let Some((engine_key, value)) = cursor.try_next()?
+                && let Some(key) = self.bucket_key(engine_key)
+            {
+                if !visit(&key, value) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The ranges of the engine's keys that hold this table's records, in the order of etcd's bucket. They begin at `from`, which
     /// is a key of that bucket.
     fn engine_ranges(self, from: &[u8]) -> Vec<Range<Vec<u8>>> {
@@ -56,31 +77,4 @@ impl ExportedTable {
 /// The lease id in a key of etcd's bucket. An empty key gives 0, the lowest id, since etcd sorts ids as unsigned numbers.
 fn lease_id_in(key: &[u8]) -> LeaseId {
     LeaseId(key.try_into().map_or(0, i64::from_be_bytes))
-}
-
-impl View {
-    /// Calls `visit` for the records of a table, with the keys and in the order of etcd's bucket, until it returns false. Begins
-    /// at the bucket's key `from`; empty means the first.
-    pub fn for_each_entry(
-        &self,
-        table: ExportedTable,
-        from: &[u8],
-        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
-    ) -> Checked<()> {
-        for Range { start, end } in table.engine_ranges(from) {
-            let mut cursor = self.snapshot().cursor_in(&start, end)?;
-            while let Some((engine_key, value)) = cursor.try_next()?
-                && let Some(key) = table.bucket_key(engine_key)
-            {
-                if !visit(&key, value) {
-                    return Ok(());
-                }
-            }
-        }
-        Ok(())
-    }
-
-    pub fn removed_members(&self) -> Vec<MemberId> {
-        self.members().removed().to_vec()
-    }
 }

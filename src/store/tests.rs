@@ -75,7 +75,9 @@ impl Feed {
     fn apply_all(&mut self, commands: &[&Command]) -> Vec<CommandOutcome> {
         let outcomes = self.apply_in_slices(commands, usize::MAX, |_| {});
         let mut complete = |response| match response {
-            CommandResponse::Draft(_) => self.store.publish().complete(response).unwrap(),
+            CommandResponse::Draft(draft) => {
+                draft.complete(&self.store.publish(), usize::MAX).unwrap().expect("work is left")
+            }
             whole => whole,
         };
         outcomes.into_iter().map(|outcome| outcome.map(&mut complete)).collect()

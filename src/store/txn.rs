@@ -19,14 +19,13 @@ use bytes::Bytes;
 use urd_base::coverage::RarePath;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::{Checked, EngineReader};
+use urd_engine::{ChangeId, Checked, EngineReader};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
 use urd_proto::etcdserverpb::{
     RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
-use super::change_id::MvccChangeId;
 use super::compare::Compares;
 use super::draft::{Drafting, OPERATION_BYTES, ResponseDraft};
 use super::encoding::header;
@@ -292,7 +291,7 @@ impl TxnRead {
             let Request::RequestRange(range) = request else {
                 unreachable!("invariant: no writes")
             };
-            Poll::Ready(Ok(drafting.defer_range(range, MvccChangeId::last_of(newest), work)))
+            Poll::Ready(Ok(drafting.defer_range(range, ChangeId::last_of(newest), work)))
         };
         let response = ready!(progress.run_branch(request, 0, &mut work, &mut run_operation))?;
         let response = TxnResponse { header: header(newest), ..response };

@@ -3,9 +3,8 @@
 use std::ops::ControlFlow;
 
 use urd_base::ids::Revision;
-use urd_engine::Checked;
+use urd_engine::{ChangeId, Checked};
 
-use super::change_id::MvccChangeId;
 use super::record::{KeyRecord, LiveKeyValue, LoadedKeyValue};
 use super::store::Store;
 use super::view::View;
@@ -34,7 +33,7 @@ pub fn for_each_version<B>(
     {
         let live = LiveKeyValue::of_entry(reader, entry).map(|live| live.load()).transpose()?;
         let value = live.map(|live| live.record);
-        let MvccChangeId { main: mod_revision, sub } = entry.id.into();
+        let ChangeId { revision: mod_revision, sub } = entry.id;
         let flow = visit(StoredVersion { key: entry.key.to_vec(), mod_revision, sub, value });
         if flow.is_break() {
             return Ok(flow);
@@ -49,9 +48,9 @@ pub fn for_each_change<B>(
     first: Revision,
     mut visit: impl FnMut(StoredVersion<'_>) -> ControlFlow<B>,
 ) -> Checked<ControlFlow<B>> {
-    let mut changes = store.engine().changes(MvccChangeId::first_of(first).into())?;
+    let mut changes = store.engine().changes(ChangeId::first_of(first))?;
     while let Some(change) = changes.try_next()? {
-        let MvccChangeId { main: mod_revision, sub } = change.id.into();
+        let ChangeId { revision: mod_revision, sub } = change.id;
         let value = LoadedKeyValue::of_change(&change).map(|live| live.record);
         let flow = visit(StoredVersion { key: change.key.to_vec(), mod_revision, sub, value });
         if flow.is_break() {

@@ -8,9 +8,8 @@ use std::task::Poll;
 
 use urd_base::ids::Revision;
 pub(super) use urd_engine::Direction;
-use urd_engine::{Checked, EngineReader, IndexEntry};
+use urd_engine::{ChangeId, Checked, EngineReader, IndexEntry};
 
-use super::change_id::MvccChangeId;
 use super::record::LiveKeyValue;
 use super::work::spend;
 
@@ -60,7 +59,7 @@ pub(super) enum WalkProgress {
 #[derive(Clone, Debug)]
 pub(super) struct Walk {
     /// The walk sees the keys as they were right after this change; later changes are invisible.
-    until: MvccChangeId,
+    until: ChangeId,
     direction: Direction,
     /// The part of the range that the walk has yet to visit.
     unvisited: UserKeyBounds,
@@ -70,7 +69,7 @@ pub(super) struct Walk {
 
 impl Walk {
     /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
-    pub(super) fn new(bounds: UserKeyBounds, until: MvccChangeId, direction: Direction) -> Self {
+    pub(super) fn new(bounds: UserKeyBounds, until: ChangeId, direction: Direction) -> Self {
         Self { until, direction, unvisited: bounds, reads_values: false }
     }
 
@@ -99,12 +98,11 @@ impl Walk {
         mut visit: impl FnMut(LiveKeyValue<'_>) -> Checked<ControlFlow<(), usize>>,
     ) -> Checked<WalkProgress> {
         let (from, to) = self.unvisited.range();
-        let until = self.until.into();
         let is_ascending = self.direction == Direction::Ascending;
         let mut keys = if is_ascending {
-            reader.keys_from(from, until)?
+            reader.keys_from(from, self.until)?
         } else {
-            reader.keys_before(to, until)?
+            reader.keys_before(to, self.until)?
         };
         let is_within =
             |key: &[u8]| if is_ascending { to.is_none_or(|to| key < to) } else { key >= from };
@@ -174,7 +172,7 @@ pub(super) fn walk_newest<'a>(
         }
         return Poll::Ready(Ok(()));
     }
-    let mut keys = reader.keys_from(&unvisited.from, urd_engine::ChangeId::MAX)?;
+    let mut keys = reader.keys_from(&unvisited.from, ChangeId::MAX)?;
     let mut is_first = true;
     while let Some(live) =
         keys.next_live(unvisited.to.as_deref())?.and_then(|it| LiveKeyValue::of_entry(reader, it))
@@ -196,9 +194,9 @@ pub(super) fn walk_newest<'a>(
 pub(super) fn find_at<'a>(
     reader: &'a EngineReader,
     key: &[u8],
-    until: MvccChangeId,
+    until: ChangeId,
 ) -> Checked<Option<LiveKeyValue<'a>>> {
-    Ok(reader.find(key, until.into())?.and_then(|entry| LiveKeyValue::of_entry(reader, entry)))
+    Ok(reader.find(key, until)?.and_then(|entry| LiveKeyValue::of_entry(reader, entry)))
 }
 
 /// The newest version of a key, unless it is deleted.
@@ -207,9 +205,7 @@ pub(super) fn find_newest<'a>(
     reader: &'a EngineReader,
     key: &[u8],
 ) -> Checked<Option<LiveKeyValue<'a>>> {
-    Ok(reader
-        .find(key, urd_engine::ChangeId::MAX)?
-        .and_then(|entry| LiveKeyValue::of_entry(reader, entry)))
+    find_at(reader, key, ChangeId::MAX)
 }
 
 /// Whether `change` is the newest of its key at `revision`, which must not be before the last finished compaction.
@@ -218,7 +214,5 @@ pub(super) fn is_newest_at(
     change: &urd_engine::HistoryChange<'_>,
     revision: Revision,
 ) -> Checked<bool> {
-    Ok(reader
-        .find(change.key, MvccChangeId::last_of(revision).into())?
-        .is_some_and(|it| it.id == change.id))
+    Ok(reader.find(change.key, ChangeId::last_of(revision))?.is_some_and(|it| it.id == change.id))
 }

@@ -8,11 +8,10 @@ use std::ops::{ControlFlow, Range};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encoded_len_varint;
 use urd_base::ids::Revision;
-use urd_engine::Checked;
+use urd_engine::{ChangeId, Checked};
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
-use super::change_id::MvccChangeId;
 use super::encoding::{
     KeyValueFields, KeyValueShape, MOD_REVISION_TAG, bytes_field_len, delimited_field_bytes,
     encode_key, encode_tagged, to_key_value,
@@ -32,23 +31,22 @@ const PREV_KV_TAG: u8 = 3 << 3 | 2;
 
 /// The place of a change in the order of all changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WatchPosition(MvccChangeId);
+pub struct WatchPosition(ChangeId);
 
 impl WatchPosition {
     pub fn first_of(revision: Revision) -> Self {
         // Clamp to 0, because a client may request a negative revision.
-        Self(MvccChangeId::first_of(revision.max(Revision(0))))
+        Self(ChangeId::first_of(revision.max(Revision(0))))
     }
 
     pub fn revision(self) -> Revision {
-        self.0.main
+        self.0.revision
     }
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct WatchedChange<'a> {
     pub key: &'a [u8],
-    id: MvccChangeId,
     stored: urd_engine::HistoryChange<'a>,
 }
 
@@ -58,11 +56,11 @@ impl WatchedChange<'_> {
     }
 
     pub fn revision(&self) -> Revision {
-        self.id.main
+        self.stored.id.revision
     }
 
     pub fn position(&self) -> WatchPosition {
-        WatchPosition(self.id)
+        WatchPosition(self.stored.id)
     }
 }
 
@@ -97,12 +95,11 @@ pub fn walk_changes(
     end: Revision,
     mut visit: impl FnMut(WatchedChange<'_>) -> Checked<ControlFlow<()>>,
 ) -> Checked<Option<WatchPosition>> {
-    let mut changes = view.snapshot().changes(start.0.into())?;
-    while changes.peek()?.is_some_and(|next| MvccChangeId::from(next).main < end) {
+    let mut changes = view.snapshot().changes(start.0)?;
+    while changes.peek()?.is_some_and(|next| next.revision < end) {
         let stored = changes.try_next()?.expect("invariant: it was peeked");
-        let id = stored.id.into();
-        if visit(WatchedChange { key: stored.key, id, stored })?.is_break() {
-            return Ok(Some(WatchPosition(id)));
+        if visit(WatchedChange { key: stored.key, stored })?.is_break() {
+            return Ok(Some(WatchPosition(stored.id)));
         }
     }
     Ok(None)
@@ -186,13 +183,13 @@ fn find_prev_kv<'a>(
     change: WatchedChange<'_>,
     wants_prev_kv: bool,
 ) -> Checked<Option<LoadedKeyValue<'a>>> {
-    let revision_before = Revision(change.id.main.0 - 1);
+    let revision_before = Revision(change.revision().0 - 1);
     let is_readable =
         wants_prev_kv && revision_before >= view.compacted() && change.stored.previous.is_some();
     if !is_readable {
         return Ok(None);
     }
-    let live = find_at(view.snapshot(), change.key, MvccChangeId::last_of(revision_before))?;
+    let live = find_at(view.snapshot(), change.key, ChangeId::last_of(revision_before))?;
     live.map(|live| live.load()).transpose()
 }
 
@@ -203,7 +200,7 @@ pub fn event(view: &View, change: WatchedChange<'_>, wants_prev_kv: bool) -> Che
     let kv = LoadedKeyValue::of_change(&change.stored).map_or_else(
         || KeyValue {
             key: Bytes::copy_from_slice(change.key),
-            mod_revision: change.id.main.0,
+            mod_revision: change.revision().0,
             ..KeyValue::default()
         },
         copy_key_value,

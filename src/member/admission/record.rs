@@ -38,7 +38,7 @@ impl DiskRecord {
 
     /// The record of a directory whose store was restored from a backup. Reads the whole store.
     pub fn of_restored(disk: DiskId, store: &Store) -> Checked<Self> {
-        Ok(Self { seed: Some(store.view().fingerprint()?), ..Self::new(disk) })
+        Ok(Self { seed: Some(DataFingerprint::of(&store.view())?), ..Self::new(disk) })
     }
 
     /// Chooses the identity of a data directory that has no data. `stored` is the identity that an earlier start left there.

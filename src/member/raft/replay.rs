@@ -159,7 +159,7 @@ pub(super) fn replay<D: ReadDisk>(
 /// Prefetches the store's pages that applying `entries` will read. Skips an invalid entry, which fails when it is applied.
 fn prefetch_pages(view: &View, entries: &[Entry]) {
     for batch in entries.iter().filter_map(|entry| Batch::decode(batch_bytes(entry)).ok()) {
-        view.request_leaves(batch.commands());
+        urd_store::request_leaves(view, batch.commands());
     }
 }
 

@@ -11,7 +11,7 @@ use urd_base::error::Rejected;
 use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
-use urd_engine::{Checked, Engine};
+use urd_engine::{ChangeId, Checked, Engine};
 
 use super::staging::{accept_changes, drop_staged_parts};
 use super::{
@@ -20,7 +20,6 @@ use super::{
     checked_revision,
 };
 use crate::auth;
-use crate::change_id::MvccChangeId;
 use crate::compactions::Compactions;
 use crate::failure::RequestFailure;
 use crate::history::Identify;
@@ -297,7 +296,7 @@ impl Migrator<'_> {
         {
             // Each copied change, put or deletion, is charged like the deletion of a key.
             spend(work, work::DELETED_KEY_COST + change.key.len() + change.value.len());
-            let change_id = MvccChangeId { main: Revision(change.revision), sub: change.sub };
+            let change_id = ChangeId { revision: Revision(change.revision), sub: change.sub };
             // Version 0 means a deletion.
             if change.version == 0 {
                 writer.write_copied(change_id, &change.key, None)?;

@@ -6,10 +6,9 @@ use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_base::limits::NUMBER_MAX;
-use urd_engine::{Checked, Engine};
+use urd_engine::{ChangeId, Checked, Engine};
 
 use super::{Change, Changes, Mirror, checked_revision};
-use crate::change_id::MvccChangeId;
 use crate::failure::RequestFailure;
 use crate::keys;
 use crate::meta::StoreMeta;
@@ -102,9 +101,9 @@ fn are_valid_changes(after: Revision, changes: &[Change]) -> bool {
     if checked_revision(after.0).is_none() {
         return false;
     }
-    let mut last_id = MvccChangeId { main: after, sub: u32::MAX };
+    let mut last_id = ChangeId { revision: after, sub: u32::MAX };
     changes.iter().all(|change| {
-        let id = MvccChangeId { main: Revision(change.revision), sub: change.sub };
+        let id = ChangeId { revision: Revision(change.revision), sub: change.sub };
         let is_in_order = id > last_id;
         last_id = id;
         let is_valid_put =

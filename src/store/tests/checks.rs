@@ -1,9 +1,8 @@
 //! The check finds each kind of damage in an otherwise sound store.
 
 use urd_base::ids::{LeaseId, Revision};
-use urd_engine::Engine;
+use urd_engine::{ChangeId, Engine};
 
-use crate::change_id::MvccChangeId;
 use crate::compactions::Compactions;
 use crate::meta::StoreMeta;
 use crate::mvcc::append;
@@ -61,8 +60,8 @@ impl Bench {
     }
 }
 
-fn at(main: i64) -> MvccChangeId {
-    MvccChangeId::first_of(Revision(main))
+fn at(main: i64) -> ChangeId {
+    ChangeId::first_of(Revision(main))
 }
 
 #[track_caller]
@@ -146,7 +145,7 @@ fn unreadable_records_are_found() {
         let put = |bench: &mut Bench| {
             bench.engine.put(
                 bench.engine.look_up_for_write(b"a").unwrap().0,
-                at(6).into(),
+                at(6),
                 b"a",
                 metadata,
                 b"",

@@ -1,14 +1,14 @@
 //! The encodings of keys and records.
 
 use urd_base::ids::{LeaseId, Revision};
+use urd_engine::ChangeId;
 
 use crate::StoredValue;
-use crate::change_id::MvccChangeId;
 use crate::keys;
 use crate::record::KeyRecord;
 
-fn change(main: i64, sub: u32) -> MvccChangeId {
-    MvccChangeId { main: Revision(main), sub }
+fn change(main: i64, sub: u32) -> ChangeId {
+    ChangeId { revision: Revision(main), sub }
 }
 
 #[test]

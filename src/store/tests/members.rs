@@ -11,6 +11,7 @@ use urd_proto::etcdserverpb::{
 
 use super::{Feed, bytes, compact, ok, put};
 use crate::command::{ClusterVersion, Command, Downgrade, MemberAdd};
+use crate::fingerprint::DataFingerprint;
 use crate::history::Identify;
 use crate::keys::VERSION_KEY;
 use crate::members::is_started;
@@ -107,7 +108,7 @@ fn all_first_members_begin_with_the_same_bytes() {
 
 #[test]
 fn founders_with_other_members_have_another_fingerprint() {
-    let fingerprint = |store: &Store| store.view().fingerprint().unwrap();
+    let fingerprint = |store: &Store| DataFingerprint::of(&store.view()).unwrap();
     let mut elsewhere = Store::new();
     elsewhere.bootstrap(&[first(1, "a"), first(2, "b"), first(4, "c")]).unwrap();
     assert_eq!(fingerprint(&three()), fingerprint(&three()));
@@ -121,9 +122,9 @@ fn the_removal_of_compacted_changes_keeps_the_fingerprint() {
         ok(feed.apply(&Command::Put(put("a", value))));
     }
     ok(feed.apply(&compact(4)));
-    let before = feed.view().fingerprint().unwrap();
+    let before = DataFingerprint::of(&feed.view()).unwrap();
     while !feed.store.run_compaction() {}
-    assert_eq!(feed.view().fingerprint().unwrap(), before);
+    assert_eq!(DataFingerprint::of(&feed.view()).unwrap(), before);
 }
 
 #[test]
@@ -230,7 +231,7 @@ fn a_member_is_added_promoted_and_removed_for_good() {
     let CommandResponse::MemberRemove(response) = ok(feed.apply(&remove(1))) else { panic!() };
     assert_eq!(ids(&response.members), [2, 3, 4]);
     let view = feed.view();
-    assert!(view.is_removed(MemberId(1)) && !view.is_removed(MemberId(2)));
+    assert!(view.members().is_removed(MemberId(1)) && !view.members().is_removed(MemberId(2)));
     for again in [add(1, false), remove(1), promote(1), update(1, url(9)), publish(1, "a", "c")] {
         assert_eq!(feed.apply(&again), Err(Rejected::MemberNotFound), "{again:?}");
     }
@@ -262,7 +263,7 @@ fn invalid_requests_change_nothing() {
         assert_eq!(feed.apply(&command), Err(rejected), "{command:?}");
         assert_eq!(feed.store.members(), &**before.members(), "{command:?}");
     }
-    assert!(!feed.view().is_removed(MemberId(5)));
+    assert!(!feed.view().members().is_removed(MemberId(5)));
     feed.finish();
 }
 
@@ -364,7 +365,7 @@ fn a_member_can_continue_as_the_only_one() {
     let view = feed.store.view();
     assert_eq!(view.members().to_vec(), [own]);
     for other in [1, 3, 4] {
-        assert!(view.is_removed(MemberId(other)), "{other}");
+        assert!(view.members().is_removed(MemberId(other)), "{other}");
     }
     let found = view.range(&super::range("a", "")).unwrap().expect("readable").kvs;
     assert_eq!(found[0].value, bytes("1"));
@@ -377,10 +378,13 @@ fn a_member_can_continue_as_the_only_one() {
 fn a_removed_member_can_continue_as_the_only_one() {
     let mut feed = feed();
     ok(feed.apply(&remove(2)));
-    assert!(feed.store.is_removed(MemberId(2)));
+    assert!(feed.store.members().is_removed(MemberId(2)));
     feed.store.force_new_cluster(&first(2, "b"), 1).unwrap();
     assert_eq!(conf(&feed.store), (vec![2], vec![]));
-    assert!(!feed.store.is_removed(MemberId(2)) && feed.store.is_removed(MemberId(1)));
+    assert!(
+        !feed.store.members().is_removed(MemberId(2))
+            && feed.store.members().is_removed(MemberId(1))
+    );
     feed.finish();
 }
 

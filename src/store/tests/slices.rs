@@ -133,7 +133,7 @@ fn blocks_of_the_history_are_read_as_they_were_measured() {
     let mut revisions = Vec::new();
     for block in blocks.expect("an unbounded step ends it") {
         let mut out = BytesMut::new();
-        view.for_each_change(block.first, block.changes, |place, key_value| {
+        crate::for_each_kept_change(&view, block.first, block.changes, |place, key_value| {
             revisions.push(place.main);
             key_value.encode(&mut out);
         })

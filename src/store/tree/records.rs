@@ -13,12 +13,11 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::Revision;
-use urd_engine::{Checked, Damage, Engine, EngineError, EngineReader};
+use urd_engine::{ChangeId, Checked, Damage, Engine, EngineError, EngineReader};
 
 use super::build::{Build, Piece};
 use super::file::TreeFormat;
 use super::open::Tree;
-use crate::change_id::MvccChangeId;
 use crate::check::{is_valid_record, unreadable_record_message};
 use crate::keys::{META_KEY, MIRROR_KEY};
 use crate::meta::StoreMeta;
@@ -33,13 +32,13 @@ const TOMBSTONE: &[u8] = &[1];
 /// Length of the main revision (8 bytes) and the sub revision (4 bytes) in a key of the B+tree.
 const ID_BYTES: usize = 12;
 
-fn id_bytes(id: MvccChangeId) -> impl Iterator<Item = u8> {
-    id.main.0.to_be_bytes().into_iter().chain(id.sub.to_be_bytes())
+fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
+    id.revision.0.to_be_bytes().into_iter().chain(id.sub.to_be_bytes())
 }
 
 /// The B+tree's key for one version of a user key. Zeros are escaped and `00 00` ends the user key, so that keys keep their
 /// order. The change's id is inverted, so that the newest version comes first.
-fn kv_key(key: &[u8], id: MvccChangeId) -> Vec<u8> {
+fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
     let mut encoded = Vec::with_capacity(2 * key.len() + 3 + ID_BYTES);
     encoded.push(KV_TABLE);
     for &byte in key {
@@ -53,7 +52,7 @@ fn kv_key(key: &[u8], id: MvccChangeId) -> Vec<u8> {
 }
 
 /// Decodes a record of the B+tree's table of changes by revision (`rev`) into the change's id and user key. `None` if malformed.
-fn decode_rev_record<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(MvccChangeId, &'a [u8])> {
+fn decode_rev_record<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])> {
     let (main, sub) = key.get(1..)?.split_first_chunk()?;
     let main = i64::from_be_bytes(*main);
     let sub = u32::from_be_bytes(sub.try_into().ok()?);
@@ -66,7 +65,7 @@ fn decode_rev_record<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(MvccChangeI
     if main < 0 {
         return None;
     }
-    Some((MvccChangeId { main: Revision(main), sub }, value))
+    Some((ChangeId { revision: Revision(main), sub }, value))
 }
 
 /// What a change has done to its key.
@@ -82,7 +81,7 @@ impl KeyVersion<'_> {
     fn append_to(
         &self,
         engine: &mut Engine,
-        change_id: MvccChangeId,
+        change_id: ChangeId,
         user_key: &[u8],
         metadata_buffer: &mut Vec<u8>,
     ) -> Checked<()> {
@@ -197,15 +196,15 @@ impl TreeConverter {
     /// compaction would have removed it.
     fn read_version(
         &self,
-        change_id: MvccChangeId,
+        change_id: ChangeId,
         user_key: &[u8],
     ) -> Result<KeyVersion<'_>, Unreadable> {
         let wanted_key = kv_key(user_key, change_id);
-        let is_in_compaction = change_id.main <= self.interrupted_compaction;
+        let is_in_compaction = change_id.revision <= self.interrupted_compaction;
         // Of the versions up to the compacted revision, only the newest is kept. A key's versions are stored newest first, so
         // search for that one, and see whether it is the wanted one.
         let start_key = if is_in_compaction {
-            &kv_key(user_key, MvccChangeId::last_of(self.interrupted_compaction))
+            &kv_key(user_key, ChangeId::last_of(self.interrupted_compaction))
         } else {
             &wanted_key
         };
@@ -215,7 +214,7 @@ impl TreeConverter {
         }
         if value == TOMBSTONE {
             // A compaction removes the tombstones before its revision.
-            let is_kept = change_id.main >= self.interrupted_compaction;
+            let is_kept = change_id.revision >= self.interrupted_compaction;
             return Ok(if is_kept { KeyVersion::Deletion } else { KeyVersion::Compacted });
         }
         match KeyRecord::read(change_id, value, StoredValue::stored) {
@@ -273,9 +272,8 @@ fn add_changes_by_revision<E: From<Box<Damage>>>(
 ) -> Result<Vec<Vec<u8>>, E> {
     let mut record = Vec::new();
     let mut tombstones = Vec::new();
-    let mut cursor = view.snapshot().changes(Default::default())?;
+    let mut cursor = view.snapshot().changes(ChangeId::default())?;
     while let Some(change) = cursor.try_next()? {
-        let id = MvccChangeId::from(change.id);
         record.clear();
         // A change's record begins with `t` for a tombstone, `p` for a put, or `v` and the length for a compressed put.
         match LoadedKeyValue::of_change(&change).map(|live| live.record.value) {
@@ -287,9 +285,13 @@ fn add_changes_by_revision<E: From<Box<Damage>>>(
             }
         }
         record.extend_from_slice(change.key);
-        add(&[REV_TABLE].into_iter().chain(id_bytes(id)).collect::<Vec<_>>(), &record, false)?;
-        if !change.is_live && id.main == view.finished_compaction() {
-            tombstones.push(kv_key(change.key, id));
+        add(
+            &[REV_TABLE].into_iter().chain(id_bytes(change.id)).collect::<Vec<_>>(),
+            &record,
+            false,
+        )?;
+        if !change.is_live && change.id.revision == view.finished_compaction() {
+            tombstones.push(kv_key(change.key, change.id));
         }
     }
     Ok(tombstones)
@@ -308,7 +310,7 @@ fn add_versions_by_key<E: From<Box<Damage>>>(
     let mut last_key = None;
     let mut cursor = reader.versions(&[])?;
     while let Some(entry) = cursor.try_next()? {
-        let key = kv_key(entry.key, entry.id.into());
+        let key = kv_key(entry.key, entry.id);
         while let Some(tombstone) = tombstones.pop_if(|tombstone_key| *tombstone_key < key) {
             add(&tombstone, TOMBSTONE, false)?;
         }

@@ -11,6 +11,7 @@ use super::meta::Counts;
 use super::path::V2Path;
 use super::record::{NodeRecord, is_dir};
 use crate::failure::{RequestFailure, separate_damage};
+use crate::table_scan::TableScan;
 use crate::view::View;
 
 /// Looks up the v2 node at `path`. The error names the first missing part of the path, or an ancestor that is not a directory.
@@ -179,6 +180,23 @@ impl View {
                 return Ok(Ok(event));
             }
         }
+    }
+
+    /// Whether v2 has any key, directory, user or role.
+    pub fn v2_has_nodes(&self) -> Checked<bool> {
+        let mut nodes = TableScan::new(self.snapshot(), &keys::node("/"), keys::parse_node_path)?;
+        Ok(nodes.try_next()?.is_some())
+    }
+
+    /// Calls `visit` for all v2 nodes, hidden ones too: clients' keys first, then users and roles, each directory before its
+    /// contents. Each node's key is its whole path, for users and roles with the prefix of [`V2Path::auth`]. Only a node's
+    /// `expiration` is meaningful, not its `ttl`.
+    pub fn v2_for_each_node(&self, mut visit: impl FnMut(EventNode)) -> Checked<()> {
+        let mut records = TableScan::new(self.snapshot(), &keys::node("/"), keys::parse_node_path)?;
+        while let Some((path, value)) = records.try_next()? {
+            visit(NodeRecord::decode_or_panic(value).to_node(&path, 0));
+        }
+        Ok(())
     }
 
     /// The cluster's counts of v2 writes, for `/v2/stats/store`. Reads are not included: each member counts its own.

@@ -137,6 +137,11 @@ impl View {
         self.v2().index
     }
 
+    /// The lowest v2 index from which the event history is complete. At most one more than the newest v2 index.
+    pub fn v2_first_event(&self) -> u64 {
+        self.v2().first
+    }
+
     /// Searches up to `events_max` events from v2 index `since` on for the first that matches `interest`. Fails with
     /// [`V2ErrorCode::EventIndexCleared`] if the history no longer reaches back to `since`.
     pub fn v2_event_since(

@@ -14,8 +14,6 @@ use super::meta::{Counts, Numbers};
 use super::path::V2Path;
 use super::record::NodeRecord;
 use super::request::{Expiry, V2Request};
-use crate::table_scan::TableScan;
-use crate::view::View;
 use crate::work::without_pausing;
 
 /// Changes v2's nodes and events outside of raft entries.
@@ -87,29 +85,5 @@ impl V2Importer<'_> {
             record.insert(self.engine, path.as_str())?;
         }
         Ok(is_new)
-    }
-}
-
-impl View {
-    /// The lowest v2 index from which the event history is complete. At most one more than the newest v2 index.
-    pub fn v2_first_event(&self) -> u64 {
-        self.v2().first
-    }
-
-    /// Whether v2 has any key, directory, user or role.
-    pub fn v2_has_nodes(&self) -> Checked<bool> {
-        let mut nodes = TableScan::new(self.snapshot(), &keys::node("/"), keys::parse_node_path)?;
-        Ok(nodes.try_next()?.is_some())
-    }
-
-    /// Calls `visit` for all v2 nodes, hidden ones too: clients' keys first, then users and roles, each directory before its
-    /// contents. Each node's key is its whole path, as in [`V2Importer::put_node`]. Only a node's `expiration` is meaningful, not
-    /// its `ttl`.
-    pub fn v2_for_each_node(&self, mut visit: impl FnMut(EventNode)) -> Checked<()> {
-        let mut records = TableScan::new(self.snapshot(), &keys::node("/"), keys::parse_node_path)?;
-        while let Some((path, value)) = records.try_next()? {
-            visit(NodeRecord::decode_or_panic(value).to_node(&path, 0));
-        }
-        Ok(())
     }
 }

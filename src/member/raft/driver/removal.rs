@@ -13,7 +13,7 @@ use super::node::{MembershipStage, RaftNode};
 /// because peers that do not know of the removal may need its vote or its entries.
 pub(super) fn initial_stage_and_conf(own: MemberId, store: &Store) -> (MembershipStage, ConfState) {
     let mut conf = conf_state::of_members(store.members());
-    if !store.is_removed(own) {
+    if !store.members().is_removed(own) {
         return (MembershipStage::Member, conf);
     }
     conf.voters.push(own.0);

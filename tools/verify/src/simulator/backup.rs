@@ -91,14 +91,14 @@ impl Backup {
         let original = &self.original;
         import_v2(&mut store, &v2::write::store(original, &[], true)?)?;
         let members = original.members().to_vec();
-        let removed: Vec<MemberId> = original.removed_members();
+        let removed: Vec<MemberId> = original.members().removed().to_vec();
         store.continue_cluster(&members, &removed, original.applied(), original.term())?;
         let copy = store.view();
         changes.check(&copy, original.revision().0)?;
         same_hash(&copy, original)?;
         same_tables(&copy, original)?;
         same("members", &copy.members().to_vec(), &members)?;
-        Ok(same("removed members", &copy.removed_members(), &removed)?)
+        Ok(same("removed members", &copy.members().removed().to_vec(), &removed)?)
     }
 }
 

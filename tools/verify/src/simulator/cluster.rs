@@ -464,7 +464,7 @@ impl SimulatedCluster {
                 return Ok(());
             }
         };
-        if process.view.is_removed(MemberId(from)) {
+        if process.view.members().is_removed(MemberId(from)) {
             // As in the server, a learner does not report it.
             if !process.view.members().is_learner(MemberId(to)) {
                 self.after(MILLISECOND, ScheduledEvent::Refused { member: from });

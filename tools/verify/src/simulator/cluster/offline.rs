@@ -7,6 +7,7 @@ use urd_base::ids::{Index, MemberId};
 use urd_base::version::Feature;
 use urd_engine::CHECKPOINT_FILE;
 use urd_member::raft::{entry, replay};
+use urd_store::fingerprint::DataFingerprint;
 use urd_store::storage::{self, CheckpointFile};
 use urd_store::{Store, View};
 use urd_wal::disk::memory::MemoryDisk;
@@ -91,7 +92,7 @@ impl SimulatedCluster {
             disk.names().iter().for_each(|name| disk.take(name));
             let mut store = backup.restore(disk, sizes, 0, &changes)?;
             store.begin_cluster(&known.to_vec())?;
-            fingerprints.push(store.view().fingerprint()?);
+            fingerprints.push(DataFingerprint::of(&store.view())?);
             store.record_founding(log)?;
             let options =
                 LogOptions { segment_bytes: self.settings.segment_bytes, salt: rng.u64(..) };

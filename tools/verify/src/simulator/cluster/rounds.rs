@@ -20,7 +20,7 @@ impl SimulatedCluster {
             processes.flat_map(|it| it.view.members().iter().map(|member| member.id)).collect();
         for id in known {
             let is_removed = |it: &SimulatedMember| {
-                it.process.as_ref().is_some_and(|it| it.view.is_removed(MemberId(id)))
+                it.process.as_ref().is_some_and(|it| it.view.members().is_removed(MemberId(id)))
             };
             if !self.members.contains_key(&id) && !self.members.values().any(is_removed) {
                 self.add(id);
@@ -71,7 +71,7 @@ impl SimulatedCluster {
         let newest = processes.map(|process| &process.view).max_by_key(|view| view.applied());
         let Some(view) = newest.cloned() else { return };
         let members = self.members.values_mut().filter(|member| !member.is_gone);
-        for member in members.filter(|member| view.is_removed(MemberId(member.id))) {
+        for member in members.filter(|member| view.members().is_removed(MemberId(member.id))) {
             member.leave();
             self.watchers.leave(member.id);
         }

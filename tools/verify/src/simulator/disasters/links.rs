@@ -77,7 +77,7 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
     let view = &receiver.process()?.view;
     let own_card = card(receiver, site.bug)?;
     let compared = own_card.check(own, sender, &transit.card);
-    let is_removed = view.is_removed(sender) && !view.members().is_learner(own);
+    let is_removed = view.members().is_removed(sender) && !view.members().is_learner(own);
     let is_known = match view.members().is_empty() {
         true => receiver.directory.membership.as_ref()?.members.iter().any(|it| it.id == sender.0),
         false => view.members().get(sender).is_some(),
