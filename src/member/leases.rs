@@ -43,8 +43,6 @@ struct PeerCall {
 /// The lessor, and the lease requests that wait for a response from it.
 pub(super) struct LeaseService {
     pub(super) lessor: Lessor<LeaseRequester>,
-    /// The raft term in which this member, as the leader, last started its lessor.
-    lessor_term: Term,
     peer_calls: Slab<PeerCall>,
 }
 
@@ -57,24 +55,19 @@ pub fn timeout_error(has_leader: bool) -> Unavailable {
 
 impl LeaseService {
     pub(super) fn new(now: Instant) -> Self {
-        Self { lessor: Lessor::new(now), lessor_term: Term(0), peer_calls: Slab::new() }
-    }
-
-    /// Whether the lessor still leads in `term`. Outcomes of entries from other terms must not reach the lessor.
-    fn lessor_leads_in(&self, term: Term) -> bool {
-        self.lessor.leads() && self.lessor_term == term
+        Self { lessor: Lessor::new(now), peer_calls: Slab::new() }
     }
 
     /// Notifies the lessor, which times the leases, that the raft entry which it proposed in `term` was applied.
     pub(super) fn proposal_applied(&mut self, now: Instant, term: Term) {
-        if self.lessor_leads_in(term) {
+        if self.lessor.leads_in(term) {
             self.lessor.proposal_applied(now);
         }
     }
 
     /// Notifies the lessor, which times the leases, that its entry of `term` was not proposed, or is lost.
     pub(super) fn proposal_failed(&mut self, now: Instant, term: Term, unavailable: Unavailable) {
-        if self.lessor_leads_in(term) {
+        if self.lessor.leads_in(term) {
             self.lessor.proposal_failed(now, unavailable);
         }
     }
@@ -115,6 +108,7 @@ impl LeaseService {
     }
 
     /// Queues a proposal with the expired leases and remaining TTLs that are due. True if the lessor has more timers to check.
+    /// Call [`Self::demote_if_deposed`] first, so that a running lessor is of the current term.
     pub(super) fn queue_due_proposal(
         &mut self,
         world: &impl World,
@@ -132,7 +126,7 @@ impl LeaseService {
             )
             && let Some(batch) = self.lessor.take_next_batch(now, driver.published())?
         {
-            proposals.push(now, BatchOwner::Lessor(self.lessor_term), batch);
+            proposals.push(now, BatchOwner::Lessor(driver.node().term()), batch);
         }
         Ok(has_more_timers)
     }
@@ -144,23 +138,16 @@ impl LeaseService {
         driver: &MemberDriver<impl Disk>,
         changes: &[LeaseChange],
     ) -> Checked<()> {
-        let lessor = &mut self.lessor;
-        match (driver.node().leads(), lessor.leads()) {
-            (true, true) => {
-                for change in changes {
-                    lessor.apply_change(now, *change);
-                }
+        if !driver.node().leads() {
+            return Ok(());
+        }
+        // While this cluster mirrors an etcd cluster, etcd decides when the leases expire. So the lessor does not start then.
+        if self.lessor.leads() {
+            for change in changes {
+                self.lessor.apply_change(now, *change);
             }
-            (true, false) => {
-                let term = driver.node().term();
-                let view = driver.published();
-                // Do not start the lessor while this cluster mirrors an etcd cluster: etcd decides when the leases expire.
-                let expires_leases_itself = view.migration_record().is_none();
-                if expires_leases_itself && lessor.promote(now, term, view)? {
-                    self.lessor_term = term;
-                }
-            }
-            (false, _) => {}
+        } else if driver.published().migration_record().is_none() {
+            self.lessor.promote(now, driver.node().term(), driver.published())?;
         }
         Ok(())
     }
@@ -194,7 +181,8 @@ impl LeaseService {
     /// Demotes the lessor if this member does not lead any more, or leads in another term: another member may have led in
     /// between. Returns whether it was demoted.
     pub(super) fn demote_if_deposed(&mut self, world: &impl World, node: &RaftNode) -> bool {
-        let is_deposed = self.lessor.leads() && !(node.leads() && node.term() == self.lessor_term);
+        let is_deposed =
+            self.lessor.leads() && !(node.leads() && self.lessor.leads_in(node.term()));
         if is_deposed {
             self.lessor.demote(world.now());
         }

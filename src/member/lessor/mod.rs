@@ -102,7 +102,8 @@ struct ProposalInFlight {
 /// Times the leases on the leader. `A` identifies the sender of a request.
 #[derive(Debug)]
 pub(crate) struct Lessor<A> {
-    leads: bool,
+    /// The term in which this member, as the leader, has started the timers. `None` while they do not run.
+    term: Option<Term>,
     /// The time from which ticks are counted.
     tick_origin: Instant,
     /// The timers of all leases, the earliest first.
@@ -127,7 +128,7 @@ impl<A> Lessor<A> {
     /// An inactive lessor, for a member that does not lead.
     pub(crate) fn new(now: Instant) -> Self {
         Self {
-            leads: false,
+            term: None,
             tick_origin: now,
             timers: BTreeSet::new(),
             leases: BTreeMap::new(),
@@ -144,18 +145,23 @@ impl<A> Lessor<A> {
 
     /// Whether this member leads and has started the timers that expire leases.
     pub(crate) fn leads(&self) -> bool {
-        self.leads
+        self.term.is_some()
     }
 
-    /// Starts timers for all leases of `view`, because this member leads in `term`. Returns false, and does nothing, until an
-    /// entry of `term` is applied: entries of earlier leaders may still change leases.
-    pub(crate) fn promote(&mut self, now: Instant, term: Term, view: &View) -> Checked<bool> {
+    /// Whether the timers run, and were started in `term`. Outcomes of entries from other terms must not reach the lessor.
+    pub(crate) fn leads_in(&self, term: Term) -> bool {
+        self.term == Some(term)
+    }
+
+    /// Starts timers for all leases of `view`, because this member leads in `term`. Does nothing until an entry of `term` is
+    /// applied: entries of earlier leaders may still change leases.
+    pub(crate) fn promote(&mut self, now: Instant, term: Term, view: &View) -> Checked<()> {
         if view.term() < term {
-            return Ok(false);
+            return Ok(());
         }
         // Begin from an empty state.
         self.demote(now);
-        self.leads = true;
+        self.term = Some(term);
         view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
             let time_left = seconds(lease.seconds_left());
             // A `remaining` of 0 means that the store has no checkpoint of the lease's remaining TTL.
@@ -179,7 +185,7 @@ impl<A> Lessor<A> {
         for id in ids {
             self.set_timer(id, now);
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Drops all timers and fails the waiting requests, because this member does not lead any more.
@@ -245,7 +251,7 @@ impl<A> Lessor<A> {
     /// leadership since `request` arrived.
     pub(crate) fn handle_request(&mut self, now: Instant, sender: A, request: LeaseRequest) {
         let response = match request {
-            _ if !self.leads => Err(Unavailable::NoLeader),
+            _ if !self.leads() => Err(Unavailable::NoLeader),
             LeaseRequest::Remaining(id) => {
                 let lease = self.leases.get(&id);
                 Ok(lease

@@ -37,7 +37,8 @@ impl Bench {
     fn restart(&mut self) {
         self.lessor = Lessor::new(self.now);
         let view = self.store.publish();
-        assert!(self.lessor.promote(self.now, view.term(), &view).unwrap());
+        self.lessor.promote(self.now, view.term(), &view).unwrap();
+        assert!(self.lessor.leads());
     }
 
     fn apply(&mut self, batch: BatchBuilder) {
@@ -434,12 +435,13 @@ fn a_leader_waits_for_what_earlier_ones_did() {
     assert_eq!(bench.lessor.take_responses(), [(7, Ok(Some(60)))]);
     // The next leader has the entry that cleared the checkpoint, and its own first one behind it.
     bench.lessor = Lessor::new(bench.now);
-    assert!(!bench.lessor.promote(bench.now, Term(2), &before).unwrap());
+    bench.lessor.promote(bench.now, Term(2), &before).unwrap();
     assert!(!bench.lessor.leads());
     bench.index = bench.index.next();
     bench.store.apply(bench.index, Term(2), &Batch::default()).unwrap();
     let view = bench.store.publish();
-    assert!(bench.lessor.promote(bench.now, Term(2), &view).unwrap());
+    bench.lessor.promote(bench.now, Term(2), &view).unwrap();
+    assert!(bench.lessor.leads_in(Term(2)));
     assert_eq!(bench.remaining(1), Some(60));
 }
 
