@@ -5,14 +5,15 @@
 use std::time::Instant;
 
 use urd_base::ids::MemberId;
+use urd_store::members::Members;
 use urd_wal::disk::Disk;
 
 use crate::condition::{Condition, DiskState};
-use crate::raft::PeerSurvey;
+use crate::raft::{PeerSurvey, ReachedPeer};
 use crate::settings::MemberSettings;
 use crate::upkeep::MemberUpkeep;
 use crate::waiters::MemberDriver;
-use crate::world::{World, responsive_connection};
+use crate::world::{PeerConnection, World, responsive_connection};
 
 /// Ticks in a row at which clients would be better off elsewhere, before they are shed. A shared disk recovers for one member
 /// first.
@@ -50,31 +51,17 @@ impl Health {
         upkeep: &MemberUpkeep<W::Disk>,
     ) {
         self.observe_memory(world.now(), settings, upkeep.is_memory_full(driver));
-        let mut survey =
-            PeerSurvey { own_priority: settings.failover.priority, ..PeerSurvey::default() };
-        let mut reached_voters = 0;
-        let mut reached_without_reserve = 0;
-        self.has_serving_peer = false;
-        for member in driver.members().iter() {
-            let id = MemberId(member.id);
-            // This value applies if `member` is this member, which always counts as reached. A peer's report overwrites it.
-            let mut lacks_reserve = upkeep.space.lacks_reserve();
-            if let Some(peer) = responsive_connection(world, settings, id) {
-                lacks_reserve = peer.condition.is_some_and(|it| it.lacks_reserve);
-                survey.reached.insert(id, (peer.priority, peer.condition));
-                self.has_serving_peer |= peer.condition.is_some_and(|it| it.is_serving);
-            } else if id != settings.member {
-                survey.unreached.push(id);
-                continue;
-            }
-            if member.is_learner {
-                continue;
-            }
-            reached_voters += 1;
-            if lacks_reserve {
-                reached_without_reserve += 1;
-            }
-        }
+        let survey = survey_peers(world, settings, driver.members());
+        self.has_serving_peer =
+            survey.reached.values().filter_map(|peer| peer.condition).any(|it| it.is_serving);
+        let reached = || driver.members().voter_ids().filter(|id| !survey.unreached.contains(id));
+        let lacks_reserve = |id: &MemberId| match survey.reached.get(id) {
+            Some(peer) => peer.condition.is_some_and(|it| it.lacks_reserve),
+            // The survey lists all members but this one.
+            None => upkeep.space.lacks_reserve(),
+        };
+        let reached_voters = reached().count() as u32;
+        let reached_without_reserve = reached().filter(lacks_reserve).count() as u32;
         let voters = driver.members().voters().count() as u32;
         // Data may grow only while a majority has its reserve: the disk space with which deletions can still be committed.
         self.refuses_growth =
@@ -145,4 +132,20 @@ impl Health {
             tracing::info!("a checkpoint has freed memory: this member takes writes again");
         }
     }
+}
+
+/// Sorts the other members by whether they respond to pings. The caller adds this member's condition.
+fn survey_peers(world: &impl World, settings: &MemberSettings, members: &Members) -> PeerSurvey {
+    let mut survey =
+        PeerSurvey { own_priority: settings.failover.priority, ..PeerSurvey::default() };
+    for id in members.iter().map(|member| MemberId(member.id)) {
+        if let Some(PeerConnection { priority, condition, .. }) =
+            responsive_connection(world, settings, id)
+        {
+            survey.reached.insert(id, ReachedPeer { priority, condition });
+        } else if id != settings.member {
+            survey.unreached.push(id);
+        }
+    }
+    survey
 }

@@ -19,11 +19,18 @@ use super::replay;
 /// The log's membership changes, raises of the cluster version and marks, each in the log's order.
 #[derive(Debug, Default)]
 pub(super) struct ClusterChanges {
-    /// Unapplied membership changes. Each has the log write that records its commit, once there is one.
-    membership_changes: VecDeque<(Index, Option<WriteNumber>)>,
+    membership_changes: VecDeque<UnappliedChange>,
     /// Indexes of the entries that raise the cluster version, each with the new version. Applied ones are kept.
     version_raises: Vec<(Index, Version)>,
     unapplied_marks: Arc<[Mark]>,
+}
+
+/// A membership change that is in the log, and not applied yet.
+#[derive(Debug)]
+struct UnappliedChange {
+    index: Index,
+    /// The log write that records the change's commit, once there is one.
+    commit_write: Option<WriteNumber>,
 }
 
 impl ClusterChanges {
@@ -31,9 +38,12 @@ impl ClusterChanges {
     /// new log entries. Forgets those in the entries that they replace.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        while self.membership_changes.pop_back_if(|(index, _)| index.0 >= first.index).is_some() {}
+        self.membership_changes.retain(|change| change.index.0 < first.index);
         let new_changes = entries.iter().filter(|entry| replay::is_conf_change(entry));
-        self.membership_changes.extend(new_changes.map(|entry| (Index(entry.index), None)));
+        self.membership_changes.extend(
+            new_changes
+                .map(|entry| UnappliedChange { index: Index(entry.index), commit_write: None }),
+        );
         self.version_raises.retain(|(index, _)| index.0 < first.index);
         let version_raise =
             |entry: &Entry| Some((Index(entry.index), raised_version(&entry.data)?));
@@ -71,13 +81,13 @@ impl ClusterChanges {
 
     /// Whether a membership change is committed, but no log write contains a commit index that covers it.
     pub(super) fn needs_commit_write(&self, committed: Index) -> bool {
-        self.membership_changes.iter().any(|(index, write)| *index <= committed && write.is_none())
+        self.membership_changes.iter().any(|it| it.index <= committed && it.commit_write.is_none())
     }
 
     /// Records that the log write `write`, or an earlier one, contains the commit index `committed`. Each membership change up to
     /// that index keeps the first such write: it is applied only once that write is durable.
     pub(super) fn record_commit_write(&mut self, committed: Index, write: WriteNumber) {
-        for (index, commit_write) in &mut self.membership_changes {
+        for UnappliedChange { index, commit_write } in &mut self.membership_changes {
             if *index <= committed {
                 commit_write.get_or_insert(write);
             }
@@ -90,21 +100,23 @@ impl ClusterChanges {
         last_durable_write: WriteNumber,
     ) -> Option<(Index, WriteNumber)> {
         let mut with_commit_write =
-            self.membership_changes.iter().filter_map(|(index, write)| Some((*index, (*write)?)));
+            self.membership_changes.iter().filter_map(|it| Some((it.index, it.commit_write?)));
         with_commit_write.find(|(_, write)| *write > last_durable_write)
     }
 
     /// Whether the committed entry at `index` may be applied. Only a membership change must wait, until its commit is durable.
     pub(super) fn may_apply(&self, index: Index, durable: WriteNumber) -> bool {
-        let is_durable = |write: Option<WriteNumber>| write.is_some_and(|write| write <= durable);
-        self.membership_changes
-            .front()
-            .is_none_or(|(change, write)| *change != index || is_durable(*write))
+        match self.membership_changes.front() {
+            Some(change) if change.index == index => {
+                change.commit_write.is_some_and(|write| write <= durable)
+            }
+            _ => true,
+        }
     }
 
     /// Stops tracking the oldest membership change, which the caller has applied. Returns its raft index.
     pub(super) fn pop_applied(&mut self) -> Option<Index> {
-        self.membership_changes.pop_front().map(|(index, _)| index)
+        self.membership_changes.pop_front().map(|change| change.index)
     }
 
     /// Forgets all entries: the log restarts after a snapshot.

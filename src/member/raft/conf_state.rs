@@ -23,21 +23,18 @@ pub(super) fn snapshot_metadata(view: &View) -> SnapshotMetadata {
 /// The first change that `conf` needs to match the table of members, if any. raft-rs changes one member at a time.
 pub(super) fn next_change(members: &Members, conf: &ConfState) -> Option<ConfChangeV2> {
     let wanted = of_members(members);
-    let change_for_first_missing = |ids: &[u64], others: &[u64], change_type: ConfChangeType| {
-        let id = ids.iter().find(|id| !others.contains(id))?;
-        Some(single_change(change_type, *id))
-    };
     let all_wanted = [&wanted.voters[..], &wanted.learners].concat();
     let all_current = [&conf.voters[..], &conf.learners].concat();
-    change_for_first_missing(&wanted.voters, &conf.voters, ConfChangeType::AddNode)
-        .or_else(|| {
-            change_for_first_missing(
-                &wanted.learners,
-                &conf.learners,
-                ConfChangeType::AddLearnerNode,
-            )
-        })
-        .or_else(|| change_for_first_missing(&all_current, &all_wanted, ConfChangeType::RemoveNode))
+    // Each kind of change is for the ids that are in its first list, and not in its second.
+    let kinds = [
+        (ConfChangeType::AddNode, &wanted.voters, &conf.voters),
+        (ConfChangeType::AddLearnerNode, &wanted.learners, &conf.learners),
+        (ConfChangeType::RemoveNode, &all_current, &all_wanted),
+    ];
+    kinds.into_iter().find_map(|(change_type, ids, others)| {
+        let id = ids.iter().find(|id| !others.contains(id))?;
+        Some(single_change(change_type, *id))
+    })
 }
 
 /// The `ConfChangeV2` with which a membership change is proposed. raft-rs uses it only to allow one pending change at a time: the

@@ -26,7 +26,7 @@ use urd_wal::disk::Disk;
 use urd_wal::{CloseError, CompletedWrite, Log, LogEntries, Recovered};
 
 pub use self::checkpoints::LogSize;
-pub(crate) use self::leadership::PeerSurvey;
+pub(crate) use self::leadership::{PeerSurvey, ReachedPeer};
 pub use self::node::{FollowerProgress, RaftNode};
 pub use self::stall::Disks;
 pub use self::state::PreparedEntry;
@@ -165,7 +165,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let node = RaftNode {
             raw: RawNode::new(&config, window, &logging::logger())?,
             stage,
-            last_leader: 0,
+            last_leader: None,
         };
         let apply_queue =
             ApplyQueue::new(Term(node.raw.raft.raft_log.last_term()), Index(last_index));
@@ -331,9 +331,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Drops what depends on the former leader, if raft has lost it since the last call.
     fn handle_change_of_leader(&mut self, output: &mut DriverOutput<P, R>) {
-        let former_leader =
-            std::mem::replace(&mut self.node.last_leader, self.node.raw.raft.leader_id);
-        if former_leader != self.node.last_leader && former_leader != 0 {
+        let leader = self.node.leader();
+        let former_leader = std::mem::replace(&mut self.node.last_leader, leader);
+        if former_leader.is_some() && former_leader != leader {
             // Fail the unconfirmed reads, since the former leader will not respond. Proposals stay pending: the new leader has
             // their entries, or replaces them.
             output.failed_reads.extend(self.reads.take_unconfirmed());

@@ -130,6 +130,18 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
     Ok(HardState { term, vote, commit, ..HardState::default() })
 }
 
+/// The number of leading `records` that fit into `bytes_max`. The first one counts even if it is longer.
+fn count_for_one_write(records: &[urd_wal::NewEntry<'_>], bytes_max: usize) -> usize {
+    let mut write_bytes = 0;
+    for (count, record) in records.iter().enumerate() {
+        write_bytes += urd_wal::ENTRY_BYTES + record.payload[0].len() + record.payload[1].len();
+        if write_bytes > bytes_max {
+            return count.max(1);
+        }
+    }
+    records.len()
+}
+
 /// Creates a raft log with `hard_state` and the entries from index `base + 1` on, in a directory that has no log. Each of
 /// `payloads` is one encoded entry, given as two slices to concatenate.
 ///
@@ -152,13 +164,8 @@ pub async fn write_log<D: Disk>(
     let mut unwritten = &records[..];
     let bytes_max = WRITE_BYTES.min(log.append_bytes_max());
     loop {
-        let mut write_bytes = 0;
-        let fitting = unwritten.iter().take_while(|record| {
-            write_bytes += urd_wal::ENTRY_BYTES + record.payload[0].len() + record.payload[1].len();
-            write_bytes <= bytes_max
-        });
         let (this_write, later_records) =
-            unwritten.split_at(fitting.count().max(1).min(unwritten.len()));
+            unwritten.split_at(count_for_one_write(unwritten, bytes_max));
         match log.append(Some(&hard_state), this_write) {
             // The log needs its next segment first. Prepare it, and try the same records again.
             Err(AppendError::NotReady) => {

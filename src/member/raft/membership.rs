@@ -86,8 +86,8 @@ impl ReconfigCheck<'_> {
         let is_down =
             id != self.leader && self.peer(id).is_none_or(|peer| peer.connected_for.is_none());
         let voters = self.members.voters().count();
-        // The 2 is one for the removed member, which is counted as connected, and one for the vote above half of the rest.
-        if !is_down && self.connected_voters() < 2 + voters.saturating_sub(1) / 2 {
+        // The connected voters must be a quorum of the rest without the removed member, which is the `+ 1`.
+        if !is_down && self.connected_voters() < quorum(voters.saturating_sub(1)) + 1 {
             return Err(Unavailable::Unhealthy);
         }
         Ok(())

@@ -51,8 +51,7 @@ pub fn read_snapshot_message(
     let metadata = message.get_snapshot().get_metadata();
     let is_valid = message.get_msg_type() == MessageType::MsgSnapshot
         && metadata.index > 0
-        && metadata.term > 0
-        && metadata.term <= message.term
+        && (1..=message.term).contains(&metadata.term)
         && is_valid_conf(metadata.get_conf_state());
     if !is_valid {
         return Err(Invalid("not a snapshot message"));
@@ -117,16 +116,13 @@ fn check(message: &Message) -> Result<(), Invalid> {
         _ => {}
     }
     // All messages but forwarded requests need a term: raft-rs treats a message without one as local.
-    let has_term = message.term > 0;
     let needs_term =
         !matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex);
-    if needs_term && !has_term {
-        return malformed("a message without a term");
+    match message.term {
+        0 if needs_term => malformed("a message without a term"),
+        1.. if !needs_term => malformed("a forwarded request with a term"),
+        _ => Ok(()),
     }
-    if !needs_term && has_term {
-        return malformed("a forwarded request with a term");
-    }
-    Ok(())
 }
 
 /// Limits the number of a message's entries, and its terms and indexes, so that adding to them cannot overflow.

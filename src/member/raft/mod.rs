@@ -78,8 +78,8 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use driver::PeerSurvey;
 pub use driver::{Disks, Driver, FollowerProgress, LogSize, LogWriter, PreparedEntry, RaftNode};
+pub(crate) use driver::{PeerSurvey, ReachedPeer};
 pub use fatal::{Fatal, InvalidEntry};
 pub use options::{DriverOptions, Flow};
 pub use output::{DriverOutput, PendingLogWrite};

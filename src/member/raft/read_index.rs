@@ -88,13 +88,9 @@ impl<R> ReadIndex<R> {
 
     /// Drops the unconfirmed read index requests made before `cutoff_tick`. Returns their readers, which need a new request.
     pub(super) fn expire(&mut self, cutoff_tick: u64) -> Vec<R> {
-        let mut readers = Vec::new();
-        while let Some(request) =
-            self.unconfirmed.pop_front_if(|request| request.requested_tick < cutoff_tick)
-        {
-            readers.extend(request.readers);
-        }
-        readers
+        let expired =
+            self.unconfirmed.iter().take_while(|it| it.requested_tick < cutoff_tick).count();
+        self.unconfirmed.drain(..expired).flat_map(|request| request.readers).collect()
     }
 
     /// Returns the readers of all unconfirmed requests, for a new request: the leader has changed.

@@ -52,17 +52,14 @@ impl Upgrade {
         // The highest version that all members understand. A member that is down gives `None`, which prevents an upgrade.
         let common = versions.min().flatten();
         let higher = common.filter(|it| *it > members.version() && it.has(Feature::ClusterVersion));
-        match (higher, self.common_version) {
-            (Some(higher), Some((seen_version, since))) if seen_version == higher => {
-                let has_waited = now.duration_since(since) >= self.wait;
-                if has_waited { Some(higher) } else { None }
-            }
-            _ => {
-                // The common version has changed, so the wait starts over.
-                self.common_version = higher.map(|higher| (higher, now));
-                None
-            }
+        if let Some((seen_version, since)) = self.common_version
+            && higher == Some(seen_version)
+        {
+            return if now.duration_since(since) >= self.wait { higher } else { None };
         }
+        // The common version has changed, so the wait starts over.
+        self.common_version = higher.map(|higher| (higher, now));
+        None
     }
 }
 

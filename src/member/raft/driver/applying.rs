@@ -14,7 +14,7 @@ use std::task::Poll;
 use raft::eraftpb::Entry;
 use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId, Term};
-use urd_store::CommandOutcome;
+use urd_store::{CommandOutcome, Store};
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
@@ -153,6 +153,21 @@ impl ApplyQueue {
         }
     }
 
+    /// Checks that `entry` may follow the last one in `store`. Returns its requests, and decodes them unless a prefetch has.
+    fn begin_entry(&mut self, store: &Store, entry: &Entry) -> Result<PreparedEntry, Fatal> {
+        assert_eq!(
+            entry.index,
+            store.applied().0 + 1,
+            "invariant: entries are applied without a gap"
+        );
+        replay::check_term_order(store, entry)?;
+        if let Some(prepared) = self.take_prepared(entry) {
+            return Ok(prepared);
+        }
+        let batch = Arc::new(replay::decode_batch(entry.clone())?);
+        Ok(PreparedEntry { batch, look_ups: Vec::new() })
+    }
+
     /// Applies as much of `entry` as the current slice of the work budget allows. `Pending` if the entry has to go on later.
     fn apply_slice(
         &mut self,
@@ -161,21 +176,7 @@ impl ApplyQueue {
     ) -> Result<Poll<Vec<CommandOutcome>>, Fatal> {
         let mut prepared = match self.paused_entry.take() {
             Some(prepared) => prepared,
-            None => {
-                assert_eq!(
-                    entry.index,
-                    state.store().applied().0 + 1,
-                    "invariant: entries are applied without a gap"
-                );
-                replay::check_term_order(state.store(), entry)?;
-                match self.take_prepared(entry) {
-                    Some(prepared) => prepared,
-                    None => {
-                        let batch = Arc::new(replay::decode_batch(entry.clone())?);
-                        PreparedEntry { batch, look_ups: Vec::new() }
-                    }
-                }
-            }
+            None => self.begin_entry(state.store(), entry)?,
         };
         // Nothing is published while an entry pauses, so it may pause only if all entries before it are published. Otherwise it
         // runs to its end if that certainly fits into a slice, or waits for the next pass.
@@ -191,13 +192,11 @@ impl ApplyQueue {
         };
         let mut work_left = work_allowed;
         let outcomes = state.apply(entry, &mut prepared, &mut work_left)?;
-        self.spend_work(if outcomes.is_pending() {
-            work_allowed
-        } else {
-            work_allowed - work_left
-        });
         if outcomes.is_pending() {
+            self.spend_work(work_allowed);
             self.paused_entry = Some(prepared);
+        } else {
+            self.spend_work(work_allowed - work_left);
         }
         Ok(outcomes)
     }

@@ -12,33 +12,28 @@ use super::Driver;
 /// Draws the election timeouts. raft-rs would use a random generator without a seed, and tests could not be repeated.
 pub(super) struct ElectionTimeout {
     random: SplitMix64,
-    /// The term, the raft role and whether the disk was slow, as of the last draw of the election timeout.
-    drawn_for: (u64, StateRole, bool),
+    /// The term, the raft role and whether the disk was slow, as of the last draw of the election timeout, if any.
+    drawn_for: Option<(u64, StateRole, bool)>,
     timeout_ticks: usize,
     /// Whether this member has `--leader-priority` 0, and so lets others campaign first.
     has_priority_zero: bool,
 }
 
 impl ElectionTimeout {
-    /// A source of randomized election timeouts. The first use draws one, since no term equals the `u64::MAX` in `drawn_for`.
+    /// A source of randomized election timeouts. The first use draws one.
     pub(super) fn new(options: &DriverOptions) -> Self {
         let DriverOptions { member, start_id, is_reluctant, .. } = *options;
         // Hash the member id first: a plain XOR with `start_id` could give two members the same seed, and so equal timeouts.
         let random = SplitMix64::new(SplitMix64::new(member.0).draw() ^ start_id);
-        Self {
-            random,
-            drawn_for: (u64::MAX, StateRole::Follower, false),
-            timeout_ticks: 0,
-            has_priority_zero: is_reluctant,
-        }
+        Self { random, drawn_for: None, timeout_ticks: 0, has_priority_zero: is_reluctant }
     }
 
     /// Sets the election timeout, replacing the one that raft-rs draws at each change of role. A member with a slow disk or
     /// priority 0 draws from the upper half of the range, so that other members are elected first.
     fn apply(&mut self, raft: &mut Raft<EntryWindow>, is_disk_slow: bool) {
         let situation = (raft.term, raft.state, is_disk_slow);
-        if self.drawn_for != situation {
-            self.drawn_for = situation;
+        if self.drawn_for != Some(situation) {
+            self.drawn_for = Some(situation);
             let min_ticks = raft.election_timeout();
             let least_extra_ticks =
                 if is_disk_slow || self.has_priority_zero { min_ticks / 2 } else { 0 };
@@ -68,7 +63,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Asks for pre-votes now, unless this member's disk is writing a vote, or has had a log write in flight for a whole tick.
     pub(crate) fn campaign(&mut self) -> Result<(), Fatal> {
-        let is_disk_busy = self.writer.vote_in_flight().is_some() || self.disks.write_ticks() > 0;
+        let is_disk_busy = self.writer.vote_in_flight().is_some() || self.disks.is_stalled();
         if self.node.may_campaign_early() && !self.node.would_campaign_panic() && !is_disk_busy {
             self.node.raw.campaign()?;
             // A sole voter wins at once, and puts a random number, its mark, into its term's first entry.
@@ -82,8 +77,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub(crate) fn withdraw_pre_vote_request(&mut self) {
         let raft = &mut self.node.raw.raft;
         if raft.state == StateRole::PreCandidate {
-            let term = raft.term;
-            raft.become_follower(term, raft::INVALID_ID);
+            raft.become_follower(raft.term, raft::INVALID_ID);
             self.update_election_timeout();
         }
     }

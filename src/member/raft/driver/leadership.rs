@@ -27,9 +27,17 @@ pub(crate) struct PeerSurvey {
     pub(crate) own_condition: Condition,
     /// This member's `--leader-priority`.
     pub(crate) own_priority: u32,
-    /// The members that respond to pings, each with its `--leader-priority` and, unless its release has none, its report.
-    pub(crate) reached: BTreeMap<MemberId, (u32, Option<Condition>)>,
+    /// The other members that respond to pings.
+    pub(crate) reached: BTreeMap<MemberId, ReachedPeer>,
     pub(crate) unreached: Vec<MemberId>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReachedPeer {
+    /// The peer's `--leader-priority`.
+    pub(crate) priority: u32,
+    /// The peer's last report. `None` before the first one, and from an earlier release.
+    pub(crate) condition: Option<Condition>,
 }
 
 /// Why a voter ranks higher than the leader.
@@ -114,8 +122,8 @@ impl Leadership {
         members: &Members,
         now: u64,
     ) {
-        let previously_higher = std::mem::take(&mut self.higher_ranked);
         if node.raw.raft.state != StateRole::Leader || self.survey.own_condition.is_stopping {
+            self.higher_ranked.clear();
             return;
         }
         let election_ticks = node.raw.raft.election_timeout() as u64;
@@ -127,6 +135,24 @@ impl Leadership {
             // The wait before a transfer for priority doubles with each one, and starts over after a long time without transfers.
             self.priority_wait_doublings = 0;
         }
+        if let Some(to) = self.update_higher_ranked(node, disks, members, now, election_ticks)
+            && !node.is_transferring()
+        {
+            self.transfer(node, disks, to, now);
+        }
+    }
+
+    /// Records which voters rank higher than this leader and can lead, and since which tick. Returns the best one to which a
+    /// transfer is due, if any: by rank, and then by the length of its log.
+    fn update_higher_ranked(
+        &mut self,
+        node: &RaftNode,
+        disks: &Disks,
+        members: &Members,
+        now: u64,
+        election_ticks: u64,
+    ) -> Option<MemberId> {
+        let previously_higher = std::mem::take(&mut self.higher_ranked);
         let own_rank = self.own_rank(disks, node);
         let mut best = None;
         for (id, progress) in node.other_voters() {
@@ -138,9 +164,10 @@ impl Leadership {
             if !self.can_lead(id, progress, rank, node) || is_optional && !allows_optional {
                 continue;
             }
-            let same_reason_before =
-                previously_higher.get(&id).filter(|(former_reason, _)| *former_reason == reason);
-            let since_tick = same_reason_before.map_or(now, |(_, since_tick)| *since_tick);
+            let since_tick = match previously_higher.get(&id) {
+                Some(&(former_reason, since_tick)) if former_reason == reason => since_tick,
+                _ => now,
+            };
             self.higher_ranked.insert(id, (reason, since_tick));
             // A transfer stops all writes until its target has the whole log, so the target must respond now.
             if progress.recent_active
@@ -149,11 +176,7 @@ impl Leadership {
                 best = best.max(Some((rank, progress.matched, id)));
             }
         }
-        if let Some((_, _, to)) = best
-            && !node.is_transferring()
-        {
-            self.transfer(node, disks, to, now);
-        }
+        best.map(|(.., id)| id)
     }
 
     /// The best voter to take over from a leader that must go, even if it ranks lower than the leader. Recent activity counts
@@ -199,8 +222,8 @@ impl Leadership {
     /// also assumed to have the leader's priority.
     fn rank_of(&self, id: MemberId, progress: &Progress, disks: &Disks, node: &RaftNode) -> Rank {
         let PeerSurvey { own_condition, own_priority, reached, .. } = &self.survey;
-        let (priority, reported) = reached.get(&id).copied().unwrap_or((*own_priority, None));
-        let reported = reported.unwrap_or(Condition {
+        let priority = reached.get(&id).map_or(*own_priority, |peer| peer.priority);
+        let reported = reached.get(&id).and_then(|peer| peer.condition).unwrap_or(Condition {
             reached_voters: own_condition.reached_voters,
             ..Condition::default()
         });

@@ -15,8 +15,8 @@ use crate::raft::window::EntryWindow;
 pub struct RaftNode {
     pub(super) raw: RawNode<EntryWindow>,
     pub(super) stage: MembershipStage,
-    /// Id of the leader at the last [`Driver::advance`](super::Driver::advance); 0 for none.
-    pub(super) last_leader: u64,
+    /// The leader at the last [`Driver::advance`](super::Driver::advance).
+    pub(super) last_leader: Option<MemberId>,
 }
 
 /// Whether this member belongs to the cluster, was removed but still runs raft, or has stopped raft.
@@ -48,7 +48,7 @@ impl RaftNode {
     /// The leader, if one is known.
     pub fn leader(&self) -> Option<MemberId> {
         match self.raw.raft.leader_id {
-            0 => None,
+            raft::INVALID_ID => None,
             id => Some(MemberId(id)),
         }
     }
@@ -74,7 +74,7 @@ impl RaftNode {
     /// would drop the request silently.
     pub fn can_read(&self) -> bool {
         self.stage == MembershipStage::Member
-            && self.raw.raft.leader_id != 0
+            && self.leader().is_some()
             && self.has_own_commit_if_leader()
     }
 
@@ -128,12 +128,15 @@ impl RaftNode {
         let metadata = message.get_snapshot().get_metadata();
         let conf = metadata.get_conf_state();
         // A snapshot message with `reject` set was sent for a repair of damaged files, so raft must not install it.
-        !message.reject
-            && message.term >= raft.term
-            && (raft.state != StateRole::Leader || message.term > raft.term)
-            && metadata.index > raft.raft_log.committed
-            && !raft.raft_log.match_term(metadata.index, metadata.term)
-            && conf.voters.iter().chain(&conf.learners).any(|member| *member == raft.id)
+        if message.reject {
+            return false;
+        }
+        let follows_sender = message.term > raft.term
+            || message.term == raft.term && raft.state != StateRole::Leader;
+        let lacks_last_entry = metadata.index > raft.raft_log.committed
+            && !raft.raft_log.match_term(metadata.index, metadata.term);
+        let is_member = conf.voters.contains(&raft.id) || conf.learners.contains(&raft.id);
+        follows_sender && lacks_last_entry && is_member
     }
 
     /// Whether an election would make raft-rs panic.

@@ -56,8 +56,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// to [`Driver::propose_change`]. The caller gets `proposal` back with the change's outcome, or when that stays unknown.
     pub fn register_change(&mut self, batch: &[u8], proposal: P) -> Bytes {
         let id = self.pending_proposals.next_id();
-        // `false`: the change is not bound to this term, so after a change of leader its outcome counts as unknown.
-        self.pending_proposals.insert(id, self.clock.now_tick, self.node.term(), false, proposal);
+        // After a change of leader, the change is not proposed again: its outcome counts as unknown.
+        let is_bound_to_term = false;
+        self.pending_proposals.insert(
+            id,
+            self.clock.now_tick,
+            self.node.term(),
+            is_bound_to_term,
+            proposal,
+        );
         [&id.to_bytes(), batch].concat().into()
     }
 

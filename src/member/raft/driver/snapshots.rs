@@ -82,13 +82,12 @@ impl Retention {
                 continue;
             }
             let index = message.get_snapshot().get_metadata().index;
-            let view = state.published();
+            let view = state.published().clone();
             assert_eq!(
                 index,
                 view.applied().0,
                 "invariant: raft-rs orders the newest published view"
             );
-            let view = view.clone();
             self.keep_entries_after(MemberId(message.to), Index(index));
             output.snapshots.push((message, view));
         }

@@ -160,8 +160,7 @@ impl Speeds {
             };
             if follower.speed.record(tick, election_ticks) {
                 let member = MemberId(*id);
-                let is_slow = follower.speed.is_slow;
-                match is_slow {
+                match follower.speed.is_slow {
                     true => {
                         tracing::warn!(%member, "a follower's disk is slow: it acknowledges entries late")
                     }

@@ -266,7 +266,7 @@ impl Barriers {
     /// The log write that must be durable before `message` is sent: the later of one with a new term or vote, and one with the
     /// commit of a membership change that the message would report. `None` if neither delays the message.
     pub(super) fn awaited_write(self, message: &Message) -> Option<WriteNumber> {
-        let vote_write = if needs_no_durable_write(message, true) { None } else { self.vote_write };
+        let vote_write = if is_forwarded_request(message) { None } else { self.vote_write };
         let membership_commit =
             self.membership_commit.filter(|(index, _)| reports_commit(message, *index));
         vote_write.max(membership_commit.map(|(_, write)| write))
@@ -274,19 +274,16 @@ impl Barriers {
 
     /// Whether a follower may send this raft message at once, without waiting for its log writes in flight.
     pub(super) fn may_send_now(self, message: &Message) -> bool {
-        needs_no_durable_write(message, self.vote_write.is_some())
-            && self.awaited_write(message).is_none()
+        // A heartbeat response acknowledges no entries. It depends on the term and the vote, which `awaited_write` covers.
+        let needs_no_entries = is_forwarded_request(message)
+            || message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        needs_no_entries && self.awaited_write(message).is_none()
     }
 }
 
-/// Whether a raft message may be sent before this member's log writes in flight are durable. Forwarded requests promise nothing
-/// about this member's log. A heartbeat response depends only on the term and the vote.
-fn needs_no_durable_write(message: &Message, is_vote_in_flight: bool) -> bool {
-    match message.get_msg_type() {
-        MessageType::MsgPropose | MessageType::MsgReadIndex => true,
-        MessageType::MsgHeartbeatResponse => !is_vote_in_flight,
-        _ => false,
-    }
+/// Whether `message` is a request that a follower forwards to its leader. It promises nothing about the sender's log or vote.
+fn is_forwarded_request(message: &Message) -> bool {
+    matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex)
 }
 
 /// Whether the receiver of a message learns that the entry at `index` is committed.
