@@ -76,17 +76,23 @@ impl Checkpoints {
     ) -> bool {
         let since_last_begun = now.duration_since(*self.last_begun_at.get_or_insert(now));
         self.is_due_by_log_bytes = log_since_checkpoint.bytes >= self.due_at_log_bytes;
-        // A checkpoint bounds the log that a restart replays, and the memory of unwritten changes. After an interval, it is also
-        // worth writing for a quicker start, for a full disk, or to delete the files that merges have replaced (obsolete ones).
-        let is_due = self.is_due_by_log_bytes
+        if let Some(retry_at) = self.retry_at {
+            return now >= retry_at;
+        }
+        let has_reached_bound = self.is_due_by_log_bytes
             || log_since_checkpoint.entries >= self.due_at_entries
-            || sizes.unwritten_bytes >= self.bounds.heap_bytes
-            || log_since_checkpoint.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES
-                && since_last_begun >= CHECKPOINT_INTERVAL
-            || may_free_space && since_last_begun >= FULL_DISK_INTERVAL
-            || sizes.obsolete_bytes >= self.bounds.obsolete_bytes
-                && since_last_begun >= OBSOLETE_INTERVAL;
-        self.retry_at.map_or(is_due, |retry_at| now >= retry_at)
+            || sizes.unwritten_bytes >= self.bounds.heap_bytes;
+        // Below the bounds, the checkpoint's most urgent use decides how soon it follows the last one.
+        let interval = if may_free_space {
+            FULL_DISK_INTERVAL
+        } else if sizes.obsolete_bytes >= self.bounds.obsolete_bytes {
+            OBSOLETE_INTERVAL
+        } else if log_since_checkpoint.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES {
+            CHECKPOINT_INTERVAL
+        } else {
+            return has_reached_bound;
+        };
+        has_reached_bound || since_last_begun >= interval
     }
 
     /// The pause between two proposals that keeps unwritten changes and the engine's sorted runs bounded. `None` if not needed.

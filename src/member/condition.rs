@@ -11,6 +11,11 @@
 
 use bytes::{Buf, BufMut};
 
+const STOPPING: u8 = 1;
+const LACKS_SPACE: u8 = 2;
+const SERVING: u8 = 4;
+const LACKS_RESERVE: u8 = 8;
+
 /// How promptly a member's log writes complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskState {
@@ -40,10 +45,10 @@ impl Condition {
     /// Appends this report for the peers: a byte of flags, a byte for the disk's state, and the number of voters that the member
     /// reaches.
     pub fn encode(self, out: &mut Vec<u8>) {
-        let flags = u8::from(self.is_stopping)
-            | u8::from(self.lacks_space) << 1
-            | u8::from(self.is_serving) << 2
-            | u8::from(self.lacks_reserve) << 3;
+        let flags = (u8::from(self.is_stopping) * STOPPING)
+            | (u8::from(self.lacks_space) * LACKS_SPACE)
+            | (u8::from(self.is_serving) * SERVING)
+            | (u8::from(self.lacks_reserve) * LACKS_RESERVE);
         out.put_u8(flags);
         out.put_u8(self.disk as u8);
         out.put_u32_le(self.reached_voters);
@@ -60,10 +65,10 @@ impl Condition {
             _ => DiskState::Stuck,
         };
         Some(Self {
-            is_stopping: flags & 1 != 0,
-            lacks_space: flags & 2 != 0,
-            is_serving: flags & 4 != 0,
-            lacks_reserve: flags & 8 != 0,
+            is_stopping: flags & STOPPING != 0,
+            lacks_space: flags & LACKS_SPACE != 0,
+            is_serving: flags & SERVING != 0,
+            lacks_reserve: flags & LACKS_RESERVE != 0,
             disk,
             reached_voters: bytes.try_get_u32_le().ok()?,
         })

@@ -67,15 +67,19 @@ impl DefragmentationRequests {
 /// Runs the defragmentations that the shards have requested, one at a time.
 pub(super) struct Defragmenter {
     requests: Arc<DefragmentationRequests>,
-    /// When the running defragmentation began, and the number of the newest request that it serves.
-    running: Option<(Instant, u64)>,
-    /// A defragmentation that has ended and is not reported yet, with the number of the newest request that it served.
-    unreported_end: Option<(u64, DefragmentationStatus)>,
+    stage: DefragmentationStage,
+}
+
+/// How far a defragmentation has come. `request_number` is that of the newest request that it serves.
+enum DefragmentationStage {
+    Idle,
+    Running { request_number: u64, begun_at: Instant },
+    Unreported { request_number: u64, status: DefragmentationStatus },
 }
 
 impl Defragmenter {
     pub(super) fn new(requests: Arc<DefragmentationRequests>) -> Self {
-        Self { requests, running: None, unreported_end: None }
+        Self { requests, stage: DefragmentationStage::Idle }
     }
 
     /// Begins a requested defragmentation, unless the previous one still runs or its clients still wait. True if it began.
@@ -85,11 +89,11 @@ impl Defragmenter {
         world: &impl World,
         driver: &mut MemberDriver<impl Disk>,
     ) -> bool {
-        if self.running.is_some() || self.unreported_end.is_some() {
+        if !matches!(self.stage, DefragmentationStage::Idle) {
             return false;
         }
         let Some(request_number) = self.requests.newest_unserved() else { return false };
-        self.running = Some((now, request_number));
+        self.stage = DefragmentationStage::Running { request_number, begun_at: now };
         driver.set_defragmenting(true);
         world.measure(Measurement::DefragmentationBegun);
         true
@@ -102,9 +106,9 @@ impl Defragmenter {
         driver: &mut MemberDriver<impl Disk>,
         status: DefragmentationStatus,
     ) {
-        if let Some((begun_at, request_number)) = self.running.take() {
+        if let DefragmentationStage::Running { request_number, begun_at } = self.stage {
             driver.set_defragmenting(false);
-            self.unreported_end = Some((request_number, status));
+            self.stage = DefragmentationStage::Unreported { request_number, status };
             world.measure(Measurement::DefragmentationEnded(world.now().duration_since(begun_at)));
         }
     }
@@ -112,7 +116,8 @@ impl Defragmenter {
     /// Lets the shards respond to the requests for a defragmentation that has ended. Call it after publishing: the next request
     /// of such a client must see the new size of the files, or that the disk is full.
     pub(super) fn report_end(&mut self) {
-        if let Some((request_number, status)) = self.unreported_end.take() {
+        if let DefragmentationStage::Unreported { request_number, status } = self.stage {
+            self.stage = DefragmentationStage::Idle;
             self.requests.end_up_to(request_number, status);
         }
     }

@@ -215,7 +215,10 @@ impl<W: World> Member<W> {
             MemberEvent::Prefetched(Prefetched::Piece { ticket, piece }) => {
                 world.respond_to_peer(ticket, PeerResponse::Repair(piece));
             }
-            MemberEvent::Prefetched(job) => self.prefetch.finish_job(driver, job),
+            MemberEvent::Prefetched(Prefetched::Entry { index, term, prepared }) => {
+                self.prefetch.finish_entry_job(driver, index, term, prepared);
+            }
+            MemberEvent::Prefetched(Prefetched::Leases) => self.prefetch.finish_lease_job(),
         }
         Ok(())
     }
@@ -370,13 +373,12 @@ impl<W: World> Member<W> {
             // Either a peer has rejected this member as removed, or raft has stopped because enough voters know of the removal.
             let may_leave =
                 self.membership.is_rejected_by_peer() || !self.driver.node().is_leaving();
-            let end = if may_leave { MemberEnd::Removed } else { MemberEnd::Stopped };
-            let is_complete = (is_signalled || end == MemberEnd::Removed) && self.is_disk_idle();
+            let is_complete = (is_signalled || may_leave) && self.is_disk_idle();
             if !is_complete {
                 return None;
             }
             self.world.send(self.driver.leave_now());
-            return Some(end);
+            return Some(if may_leave { MemberEnd::Removed } else { MemberEnd::Stopped });
         }
         let Self { world, settings, driver, stopping, upkeep, leases, .. } = self;
         // The steps run in order, each once the one before it is done. Only a leader that can write saves the leases' TTLs.

@@ -41,8 +41,8 @@ pub(super) struct Membership {
     client_changes: VecDeque<ClientChange>,
     /// Membership changes forwarded to the leader, each with the `context` field that identifies its raft entry.
     forwarded_to_leader: Slab<(ClientChange, Bytes)>,
-    /// Membership changes that followers have forwarded: the time of arrival, the request's id, and the entry's context.
-    follower_changes: VecDeque<(Instant, Ticket, Bytes)>,
+    /// Membership changes that followers have forwarded to this member.
+    follower_changes: VecDeque<FollowerChange>,
     pub(super) transfers: Transfers,
     pub(super) promotion: Promotion,
     pub(super) suspicion: Suspicion,
@@ -60,6 +60,14 @@ struct ClientChange {
     batch: Bytes,
     /// If a leader has refused this membership change: its term, and the earliest time to send it the change again.
     last_refusal: Option<(Term, Instant)>,
+}
+
+/// A membership change that a follower has forwarded.
+struct FollowerChange {
+    queued_at: Instant,
+    ticket: Ticket,
+    /// The `context` of the change's raft entry: the follower's proposal id, and the encoded change.
+    context: Bytes,
 }
 
 impl ClientChange {
@@ -118,7 +126,7 @@ impl Membership {
 
     /// Queues a membership change that another member has forwarded to this one as its leader.
     pub(super) fn queue_for_peer(&mut self, now: Instant, ticket: Ticket, context: Bytes) {
-        self.follower_changes.push_back((now, ticket, context));
+        self.follower_changes.push_back(FollowerChange { queued_at: now, ticket, context });
     }
 
     /// Proposes the queued membership changes, one at a time. A follower forwards them to the leader instead.
@@ -136,25 +144,35 @@ impl Membership {
         }
         // Only a leader serves forwarded changes. After `NoLeader`, their senders try again.
         if self.is_removed || driver.node().can_propose() && !driver.node().leads() {
-            for (_, ticket, _) in std::mem::take(&mut self.follower_changes) {
+            for FollowerChange { ticket, .. } in std::mem::take(&mut self.follower_changes) {
                 respond_to_follower(world, ticket, Err(Unavailable::NoLeader));
             }
         }
-        // There is no leader that accepts proposals, so the changes stay queued, unless they are sure to be refused.
+        // Without a leader that accepts proposals, the changes stay queued, unless they are sure to be refused.
         if !driver.node().can_propose() {
-            return self.refuse_hopeless_changes(world, settings, driver);
-        }
-        if !driver.node().leads() {
+            self.refuse_hopeless_changes(world, settings, driver);
+        } else if driver.node().leads() {
+            self.propose_as_leader(world, settings, driver, space);
+        } else {
             let term = driver.node().term();
             let now = world.now();
             let may_be_sent = |change: &mut ClientChange| change.may_be_sent(term, now);
             while let Some(change) = self.client_changes.pop_front_if(may_be_sent) {
                 self.forward(world, driver, change);
             }
-            return;
         }
+    }
+
+    /// Checks and proposes queued membership changes, those of followers first, until one is pending in the log or has to wait.
+    fn propose_as_leader(
+        &mut self,
+        world: &impl World,
+        settings: &MemberSettings,
+        driver: &mut MemberDriver<impl Disk>,
+        space: &DiskSpace,
+    ) {
         while !driver.node().has_pending_change()
-            && let Some((_, ticket, context)) = self.follower_changes.pop_front()
+            && let Some(FollowerChange { ticket, context, .. }) = self.follower_changes.pop_front()
         {
             let outcome = pending::batch_in_context(&context)
                 .ok_or(Unavailable::NoLeader)
@@ -247,8 +265,8 @@ impl Membership {
         while let Some(change) = self.client_changes.pop_front_if(|it| is_overdue(it.queued_at)) {
             respond_with_failure(world, &change, Unavailable::TimedOut);
         }
-        while let Some((_, ticket, _)) =
-            self.follower_changes.pop_front_if(|(queued_at, ..)| is_overdue(*queued_at))
+        while let Some(FollowerChange { ticket, .. }) =
+            self.follower_changes.pop_front_if(|it| is_overdue(it.queued_at))
         {
             respond_to_follower(world, ticket, Err(Unavailable::TimedOut));
         }
@@ -267,10 +285,8 @@ impl Membership {
             self.upgrade = Upgrade::new(settings.upgrade_after);
             return;
         }
-        let own_id = settings.member;
-        let own_highest_version = settings.understands;
-        let highest_version_of = |member: MemberId| match member == own_id {
-            true => Some(own_highest_version),
+        let highest_version_of = |member: MemberId| match member == settings.member {
+            true => Some(settings.understands),
             false => world.connection(member)?.understands,
         };
         let due_version = self.upgrade.due_version(now, driver.members(), highest_version_of);

@@ -12,6 +12,7 @@ use crate::Member;
 use crate::applied::PassResults;
 use crate::failure::MemberFailure;
 use crate::peer_request::{PeerRequest, PeerResponse};
+use crate::proposals::ProposalAttempt;
 use crate::published::Published;
 use crate::reads::serve_read;
 use crate::slow::SlowEntry;
@@ -129,12 +130,12 @@ impl<W: World> Member<W> {
     ) -> Result<(), MemberFailure> {
         loop {
             let Self { world, settings, driver, upkeep, timings, .. } = self;
-            let proposed =
+            let attempt =
                 self.proposals.propose(world, settings, driver, upkeep, &timings.late_write);
-            let has_dequeued = proposed.unwrap_or_else(|(unavailable, parts)| {
+            let has_dequeued = !matches!(attempt, ProposalAttempt::Postponed);
+            if let ProposalAttempt::Refused(unavailable, parts) = attempt {
                 self.fail_batches(parts, unavailable);
-                true
-            });
+            }
             self.drive_raft(results)?;
             if !has_dequeued {
                 break;
@@ -154,7 +155,8 @@ impl<W: World> Member<W> {
                 || self.driver.published().applied() == self.driver.applied(),
             "invariant: applied entries are published before the responses"
         );
-        let (published_at, apply_time) = self.measure_apply_time(&results);
+        let published_at = self.world.now();
+        let apply_time = self.measure_apply_time(published_at, &results);
         // Entries and installed snapshots both change the table of members.
         if !Arc::ptr_eq(&self.membership.connected, self.driver.published().members()) {
             self.update_peer_connections();
@@ -349,17 +351,16 @@ impl<W: World> Member<W> {
         self.world.publish(published);
     }
 
-    /// Measures the time from the commit of the applied entries to their publication. Returns the current time and that duration.
-    fn measure_apply_time(&mut self, results: &PassResults) -> (Instant, Duration) {
+    /// Measures the time from the commit of the applied entries to their publication, which is `now`, and returns it.
+    fn measure_apply_time(&mut self, now: Instant, results: &PassResults) -> Duration {
         let may_still_be_applying =
             self.prefetch.may_hold_back_entries() || self.driver.store().is_applying();
-        let now = self.world.now();
         let wait = self.timings.apply_timer.end(now, self.driver.applied(), may_still_be_applying);
         if wait.is_published {
             self.world.measure(Measurement::Commit(wait.duration));
         }
         self.world.measure(Measurement::Applied { applied: results, took: wait.duration });
-        (now, wait.duration)
+        wait.duration
     }
 
     /// Responds for the proposals that were applied or lost, and for the reads whose read index is applied.

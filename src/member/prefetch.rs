@@ -95,16 +95,15 @@ impl Prefetch {
         settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
     ) -> bool {
-        let reads_pages = self.reads_pages;
         let mut has_entry_without_job = false;
         self.forget_applied_or_replaced_entries(driver);
         // Even if all pages are in memory, other threads decode large entries if the member's thread is the bottleneck.
-        while (reads_pages || limits::is_log_shard_dedicated(settings.shards))
+        while (self.reads_pages || limits::is_log_shard_dedicated(settings.shards))
             && self.entries.begun.len() < ENTRIES_MAX
             && let index = self.entries.next_to_prefetch(driver.applied())
             && let Some(entry) = driver.unapplied_entry(index)
         {
-            let running_jobs = if reads_pages {
+            let running_jobs = if self.reads_pages {
                 start_page_reads(world, driver.published(), entry)
             } else {
                 start_look_ups(world, settings, driver.published(), entry)
@@ -114,18 +113,24 @@ impl Prefetch {
                 term: Term(entry.term),
                 running_jobs,
             });
-            has_entry_without_job |= reads_pages && running_jobs == 0;
+            has_entry_without_job |= self.reads_pages && running_jobs == 0;
         }
         has_entry_without_job
     }
 
-    /// Records that a prefetch job has ended. Its key look-ups are kept, unless their entry was applied or replaced meanwhile.
-    pub(super) fn finish_job(&mut self, driver: &mut MemberDriver<impl Disk>, result: Prefetched) {
-        let Prefetched::Entry { index, term, prepared } = result else {
-            // The job has read the pages of the leases that expire next.
-            self.lease_prefetch = LeasePrefetch::Done;
-            return;
-        };
+    /// Records that the pages of the leases that expire next were read.
+    pub(super) fn finish_lease_job(&mut self) {
+        self.lease_prefetch = LeasePrefetch::Done;
+    }
+
+    /// Records that a job for an entry has ended. Its key look-ups are kept, unless the entry was applied or replaced meanwhile.
+    pub(super) fn finish_entry_job(
+        &mut self,
+        driver: &mut MemberDriver<impl Disk>,
+        index: Index,
+        term: Term,
+        prepared: Option<PreparedEntry>,
+    ) {
         self.entries.record_job_end(index, term);
         let is_needed = driver.unapplied_entry(index).is_some_and(|it| it.term == term.0);
         if is_needed && let Some(prepared) = prepared {
@@ -141,19 +146,18 @@ impl Prefetch {
         view: &View,
         expired: Vec<LeaseId>,
     ) -> bool {
-        let progress = &mut self.lease_prefetch;
-        match progress {
+        match self.lease_prefetch {
             _ if expired.is_empty() || !self.reads_pages => true,
             LeasePrefetch::UnderWay => false,
             LeasePrefetch::Done => {
-                *progress = LeasePrefetch::Idle;
+                self.lease_prefetch = LeasePrefetch::Idle;
                 true
             }
             LeasePrefetch::Idle => {
-                *progress = LeasePrefetch::UnderWay;
+                self.lease_prefetch = LeasePrefetch::UnderWay;
                 let view = view.clone();
                 world.prefetch(move || {
-                    view.prefetch_leases(&expired, limits::LEASE_KEYS_PER_EXPIRY + 1);
+                    store::prefetch_leases(&view, &expired, limits::LEASE_KEYS_PER_EXPIRY + 1);
                     Prefetched::Leases
                 });
                 false
@@ -215,7 +219,7 @@ fn prefetch_commands(view: &View, batch: Arc<Batch>, positions: Range<usize>) ->
     // and so need them in the page cache.
     let are_all_puts = batch.commands()[positions.clone()].iter().all(is_put);
     let residence = if are_all_puts { Residence::uncached_if_possible() } else { Residence::Disk };
-    let look_ups = view.look_up(&batch, positions.clone(), residence);
+    let look_ups = store::look_up_puts(view, &batch, positions.clone(), residence);
     for command in &batch.commands()[positions] {
         store::prefetch(view, command, PREFETCH_BYTES_PER_COMMAND);
     }
@@ -239,7 +243,7 @@ fn start_look_ups(
         let term = Term(entry.term);
         // An invalid entry is not prepared. It fails when it is applied.
         let prepared = decode_batch(entry).ok().map(|batch| PreparedEntry {
-            look_ups: view.look_up(&batch, 0..batch.len(), Residence::Memory),
+            look_ups: store::look_up_puts(&view, &batch, 0..batch.len(), Residence::Memory),
             batch: Arc::new(batch),
         });
         Prefetched::Entry { index, term, prepared }
@@ -263,8 +267,11 @@ fn start_page_reads(world: &impl World, view: &View, entry: &Entry) -> usize {
         let view = view.clone();
         let batch = Arc::clone(&batch);
         let positions = first..batch.len().min(first + commands_per_job);
-        let run_job = move || Some(prefetch_commands(&view, batch, positions));
-        world.prefetch(move || Prefetched::Entry { index, term, prepared: run_job() });
+        world.prefetch(move || Prefetched::Entry {
+            index,
+            term,
+            prepared: Some(prefetch_commands(&view, batch, positions)),
+        });
     }
     batch.len().div_ceil(commands_per_job)
 }

@@ -45,10 +45,9 @@ impl Promotion {
         {
             return;
         }
-        let promotes_all = settings.promotes_learners;
         let is_promotable = |member: &&MemberRecord| {
             member.is_learner
-                && (promotes_all || member.urd_auto_promote)
+                && (settings.promotes_learners || member.urd_auto_promote)
                 && is_healthy_learner(world, driver, member)
         };
         let learner_id = driver.members().iter().find(is_promotable).map(|member| member.id);
@@ -63,8 +62,7 @@ impl Promotion {
         let context = driver.register_change(&batch, Proposal::of_change(BatchOwner::Promotion));
         match driver.propose_change(context.clone()) {
             Ok(()) => {
-                let member = MemberId(id);
-                tracing::info!(%member, "a learner has caught up: making it a voter");
+                tracing::info!(member = %MemberId(id), "a learner has caught up: making it a voter");
             }
             // No client waits for this promotion. It is tried again after `RETRY_DELAY`.
             Err(_) => _ = driver.unregister_change(&context),

@@ -26,6 +26,15 @@ struct QueuedBatch {
     batch: BatchBuilder,
 }
 
+/// The result of [`Proposals::propose`].
+pub(super) enum ProposalAttempt {
+    Proposed,
+    /// The queue is empty, or its batches have to wait.
+    Postponed,
+    /// These batches were taken out of the queue and refused. The caller notifies their owners.
+    Refused(Unavailable, Vec<ProposalPart>),
+}
+
 /// The queue of batches that are not proposed yet. It is short, since each shard has only a few batches in flight.
 #[derive(Default)]
 pub(super) struct Proposals {
@@ -122,10 +131,7 @@ impl Proposals {
         self.paused_until.filter(|until| now < *until && !self.queue.is_empty())
     }
 
-    /// Joins queued batches into one entry and proposes it, if they justify a log write now. Returns whether it proposed.
-    ///
-    /// # Errors
-    /// Batches were taken out of the queue and refused. The caller notifies their owners.
+    /// Joins queued batches into one entry and proposes it, if they justify a log write now.
     pub(super) fn propose(
         &mut self,
         world: &impl World,
@@ -133,9 +139,9 @@ impl Proposals {
         driver: &mut MemberDriver<impl Disk>,
         upkeep: &MemberUpkeep<impl Disk>,
         late_write: &LateWrite,
-    ) -> Result<bool, (Unavailable, Vec<ProposalPart>)> {
+    ) -> ProposalAttempt {
         if self.queue.is_empty() || !driver.node().can_propose() {
-            return Ok(false);
+            return ProposalAttempt::Postponed;
         }
         // While this member's log write is late, the other members' disks set the pace: the next entry follows when the last one
         // has its outcome.
@@ -145,17 +151,17 @@ impl Proposals {
         // While log writes wait for disk space, batches are not delayed, but fail at once with `DiskFull`.
         let log_waits_for_space = upkeep.space.log_write_waits_for_space();
         if !log_waits_for_space && (!is_due || self.throttle(world.now(), driver, upkeep)) {
-            return Ok(false);
+            return ProposalAttempt::Postponed;
         }
         // While memory is full, batches wait for a checkpoint to free it. They fail if the disk has no space for that.
         let is_memory_full = upkeep.is_memory_full(driver);
         RarePath::MemoryFull.mark_if(is_memory_full);
         if is_memory_full && !upkeep.space.is_full() {
-            return Ok(false);
+            return ProposalAttempt::Postponed;
         }
-        let Some(queued) = self.join(settings.bounds) else { return Ok(false) };
+        let Some(queued) = self.join(settings.bounds) else { return ProposalAttempt::Postponed };
         if is_memory_full {
-            return Err((Unavailable::DiskFull, queued.parts));
+            return ProposalAttempt::Refused(Unavailable::DiskFull, queued.parts);
         }
         // A leader needs log space for the batch. A follower only forwards it, but refuses it if its own log is full: it could
         // not append the resulting entry, and so would never learn the outcome.
@@ -164,11 +170,11 @@ impl Proposals {
         if needs_space && !driver.writer().has_space(1, queued.batch.byte_len()) {
             if is_log_full {
                 RarePath::RefusedOnFullLog.mark();
-                return Err((Unavailable::DiskFull, queued.parts));
+                return ProposalAttempt::Refused(Unavailable::DiskFull, queued.parts);
             }
             // The log has no space until its next segment is prepared: requeue the batch, to be proposed then.
             self.queue.push_front(queued);
-            return Ok(false);
+            return ProposalAttempt::Postponed;
         }
         let QueuedBatch { queued_at, parts, batch } = queued;
         debug_assert_eq!(
@@ -183,8 +189,10 @@ impl Proposals {
             batch_bytes: batch_bytes.clone(),
         };
         let proposal = Proposal { parts, origin: Some(origin) };
-        let proposed = driver.propose(batch_bytes, proposal);
-        proposed.map(|()| true).map_err(|(unavailable, proposal)| (unavailable, proposal.parts))
+        match driver.propose(batch_bytes, proposal) {
+            Ok(()) => ProposalAttempt::Proposed,
+            Err((unavailable, proposal)) => ProposalAttempt::Refused(unavailable, proposal.parts),
+        }
     }
 
     /// Puts proposals that a former leader did not commit back at the front of the queue. Drops those with internal requests,

@@ -43,8 +43,9 @@ pub(super) struct Suspicion {
     missing_pongs: Option<(MemberId, u32)>,
     /// The last leader that was suspected for its silence, and when it will be clear whether it lives.
     silent_suspect: Option<(MemberId, Instant)>,
-    /// The number of recent false alarms, and the time of the last one.
-    false_alarms: Option<(u32, Instant)>,
+    /// The number of recent false alarms, up to [`DOUBLINGS_MAX`].
+    false_alarms: u32,
+    last_false_alarm_at: Option<Instant>,
 }
 
 /// The search for the successor of a suspected leader.
@@ -158,6 +159,18 @@ impl Suspicion {
                     Some(LeaderSearch::new(world, settings, driver, leader, own_condition));
             }
         }
+        self.continue_search(world, settings, driver, own_condition)
+    }
+
+    /// Asks for pre-votes if it is this member's turn in the search for a leader. Returns when to ask next, or `None` if no
+    /// search is under way any more.
+    fn continue_search(
+        &mut self,
+        world: &impl World,
+        settings: &MemberSettings,
+        driver: &mut MemberDriver<impl Disk>,
+        own_condition: Condition,
+    ) -> Result<Option<Instant>, Fatal> {
         let Some(search) = &mut self.search else { return Ok(None) };
         let now = world.now();
         // From the deadline on, raft's own election timer takes over.
@@ -231,19 +244,17 @@ impl Suspicion {
     /// tolerated silence, up to a limit. The count starts over after a long time without one.
     fn count_false_alarm(&mut self, world: &impl World, settings: &MemberSettings) {
         let now = world.now();
-        self.false_alarms
-            .take_if(|(_, last_alarm_at)| now >= *last_alarm_at + FALSE_ALARMS_RESET_AFTER);
+        if self.last_false_alarm_at.is_some_and(|at| now >= at + FALSE_ALARMS_RESET_AFTER) {
+            self.false_alarms = 0;
+        }
         let Some((suspect, _)) = self.silent_suspect.take_if(|(_, verdict_at)| now >= *verdict_at)
         else {
             return;
         };
         if responsive_connection(world, settings, suspect).is_some() {
-            self.false_alarms = Some(((self.false_alarm_count() + 1).min(DOUBLINGS_MAX), now));
+            self.false_alarms = (self.false_alarms + 1).min(DOUBLINGS_MAX);
+            self.last_false_alarm_at = Some(now);
         }
-    }
-
-    fn false_alarm_count(&self) -> u32 {
-        self.false_alarms.map_or(0, |(count, _)| count)
     }
 
     /// Whether this follower takes `leader` for lost before the election timeout: it accepts no connections, or has sent no
@@ -267,7 +278,7 @@ impl Suspicion {
         // TCP needs about two round trips to replace a lost packet. The shortest silence allows for those of a near leader.
         let round_trip = world.connection(leader).map_or(Duration::ZERO, |it| it.round_trip);
         let margin = (2 * round_trip).saturating_sub(settings.failover.heartbeat_interval / 2);
-        if silence < silence_min * (1 << self.false_alarm_count()) + margin {
+        if silence < silence_min * (1 << self.false_alarms) + margin {
             return false;
         }
         // If this leader responds to pings after an election timeout, the suspicion will count as a false alarm.

@@ -32,9 +32,16 @@ pub(super) struct MemberUpkeep<D> {
     pub(super) wants_checkpoint: bool,
     /// After a full disk, the storage engine's background merges pause until this time.
     merges_paused_until: Option<Instant>,
-    /// Start times of the first and the latest background job of the running compaction. `None` if no compaction runs.
-    compaction_job_starts: Option<(Instant, Instant)>,
+    /// `None` if no compaction runs.
+    compaction_job_starts: Option<CompactionJobStarts>,
     pub(super) defragmentation: Defragmenter,
+}
+
+/// When the first and the latest job of a compaction began, for the metrics.
+#[derive(Clone, Copy)]
+struct CompactionJobStarts {
+    first: Instant,
+    latest: Instant,
 }
 
 impl<D: Disk> MemberUpkeep<D> {
@@ -118,8 +125,10 @@ impl<D: Disk> MemberUpkeep<D> {
                 });
                 return;
             }
-            // For the metrics, keep the start times of the compaction's first job and of its latest one (`.1`).
-            JobKind::Compaction => self.compaction_job_starts.get_or_insert((now, now)).1 = now,
+            JobKind::Compaction => {
+                let first = self.compaction_job_starts.map_or(now, |starts| starts.first);
+                self.compaction_job_starts = Some(CompactionJobStarts { first, latest: now });
+            }
             JobKind::Merge | JobKind::Rewrite => {}
         }
         world.spawn(async move { MemberEvent::JobDone(Box::new(job.run(&disk).await)) });
@@ -163,16 +172,15 @@ impl<D: Disk> MemberUpkeep<D> {
                 self.space.record_checkpoint(None);
             }
             Ok(statistics) if kind == JobKind::Compaction => {
-                let (first_job_at, last_job_at) =
+                let starts =
                     self.compaction_job_starts.expect("invariant: the compaction was begun");
-                let job_duration = now.duration_since(last_job_at);
                 let mut total_duration = None;
                 if driver.store().pending_compaction().is_none() {
                     self.compaction_job_starts = None;
-                    total_duration = Some(now.duration_since(first_job_at));
+                    total_duration = Some(now.duration_since(starts.first));
                 }
                 world.measure(Measurement::Compaction {
-                    took: job_duration,
+                    took: now.duration_since(starts.latest),
                     changes: statistics.removed,
                     ended: total_duration,
                 });

@@ -57,11 +57,11 @@ impl LogState {
     /// The kinds of snapshot to request for a repair, cheapest first. The leader is asked before followers, because only it
     /// retains the entries that this member needs after the snapshot.
     pub(super) fn snapshots_to_request(&self) -> Vec<WantedPiece> {
-        let from_leader_then_any = |min_index| {
-            [true, false].map(|of_leader| WantedPiece::Snapshot { floor: min_index, of_leader })
-        };
-        let mut snapshots: Vec<WantedPiece> =
-            self.min_snapshot_index().into_iter().flat_map(from_leader_then_any).collect();
+        let mut snapshots = Vec::new();
+        if let Some(floor) = self.min_snapshot_index() {
+            snapshots.push(WantedPiece::Snapshot { floor, of_leader: true });
+            snapshots.push(WantedPiece::Snapshot { floor, of_leader: false });
+        }
         // As the last resort for a damaged log, ask the leader to commit a new entry and then send a snapshot. If the entries
         // that survived here were never committed, no peer may have a snapshot that reaches up to them.
         if !matches!(self, Self::Sound { .. }) {
