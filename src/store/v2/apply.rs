@@ -55,7 +55,6 @@ impl V2Progress {
                 engine,
                 numbers,
                 now: request.now,
-                history_events_max: request.history,
                 pending_contents: &mut self.pending_contents,
             };
             let outcome = separate_damage(writer.apply_request(request))?;
@@ -95,10 +94,9 @@ impl V2Progress {
                 engine,
                 numbers,
                 now: request.cutoff,
-                history_events_max: request.history,
                 pending_contents: &mut self.pending_contents,
             };
-            let Some(path) = writer.expire_first()? else {
+            let Some(path) = writer.expire_first(request.history)? else {
                 return Poll::Ready(Ok(self.expire_events));
             };
             spend(work, work::DELETED_KEY_COST + path.as_str().len());
@@ -163,19 +161,18 @@ struct NodeWriter<'a> {
     engine: &'a mut Engine,
     numbers: &'a mut Numbers,
     now: i64,
-    history_events_max: u64,
     /// The key prefix of a removed directory whose contents are still to be removed.
     pending_contents: &'a mut Option<Vec<u8>>,
 }
 
 impl NodeWriter<'_> {
-    /// Applies a v2 write to the node that it names, and returns its event.
+    /// Applies a v2 write to the node that it names. Adds its event to v2's history, and returns it.
     fn apply_request(&mut self, request: &V2Request) -> Result<V2Event, RequestFailure<V2Error>> {
         let path = request.target_path(self.next_index());
         if path.is_too_long() {
             return Err(self.error(V2ErrorCode::InvalidField, "the key is too long").into());
         }
-        match request.action() {
+        let event = match request.action() {
             // As in etcd, this action fails on the root as on any directory, not with `RootReadOnly`.
             WriteAction::CompareAndDelete => self.compare_and_delete(&path, request),
             _ if path.is_root() => Err(self.error(V2ErrorCode::RootReadOnly, "/").into()),
@@ -184,7 +181,15 @@ impl NodeWriter<'_> {
             WriteAction::Update => self.update(&path, request),
             WriteAction::CompareAndSwap => self.compare_and_swap(&path, request),
             WriteAction::Delete => self.delete(&path, request),
-        }
+        }?;
+        // Watchers are notified of a creation or a deletion, even if the request has `refresh`.
+        let can_refresh = matches!(
+            event.action,
+            EventAction::Set | EventAction::Update | EventAction::CompareAndSwap
+        );
+        let is_refresh = request.refresh && can_refresh;
+        history::append_event(self.engine, self.numbers, &event, is_refresh, request.history)?;
+        Ok(event)
     }
 
     fn error(&self, code: V2ErrorCode, cause: impl Into<String>) -> V2Error {
@@ -222,8 +227,7 @@ impl NodeWriter<'_> {
         } else {
             self.make_directories(path)?;
         }
-        let prev_node = existing.map(|existing| existing.to_node(path.as_str(), self.now));
-        Ok(self.write_node(EventAction::Set, path, &record, prev_node, request.refresh)?)
+        Ok(self.write_node(EventAction::Set, path, &record, existing.as_ref())?)
     }
 
     /// Creates a node with its missing directories. Fails if it exists.
@@ -237,7 +241,7 @@ impl NodeWriter<'_> {
         }
         self.make_directories(path)?;
         let record = self.new_record(request);
-        Ok(self.write_node(EventAction::Create, path, &record, None, false)?)
+        Ok(self.write_node(EventAction::Create, path, &record, None)?)
     }
 
     /// The record of a node that `request` creates. As in etcd, an expiration before the year 2000 is ignored.
@@ -275,7 +279,7 @@ impl NodeWriter<'_> {
         Ok(self.update_node(EventAction::CompareAndSwap, path, &existing, request)?)
     }
 
-    /// Changes the value and the expiration of an existing node, and adds the event. A `refresh` keeps the value.
+    /// Changes the value and the expiration of an existing node, and returns the event. A `refresh` keeps the value.
     fn update_node(
         &mut self,
         action: EventAction,
@@ -293,8 +297,7 @@ impl NodeWriter<'_> {
             value: value.clone(),
             ..*existing
         };
-        let prev_node = Some(existing.to_node(path.as_str(), self.now));
-        self.write_node(action, path, &record, prev_node, request.refresh)
+        self.write_node(action, path, &record, Some(existing))
     }
 
     /// Deletes a node. An empty directory needs `dir` or `recursive` in the request, and one with contents needs `recursive`.
@@ -370,38 +373,23 @@ impl NodeWriter<'_> {
         Ok(())
     }
 
-    /// Stores a v2 node at `path`, and adds the event for this change to v2's event history. With `refresh`, watchers are not
-    /// notified.
+    /// Stores a v2 node at `path`, and returns the event for this change. `previous` is the node that it replaces, if any.
     fn write_node(
         &mut self,
         action: EventAction,
         path: &V2Path,
         record: &NodeRecord,
-        prev_node: Option<EventNode>,
-        refresh: bool,
+        previous: Option<&NodeRecord>,
     ) -> Checked<V2Event> {
         record.insert(self.engine, path.as_str())?;
+        let index = self.next_index();
         // The event always reports the new index, also for an updated directory, whose record keeps the old one.
-        let modified_index = self.next_index();
-        let node = EventNode { modified_index, ..record.to_node(path.as_str(), self.now) };
-        self.add_event(action, node, prev_node, refresh)
+        let node = EventNode { modified_index: index, ..record.to_node(path.as_str(), self.now) };
+        let prev_node = previous.map(|previous| previous.to_node(path.as_str(), self.now));
+        Ok(V2Event { action, node, prev_node, index })
     }
 
-    /// Advances the v2 index, and appends an event to v2's history for watchers. With `refresh`, they are not notified.
-    fn add_event(
-        &mut self,
-        action: EventAction,
-        node: EventNode,
-        prev_node: Option<EventNode>,
-        refresh: bool,
-    ) -> Checked<V2Event> {
-        self.numbers.index += 1;
-        let event = V2Event { action, node, prev_node, index: self.numbers.index };
-        history::append_event(self.engine, self.numbers, &event, refresh, self.history_events_max)?;
-        Ok(event)
-    }
-
-    /// Removes a node, and adds its event. Leaves a directory's contents to [`V2Progress::remove_pending_contents`].
+    /// Removes a node, and returns its event. Leaves a directory's contents to [`V2Progress::remove_pending_contents`].
     fn remove_node(
         &mut self,
         action: EventAction,
@@ -422,7 +410,7 @@ impl NodeWriter<'_> {
             ..EventNode::default()
         };
         let prev_node = Some(existing.to_node(path.as_str(), self.now));
-        self.add_event(action, node, prev_node, false)
+        Ok(V2Event { action, node, prev_node, index: self.next_index() })
     }
 
     fn is_empty_directory(&self, path: &V2Path) -> Checked<bool> {
@@ -441,16 +429,17 @@ impl NodeWriter<'_> {
         Ok(())
     }
 
-    /// Removes the node that expires first, and returns its path. `None` if no node has expired.
-    fn expire_first(&mut self) -> Checked<Option<V2Path>> {
-        let Some((expiration, _, path)) = first_expiring(self.engine)? else { return Ok(None) };
-        if expiration > self.now {
-            return Ok(None);
-        }
-        let path = V2Path::from_normalized(path);
+    /// Removes the node that expires first, and returns its path. `None` if no node has expired. v2's history then keeps
+    /// about `events_max` events.
+    fn expire_first(&mut self, events_max: u64) -> Checked<Option<V2Path>> {
+        let expired = first_expiring(self.engine)?.filter(|node| node.expiration <= self.now);
+        let Some(expired) = expired else { return Ok(None) };
+        let path = V2Path::from_normalized(expired.path);
         let existing = separate_damage(self.find(&path))?;
         let existing = existing.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
-        self.remove_node(EventAction::Expire, &path, &existing)?;
+        let event = self.remove_node(EventAction::Expire, &path, &existing)?;
+        let is_refresh = false;
+        history::append_event(self.engine, self.numbers, &event, is_refresh, events_max)?;
         self.numbers.counts.expired += 1;
         Ok(Some(path))
     }

@@ -61,8 +61,7 @@ fn check_nodes(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<u6
     let mut records = snapshot.cursor_at(&keys::node("/"))?;
     while let Some((key, value)) = records.try_next()? {
         let Some(path) = keys::parse_node_path(key) else { break };
-        // The fallback is never used: an earlier check has found all records decodable.
-        let record = NodeRecord::read(value).unwrap_or(NodeRecord::ROOT);
+        let record = NodeRecord::decode_or_panic(value);
         // The roots of clients' keys (empty parent) and of users and roles (`path::AUTH`) have no record.
         if let Some((parent, _)) = path.rsplit_once('/')
             && !parent.is_empty()

@@ -39,8 +39,8 @@ pub(super) fn find(
     Err(V2Error::new(V2ErrorCode::KeyNotFound, path.as_str(), v2_index).into())
 }
 
-/// The expiration (Unix nanoseconds), created index and path of the v2 node that expires first. `None` if no node has a TTL.
-pub(super) fn first_expiring(reader: &EngineReader) -> Checked<Option<(i64, u64, String)>> {
+/// The v2 node that expires first. `None` if no node has a TTL.
+pub(super) fn first_expiring(reader: &EngineReader) -> Checked<Option<keys::ExpiringNode>> {
     let mut records =
         reader.cursor_in(keys::EXPIRING_PREFIX, prefix_end(keys::EXPIRING_PREFIX).into())?;
     Ok(records.try_next()?.and_then(|(key, _)| keys::parse_expiring_key(key)))
@@ -211,6 +211,6 @@ impl View {
 
     /// The earliest expiration of any v2 node, in nanoseconds of Unix time. `None` if no node has a TTL.
     pub fn v2_first_expiration(&self) -> Checked<Option<i64>> {
-        Ok(first_expiring(self.snapshot())?.map(|(expiration, ..)| expiration))
+        Ok(first_expiring(self.snapshot())?.map(|node| node.expiration))
     }
 }

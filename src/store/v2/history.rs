@@ -43,8 +43,8 @@ struct Body {
     prev_node: Option<EventNode>,
 }
 
-/// Appends an event to the v2 history, and evicts old ones if there are more than `events_max`. `refresh` marks a mere refresh of
-/// a TTL, of which watchers are not notified.
+/// Appends `event`, which must have the next v2 index, to the v2 history, and advances that index. Evicts old events if there are
+/// more than `events_max`. `refresh` marks a mere refresh of a TTL, of which watchers are not notified.
 pub(super) fn append_event(
     engine: &mut Engine,
     numbers: &mut Numbers,
@@ -52,6 +52,7 @@ pub(super) fn append_event(
     refresh: bool,
     events_max: u64,
 ) -> Checked<()> {
+    numbers.index = event.index;
     let head = Head {
         action: event.action.into(),
         refresh,

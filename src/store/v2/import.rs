@@ -38,7 +38,6 @@ impl V2Importer<'_> {
     /// With `refresh`, watchers are not notified.
     pub fn add_event(&mut self, event: Option<V2Event>, refresh: bool) -> Checked<()> {
         let index = self.numbers.index + 1;
-        self.numbers.index = index;
         // The history has no gaps, so an invisible change is stored as a refresh of the root, which notifies no watcher.
         let invisible_event = || {
             let node = NodeRecord::implicit_directory(index).to_node("/", 0);

@@ -93,13 +93,20 @@ pub(super) fn expiring(expiration: i64, created_index: u64, node_key: &[u8]) -> 
         .concat()
 }
 
-/// Expiration, created index and path of an `expiring` key; `None` if the key is of another table.
-pub(super) fn parse_expiring_key(key: &[u8]) -> Option<(i64, u64, String)> {
+/// A node in the table of expirations.
+pub(super) struct ExpiringNode {
+    /// Nanoseconds of Unix time.
+    pub(super) expiration: i64,
+    pub(super) path: String,
+}
+
+/// Decodes an `expiring` key; `None` if the key is of another table.
+pub(super) fn parse_expiring_key(key: &[u8]) -> Option<ExpiringNode> {
     let (expiration, rest) = key.strip_prefix(EXPIRING_PREFIX)?.split_first_chunk::<8>()?;
-    let (created, name) = rest.split_first_chunk::<8>()?;
+    let (_created_index, name) = rest.split_first_chunk::<8>()?;
     // The sign bit was flipped, so that byte order is numeric order.
     let expiration = i64::from_be_bytes(*expiration) ^ i64::MIN;
-    Some((expiration, u64::from_be_bytes(*created), decode_path(name)?))
+    Some(ExpiringNode { expiration, path: decode_path(name)? })
 }
 
 /// The common prefix of all `expiring` keys.

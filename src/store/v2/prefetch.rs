@@ -41,8 +41,10 @@ impl Prefetch<'_> {
         }
         let key = keys::node(path.as_str());
         let deletes_contents = request.action().deletes() && request.recursive;
-        // This prefetches the node and the content that goes with it, and gives the node's created index if it exists.
-        let created_index = self.prefetch_nodes(&key, deletes_contents)?.unwrap_or(next_index);
+        // A directory's contents directly follow its own record.
+        let end =
+            if deletes_contents { keys::subtree_end(&key) } else { keys::contents_prefix(&key) };
+        let created_index = self.prefetch_nodes(&key, end)?.unwrap_or(next_index);
         if let Some(expiration) = request.expiration {
             // The key of an expiration has the node's created index, which only these two actions keep.
             let keeps_created_index =
@@ -58,41 +60,33 @@ impl Prefetch<'_> {
         self.prefetch_history_ends()?;
         let mut records =
             TableScan::new(self.view.snapshot(), keys::EXPIRING_PREFIX, keys::parse_expiring_key)?;
-        for expired_nodes in 0.. {
-            let Some(((expiration, _, path), _)) = records.try_next()? else { break };
-            if self.budget_bytes == 0
-                || expired_nodes >= request.nodes_max
-                || expiration > request.cutoff
-            {
-                return Ok(());
+        for _ in 0..request.nodes_max {
+            let Some((node, _)) = records.try_next()? else { break };
+            if self.budget_bytes == 0 || node.expiration > request.cutoff {
+                break;
             }
-            self.prefetch_nodes(&keys::node(&path), true)?;
+            let key = keys::node(&node.path);
+            self.prefetch_nodes(&key, keys::subtree_end(&key))?;
         }
         Ok(())
     }
 
-    /// Prefetches the v2 node at `key`, and with `with_contents` all nodes below it. Returns its created index, if it was read.
-    fn prefetch_nodes(&mut self, key: &[u8], with_contents: bool) -> Checked<Option<u64>> {
+    /// Prefetches the v2 nodes with the table keys `key..end`. Returns the created index of the node at `key`, if it was read.
+    fn prefetch_nodes(&mut self, key: &[u8], end: Vec<u8>) -> Checked<Option<u64>> {
         let mut created_index = None;
-        let mut records = self.view.snapshot().cursor_at(key)?;
-        while let Some((record_key, value)) = records.try_next()? {
-            let is_requested_node = record_key == key;
-            let is_in_contents = || with_contents && keys::is_within(record_key, key);
-            if self.budget_bytes == 0 || !is_requested_node && !is_in_contents() {
-                break;
-            }
+        let mut records = self.view.snapshot().cursor_in(key, end)?;
+        while self.budget_bytes > 0
+            && let Some((record_key, value)) = records.try_next()?
+        {
             spend(&mut self.budget_bytes, LOOKUP_COST_BYTES + value.len());
             if let Some(record) = NodeRecord::read(value) {
                 // The node will also be removed from the table of expirations.
                 if let Some(expiring) = record.expiring_key(record_key) {
                     self.prefetch_record(&expiring)?;
                 }
-                if is_requested_node {
+                if record_key == key {
                     created_index = Some(record.created);
                 }
-            }
-            if is_requested_node && !with_contents {
-                break;
             }
         }
         Ok(created_index)

@@ -65,7 +65,8 @@ fn keys_are_in_depth_first_order() {
     for path in ordered.into_iter().skip(1) {
         assert_eq!(keys::parse_node_path(&keys::node(path)).as_deref(), Some(path));
         let expiring = keys::expiring(-7, 9, &keys::node(path));
-        assert_eq!(keys::parse_expiring_key(&expiring), Some((-7, 9, path.to_owned())));
+        let parsed = keys::parse_expiring_key(&expiring).expect("a key of that table");
+        assert_eq!((parsed.expiration, parsed.path.as_str()), (-7, path));
     }
     assert_eq!(keys::parse_node_path(&keys::node("/")), None, "the root has no record");
 }
