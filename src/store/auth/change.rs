@@ -227,8 +227,8 @@ impl Editor<'_> {
     fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> Result<(), RequestFailure> {
         let user = self.existing_user(&request.user)?;
         // The role `root` can be granted even if it was never created.
-        if request.role != ROOT && self.auth.role(&request.role).is_none() {
-            return Err(Rejected::RoleNotFound.into());
+        if request.role != ROOT {
+            self.existing_role(&request.role)?;
         }
         if user.has_role(&request.role) {
             return Ok(());

@@ -21,7 +21,7 @@ use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
-use super::ranges::KeyAccess;
+use super::ranges::{KeyAccess, RangeEnd};
 use super::request::AuthRequest;
 use super::state::{Access, Auth, Caller};
 use crate::command::Command;
@@ -132,15 +132,15 @@ impl<'a> Permit<'a> {
             return Ok(());
         }
         // One look-up for each permitted range is enough: the search for attached keys continues after that range's end.
-        let mut next_start_key = Some(Vec::new());
-        while let Some(start_key) = next_start_key.take() {
-            let Some(user_key) = attached_keys(self.reader, id, &start_key)?.try_next()? else {
-                return Ok(());
-            };
+        let mut start_key: &[u8] = &[];
+        while let Some(user_key) = attached_keys(self.reader, id, start_key)?.try_next()? {
             // `None` means that the caller may use all keys.
             let Some(ranges) = self.access?.permitted_ranges(needed) else { return Ok(()) };
             let end = ranges.end_of_range_with(user_key).ok_or(Rejected::PermissionDenied)?;
-            next_start_key = end.first_key_after().map(<[u8]>::to_vec);
+            match end {
+                RangeEnd::Before(next_key) => start_key = next_key,
+                RangeEnd::Unbounded => break,
+            }
         }
         Ok(())
     }

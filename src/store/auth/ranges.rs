@@ -34,7 +34,7 @@ impl RangeEnd {
     }
 
     /// The first key after the range; `None` if the range is open-ended.
-    pub(super) fn first_key_after(&self) -> Option<&[u8]> {
+    fn first_key_after(&self) -> Option<&[u8]> {
         match self {
             Self::Before(key) => Some(key),
             Self::Unbounded => None,
@@ -47,6 +47,15 @@ impl RangeEnd {
 pub(super) struct PermittedRanges(Vec<(Bytes, RangeEnd)>);
 
 impl PermittedRanges {
+    /// The keys of the permissions that have the type `wanted` or `Readwrite`. Unknown types give no permission, as in etcd.
+    fn of<'a>(permissions: impl Iterator<Item = &'a Permission>, wanted: Type) -> Self {
+        let matching = permissions
+            .filter(|it| it.perm_type == wanted as i32 || it.perm_type == Type::Readwrite as i32);
+        Self::merge(
+            matching.map(|it| (it.key.clone(), RangeEnd::of(&it.key, &it.range_end))).collect(),
+        )
+    }
+
     /// Sorts ranges of (start key, end), and joins those that overlap or touch.
     fn merge(mut ranges: Vec<(Bytes, RangeEnd)>) -> Self {
         ranges.sort_unstable();
@@ -97,24 +106,11 @@ pub(super) struct Grants {
 
 impl Grants {
     /// The ranges that these permissions cover together.
-    pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
-        let mut read = Vec::new();
-        let mut write = Vec::new();
-        for permission in permissions {
-            let Permission { key, range_end, .. } = permission;
-            let range = (key.clone(), RangeEnd::of(key, range_end));
-            // Unknown types give no permission, as in etcd.
-            match Type::try_from(permission.perm_type) {
-                Ok(Type::Read) => read.push(range),
-                Ok(Type::Write) => write.push(range),
-                Ok(Type::Readwrite) => {
-                    read.push(range.clone());
-                    write.push(range);
-                }
-                Err(_) => {}
-            }
+    pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a Permission> + Clone) -> Self {
+        Self {
+            read: PermittedRanges::of(permissions.clone(), Type::Read),
+            write: PermittedRanges::of(permissions, Type::Write),
         }
-        Self { read: PermittedRanges::merge(read), write: PermittedRanges::merge(write) }
     }
 
     pub(super) fn permitted_ranges(&self, access: KeyAccess) -> &PermittedRanges {

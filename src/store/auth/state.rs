@@ -84,7 +84,7 @@ pub struct User {
     role_set: usize,
 }
 
-#[derive(Clone, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Role {
     name: Arc<str>,
     permissions: Vec<Permission>,
@@ -197,12 +197,6 @@ impl Role {
     }
 }
 
-impl fmt::Debug for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Role").field("name", &self.name).finish_non_exhaustive()
-    }
-}
-
 /// The keys that a caller may use: all of them, or those that its roles permit.
 #[derive(Clone, Copy)]
 pub(super) enum Access<'a> {
@@ -286,24 +280,19 @@ impl Auth {
 
     /// Counts one more user with exactly these `roles`, and returns the index of that set in `role_sets`.
     fn join_role_set(&mut self, roles: &Arc<[String]>) -> usize {
-        let mut slots = self.role_sets.iter_mut().enumerate();
-        if let Some((index, existing)) =
-            slots.find(|(_, it)| it.user_count > 0 && it.roles == *roles)
+        if let Some(index) =
+            self.role_sets.iter().position(|it| it.user_count > 0 && it.roles == *roles)
         {
-            existing.user_count += 1;
+            self.role_sets[index].user_count += 1;
             return index;
         }
         let new_set = RoleSet { roles: Arc::clone(roles), user_count: 1, grants: Arc::default() };
-        match self.role_sets.iter().position(|it| it.user_count == 0) {
-            Some(unused_index) => {
-                self.role_sets[unused_index] = new_set;
-                unused_index
-            }
-            None => {
-                self.role_sets.push(new_set);
-                self.role_sets.len() - 1
-            }
+        if let Some(unused_index) = self.role_sets.iter().position(|it| it.user_count == 0) {
+            self.role_sets[unused_index] = new_set;
+            return unused_index;
         }
+        self.role_sets.push(new_set);
+        self.role_sets.len() - 1
     }
 
     pub(super) fn set_role(&mut self, role: Role) {
@@ -338,11 +327,8 @@ impl Auth {
 
     /// The keys that a caller may use, while authentication is enabled.
     pub(super) fn access(&self, caller: Option<&Caller>) -> Result<Access<'_>, Rejected> {
-        let caller = caller.ok_or(Rejected::UserNameEmpty)?;
-        // Auth revisions begin at 1, so this caller was never authenticated.
-        if caller.revision == 0 {
-            return Err(Rejected::UserNameEmpty);
-        }
+        // Auth revisions begin at 1, so a caller with 0 was never authenticated.
+        let caller = caller.filter(|it| it.revision != 0).ok_or(Rejected::UserNameEmpty)?;
         if caller.revision < self.revision {
             return Err(Rejected::AuthOldRevision);
         }
@@ -372,11 +358,8 @@ impl Auth {
         if !self.is_enabled {
             return Ok(());
         }
-        let name = caller.map_or("", |caller| &caller.user);
-        if name.is_empty() {
-            return Err(Rejected::UserNameEmpty);
-        }
-        let user = self.user(name).ok_or(Rejected::UserNotFound)?;
+        let caller = caller.filter(|it| !it.user.is_empty()).ok_or(Rejected::UserNameEmpty)?;
+        let user = self.user(&caller.user).ok_or(Rejected::UserNotFound)?;
         if user.is_root { Ok(()) } else { Err(Rejected::PermissionDenied) }
     }
 
