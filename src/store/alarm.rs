@@ -25,12 +25,8 @@ pub(super) struct RaisedAlarms(Arc<[AlarmMember]>);
 impl RaisedAlarms {
     /// Reads all raised alarms from their table.
     pub(super) fn read(reader: &EngineReader) -> Checked<Self> {
-        let mut records = TableScan::new(reader, &keys::alarm(0, 0), keys::parse_alarm_key)?;
-        let mut alarms = Vec::new();
-        while let Some(((alarm, member_id), _)) = records.try_next()? {
-            alarms.push(AlarmMember { member_id, alarm });
-        }
-        Ok(Self(alarms.into()))
+        let records = TableScan::new(reader, &keys::alarm(0, 0), keys::parse_alarm_key)?;
+        Ok(Self(records.keys().collect::<Checked<_>>()?))
     }
 
     /// The alarms of a kind; of all kinds for [`AlarmType::None`].

@@ -45,7 +45,7 @@ impl EntryProgress {
         for (command, caller) in batch.requests().skip(self.outcomes.len()) {
             let request_index = self.outcomes.len();
             // Look up the keys of several puts together, which is faster than one by one, and changes no outcome.
-            applier.look_up_puts(batch, request_index)?;
+            applier.look_ups.load_into_engine(applier.engine, batch, request_index)?;
             if *work == 0 {
                 RarePath::PausedBetweenRequests.mark();
                 return Poll::Pending;

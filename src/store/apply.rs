@@ -8,21 +8,20 @@ use urd_base::version::Feature;
 use urd_engine::{Checked, Engine};
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{
-    CompactionResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest,
-    TxnRequest,
+    CompactionResponse, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseRevokeResponse, PutRequest, TxnRequest,
 };
 use urd_proto::header::ResponseWithHeader;
 
 use super::alarm::{self, RaisedAlarms};
 use super::auth::{self, Caller};
-use super::command::{Batch, Command, LeaseExpiry};
+use super::command::{Command, LeaseCheckpoints, LeaseExpiry};
 use super::compactions::Compactions;
 use super::compressed::ValueEncoding;
 use super::draft::Drafting;
 use super::encoding::header;
 use super::failure::RequestFailure;
-use super::lease::{self, LeaseChange};
-use super::lease_requests::LeaseWriter;
+use super::lease::{self, Lease, LeaseChange};
 use super::look_ups::LookUps;
 use super::meta::StoreMeta;
 use super::mirror::{self, Migrator};
@@ -71,15 +70,6 @@ pub(super) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Looks up the keys of the puts from position `next_command` of `batch` on, unless that is done already. The engine caches
-    /// the results for the writes that follow.
-    pub(super) fn look_up_puts(&mut self, batch: &Batch, next_command: usize) -> Checked<()> {
-        if self.look_ups.are_missing_for(batch, next_command) {
-            self.look_ups.load_into_engine(self.engine, batch, next_command)?;
-        }
-        Ok(())
-    }
-
     /// Rejects a request that an alarm, a running migration or missing permissions forbid.
     fn check_allowed(
         &self,
@@ -123,59 +113,36 @@ impl Applier<'_> {
             progress.is_admitted = true;
             self.check_allowed(command, caller)?;
         }
-        let RequestProgress { change_count, drafting, .. } = progress;
-        let response = match command {
-            Command::Put(request) => {
-                return self.apply_put(request, ValueEncoding::Plain, progress, work);
+        match command {
+            Command::Put(put) => self.apply_put(put, ValueEncoding::Plain, progress, work),
+            Command::CompressedPut(put) => {
+                self.apply_put(put, ValueEncoding::Marked, progress, work)
             }
-            Command::CompressedPut(request) => {
-                return self.apply_put(request, ValueEncoding::Marked, progress, work);
+            Command::Txn(txn) => self.apply_txn(txn, ValueEncoding::Plain, progress, work),
+            Command::CompressedTxn(txn) => {
+                self.apply_txn(txn, ValueEncoding::Marked, progress, work)
             }
-            Command::Txn(request) => {
-                return self.apply_txn(request, ValueEncoding::Plain, progress, work);
-            }
-            Command::CompressedTxn(request) => {
-                return self.apply_txn(request, ValueEncoding::Marked, progress, work);
-            }
-            Command::DeleteRange(request) => {
-                let response =
-                    ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _| {
-                        drafting.apply_delete(writer, request, work).map_err(RequestFailure::from)
-                    }))?;
-                std::mem::take(drafting).into_response(Operation::ResponseDeleteRange(response))
-            }
-            Command::LeaseRevoke(request) => {
-                let id = LeaseId(request.id);
-                lease::find(self.engine, id)?.ok_or(Rejected::LeaseNotFound)?;
-                ready!(self.revoke_lease(id, false, change_count, work))?;
-                CommandResponse::LeaseRevoke(LeaseRevokeResponse {
-                    header: header(self.state.meta.revision),
-                })
-            }
-            Command::LeaseExpiry(request) => return self.expire_leases(request, progress, work),
+            Command::DeleteRange(request) => self.apply_delete(request, progress, work),
+            Command::LeaseRevoke(request) => self.revoke_lease(LeaseId(request.id), progress, work),
+            Command::LeaseExpiry(request) => self.expire_leases(request, progress, work),
             Command::Mirror(request) => {
                 ready!(self.migrator().apply(request, &mut progress.unwritten_changes, work))?;
-                CommandResponse::Mirror
+                Poll::Ready(Ok(CommandResponse::Mirror))
             }
             Command::V2(request) => {
-                let numbers = &mut self.state.v2;
-                CommandResponse::V2(ready!(progress.v2.apply(self.engine, numbers, request, work))?)
+                let outcome = progress.v2.apply(self.engine, &mut self.state.v2, request, work)?;
+                outcome.map(|outcome| Ok(CommandResponse::V2(outcome)))
             }
             Command::V2Expiry(request) => {
-                let numbers = &mut self.state.v2;
-                CommandResponse::V2Expiry(ready!(progress.v2.expire_nodes(
-                    self.engine,
-                    numbers,
-                    request,
-                    work
-                ))?)
+                let events =
+                    progress.v2.expire_nodes(self.engine, &mut self.state.v2, request, work)?;
+                events.map(|events| Ok(CommandResponse::V2Expiry(events)))
             }
             _ => {
                 spend(work, work::OPERATION_COST);
-                self.apply_short(command)?
+                Poll::Ready(self.apply_short(command))
             }
-        };
-        Poll::Ready(Ok(response))
+        }
     }
 
     /// Applies a request that always finishes in one call, such as a compaction, a lease grant or a membership change.
@@ -187,7 +154,7 @@ impl Applier<'_> {
                 Ok(CommandResponse::Compaction(CompactionResponse { header }))
             }
             &Command::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
-                self.lease_writer().grant(LeaseId(id), ttl)?;
+                self.grant_lease(LeaseId(id), ttl)?;
                 Ok(CommandResponse::LeaseGrant(LeaseGrantResponse {
                     header,
                     id,
@@ -196,7 +163,7 @@ impl Applier<'_> {
                 }))
             }
             Command::LeaseCheckpoints(request) => {
-                self.lease_writer().record_remaining_ttls(request)?;
+                self.record_remaining_ttls(request)?;
                 Ok(CommandResponse::LeaseCheckpoints)
             }
             Command::Alarm(request) => {
@@ -229,10 +196,6 @@ impl Applier<'_> {
         }
     }
 
-    fn lease_writer(&mut self) -> LeaseWriter<'_> {
-        LeaseWriter { engine: self.engine, index: self.index, lease_changes: self.lease_changes }
-    }
-
     /// Lends the store's parts to the code that applies the steps of a migration from another cluster.
     fn migrator(&mut self) -> Migrator<'_> {
         Migrator {
@@ -263,6 +226,22 @@ impl Applier<'_> {
         Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponsePut(response))))
     }
 
+    /// Deletes a range of keys, in one revision at most. Returns `Pending` when the budget `work` is spent.
+    fn apply_delete(
+        &mut self,
+        request: &DeleteRangeRequest,
+        progress: &mut RequestProgress,
+        work: &mut usize,
+    ) -> Poll<Result<CommandResponse, RequestFailure>> {
+        let RequestProgress { change_count, drafting, .. } = progress;
+        let response = ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _| {
+            drafting.apply_delete(writer, request, work).map_err(RequestFailure::from)
+        }))?;
+        Poll::Ready(Ok(
+            std::mem::take(drafting).into_response(Operation::ResponseDeleteRange(response))
+        ))
+    }
+
     /// Applies a transaction, in one revision at most. Returns `Pending` when the budget `work` is spent.
     fn apply_txn(
         &mut self,
@@ -281,6 +260,47 @@ impl Applier<'_> {
         Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponseTxn(response))))
     }
 
+    /// Creates a lease of `ttl` seconds, and reports it in `lease_changes` for the leader's expiry timers. The proposer must have
+    /// chosen the id: 0 is refused.
+    fn grant_lease(&mut self, id: LeaseId, ttl: i64) -> Result<(), RequestFailure> {
+        if id == Lease::NONE {
+            return Err(Rejected::LeaseNotFound.into());
+        }
+        if lease::find(self.engine, id)?.is_some() {
+            return Err(Rejected::LeaseExists.into());
+        }
+        lease::insert(self.engine, id, &Lease { ttl, remaining: 0, granted: self.index })?;
+        self.lease_changes.push(LeaseChange::Granted { id, ttl });
+        Ok(())
+    }
+
+    /// Records the remaining TTLs of leases for the next leader. Skips leases that were revoked since the leader read the TTLs.
+    fn record_remaining_ttls(&mut self, request: &LeaseCheckpoints) -> Checked<()> {
+        for checkpoint in &request.checkpoints {
+            let id = LeaseId(checkpoint.id);
+            let remaining = checkpoint.remaining_ttl;
+            if let Some(lease) = lease::find_as_of(self.engine, id, Index(request.as_of))? {
+                lease::insert(self.engine, id, &Lease { remaining, ..lease })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Revokes a lease for a client. Returns `Pending` when the budget `work` is spent.
+    fn revoke_lease(
+        &mut self,
+        id: LeaseId,
+        progress: &mut RequestProgress,
+        work: &mut usize,
+    ) -> Poll<Result<CommandResponse, RequestFailure>> {
+        lease::find(self.engine, id)?.ok_or(Rejected::LeaseNotFound)?;
+        ready!(self.remove_lease(id, &mut progress.change_count, work))?;
+        self.lease_changes.push(LeaseChange::Revoked { id, expired: false });
+        Poll::Ready(Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse {
+            header: header(self.state.meta.revision),
+        })))
+    }
+
     /// Revokes expired leases until `work` is spent. Each lease's keys are deleted in a separate revision.
     fn expire_leases(
         &mut self,
@@ -288,25 +308,26 @@ impl Applier<'_> {
         progress: &mut RequestProgress,
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
-        while let Some(&id) = request.leases.get(progress.next_lease_position) {
+        while let Some(id) = request.leases.get(progress.next_lease_position).copied().map(LeaseId)
+        {
             if *work == 0 {
                 return Poll::Pending;
             }
             // Skip a lease that is gone, or whose id was granted again after the leader found it expired.
-            if self.lease_writer().find_as_of(LeaseId(id), Index(request.as_of))?.is_some() {
-                ready!(self.revoke_lease(LeaseId(id), true, &mut progress.change_count, work))?;
+            if lease::find_as_of(self.engine, id, Index(request.as_of))?.is_some() {
+                ready!(self.remove_lease(id, &mut progress.change_count, work))?;
+                self.lease_changes.push(LeaseChange::Revoked { id, expired: true });
             }
             progress.next_lease_position += 1;
         }
         Poll::Ready(Ok(CommandResponse::LeaseExpiry))
     }
 
-    /// Deletes a lease's keys, and then the lease. Returns `Pending` when the budget `work` is spent: call it again to continue.
-    /// `expired` is false if a client has revoked the lease.
-    fn revoke_lease(
+    /// Deletes the keys of a lease that exists, and then the lease. Returns `Pending` when the budget `work` is spent: call it
+    /// again to continue.
+    fn remove_lease(
         &mut self,
         id: LeaseId,
-        expired: bool,
         change_count: &mut u32,
         work: &mut usize,
     ) -> Poll<Result<(), RequestFailure>> {
@@ -314,7 +335,9 @@ impl Applier<'_> {
             writer.delete_attached(id, work).map_err(RequestFailure::from)
         }))?;
         spend(work, work::OPERATION_COST);
-        Poll::Ready(Ok(self.lease_writer().remove(id, expired)?))
+        let existed = lease::remove(self.engine, id)?;
+        assert!(existed, "invariant: lease {id} was found");
+        Poll::Ready(Ok(()))
     }
 
     /// Runs `request`, which may change keys and may pause, and advances the store's revision once it has finished.

@@ -33,15 +33,8 @@ const FAULTS_MAX: usize = 20;
 /// Checks the store's data in `view` for damage and inconsistencies. Returns the faults found, if any.
 pub fn check(view: &View) -> Vec<StoreFault> {
     let mut check = Check { view, faults: Vec::new(), leased_keys: 0 };
-    // The engine's files and the encoding of the records come first: the other checks assume that both are valid.
-    if let Err(damage) = view.snapshot().check() {
-        return vec![StoreFault::from(damage)];
-    }
-    if let Err(fault) = check_records(view) {
-        return vec![fault];
-    }
-    if let Err(damage) = check.check_all() {
-        check.faults.push(damage.into());
+    if let Err(fault) = check.check_all() {
+        check.faults.push(fault);
     }
     check.faults
 }
@@ -80,7 +73,7 @@ pub(super) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
         _ if keys::is_v2(key) => v2::is_valid_record(key, value),
         _ if keys::is_auth(key) => auth::is_valid_record(key, value),
         _ if !keys::is_well_formed(key, value) => false,
-        _ => keys::parse_lease_key(key).is_none() || Lease::is_valid_record(value),
+        _ => keys::parse_lease_key(key).is_none() || Lease::decode(value).is_some(),
     }
 }
 
@@ -96,15 +89,18 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    /// Runs all consistency checks, and collects their faults. Fails only if a file is damaged.
-    fn check_all(&mut self) -> Checked<()> {
+    /// Runs all consistency checks, and collects their faults. Fails only if a file is damaged, or a record is invalid.
+    fn check_all(&mut self) -> Result<(), StoreFault> {
+        // The engine's files and the encoding of the records come first: the other checks assume that both are valid.
+        self.view.snapshot().check()?;
+        check_records(self.view)?;
         self.check_meta()?;
         self.check_versions()?;
         self.check_attachment_count()?;
         self.check_members()?;
         self.check_auth()?;
         self.check_migration()?;
-        v2::check(self.view, |text| self.add_fault(text))
+        Ok(v2::check(self.view, |text| self.add_fault(text))?)
     }
 
     /// Records an inconsistency, unless `FAULTS_MAX` are recorded already.
@@ -182,21 +178,18 @@ impl Check<'_> {
             let describe =
                 || format!("{} at revision {}", entry.key.escape_ascii(), entry.id.revision);
             let record = LiveKeyValue::of_entry(reader, entry).map(|live| live.record);
-            match last_visited {
-                Some((key, newer)) if key == entry.key => {
-                    if let Some(newer) = newer {
-                        self.check_version_sequence(describe, record, newer);
-                    }
+            match (last_visited, record) {
+                (Some((key, Some(newer))), _) if key == entry.key => {
+                    self.check_version_sequence(describe, record, newer)
                 }
-                _ => {
-                    // This is the newest version of another key. Only that one is attached to a lease.
-                    if let Some(record) = record
-                        && record.lease != Lease::NONE
-                    {
-                        self.leased_keys += 1;
-                        self.check_attached(&describe(), record.lease, entry.key)?;
-                    }
+                // A deletion may follow any version.
+                (Some((key, None)), _) if key == entry.key => {}
+                // This is the newest version of another key. Only that one is attached to a lease.
+                (_, Some(newest)) if newest.lease != Lease::NONE => {
+                    self.leased_keys += 1;
+                    self.check_attached(&describe(), newest.lease, entry.key)?;
                 }
+                _ => {}
             }
             last_visited = Some((entry.key, record));
         }

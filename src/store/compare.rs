@@ -15,7 +15,6 @@ use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion
 
 use super::failure::RequestFailure;
 use super::record::LiveKeyValue;
-use super::value::{StoredValue, UnreadValue};
 use super::walk::{UserKeyBounds, walk_newest};
 use super::work::{self, spend};
 
@@ -79,13 +78,14 @@ impl Compares {
             .take()
             .unwrap_or_else(|| UserKeyBounds::new(&compare.key, &compare.range_end));
         let mut holds = true;
-        let walk_progress = walk_newest(reader, &mut unvisited_keys, work, |live| {
-            let (order, value_bytes) = order_against_operand(compare, Some(&live))?;
+        let walk_progress = walk_newest(reader, &mut unvisited_keys, work, |live, work| {
+            let Comparison { order, value_bytes } = compare_key(compare, &live)?;
             has_keys = true;
             holds = relation_holds(compare, order);
             let cost = work::COMPARED_KEY_COST + value_bytes;
             self.compared_cost += cost as u64;
-            Ok(if holds { ControlFlow::Continue(cost) } else { ControlFlow::Break(cost) })
+            spend(work, cost);
+            Ok(if holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
         if walk_progress.is_pending() {
             self.unvisited_keys = Some(unvisited_keys);
@@ -95,7 +95,7 @@ impl Compares {
         // As in etcd, the value of a missing key fails every compare, and its numbers count as zero.
         if !has_keys {
             holds = compare.target != CompareTarget::Value as i32
-                && relation_holds(compare, order_against_operand(compare, None)?.0);
+                && relation_holds(compare, compare_number(compare, None));
         }
         Poll::Ready(Ok(holds))
     }
@@ -116,34 +116,38 @@ pub(super) fn value_operand(compare: &Compare) -> &[u8] {
     }
 }
 
-/// Orders the target field of `live` (`None`: a missing key) against the operand in `compare`. Also returns how many bytes of the
-/// stored value were read. An operand that is missing or of the wrong type counts as zero or empty. An unknown target gives
-/// `Equal`.
-fn order_against_operand(
-    compare: &Compare,
-    live: Option<&LiveKeyValue<'_>>,
-) -> Checked<(Ordering, usize)> {
-    let Ok(target) = CompareTarget::try_from(compare.target) else {
-        return Ok((Ordering::Equal, 0));
-    };
-    let record = live.map(|live| live.record);
-    let actual = match target {
-        CompareTarget::Value => {
-            let value = record.map(|record| record.value);
-            let operand = value_operand(compare);
-            let value_bytes = value.map_or(0, |value| value.len);
-            // For `=` and `!=`, different lengths decide without reading the stored value.
-            if !compares_value_order(compare) && value_bytes != operand.len() {
-                return Ok((value_bytes.cmp(&operand.len()), 0));
-            }
-            let value = value.map_or(Ok(StoredValue::EMPTY), UnreadValue::read)?;
-            return Ok((value.with(|value| value.cmp(operand)), value_bytes));
-        }
-        CompareTarget::Version => record.map_or(0, |record| record.version),
-        CompareTarget::Create => record.map_or(0, |record| record.create_revision.0),
-        CompareTarget::Mod => live.map_or(0, |live| live.mod_revision().0),
-        CompareTarget::Lease => record.map_or(0, |record| record.lease.0),
-    };
+/// The result of comparing one key with the operand of a compare.
+struct Comparison {
+    order: Ordering,
+    /// Bytes of the stored value that were read.
+    value_bytes: usize,
+}
+
+/// Orders the target field of `live` against the operand in `compare`.
+fn compare_key(compare: &Compare, live: &LiveKeyValue<'_>) -> Checked<Comparison> {
+    if compare.target != CompareTarget::Value as i32 {
+        return Ok(Comparison { order: compare_number(compare, Some(live)), value_bytes: 0 });
+    }
+    let value = live.record.value;
+    let operand = value_operand(compare);
+    // For `=` and `!=`, different lengths decide without reading the stored value.
+    if !compares_value_order(compare) && value.len != operand.len() {
+        return Ok(Comparison { order: value.len.cmp(&operand.len()), value_bytes: 0 });
+    }
+    Ok(Comparison { order: value.read()?.with(|value| value.cmp(operand)), value_bytes: value.len })
+}
+
+/// Orders a revision, the version or the lease of `live` against the operand in `compare`. A missing key (`None`) counts as zero,
+/// and so does an operand that is missing or of the wrong type. An unknown target gives `Equal`.
+fn compare_number(compare: &Compare, live: Option<&LiveKeyValue<'_>>) -> Ordering {
+    let Ok(target) = CompareTarget::try_from(compare.target) else { return Ordering::Equal };
+    let actual = live.map_or(0, |live| match target {
+        CompareTarget::Value => unreachable!("invariant: the caller compares values"),
+        CompareTarget::Version => live.record.version,
+        CompareTarget::Create => live.record.create_revision.0,
+        CompareTarget::Mod => live.mod_revision().0,
+        CompareTarget::Lease => live.record.lease.0,
+    });
     let operand = match (target, &compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(operand)))
         | (CompareTarget::Create, Some(TargetUnion::CreateRevision(operand)))
@@ -151,7 +155,7 @@ fn order_against_operand(
         | (CompareTarget::Lease, Some(TargetUnion::Lease(operand))) => *operand,
         _ => 0,
     };
-    Ok((actual.cmp(&operand), 0))
+    actual.cmp(&operand)
 }
 
 /// Whether `order` satisfies the compare's operator. An unknown operator always holds, as in etcd.

@@ -29,6 +29,7 @@ const RANDOM_SYMBOLS_MIN: usize = 50;
 /// Where [`has_repetitions`] samples a value, in 997ths of its length. The steps are uneven and 997 is prime, so that in a value
 /// of equal records the samples fall on different parts of a record.
 const WORD_PLACES: [usize; 6] = [191, 337, 523, 659, 839, 971];
+const WORD_PLACE_SCALE: usize = 997;
 /// The length of each sample of [`has_repetitions`].
 const WORD_BYTES: usize = 8;
 
@@ -104,7 +105,7 @@ fn looks_random(value: &[u8]) -> bool {
 /// Whether any of six sampled words also occurs earlier in `value`. That is likely if repetitions can shrink it by a third.
 fn has_repetitions(value: &[u8]) -> bool {
     WORD_PLACES.iter().any(|place| {
-        let (earlier, rest) = value.split_at((value.len() - WORD_BYTES) * place / 997);
+        let (earlier, rest) = value.split_at((value.len() - WORD_BYTES) * place / WORD_PLACE_SCALE);
         memmem::find(earlier, &rest[..WORD_BYTES]).is_some()
     })
 }

@@ -57,16 +57,17 @@ impl RecentCounts {
 
 /// Computes the `count` of a range response: all keys in the range, including those beyond the request's limit.
 #[derive(Clone, Debug)]
-pub(super) struct Counter {
-    key_count: u64,
-    /// Whether the keys are counted by visiting each one, so that the range scan cannot stop at the request's limit.
-    needs_all_keys: bool,
-    past_count: Option<Box<PastCount>>,
+pub(super) enum Counter {
+    /// The count is complete.
+    Known(u64),
+    /// The keys that the range scan has visited so far. The scan cannot stop at the request's limit.
+    Visited(u64),
+    Past(Box<PastCount>),
 }
 
 /// An unfinished count of the keys that a range had at an older revision.
 #[derive(Clone, Debug)]
-struct PastCount {
+pub(super) struct PastCount {
     cache: Arc<RecentCounts>,
     bounds: UserKeyBounds,
     until: ChangeId,
@@ -77,16 +78,6 @@ struct PastCount {
 }
 
 impl Counter {
-    /// A counter whose result is already known.
-    pub(super) fn known(key_count: u64) -> Self {
-        Self { key_count, needs_all_keys: false, past_count: None }
-    }
-
-    /// A counter to which the range scan adds each key that it visits.
-    pub(super) fn by_visiting() -> Self {
-        Self { key_count: 0, needs_all_keys: true, past_count: None }
-    }
-
     /// Prepares to count the keys that the range `bounds` had at an older revision, just after the change `until`.
     pub(super) fn at_past_revision(
         cache: &Arc<RecentCounts>,
@@ -96,26 +87,24 @@ impl Counter {
         // The cached count for the previous page of a paginated list, if any, saves counting the whole range again.
         let enclosing = cache.find(bounds, until);
         RarePath::CountFromCache.mark_if(enclosing.is_some());
-        let cache = Arc::clone(cache);
-        let past_count = PastCount {
-            cache,
+        Self::Past(Box::new(PastCount {
+            cache: Arc::clone(cache),
             bounds: bounds.clone(),
             until,
             enclosing,
             progress: CountProgress::default(),
-        };
-        Self { past_count: Some(Box::new(past_count)), ..Self::known(0) }
+        }))
     }
 
     /// Whether the range scan must visit all keys to count them, even those beyond the request's limit.
     pub(super) fn needs_all_keys(&self) -> bool {
-        self.needs_all_keys
+        matches!(self, Self::Visited(_))
     }
 
     /// Adds one to the count for a key that the range scan has visited. Does nothing if the count is computed without the scan.
     pub(super) fn count_visited_key(&mut self) {
-        if self.needs_all_keys {
-            self.key_count += 1;
+        if let Self::Visited(key_count) = self {
+            *key_count += 1;
         }
     }
 
@@ -126,8 +115,10 @@ impl Counter {
         budget_bytes: &mut usize,
     ) -> Checked<Option<u64>> {
         // Only a count at a past revision has work left. All others are complete once the scan has ended.
-        let Some(past_count) = &mut self.past_count else { return Ok(Some(self.key_count)) };
-        let PastCount { cache, bounds, until, enclosing, progress } = &mut **past_count;
+        let PastCount { cache, bounds, until, enclosing, progress } = match self {
+            Self::Known(key_count) | Self::Visited(key_count) => return Ok(Some(*key_count)),
+            Self::Past(past_count) => &mut **past_count,
+        };
         // If the count of a larger range with the same end is cached, count only its keys before this range, and subtract them.
         let (from, to) = match enclosing {
             Some(enclosing) => (&enclosing.bounds.from[..], Some(&bounds.from[..])),
@@ -138,14 +129,13 @@ impl Counter {
         let counted_keys = reader.count_at(progress, from, to, *until, &mut index_entries_left)?;
         *budget_bytes = (index_entries_left * INDEX_ENTRY_COST_BYTES).min(*budget_bytes);
         let Some(counted_keys) = counted_keys else { return Ok(None) };
-        self.key_count =
+        let key_count =
             enclosing.as_ref().map_or(counted_keys, |enclosing| enclosing.key_count - counted_keys);
         if bounds.from.len() + bounds.to.as_ref().map_or(0, Vec::len) <= CACHED_BOUNDS_BYTES_MAX {
-            let result =
-                RangeCount { bounds: bounds.clone(), until: *until, key_count: self.key_count };
+            let result = RangeCount { bounds: bounds.clone(), until: *until, key_count };
             cache.remember(result, enclosing.as_ref());
         }
-        self.past_count = None;
-        Ok(Some(self.key_count))
+        *self = Self::Known(key_count);
+        Ok(Some(key_count))
     }
 }

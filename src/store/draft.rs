@@ -62,8 +62,16 @@ impl DeferredRead {
 pub(super) struct Drafting {
     pub(super) reads: Vec<DeferredRead>,
     operation_count: usize,
-    /// While a range deletion is paused: the last change before it began, and how many changes the request had made by then.
-    paused_deletion_start: Option<(ChangeId, u32)>,
+    /// Set while a range deletion is paused.
+    paused_deletion_start: Option<DeletionStart>,
+}
+
+/// The state of a request just before one of its range deletions.
+#[derive(Clone, Copy, Debug)]
+struct DeletionStart {
+    last_change: ChangeId,
+    /// Number of key changes that the request had made.
+    change_count: u32,
 }
 
 impl Drafting {
@@ -114,18 +122,18 @@ impl Drafting {
         work: &mut usize,
     ) -> Poll<Checked<DeleteRangeResponse>> {
         // Remember where the deletion began. A call that continues a paused deletion keeps that position.
-        let (change_before_deletion, change_count_before) = *self
-            .paused_deletion_start
-            .get_or_insert((writer.last_change(), writer.change_count()));
+        let start = *self.paused_deletion_start.get_or_insert(DeletionStart {
+            last_change: writer.last_change(),
+            change_count: writer.change_count(),
+        });
         ready!(writer.delete_range(request, work))?;
         self.paused_deletion_start = None;
-        let deleted = i64::from(writer.change_count() - change_count_before);
+        let deleted = i64::from(writer.change_count() - start.change_count);
         if request.prev_kv && deleted > 0 {
-            let key = request.key.clone();
-            let range_end = request.range_end.clone();
+            let DeleteRangeRequest { key, range_end, .. } = request.clone();
             self.defer_read(
                 RangeRequest { key, range_end, ..RangeRequest::default() },
-                change_before_deletion,
+                start.last_change,
             );
         }
         self.count_operation();

@@ -74,6 +74,22 @@ pub(super) fn to_key_value(live: &LoadedKeyValue<'_>, shape: KeyValueShape) -> K
     }
 }
 
+/// Appends a key-value with the fields of `shape` to a response, as its field `tag`. Returns the bytes written.
+#[inline]
+pub(super) fn encode_key_value(
+    tag: u8,
+    live: &LiveKeyValue<'_>,
+    shape: KeyValueShape,
+    out: &mut BytesMut,
+) -> Checked<usize> {
+    let len_before = out.len();
+    let live = shape.load(live)?;
+    let fields = KeyValueFields::of(&live, shape);
+    fields.encode_tag_and_length(tag, out);
+    fields.encode(out);
+    Ok(out.len() - len_before)
+}
+
 /// A `KeyValue` message that is encoded directly from the engine's bytes.
 pub(super) struct KeyValueFields<'a, V = StoredValue<'a>> {
     live: &'a LiveKeyValue<'a, V>,
@@ -93,14 +109,12 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
 
     /// Length of the `KeyValue` as protobuf. Empty and zero fields take no bytes, and each tag takes one.
     pub(super) fn encoded_len(&self) -> usize {
-        let integer_fields = self.integer_fields();
-        let integer_lens = integer_fields.iter().map(|&(_, number)| match number {
-            0 => 0,
-            number => 1 + encoded_len_varint(number as u64),
-        });
         bytes_field_len(self.live.key.len())
+            + number_field_len(self.live.record.create_revision.0)
+            + number_field_len(self.live.mod_revision().0)
+            + number_field_len(self.live.record.version)
             + bytes_field_len(self.value_bytes)
-            + integer_lens.sum::<usize>()
+            + number_field_len(self.lease.0)
     }
 
     /// Encoded size of this `KeyValue` in `RangeResponse.kvs`, with its tag and length.
@@ -108,30 +122,22 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
         delimited_field_bytes(self.encoded_len())
     }
 
-    /// Writes the tag and length that precede this `KeyValue` in `RangeResponse.kvs`. Also reserves space for the `KeyValue`,
+    /// Writes the `tag` and the length that precede this `KeyValue` in a response. Also reserves space for the `KeyValue`,
     /// unless its value is [long](LONG_VALUE_BYTES): such a value may be copied in parts.
-    pub(super) fn encode_tag_and_length(&self, out: &mut BytesMut) {
+    pub(super) fn encode_tag_and_length(&self, tag: u8, out: &mut BytesMut) {
         let bytes = self.encoded_len();
         if !self.has_long_value() {
             out.reserve(delimited_field_bytes(bytes));
         }
-        encode_tagged(KVS_TAG, bytes as u64, out);
-    }
-
-    /// Writes the beginning of a `RangeResponse.kvs` element: all bytes before those of the value.
-    pub(super) fn encode_until_value(&self, out: &mut BytesMut) {
-        self.encode_tag_and_length(out);
-        self.encode_before_value(out);
+        encode_tagged(tag, bytes as u64, out);
     }
 
     /// Encodes the `KeyValue` up to its value's bytes: key, revisions, version, and the value's tag and length.
-    fn encode_before_value(&self, out: &mut impl BufMut) {
+    pub(super) fn encode_before_value(&self, out: &mut impl BufMut) {
         encode_key(self.live.key, out);
-        // The last integer field, the lease, follows the value.
-        let [integer_fields @ .., _] = self.integer_fields();
-        for (tag, number) in integer_fields {
-            encode_number(tag, number, out);
-        }
+        encode_number(CREATE_REVISION_TAG, self.live.record.create_revision.0, out);
+        encode_number(MOD_REVISION_TAG, self.live.mod_revision().0, out);
+        encode_number(VERSION_TAG, self.live.record.version, out);
         if self.value_bytes > 0 {
             encode_tagged(VALUE_TAG, self.value_bytes as u64, out);
         }
@@ -146,17 +152,6 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
     pub(super) fn encode_after_value(&self, out: &mut impl BufMut) {
         encode_number(LEASE_TAG, self.lease.0, out);
     }
-
-    /// Protobuf tags and values of the integer fields of `KeyValue`, in field order. The last, `lease`, is encoded after `value`.
-    fn integer_fields(&self) -> [(u8, i64); 4] {
-        let record = &self.live.record;
-        [
-            (CREATE_REVISION_TAG, record.create_revision.0),
-            (MOD_REVISION_TAG, self.live.mod_revision().0),
-            (VERSION_TAG, record.version),
-            (LEASE_TAG, self.lease.0),
-        ]
-    }
 }
 
 impl<'a> KeyValueFields<'a> {
@@ -170,6 +165,15 @@ impl<'a> KeyValueFields<'a> {
         self.encode_before_value(out);
         self.value().append_uncompressed(out);
         self.encode_after_value(out);
+    }
+}
+
+/// The size of a varint field with a tag of one byte. proto3 omits a zero.
+#[inline]
+fn number_field_len(number: i64) -> usize {
+    match number {
+        0 => 0,
+        _ => 1 + encoded_len_varint(number as u64),
     }
 }
 

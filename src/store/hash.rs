@@ -26,6 +26,7 @@ use urd_engine::{ChangeId, Checked, HistoryChange, ReplacedVersions};
 use super::changes::ChangeKeyValue;
 use super::view::View;
 use super::walk::{Direction, UserKeyBounds, Walk, WalkProgress};
+use super::work::spend;
 
 /// The name of etcd's bucket of keys, which HashKV hashes first.
 const ETCD_KEY_BUCKET: &[u8] = b"key";
@@ -225,7 +226,7 @@ impl HashScan {
                 *next_change = id;
                 return Ok(false);
             }
-            budget_bytes = budget_bytes.saturating_sub(CHANGE_COST_BYTES);
+            spend(&mut budget_bytes, CHANGE_COST_BYTES);
             // Skip what the compaction removes, whether this member has removed it yet or not: superseded versions here, and
             // tombstones below.
             if replaced.skip(&mut changes) {
@@ -233,7 +234,7 @@ impl HashScan {
             }
             let change = changes.try_next()?.expect("invariant: it was peeked");
             if id.revision > *compacted || change.is_live {
-                budget_bytes = budget_bytes.saturating_sub(earlier.add(&change));
+                spend(&mut budget_bytes, earlier.add(&change));
             }
         }
         Ok(true)
@@ -263,40 +264,38 @@ impl StoreHash {
     /// Hashes about `budget_bytes` more of the store's tables and history. Returns `None` until the hash is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<u32>> {
         let Self { view, hash, next_table_key, next_change } = self;
-        // Adds the `parts` of one record to the hash. Each costs its length and a fixed amount. Returns false, and adds nothing,
-        // once the budget is spent.
-        let mut add_to_hash = |parts: &[&[u8]]| {
-            if budget_bytes == 0 {
-                return false;
-            }
-            for part in parts {
-                *hash = crc32c_append(*hash, part);
-                budget_bytes = budget_bytes.saturating_sub(part.len() + CHANGE_COST_BYTES / 2);
-            }
-            true
-        };
         // The tables come first. Once they are hashed, `next_table_key` stays `None`, and later calls continue in the history.
         if let Some(from) = next_table_key.take() {
             let mut cursor = view.snapshot().cursor_at(&from)?;
             while let Some((key, value)) = cursor.try_next()? {
-                if !add_to_hash(&[key, value]) {
+                if budget_bytes == 0 {
                     *next_table_key = Some(key.to_vec());
                     return Ok(None);
                 }
+                hash_record(hash, &[key, value], &mut budget_bytes);
             }
         }
         let mut cursor = view.snapshot().changes(*next_change)?;
         while let Some(change) = cursor.try_next()? {
-            if !add_to_hash(&[
-                &change.id.revision.0.to_be_bytes(),
-                change.key,
-                change.metadata,
-                change.value,
-            ]) {
+            if budget_bytes == 0 {
                 *next_change = change.id;
                 return Ok(None);
             }
+            let revision = change.id.revision.0.to_be_bytes();
+            hash_record(
+                hash,
+                &[&revision, change.key, change.metadata, change.value],
+                &mut budget_bytes,
+            );
         }
         Ok(Some(*hash))
+    }
+}
+
+/// Extends the CRC-32C `hash` by the `parts` of one record. Each takes its length and a fixed amount from `budget_bytes`.
+fn hash_record(hash: &mut u32, parts: &[&[u8]], budget_bytes: &mut usize) {
+    for part in parts {
+        *hash = crc32c_append(*hash, part);
+        spend(budget_bytes, part.len() + CHANGE_COST_BYTES / 2);
     }
 }

@@ -36,6 +36,7 @@
 //! Encoders of long keys write into a buffer that the caller reuses.
 
 use urd_base::ids::{LeaseId, MemberId};
+use urd_proto::etcdserverpb::AlarmMember;
 
 const LEASE: u8 = 0x00;
 const ATTACHED: u8 = 0x01;
@@ -93,9 +94,12 @@ pub(super) fn alarm(kind: i32, member: u64) -> Vec<u8> {
 }
 
 /// The alarm type and the member id in an `alarm` key; `None` if the key is of another table.
-pub(super) fn parse_alarm_key(key: &[u8]) -> Option<(i32, u64)> {
+pub(super) fn parse_alarm_key(key: &[u8]) -> Option<AlarmMember> {
     let (kind, member) = key.strip_prefix(&[ALARM])?.split_first_chunk::<4>()?;
-    Some((i32::from_be_bytes(*kind), u64::from_be_bytes(member.try_into().ok()?)))
+    Some(AlarmMember {
+        alarm: i32::from_be_bytes(*kind),
+        member_id: u64::from_be_bytes(member.try_into().ok()?),
+    })
 }
 
 pub(super) fn member(id: MemberId) -> [u8; 9] {

@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 
 use super::draft::{DeferredRead, OPERATION_BYTES, ResponseDraft};
 use super::encoding::{
-    KVS_TAG, KeyValueFields, KeyValueShape, delimited_field_bytes, encode_tagged,
+    KVS_TAG, KeyValueFields, KeyValueShape, delimited_field_bytes, encode_key_value, encode_tagged,
 };
 use super::range_scan::RangeScan;
 use super::record::{LiveKeyValue, LoadedKeyValue};
@@ -24,6 +24,8 @@ use super::work::{self, spend};
 
 /// Scan budget for one part of a large response. It bounds the time spent on records that are skipped.
 const PART_WORK_BYTES: usize = 512 * 1024;
+/// A key-value with this cost spends a scan's whole budget, so that the scan pauses after it.
+const PAUSE_COST: usize = usize::MAX;
 /// Tag of `TxnResponse.responses`: field 3, length-delimited.
 const RESPONSES_TAG: u8 = 3 << 3 | 2;
 /// Tags of `PutResponse.prev_kv` and `DeleteRangeResponse.prev_kvs`: fields 2 and 3, length-delimited.
@@ -40,13 +42,20 @@ pub struct LargeRead {
     encoded_prefix: Bytes,
     /// The response's reads of ranges and `prev_kv`s that are still to be measured, in order.
     unmeasured_reads: std::vec::IntoIter<DeferredRead>,
-    /// The range or `prev_kv` read that is being measured: (index of its operation, its scan, its encoded size so far).
-    current_read: Option<(usize, Box<Scan>, ScanMeasure)>,
+    /// The range or `prev_kv` read that is being measured.
+    current_read: Option<CurrentRead>,
     measured_reads: VecDeque<MeasuredRead>,
     /// Encoded size of the large response's key-values, counting only the ranges and `prev_kv`s that are completely measured.
     measured_bytes: u64,
     /// Estimated memory that the unsent response holds, except for the range scan in progress.
     held_bytes: usize,
+}
+
+#[derive(Debug)]
+struct CurrentRead {
+    operation_index: usize,
+    scan: Box<Scan>,
+    measure: ScanMeasure,
 }
 
 #[derive(Debug)]
@@ -65,7 +74,11 @@ impl LargeRead {
         let response = Operation::ResponseRange(RangeResponse::default());
         let read =
             Self::draft(view, ResponseDraft { response, reads: Vec::new(), operation_count: 0 });
-        let current_read = Some((0, Box::new(scan), ScanMeasure::default()));
+        let current_read = Some(CurrentRead {
+            operation_index: 0,
+            scan: Box::new(scan),
+            measure: ScanMeasure::default(),
+        });
         Self { held_bytes: encoded_prefix.len(), encoded_prefix, current_read, ..read }
     }
 
@@ -88,17 +101,20 @@ impl LargeRead {
     pub fn measure(&mut self, mut budget_bytes: usize) -> Checked<bool> {
         let snapshot = self.view.snapshot();
         loop {
-            if self.current_read.is_none()
-                && let Some(read) = self.unmeasured_reads.next()
-            {
-                let scan = Box::new(read.begin_scan(&self.view)?);
-                self.current_read = Some((read.operation_index, scan, ScanMeasure::default()));
-            }
-            let Some((operation_index, mut scan, mut measure)) = self.current_read.take() else {
-                break;
-            };
+            let CurrentRead { operation_index, mut scan, mut measure } =
+                match self.current_read.take() {
+                    Some(paused) => paused,
+                    None => {
+                        let Some(read) = self.unmeasured_reads.next() else { return Ok(true) };
+                        CurrentRead {
+                            operation_index: read.operation_index,
+                            scan: Box::new(read.begin_scan(&self.view)?),
+                            measure: ScanMeasure::default(),
+                        }
+                    }
+                };
             let Some(end) = scan.measure(snapshot, &mut budget_bytes, &mut measure)? else {
-                self.current_read = Some((operation_index, scan, measure));
+                self.current_read = Some(CurrentRead { operation_index, scan, measure });
                 return Ok(false);
             };
             let bytes = measure.encoded.bytes;
@@ -107,21 +123,20 @@ impl LargeRead {
             self.measured_reads.push_back(MeasuredRead { operation_index, scan, bytes, end });
             spend(&mut budget_bytes, work::OPERATION_COST);
             if budget_bytes == 0 {
-                break;
+                return Ok(self.unmeasured_reads.len() == 0);
             }
         }
-        Ok(self.unmeasured_reads.len() == 0)
     }
 
     /// Encoded size of the key-values measured so far: a lower bound of the large response's length.
     pub fn bytes(&self) -> u64 {
-        let current = self.current_read.as_ref().map_or(0, |(.., measure)| measure.encoded.bytes);
+        let current = self.current_read.as_ref().map_or(0, |read| read.measure.encoded.bytes);
         self.encoded_prefix.len() as u64 + self.measured_bytes + current
     }
 
     /// Estimated memory that the unsent response holds. It grows while a range is sorted, but not after the response is measured.
     pub fn held_bytes(&self) -> usize {
-        self.held_bytes + self.current_read.as_ref().map_or(0, |(_, scan, _)| scan.held_bytes())
+        self.held_bytes + self.current_read.as_ref().map_or(0, |read| read.scan.held_bytes())
     }
 
     /// Turns the response into a message to encode, with the given `header`. [`LargeRead::measure`] must have returned true.
@@ -310,12 +325,15 @@ impl LargeMessage {
                     };
                     let end = scan.step(view.snapshot(), &mut work, &mut sink)?;
                     *left_bytes -= (out.len() - len_before) as u64;
-                    // The scan has paused, because the part is full or its budget is spent.
-                    if self.unfinished_value.is_none() && *left_bytes > 0 {
-                        assert!(end.is_none(), "invariant: a range is as long as it was measured");
-                        break;
+                    if self.unfinished_value.is_some() {
+                        continue;
                     }
-                    if work == 0 && self.unfinished_value.is_none() {
+                    assert!(
+                        end.is_none() || *left_bytes == 0,
+                        "invariant: a range is as long as it was measured"
+                    );
+                    // With bytes left, the scan has paused: the part is full, or the budget is spent.
+                    if *left_bytes > 0 || work == 0 {
                         break;
                     }
                 }
@@ -336,22 +354,18 @@ struct PartSink<'a> {
 
 impl RangeSink for PartSink<'_> {
     /// Encodes a key-value into the current part of a large response. Of a long value that does not fit, it writes only the bytes
-    /// before the value, and leaves the rest to `unfinished_value`. Returns `usize::MAX` as the cost if the scan must pause.
+    /// before the value, and leaves the rest to `unfinished_value`. Returns `PAUSE_COST` as the cost if the scan must pause.
     fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
         let fields = KeyValueFields::of(live, shape);
-        let tag_offset = self.out.len();
         if fields.has_long_value() && self.out.len() + fields.field_len() > self.part_bytes {
-            fields.encode_until_value(self.out);
-            // The encoder writes the tag of `RangeResponse.kvs`, but a `prev_kv` has another one.
-            self.out[tag_offset] = self.tag;
+            fields.encode_tag_and_length(self.tag, self.out);
+            fields.encode_before_value(self.out);
             *self.unfinished_value =
                 Some(LongValue { id: live.id, written_bytes: 0, decompressed: None });
-            // This cost spends the scan's whole budget, so that it stops here.
-            return Ok(usize::MAX);
+            return Ok(PAUSE_COST);
         }
-        let encoded_bytes = self.out.push(live, shape)?;
-        self.out[tag_offset] = self.tag;
-        Ok(if self.out.len() < self.part_bytes { encoded_bytes } else { usize::MAX })
+        let encoded_bytes = encode_key_value(self.tag, live, shape, self.out)?;
+        Ok(if self.out.len() < self.part_bytes { encoded_bytes } else { PAUSE_COST })
     }
 }
 

@@ -40,20 +40,18 @@ impl Lease {
         if self.remaining == 0 { self.ttl } else { self.remaining }
     }
 
-    /// Whether `bytes` is a valid record of the table `lease`: three varints.
-    pub(super) fn is_valid_record(mut bytes: &[u8]) -> bool {
-        (0..3).all(|_| decode_varint(&mut bytes).is_ok())
+    /// Decodes a record of the table `lease`. `None` if it is invalid.
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        Some(Self {
+            ttl: decode_varint(&mut bytes).ok()?.cast_signed(),
+            remaining: decode_varint(&mut bytes).ok()?.cast_signed(),
+            granted: Index(decode_varint(&mut bytes).ok()?),
+        })
     }
 
     /// Decodes a record of the table `lease`. Panics if it is invalid.
-    pub fn read(mut bytes: &[u8]) -> Self {
-        let mut next_varint =
-            || decode_varint(&mut bytes).expect("invariant: a lease's numbers are whole");
-        Self {
-            ttl: next_varint() as i64,
-            remaining: next_varint() as i64,
-            granted: Index(next_varint()),
-        }
+    pub fn read(bytes: &[u8]) -> Self {
+        Self::decode(bytes).expect("invariant: a lease's numbers are whole")
     }
 
     /// The lease's record: varints of its TTL, its remaining TTL, and the raft index of its grant.
@@ -90,6 +88,15 @@ pub enum LeaseChange {
 
 pub(super) fn find(reader: &EngineReader, id: LeaseId) -> Checked<Option<Lease>> {
     Ok(reader.get(&keys::lease(id))?.map(Lease::read))
+}
+
+/// Finds the lease `id`, unless it was granted after raft index `as_of`: then it is a new lease that reuses the id.
+pub(super) fn find_as_of(
+    reader: &EngineReader,
+    id: LeaseId,
+    as_of: Index,
+) -> Checked<Option<Lease>> {
+    Ok(find(reader, id)?.filter(|lease| lease.granted <= as_of))
 }
 
 pub(super) fn insert(engine: &mut Engine, id: LeaseId, lease: &Lease) -> Checked<()> {
@@ -136,14 +143,11 @@ impl View {
     ) -> Checked<Option<LeaseId>> {
         let mut records =
             TableScan::new(self.snapshot(), &keys::lease(from), keys::parse_lease_key)?;
-        for visited in 0.. {
-            let Some((id, value)) = records.try_next()? else { break };
-            if visited == leases_max {
-                return Ok(Some(id));
-            }
+        for _ in 0..leases_max {
+            let Some((id, value)) = records.try_next()? else { return Ok(None) };
             visit(id, Lease::read(value));
         }
-        Ok(None)
+        Ok(records.try_next()?.map(|(id, _)| id))
     }
 
     /// Calls `visit` for the keys attached to a lease, from `from` on in key order, up to about `bytes_max` bytes of keys.

@@ -10,7 +10,7 @@
 //!   long it may be. `outcome`: its results. `failure`: keeps them apart from damage.
 //! - `keys`, `record`, `meta`: the records in the engine. `table_scan`: reads one table of them. `check`: checks them.
 //! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
-//! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`], `lease_requests`: leases. [`members`],
+//! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`]: leases. [`members`],
 //!   `membership`: the members and their changes. `compactions`: the compacted revision.
 //! - `walk`, `scan`, `sorted`, `count`, `range_scan`: ranges. `encoding`: etcd's messages. `draft`: responses to writes, whose
 //!   key-values are read afterwards. `large`: responses encoded in parts. [`watch`]: changes since a revision. `hash`: compares
@@ -73,7 +73,6 @@ mod founding;
 mod hash;
 mod keys;
 mod large;
-mod lease_requests;
 mod look_ups;
 mod membership;
 mod meta;

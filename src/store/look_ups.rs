@@ -22,19 +22,19 @@ impl LookUps {
         self.made_in_advance = look_ups.into();
     }
 
-    /// Whether command number `command_index` of `batch` needs new look-ups. A single command needs none.
-    pub(super) fn are_missing_for(&self, batch: &Batch, command_index: usize) -> bool {
-        command_index >= self.covered_commands && batch.len() > 1
-    }
-
     /// Gives the engine's cache the index look-ups for the keys that `batch` puts, for a group of commands from `first_command`
-    /// on. Takes them from another thread if it has made them in advance, or else makes them now.
+    /// on. Takes them from another thread if it has made them in advance, or else makes them now. Does nothing if the last group
+    /// has that command, or if it is the only one of the entry.
+    #[inline]
     pub(super) fn load_into_engine(
         &mut self,
         engine: &mut Engine,
         batch: &Batch,
         first_command: usize,
     ) -> Checked<()> {
+        if first_command < self.covered_commands || batch.len() <= 1 {
+            return Ok(());
+        }
         let LookUp { commands, found } =
             match self.made_in_advance.pop_front_if(|it| it.commands.start == first_command) {
                 Some(look_up) => look_up,

@@ -61,12 +61,9 @@ impl Members {
             Some(target) => Some(String::from_utf8(target.to_vec()).map_err(|_| invalid())?),
             None => None,
         };
-        let mut removed = Vec::new();
-        let mut records =
+        let records =
             TableScan::new(reader, &keys::removed_member(MemberId(0)), keys::parse_removed_key)?;
-        while let Some((id, _)) = records.try_next()? {
-            removed.push(id);
-        }
+        let removed = records.keys().collect::<Checked<_>>()?;
         let recorded = Recorded::read(reader, invalid)?;
         Ok(Self { list: members, version, downgrade, recorded, removed })
     }
@@ -149,11 +146,11 @@ impl Members {
 
     /// Raft's configuration: the ids of the voters and of the learners, as raft's messages have them.
     pub fn conf(&self) -> (Vec<u64>, Vec<u64>) {
-        let ids = |is_learner: bool| {
-            let chosen = self.list.iter().filter(move |member| member.is_learner == is_learner);
-            chosen.map(|member| member.id).collect()
-        };
-        (ids(false), ids(true))
+        let learners = self.list.iter().filter(|member| member.is_learner);
+        (
+            self.voters().map(|voter| voter.id).collect(),
+            learners.map(|learner| learner.id).collect(),
+        )
     }
 
     /// Whether a member other than `except_id` has one of these peer URLs.
@@ -173,8 +170,10 @@ impl Members {
             }
             // Deduplicate a member's own URLs first: as in etcd, it may name one twice.
             let member_urls: BTreeSet<&String> = member.peer_ur_ls.iter().collect();
-            for url in member_urls.into_iter().filter(|url| !seen_urls.insert(*url)) {
-                faults.push(format!("member {id} has the peer URL {url} of another one"));
+            for url in member_urls {
+                if !seen_urls.insert(url) {
+                    faults.push(format!("member {id} has the peer URL {url} of another one"));
+                }
             }
         }
         faults

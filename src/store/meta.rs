@@ -15,6 +15,8 @@ use urd_base::ids::{Index, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
 
 const META_BYTES: usize = 5 * 8;
+/// The compacted revision before the first compaction, as in etcd.
+pub(super) const NOT_COMPACTED: Revision = Revision(-1);
 
 /// Index and term of the last raft entry that a view or a checkpoint contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,14 +37,14 @@ pub(super) struct StoreMeta {
 }
 
 impl Default for StoreMeta {
-    /// An empty store: at revision 1, as in etcd. -1 means that nothing was compacted.
+    /// An empty store: at revision 1, as in etcd.
     fn default() -> Self {
         Self {
             applied: Index(0),
             term: Term(0),
             revision: Revision(1),
-            compacted: Revision(-1),
-            finished_compaction: Revision(-1),
+            compacted: NOT_COMPACTED,
+            finished_compaction: NOT_COMPACTED,
         }
     }
 }
@@ -97,6 +99,6 @@ impl StoreMeta {
     fn has_valid_revisions(&self) -> bool {
         (1..=NUMBER_MAX).contains(&self.revision.0.cast_unsigned())
             && self.compacted <= self.revision
-            && (-1..=self.compacted.0).contains(&self.finished_compaction.0)
+            && (NOT_COMPACTED..=self.compacted).contains(&self.finished_compaction)
     }
 }

@@ -71,11 +71,6 @@ impl<'a> KeyWriter<'a> {
         self.engine
     }
 
-    /// The engine, for writing lease records. Clients' keys must be changed only through `KeyWriter`'s other methods.
-    pub(super) fn engine_mut(&mut self) -> &mut Engine {
-        self.engine
-    }
-
     /// The store's revision, counting the request's own once it has changed a key.
     pub(super) fn revision(&self) -> Revision {
         if self.change_count == 0 { self.revision_before } else { self.revision_before.next() }
@@ -167,8 +162,7 @@ impl<'a> KeyWriter<'a> {
         append(self.engine, insertion_point, change_id, key, record, &mut self.scratch.metadata);
         let lease = record.map_or(Lease::NONE, |record| record.lease);
         if lease != lease_before {
-            self.set_attached(lease_before, key, false);
-            self.set_attached(lease, key, true);
+            self.move_attachment(key, lease_before, lease);
         }
     }
 
@@ -181,8 +175,9 @@ impl<'a> KeyWriter<'a> {
         let mut bounds = UserKeyBounds::new(&request.key, &request.range_end);
         spend(work, work::OPERATION_COST);
         self.delete_in_batches(work, |engine, keys_to_delete, work| {
-            walk_newest(engine, &mut bounds, work, |live| {
-                Ok(ControlFlow::Continue(keys_to_delete.push(&live)))
+            walk_newest(engine, &mut bounds, work, |live, work| {
+                keys_to_delete.push(live.key, work);
+                Ok(ControlFlow::Continue(()))
             })
         })
     }
@@ -197,8 +192,9 @@ impl<'a> KeyWriter<'a> {
                     RarePath::PausedRevocation.mark();
                     return Poll::Pending;
                 }
-                let cost = find_newest(engine, user_key)?.map(|live| keys_to_delete.push(&live));
-                spend(work, cost.expect("invariant: an attached key is live"));
+                let live =
+                    find_newest(engine, user_key)?.expect("invariant: an attached key is live");
+                keys_to_delete.push(live.key, work);
             }
             Poll::Ready(Ok(()))
         })
@@ -224,14 +220,19 @@ impl<'a> KeyWriter<'a> {
         }
     }
 
-    /// Attaches a key to a lease, or detaches it. Does no look-up: the caller must know that the key is in the opposite state.
-    fn set_attached(&mut self, lease: LeaseId, user_key: &[u8], is_attached: bool) {
-        if lease != Lease::NONE {
-            keys::encode_attached(&mut self.scratch.key, lease, user_key);
-            // An attachment is a table record with an empty value. `None` means no record.
-            let record: Option<&[u8]> = Some(&[]);
-            let (before, after) = if is_attached { (None, record) } else { (record, None) };
-            self.engine.set_known(&self.scratch.key, before, after);
+    /// Detaches a key from the lease `from`, and attaches it to another lease, `to`. Either may be [`Lease::NONE`]. Does no
+    /// look-up: the caller must know that the key has the lease `from`.
+    fn move_attachment(&mut self, user_key: &[u8], from: LeaseId, to: LeaseId) {
+        // An attachment is a table record with an empty value.
+        const ATTACHED: Option<&[u8]> = Some(&[]);
+        const DETACHED: Option<&[u8]> = None;
+        if from != Lease::NONE {
+            keys::encode_attached(&mut self.scratch.key, from, user_key);
+            self.engine.set_known(&self.scratch.key, ATTACHED, DETACHED);
+        }
+        if to != Lease::NONE {
+            keys::encode_attached(&mut self.scratch.key, to, user_key);
+            self.engine.set_known(&self.scratch.key, DETACHED, ATTACHED);
         }
     }
 
@@ -285,11 +286,11 @@ struct KeysToDelete {
 }
 
 impl KeysToDelete {
-    /// Adds a key to those to delete. Returns the cost of its deletion, in units of about one copied byte.
-    fn push(&mut self, live: &LiveKeyValue<'_>) -> usize {
-        self.key_bytes.extend_from_slice(live.key);
+    /// Adds a key to those to delete, and takes the cost of its deletion from the budget `work`.
+    fn push(&mut self, key: &[u8], work: &mut usize) {
+        self.key_bytes.extend_from_slice(key);
         self.key_ends.push(self.key_bytes.len());
-        work::DELETED_KEY_COST + live.key.len()
+        spend(work, work::DELETED_KEY_COST + key.len());
     }
 
     fn is_empty(&self) -> bool {

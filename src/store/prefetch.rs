@@ -17,9 +17,11 @@ use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::command::{Batch, Command};
 use super::lease::{Lease, attached_keys};
+use super::record::LiveKeyValue;
 use super::v2;
 use super::view::View;
 use super::walk::{UserKeyBounds, find_newest, walk_newest};
+use super::work::spend;
 
 /// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
@@ -105,6 +107,23 @@ pub fn prefetch_leases(view: &View, leases: &[LeaseId], keys_max: usize) {
     }
 }
 
+/// How much of a key-value applying will read.
+#[derive(Clone, Copy)]
+enum Extent {
+    Key,
+    KeyAndValue,
+}
+
+impl Extent {
+    /// Reads the stored bytes of the value. Empty if only the key is needed.
+    fn read_value<'a>(self, live: &LiveKeyValue<'a>) -> Checked<&'a [u8]> {
+        match self {
+            Self::Key => Ok(&[]),
+            Self::KeyAndValue => Ok(live.record.value.read()?.stored_bytes()),
+        }
+    }
+}
+
 struct Prefetch<'a> {
     view: &'a View,
     budget_bytes: usize,
@@ -119,7 +138,7 @@ impl Prefetch<'_> {
                 self.prefetch_lease(LeaseId(request.lease))?;
             }
             Command::Put(request) | Command::CompressedPut(request) => self.prefetch_put(request)?,
-            Command::DeleteRange(request) => self.prefetch_range(&request.key, &request.range_end, false)?,
+            Command::DeleteRange(request) => self.prefetch_range(&request.key, &request.range_end, Extent::Key)?,
             Command::Txn(request) | Command::CompressedTxn(request) => self.prefetch_txn(request)?,
             Command::LeaseGrant(request) => self.prefetch_lease(LeaseId(request.id))?,
             Command::LeaseRevoke(request) => self.prefetch_revocation(LeaseId(request.id))?,
@@ -155,17 +174,17 @@ impl Prefetch<'_> {
 
     /// Prefetches a put's key and lease, and with `ignore_value` the key's old value.
     fn prefetch_put(&mut self, request: &PutRequest) -> Checked<()> {
-        self.prefetch_key(&request.key, request.ignore_value)?;
+        let extent = if request.ignore_value { Extent::KeyAndValue } else { Extent::Key };
+        self.prefetch_key(&request.key, extent)?;
         self.prefetch_lease(LeaseId(request.lease))
     }
 
-    /// Prefetches the newest version of a key, and with `with_value` its value.
-    fn prefetch_key(&mut self, user_key: &[u8], with_value: bool) -> Checked<()> {
-        if self.try_spend(LOOKUP_COST_BYTES) {
-            let live = black_box(find_newest(self.view.snapshot(), user_key)?);
-            if with_value && let Some(live) = live {
-                black_box(live.record.value.read()?.stored_bytes());
-            }
+    /// Prefetches the newest version of a key.
+    fn prefetch_key(&mut self, user_key: &[u8], extent: Extent) -> Checked<()> {
+        if self.try_spend(LOOKUP_COST_BYTES)
+            && let Some(live) = black_box(find_newest(self.view.snapshot(), user_key)?)
+        {
+            black_box(extent.read_value(&live)?);
         }
         Ok(())
     }
@@ -173,15 +192,18 @@ impl Prefetch<'_> {
     /// Prefetches the keys that a transaction compares, puts or deletes.
     fn prefetch_txn(&mut self, request: &TxnRequest) -> Checked<()> {
         for compare in &request.compare {
-            let with_values = compare.target == CompareTarget::Value as i32;
-            self.prefetch_range(&compare.key, &compare.range_end, with_values)?;
+            let extent = match compare.target() {
+                CompareTarget::Value => Extent::KeyAndValue,
+                _ => Extent::Key,
+            };
+            self.prefetch_range(&compare.key, &compare.range_end, extent)?;
         }
         // Prefetch both branches: the choice depends on entries that are not applied yet.
         for op in request.success.iter().chain(&request.failure) {
             match &op.request {
                 Some(Request::RequestPut(put)) => self.prefetch_put(put)?,
                 Some(Request::RequestDeleteRange(delete)) => {
-                    self.prefetch_range(&delete.key, &delete.range_end, false)?;
+                    self.prefetch_range(&delete.key, &delete.range_end, Extent::Key)?;
                 }
                 Some(Request::RequestTxn(nested)) => self.prefetch_txn(nested)?,
                 // Applying does not read a range: the shard that responds does so afterwards.
@@ -191,18 +213,17 @@ impl Prefetch<'_> {
         Ok(())
     }
 
-    /// Prefetches the keys of a range, and with `with_values` their values.
-    fn prefetch_range(&mut self, key: &[u8], range_end: &[u8], with_values: bool) -> Checked<()> {
+    /// Prefetches the keys of a range.
+    fn prefetch_range(&mut self, key: &[u8], range_end: &[u8], extent: Extent) -> Checked<()> {
         let reader = self.view.snapshot();
         // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
         _ = walk_newest(
             reader,
             &mut UserKeyBounds::new(key, range_end),
             &mut self.budget_bytes,
-            |live| {
-                let value =
-                    if with_values { live.record.value.read()?.stored_bytes() } else { &[] };
-                Ok(ControlFlow::Continue(LOOKUP_COST_BYTES + value.len()))
+            |live, budget_bytes| {
+                spend(budget_bytes, LOOKUP_COST_BYTES + extent.read_value(&live)?.len());
+                Ok(ControlFlow::Continue(()))
             },
         )?;
         Ok(())
@@ -223,7 +244,7 @@ impl Prefetch<'_> {
         while self.budget_bytes > 0
             && let Some(user_key) = user_keys.try_next()?
         {
-            self.prefetch_key(user_key, false)?;
+            self.prefetch_key(user_key, Extent::Key)?;
         }
         Ok(())
     }
@@ -231,7 +252,7 @@ impl Prefetch<'_> {
     /// Subtracts `bytes` from the prefetch's budget. False if the budget was already spent.
     fn try_spend(&mut self, bytes: usize) -> bool {
         let had_budget = self.budget_bytes > 0;
-        self.budget_bytes = self.budget_bytes.saturating_sub(bytes);
+        spend(&mut self.budget_bytes, bytes);
         had_budget
     }
 }

@@ -7,7 +7,9 @@ use urd_engine::{ChangeId, Checked};
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_proto::mvccpb::KeyValue;
 
-use super::encoding::{KeyValueFields, KeyValueShape, header, to_key_value};
+use super::encoding::{
+    KVS_TAG, KeyValueFields, KeyValueShape, encode_key_value, header, to_key_value,
+};
 use super::failure::{RequestFailure, separate_damage};
 use super::record::LiveKeyValue;
 use super::scan::{LengthSink, RangeSink, Scan, ScanEnd};
@@ -139,12 +141,7 @@ impl RangeSink for Vec<KeyValue> {
 impl RangeSink for BytesMut {
     /// Encodes a key-value with the fields of `shape` as an element of `RangeResponse.kvs`. Returns the bytes written.
     fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
-        let len_before = self.len();
-        let live = shape.load(live)?;
-        let fields = KeyValueFields::of(&live, shape);
-        fields.encode_tag_and_length(self);
-        fields.encode(self);
-        Ok(self.len() - len_before)
+        encode_key_value(KVS_TAG, live, shape, self)
     }
 }
 

@@ -105,15 +105,13 @@ impl<V> LiveKeyValue<'_, V> {
 
 /// Checks a stored change for damage: a put's metadata must decode, and its value must decompress to the recorded length.
 pub(super) fn is_valid_change(change: &HistoryChange<'_>) -> bool {
-    let mut recorded_length = None;
-    let record = KeyRecord::read(change.id, change.metadata, |form, mut rest| {
-        recorded_length = decode_varint(&mut rest).ok();
-        StoredValue::stored(form, change.value)
-    });
-    let has_valid_value = |record: KeyRecord<'_>| {
-        record.value.is_readable() && recorded_length == Some(record.value.len() as u64)
-    };
-    !change.is_live || record.is_some_and(has_valid_value)
+    if !change.is_live {
+        return true;
+    }
+    let record = VersionRecord::read(change.id, change.metadata, |form, rest| (form, rest));
+    let Some((form, mut after_metadata)) = record.map(|record| record.value) else { return false };
+    let value = StoredValue::stored(form, change.value);
+    value.is_readable() && decode_varint(&mut after_metadata) == Ok(value.len() as u64)
 }
 
 impl<V> VersionRecord<V> {

@@ -125,10 +125,9 @@ impl Scan {
         request: &RangeRequest,
         until: ChangeId,
     ) -> Result<Self, RequestFailure> {
-        let order = SortOrder::try_from(request.sort_order);
-        let order = order.map_err(|_| Rejected::InvalidSortOption)?;
-        let target = SortTarget::try_from(request.sort_target);
-        let target = target.map_err(|_| Rejected::InvalidSortOption)?;
+        let invalid = |_| Rejected::InvalidSortOption;
+        let order = SortOrder::try_from(request.sort_order).map_err(invalid)?;
+        let target = SortTarget::try_from(request.sort_target).map_err(invalid)?;
 
         let bounds = UserKeyBounds::new(&request.key, &request.range_end);
         let limit = u64::try_from(request.limit).ok().filter(|&limit| limit > 0);
@@ -136,21 +135,22 @@ impl Scan {
         // `count` includes keys beyond the limit. If the scan may stop before them, the engine counts: at once for the newest
         // revision, in steps for a past one.
         let counter = if !may_stop_early(request) {
-            Counter::by_visiting()
+            Counter::Visited(0)
         } else if until == ChangeId::last_of(view.revision()) {
             let (from, to) = bounds.range();
-            Counter::known(reader.count(from, to)?)
+            Counter::Known(reader.count(from, to)?)
         } else {
             Counter::at_past_revision(view.recent_counts(), &bounds, until)
         };
-        let descending_by_key = target == SortTarget::Key && order == SortOrder::Descend;
         let needs_sort = target != SortTarget::Key;
         // Given a sort target without a sort order or filters, etcd sorts only the first `limit + 1` keys. This scan does the
         // same.
         let cuts_before_sort =
             needs_sort && is_default_order(request) && !has_revision_filter(request);
-        let direction =
-            if descending_by_key { Direction::Descending } else { Direction::Ascending };
+        let direction = match (target, order) {
+            (SortTarget::Key, SortOrder::Descend) => Direction::Descending,
+            _ => Direction::Ascending,
+        };
         let mut walk = Walk::new(bounds, until, direction);
         // This only tells the walk whether to prefetch values. A sort reads the values for the response later.
         walk.reads_values =
@@ -248,7 +248,7 @@ impl Scan {
                 return Ok(None);
             };
             // The copy has counted the keys, so this scan need not count them again.
-            self.counter = Counter::known(end.count.cast_unsigned());
+            self.counter = Counter::Known(end.count.cast_unsigned());
             return Ok(Some(end));
         }
         // A sorted scan needs no copy: it keeps the keys that it has walked, and knows their encoded size.

@@ -21,7 +21,7 @@ use super::keys::{META_KEY, V2_NUMBERS_KEY};
 use super::lease::LeaseChange;
 use super::look_ups::LookUps;
 use super::members::Members;
-use super::meta::StoreMeta;
+use super::meta::{NOT_COMPACTED, StoreMeta};
 use super::mirror::{Hold, Mirror};
 use super::mvcc::Scratch;
 use super::outcome::CommandOutcome;
@@ -30,6 +30,9 @@ use super::state::StoreState;
 use super::v2::{Numbers, V2Importer};
 use super::view::{View, ViewParts};
 use super::work::without_pausing;
+
+/// The most changes that etcd makes in its v2 store for a change of the members or of the cluster version.
+const ETCD_V2_CHANGES_MAX: u32 = 2;
 
 /// The state machine that applies raft entries. Only its owner writes; other threads read its published views.
 #[derive(Debug, Default)]
@@ -217,7 +220,7 @@ impl Store {
         // etcd keeps its members and its version in its v2 store, where an entry from its log makes up to two changes.
         // Add as many events that clients cannot see, to keep the v2 index equal to etcd's.
         if let Some(etcd_marker) = batch.etcd_marker() {
-            for _ in 0..etcd_marker.v2_changes.min(2) {
+            for _ in 0..etcd_marker.v2_changes.min(ETCD_V2_CHANGES_MAX) {
                 self.v2_importer().add_event(None, false)?;
             }
         }
@@ -333,12 +336,12 @@ impl Store {
         let mut needs_checkpoint = true;
         loop {
             self.publish_engine();
-            let compact_until = self.pending_compaction();
-            let Some(job) = self.next_job(AllowedJobs {
+            let allowed = AllowedJobs {
                 checkpoint: needs_checkpoint,
-                compact_until,
+                compact_until: self.pending_compaction(),
                 merges: true,
-            }) else {
+            };
+            let Some(job) = self.next_job(allowed) else {
                 return Ok(());
             };
             if job.kind() == JobKind::Checkpoint {
@@ -452,5 +455,5 @@ impl Store {
 
 /// The revision up to which the engine has removed superseded changes. -1 before its first compaction.
 fn finished_compaction_of(reader: &EngineReader) -> Revision {
-    reader.compacted().unwrap_or(Revision(-1))
+    reader.compacted().unwrap_or(NOT_COMPACTED)
 }

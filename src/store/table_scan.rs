@@ -25,12 +25,13 @@ impl<'a, K> TableScan<'a, K> {
         Ok((self.decode_key)(key).map(|key| (key, value)))
     }
 
+    /// The decoded keys of the remaining records.
+    pub(crate) fn keys(mut self) -> impl Iterator<Item = Checked<K>> {
+        std::iter::from_fn(move || self.try_next().transpose()).map(|record| Ok(record?.0))
+    }
+
     /// Counts the remaining records.
-    pub(crate) fn count(mut self) -> Checked<u64> {
-        let mut records = 0;
-        while self.try_next()?.is_some() {
-            records += 1;
-        }
-        Ok(records)
+    pub(crate) fn count(self) -> Checked<u64> {
+        self.keys().try_fold(0, |count, key| key.map(|_| count + 1))
     }
 }

@@ -77,9 +77,8 @@ fn chosen_branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
 #[derive(Debug, Default)]
 pub(super) struct TxnProgress {
     compares: Compares,
-    /// Stack of the nested transactions whose chosen branch is being validated, the outermost first: whether the compares
-    /// succeeded, and how many of the branch's operations are validated.
-    checking_stack: Vec<(bool, usize)>,
+    /// Stack of the nested transactions whose chosen branch is being validated, the outermost first.
+    checking_stack: Vec<BranchCheck>,
     /// Start key of an earlier `DeleteRange` of this transaction that has no upper bound. A put with `ignore_value` or
     /// `ignore_lease` at or above this key must fail. Other deletions are not tracked: `validate` rejects any that overlap a put.
     open_deletion_start: Option<Bytes>,
@@ -88,6 +87,14 @@ pub(super) struct TxnProgress {
     has_chosen_all: bool,
     /// While operations run: the responses of the transactions that have begun and not ended, the outermost first.
     running_stack: Vec<TxnResponse>,
+}
+
+/// How far the chosen branch of one transaction is validated.
+#[derive(Clone, Copy, Debug)]
+struct BranchCheck {
+    /// Whether the compares succeeded.
+    succeeded: bool,
+    checked_operations: usize,
 }
 
 /// The store's state before a transaction, against which its compares and checks run.
@@ -150,9 +157,9 @@ impl TxnProgress {
             let compares = self.compares.all_hold(reader, &request.compare, limits_compares, work);
             let succeeded = ready!(compares)?;
             self.chosen_branches.push_back(succeeded);
-            self.checking_stack.push((succeeded, 0));
+            self.checking_stack.push(BranchCheck { succeeded, checked_operations: 0 });
         }
-        while let (succeeded, checked_operations) = self.checking_stack[depth]
+        while let BranchCheck { succeeded, checked_operations } = self.checking_stack[depth]
             && let Some(op) = chosen_branch(request, succeeded).get(checked_operations)
         {
             if *work == 0 {
@@ -166,8 +173,7 @@ impl TxnProgress {
                 None => {}
             }
             spend(work, work::CHECK_COST);
-            // Count this operation in `checked_operations`.
-            self.checking_stack[depth].1 += 1;
+            self.checking_stack[depth].checked_operations += 1;
         }
         self.checking_stack.pop();
         self.has_chosen_all = depth == 0;

@@ -98,14 +98,14 @@ impl Walk {
         mut visit: impl FnMut(LiveKeyValue<'_>) -> Checked<ControlFlow<(), usize>>,
     ) -> Checked<WalkProgress> {
         let (from, to) = self.unvisited.range();
-        let is_ascending = self.direction == Direction::Ascending;
-        let mut keys = if is_ascending {
-            reader.keys_from(from, self.until)?
-        } else {
-            reader.keys_before(to, self.until)?
+        let mut keys = match self.direction {
+            Direction::Ascending => reader.keys_from(from, self.until)?,
+            Direction::Descending => reader.keys_before(to, self.until)?,
         };
-        let is_within =
-            |key: &[u8]| if is_ascending { to.is_none_or(|to| key < to) } else { key >= from };
+        let is_within = |key: &[u8]| match self.direction {
+            Direction::Ascending => to.is_none_or(|to| key < to),
+            Direction::Descending => key >= from,
+        };
         let mut batch = Vec::<(&[u8], Option<IndexEntry<'_>>)>::new();
         // Keys are read in batches, so that their values can be prefetched together. Batches begin small, since `visit` may stop
         // after a few keys.
@@ -127,9 +127,12 @@ impl Walk {
             }
             for &(key, entry) in &batch {
                 // Pause once the budget is spent, but not before the first key, so that each call makes progress.
-                if let (0, Some(previous_key)) = (*budget, last_key.replace(key)) {
-                    break 'walk (key, previous_key);
+                if *budget == 0
+                    && let Some(last_key) = last_key
+                {
+                    break 'walk (key, last_key);
                 }
+                last_key = Some(key);
                 let flow = match entry.and_then(|entry| LiveKeyValue::of_entry(reader, entry)) {
                     Some(live) => visit(live)?,
                     // The key is deleted, or does not exist yet, as of the change `until`.
@@ -152,23 +155,18 @@ impl Walk {
     }
 }
 
-/// Visits the newest version of each live key in the range `unvisited`, until `visit` breaks. Only the costs that `visit` returns
-/// are taken from the budget `work`. If it runs out, returns `Pending` and leaves the unvisited range in `unvisited`.
+/// Visits the newest version of each live key in the range `unvisited`, until `visit` breaks. Only `visit` takes its costs
+/// from the budget `work`. If it runs out, returns `Pending` and leaves the unvisited range in `unvisited`.
 pub(super) fn walk_newest<'a>(
     reader: &'a EngineReader,
     unvisited: &mut UserKeyBounds,
     work: &mut usize,
-    mut visit: impl FnMut(LiveKeyValue<'a>) -> Checked<ControlFlow<usize, usize>>,
+    mut visit: impl FnMut(LiveKeyValue<'a>, &mut usize) -> Checked<ControlFlow<()>>,
 ) -> Poll<Checked<()>> {
-    let mut visit_and_spend = |live, work: &mut usize| -> Checked<bool> {
-        let flow = visit(live)?;
-        let (ControlFlow::Continue(cost) | ControlFlow::Break(cost)) = flow;
-        spend(work, cost);
-        Ok(flow.is_continue())
-    };
     if unvisited.is_one_key {
         if let Some(live) = find_newest(reader, &unvisited.from)? {
-            visit_and_spend(live, work)?;
+            // No key follows, so a break changes nothing.
+            _ = visit(live, work)?;
         }
         return Poll::Ready(Ok(()));
     }
@@ -178,11 +176,12 @@ pub(super) fn walk_newest<'a>(
         keys.next_live(unvisited.to.as_deref())?.and_then(|it| LiveKeyValue::of_entry(reader, it))
     {
         // Never pause before the first key, so that each call makes progress.
-        if !std::mem::take(&mut is_first) && *work == 0 {
+        if !is_first && *work == 0 {
             live.key.clone_into(&mut unvisited.from);
             return Poll::Pending;
         }
-        if !visit_and_spend(live, work)? {
+        is_first = false;
+        if visit(live, work)?.is_break() {
             break;
         }
     }

@@ -11,13 +11,13 @@ use urd_base::error::Rejected;
 use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
-use urd_engine::{ChangeId, Checked, Engine};
+use urd_engine::{Checked, Engine};
 
 use super::staging::{accept_changes, drop_staged_parts};
 use super::{
-    Begin, Clear, End, Finish, Hold, Leases, Mirror, MirrorRequest, MirroredCompaction, Phase,
-    Release, SetPhase, Source, SourceSnapshot, StandbyFailover, Step, TakeOver, UnwrittenChanges,
-    checked_revision,
+    Begin, Change, Clear, End, Finish, Hold, Leases, Mirror, MirrorRequest, MirroredCompaction,
+    Phase, Release, SetPhase, Source, SourceSnapshot, StandbyFailover, Step, TakeOver,
+    UnwrittenChanges, checked_revision,
 };
 use crate::auth;
 use crate::compactions::Compactions;
@@ -25,7 +25,7 @@ use crate::failure::RequestFailure;
 use crate::history::Identify;
 use crate::keys::{self, HOLD_KEY, MIRROR_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
-use crate::meta::StoreMeta;
+use crate::meta::{NOT_COMPACTED, StoreMeta};
 use crate::mvcc::{KeyWriter, Scratch};
 use crate::record::KeyRecord;
 use crate::state::StoreState;
@@ -72,15 +72,12 @@ impl Migrator<'_> {
         unwritten: &mut UnwrittenChanges,
     ) -> Result<(), RequestFailure> {
         let step = request.step.as_ref().ok_or(Rejected::MirrorMismatch)?;
-        // Leases are released after the migration has ended, when there is no progress record any more.
-        if let Step::Release(request) = step {
-            return self.release_leases(request);
-        }
-        let mut mirror = if let Step::Begin(request) = step {
-            self.begin_or_resume(*request)?
-        } else {
-            let mirror = self.migration_record().filter(|mirror| mirror.phase() != Phase::Aborted);
-            *mirror.ok_or(Rejected::NotMigrating)?
+        let mut mirror = match (step, self.migration_record()) {
+            // Leases are released after the migration has ended, when there is no progress record any more.
+            (Step::Release(request), _) => return self.release_leases(request),
+            (Step::Begin(request), _) => self.begin_or_resume(*request)?,
+            (_, Some(mirror)) if mirror.phase() != Phase::Aborted => *mirror,
+            _ => return Err(Rejected::NotMigrating.into()),
         };
         match step {
             Step::Begin(_) | Step::Release(_) => {}
@@ -185,7 +182,10 @@ impl Migrator<'_> {
 
     /// Ends a migration whose copy is complete. On request, keeps the copied leases from expiring while etcd may renew them.
     fn finish_migration(&mut self, mirror: &Mirror, request: Finish) -> Result<(), RequestFailure> {
-        check_finish(mirror, request)?;
+        // A settled copy has the source's leases, users and compactions. It also needs the source's final revision.
+        if !mirror.is_settled || mirror.revision != request.revision {
+            return Err(Rejected::MirrorMismatch.into());
+        }
         if request.holds_leases {
             self.begin_hold(mirror.cluster_id)?;
         }
@@ -253,8 +253,7 @@ impl Migrator<'_> {
         // From now on the source expires the leases, so the leader must reset its timers.
         self.lease_changes.push(LeaseChange::Replaced);
         let Begin { cluster_id } = request;
-        // -1: no compaction of the source is known yet.
-        Ok(Mirror { cluster_id, snapshot_compacted: -1, ..Mirror::default() })
+        Ok(Mirror { cluster_id, snapshot_compacted: NOT_COMPACTED.0, ..Mirror::default() })
     }
 
     /// Records the revisions of the source's snapshot whose keys are copied next. Fails if they do not fit the data copied so
@@ -289,36 +288,36 @@ impl Migrator<'_> {
         changes: &mut UnwrittenChanges,
         work: &mut usize,
     ) -> Poll<Checked<()>> {
-        let mut has_compressed = false;
-        let mut writer = KeyWriter::new(self.engine, self.scratch, self.state.meta.revision);
         while *work > 0
             && let Some(change) = changes.next()
         {
             // Each copied change, put or deletion, is charged like the deletion of a key.
             spend(work, work::DELETED_KEY_COST + change.key.len() + change.value.len());
-            let change_id = ChangeId { revision: Revision(change.revision), sub: change.sub };
-            // Version 0 means a deletion.
-            if change.version == 0 {
-                writer.write_copied(change_id, &change.key, None)?;
-                continue;
-            }
-            let lease_id = LeaseId(change.lease);
-            // A key may arrive before its lease. A placeholder with the longest TTL stands in until the lease is copied.
-            if lease_id != Lease::NONE && lease::find(writer.engine(), lease_id)?.is_none() {
-                let lease = Lease { ttl: PLACEHOLDER_TTL, remaining: 0, granted: self.index };
-                lease::insert(writer.engine_mut(), lease_id, &lease)?;
-            }
-            let create_revision = Revision(change.create_revision);
-            let value = change.stored_value().expect("invariant: an entry's values were checked");
-            has_compressed |= value.form() != ValueForm::Plain;
-            let record =
-                KeyRecord { create_revision, version: change.version, lease: lease_id, value };
-            writer.write_copied(change_id, &change.key, Some(&record))?;
-        }
-        if has_compressed {
-            self.state.record_has_compressed(self.engine)?;
+            let record = if change.is_deletion() { None } else { Some(self.prepare_put(&change)?) };
+            let mut writer = KeyWriter::new(self.engine, self.scratch, self.state.meta.revision);
+            writer.write_copied(change.id(), &change.key, record.as_ref())?;
         }
         if changes.len() == 0 { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    /// Writes the table records that a copied put needs: its lease, and the flag for compressed values. Returns the key's record.
+    fn prepare_put<'a>(&mut self, change: &'a Change) -> Checked<KeyRecord<'a>> {
+        let lease = LeaseId(change.lease);
+        // A key may arrive before its lease. A placeholder with the longest TTL stands in until the lease is copied.
+        if lease != Lease::NONE && lease::find(self.engine, lease)?.is_none() {
+            let placeholder = Lease { ttl: PLACEHOLDER_TTL, remaining: 0, granted: self.index };
+            lease::insert(self.engine, lease, &placeholder)?;
+        }
+        let value = change.stored_value().expect("invariant: an entry's values were checked");
+        if value.form() != ValueForm::Plain {
+            self.state.record_has_compressed(self.engine)?;
+        }
+        Ok(KeyRecord {
+            create_revision: Revision(change.create_revision),
+            version: change.version,
+            lease,
+            value,
+        })
     }
 
     /// Moves the migration from copying the source's snapshot to following its changes.
@@ -385,10 +384,10 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Removes all keys with their history and their attachments to leases. The engine then has no compaction either (-1).
+    /// Removes all keys with their history and their attachments to leases. The engine then has no compaction either.
     fn remove_all_keys(&mut self) -> Checked<()> {
         self.engine.clear_keys();
-        self.state.meta.finished_compaction = Revision(-1);
+        self.state.meta.finished_compaction = NOT_COMPACTED;
         self.engine.remove_range(keys::ATTACHED_BEGIN, keys::ATTACHED_END)
     }
 }
@@ -410,12 +409,6 @@ fn set_phase(mirror: &mut Mirror, request: SetPhase) -> Result<(), Rejected> {
         mirror.switches += 1;
     }
     Ok(())
-}
-
-/// Fails unless the copy is complete: it has the source's final revision, and the source's leases, users and compactions.
-fn check_finish(mirror: &Mirror, request: Finish) -> Result<(), Rejected> {
-    let is_complete = mirror.is_settled && mirror.revision == request.revision;
-    if is_complete { Ok(()) } else { Err(Rejected::MirrorMismatch) }
 }
 
 /// Stores the history of a migration's source, from which this cluster's own will branch off when the migration ends.

@@ -27,13 +27,14 @@ mod source;
 mod staging;
 
 use prost::Message;
-use urd_engine::{Checked, EngineReader};
+use urd_base::ids::Revision;
+use urd_base::limits::NUMBER_MAX;
+use urd_engine::{ChangeId, Checked, EngineReader};
 use urd_proto::authpb;
 
 pub(crate) use self::apply::Migrator;
 pub use self::hold::{Hold, Release};
 pub use self::source::Source;
-use urd_base::ids::Revision;
 
 use super::compressed::compress_if_worthwhile;
 use super::fault::StoreFault;
@@ -156,20 +157,20 @@ impl MirrorRequest {
         }
         // Each step names the revision that it follows. Only the first step can complete a revision whose earlier parts are
         // staged, so it keeps the part number, and the others get 0.
-        let mut previous_revision = request.after;
-        let mut part = request.part;
-        let by_revision = request.changes.chunk_by(|one, other| one.revision == other.revision);
-        let changes = by_revision.map(|changes| {
-            let last_revision = changes.last().map_or(previous_revision, |change| change.revision);
-            Changes {
-                after: std::mem::replace(&mut previous_revision, last_revision),
+        let mut after = request.after;
+        let mut steps = Vec::new();
+        for changes in request.changes.chunk_by(|one, other| one.revision == other.revision) {
+            let step = Step::Changes(Changes {
+                after,
                 changes: changes.to_vec(),
-                part: std::mem::take(&mut part),
+                part: if steps.is_empty() { request.part } else { 0 },
                 source_revision: request.source_revision,
                 ..Changes::default()
-            }
-        });
-        changes.map(|changes| Self { step: Some(Step::Changes(changes)) }).collect()
+            });
+            steps.push(Self { step: Some(step) });
+            after = changes[0].revision;
+        }
+        steps
     }
 }
 
@@ -253,6 +254,23 @@ pub struct Change {
 pub(crate) type UnwrittenChanges = std::vec::IntoIter<Change>;
 
 impl Change {
+    fn id(&self) -> ChangeId {
+        ChangeId { revision: Revision(self.revision), sub: self.sub }
+    }
+
+    fn is_deletion(&self) -> bool {
+        self.version == 0
+    }
+
+    /// Whether the change has a key, and its revisions and its version are in range.
+    fn is_valid(&self) -> bool {
+        let is_valid_put = (1..=self.revision).contains(&self.create_revision)
+            && (1..=NUMBER_MAX).contains(&self.version.cast_unsigned());
+        let has_key_and_revision =
+            !self.key.is_empty() && checked_revision(self.revision).is_some();
+        has_key_and_revision && (self.is_deletion() || is_valid_put)
+    }
+
     /// Compresses the value of this copied change if it is uncompressed, and if that saves enough.
     pub fn compress(&mut self) {
         let mut buffer = Vec::new();
@@ -415,6 +433,6 @@ pub(super) fn read(reader: &EngineReader) -> Checked<Result<Option<Mirror>, pros
 
 /// Converts a number from a migration step to a revision. `None` if it is negative or above `NUMBER_MAX`.
 fn checked_revision(number: i64) -> Option<Revision> {
-    let is_valid = u64::try_from(number).is_ok_and(|number| number <= urd_base::limits::NUMBER_MAX);
+    let is_valid = u64::try_from(number).is_ok_and(|number| number <= NUMBER_MAX);
     if is_valid { Some(Revision(number)) } else { None }
 }

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_base::limits::NUMBER_MAX;
 use urd_engine::{ChangeId, Checked, Engine};
 
 use super::{Change, Changes, Mirror, checked_revision};
@@ -78,7 +77,7 @@ fn join_staged_parts(
         let is_plain = |change: &Change| change.form == ValueForm::Plain as u32;
         let large_changes = large_changes.filter(|it| it.iter().all(is_plain));
         changes.extend(large_changes.ok_or(Rejected::MirrorMismatch)?);
-        changes.sort_by_key(|change| (change.revision, change.sub));
+        changes.sort_by_key(Change::id);
     }
     if are_valid_changes(Revision(last_part.after), &changes) {
         Ok(changes)
@@ -95,24 +94,10 @@ pub(super) fn drop_staged_parts(engine: &mut Engine, mirror: &mut Mirror) -> Che
     Ok(())
 }
 
-/// Whether copied key changes are in order and later than revision `after`, and have valid keys, revisions and versions. Version
-/// 0 means a deletion.
+/// Whether copied key changes are in order and later than revision `after`, and have valid keys, revisions and versions.
 fn are_valid_changes(after: Revision, changes: &[Change]) -> bool {
-    if checked_revision(after.0).is_none() {
-        return false;
-    }
-    let mut last_id = ChangeId { revision: after, sub: u32::MAX };
-    changes.iter().all(|change| {
-        let id = ChangeId { revision: Revision(change.revision), sub: change.sub };
-        let is_in_order = id > last_id;
-        last_id = id;
-        let is_valid_put =
-            (1..=change.revision).contains(&change.create_revision) && change.version >= 1;
-        let is_in_range =
-            checked_revision(change.revision).is_some() && change.version as u64 <= NUMBER_MAX;
-        is_in_order
-            && is_in_range
-            && !change.key.is_empty()
-            && (is_valid_put || change.version == 0)
-    })
+    let ids = std::iter::once(ChangeId::last_of(after)).chain(changes.iter().map(Change::id));
+    checked_revision(after.0).is_some()
+        && ids.is_sorted_by(|earlier, later| earlier < later)
+        && changes.iter().all(Change::is_valid)
 }
