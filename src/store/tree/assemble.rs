@@ -307,9 +307,8 @@ impl IncomingTree {
         ensure!(is_at_right_depth, page, format!("{expected} at depth {depth}"), "the other");
         // Only the root of an empty tree has no cells, and a root that is a branch has at least two children.
         let cells_min = match node.kind() {
-            PageKind::Leaf if depth > 1 => 1,
+            _ if depth > 1 => 1,
             PageKind::Leaf => 0,
-            PageKind::Branch if depth > 1 => 1,
             PageKind::Branch => 2,
         };
         ensure!(
@@ -408,7 +407,8 @@ impl IncomingTree {
             if !open_node.is_key_checked
                 && let Some(overflow) = self.key_order.check_cell(open_node)?
             {
-                return check_overflow_len(open_node.page, ExpectedPage::Key(overflow));
+                check_overflow_len(open_node.page, overflow)?;
+                return Ok(Some(ExpectedPage::Key(overflow)));
             }
             if open_node.node.kind() == PageKind::Branch {
                 return Ok(Some(ExpectedPage::Node(open_node.node.child(open_node.cell_index))));
@@ -420,7 +420,8 @@ impl IncomingTree {
                     self.build.add(&self.key_order.last_key, value, record.is_live_key)
                 }
                 CellValue::Overflow(overflow) => {
-                    return check_overflow_len(open_node.page, ExpectedPage::Value(overflow));
+                    check_overflow_len(open_node.page, overflow)?;
+                    return Ok(Some(ExpectedPage::Value(overflow)));
                 }
             }
             open_node.next_cell();
@@ -449,16 +450,11 @@ impl IncomingTree {
     }
 }
 
-/// Returns `expected_page`, unless it is an overlong key or value: that is rejected before memory is allocated for it.
-fn check_overflow_len(
-    page: PageId,
-    expected_page: ExpectedPage,
-) -> Result<Option<ExpectedPage>, TreeDamage> {
-    if let ExpectedPage::Key(overflow) | ExpectedPage::Value(overflow) = expected_page {
-        let is_bounded = overflow.len as usize <= OVERFLOW_BYTES_MAX;
-        ensure!(is_bounded, page, format!("a run up to {OVERFLOW_BYTES_MAX} bytes"), overflow.len);
-    }
-    Ok(Some(expected_page))
+/// Rejects an overlong key or value that `page` refers to, before memory is allocated for it.
+fn check_overflow_len(page: PageId, overflow: OverflowRef) -> Result<(), TreeDamage> {
+    let is_bounded = overflow.len as usize <= OVERFLOW_BYTES_MAX;
+    ensure!(is_bounded, page, format!("a run up to {OVERFLOW_BYTES_MAX} bytes"), overflow.len);
+    Ok(())
 }
 
 /// Remembers the previous leaf key or branch separator of a received snapshot, to check that keys ascend.

@@ -45,9 +45,7 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
                 };
                 build_tree(view, collect)?;
                 // `usize::MAX`: no sync between the pieces. The file is synced below.
-                file.write_pieces(pieces.into_iter(), usize::MAX)
-                    .await
-                    .map_err(|(_, error)| error)?;
+                file.write_pieces(pieces.into_iter(), usize::MAX).await?;
             }
         }
         file.sync().await?;

@@ -65,7 +65,7 @@ pub(super) async fn open<D: ReadDisk>(
 
 /// The newest valid meta page in the file. `None` if no checkpoint was completed.
 fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<MetaPage>, EngineError> {
-    let mut newest_valid: Option<MetaPage> = None;
+    let mut valid_pages = Vec::new();
     let mut invalid_pages = Vec::new();
     for page_id in (0..META_PAGES).map(PageId) {
         // A meta page of zeros was never written.
@@ -77,16 +77,11 @@ fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<MetaPage>
             return Err(EngineError::Newer { file: map.name().to_owned(), found });
         }
         match MetaPage::decode(page_id, page) {
-            Ok(meta)
-                if newest_valid
-                    .is_none_or(|other| other.checkpoint_number < meta.checkpoint_number) =>
-            {
-                newest_valid = Some(meta)
-            }
-            Ok(_) => {}
+            Ok(meta) => valid_pages.push(meta),
             Err(mismatch) => invalid_pages.push(mismatch.at(page_id).to_string()),
         }
     }
+    let newest_valid = valid_pages.into_iter().max_by_key(|meta| meta.checkpoint_number);
     match (&newest_valid, &invalid_pages[..]) {
         // The file is damaged if both its meta pages are invalid. One invalid page counts as an interrupted checkpoint, which
         // loses nothing: the log still has the entries since the checkpoint before.

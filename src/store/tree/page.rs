@@ -174,7 +174,7 @@ impl TreeNode {
 
     /// The index of the first cell with a real key: 0 in a leaf, 1 in a branch. A branch's first key is empty: no lower bound.
     #[inline]
-    fn first_keyed_cell(&self) -> usize {
+    pub(super) fn first_keyed_cell(&self) -> usize {
         match self.kind() {
             PageKind::Leaf => 0,
             PageKind::Branch => 1,

@@ -26,6 +26,11 @@ impl Tree {
         Cursor { tree: self, path }
     }
 
+    /// The value of the record with `key`, if there is one.
+    pub(super) fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        self.records_from(key).next().filter(|(found, _)| *found == key).map(|(_, value)| value)
+    }
+
     /// Number of keys at the beginning of `node` for which `is_before` holds, by binary search.
     fn partition_point(&self, node: &TreeNode, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let mut low = 0;

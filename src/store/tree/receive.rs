@@ -83,5 +83,5 @@ async fn write_piece<D: Disk>(disk: &D, file: &D::File, piece: Piece) -> Result<
     let pieces = std::iter::once(piece).filter(|(_, bytes)| !bytes.is_empty());
     // 0 allows a sync after each piece, so that no large flush delays writes to other files.
     let written = file.write_pieces(pieces, 0).await;
-    written.map_err(|(_, source)| EngineError::of(disk, "write", INCOMING_FILE)(source))
+    written.map_err(EngineError::of(disk, "write", INCOMING_FILE))
 }

@@ -13,14 +13,14 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::Revision;
-use urd_engine::{ChangeId, Checked, Damage, Engine, EngineError, EngineReader};
+use urd_engine::{ChangeId, Checked, Damage, Engine, EngineError, EngineReader, TableCursor};
 
 use super::build::{Build, Piece};
 use super::file::TreeFormat;
 use super::open::Tree;
 use crate::check::{is_valid_record, unreadable_record_message};
 use crate::keys::{META_KEY, MIRROR_KEY};
-use crate::meta::StoreMeta;
+use crate::meta::{NOT_COMPACTED, StoreMeta};
 use crate::mvcc::append;
 use crate::record::{KeyRecord, LiveKeyValue, LoadedKeyValue};
 use crate::value::{StoredValue, ValueForm};
@@ -31,6 +31,8 @@ const KV_TABLE: u8 = 0xF0;
 const TOMBSTONE: &[u8] = &[1];
 /// Length of the main revision (8 bytes) and the sub revision (4 bytes) in a key of the B+tree.
 const ID_BYTES: usize = 12;
+/// The pages of a new tree are written once they have this size together.
+const PIECE_BYTES: usize = 1 << 20;
 
 fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
     id.revision.0.to_be_bytes().into_iter().chain(id.sub.to_be_bytes())
@@ -113,8 +115,7 @@ pub(super) struct TreeConverter {
 impl TreeConverter {
     /// Prepares to copy a verified tree. Fails unless the store's meta record in it has the same index and term as its meta page.
     pub(super) fn new(tree: Tree) -> Result<Self, EngineError> {
-        let meta = tree.records_from(META_KEY).next().filter(|(key, _)| *key == META_KEY);
-        let meta = meta.and_then(|(_, record)| StoreMeta::decode(record));
+        let meta = tree.get(META_KEY).and_then(StoreMeta::decode);
         let meta = meta
             .filter(|it| (it.applied, it.term) == (tree.meta.stamp.index, tree.meta.stamp.term));
         let meta = meta.ok_or_else(|| {
@@ -122,11 +123,10 @@ impl TreeConverter {
         })?;
         // Converting the B+tree to engine files drops the key versions that an interrupted compaction has left, except during a
         // migration from etcd, which expects to find all versions that it has copied.
-        let is_migrating =
-            tree.records_from(MIRROR_KEY).next().is_some_and(|(key, _)| key == MIRROR_KEY);
+        let is_migrating = tree.get(MIRROR_KEY).is_some();
         let finishes_compaction = meta.finished_compaction != meta.compacted && !is_migrating;
         let interrupted_compaction =
-            if finishes_compaction { meta.compacted } else { Revision(-1) };
+            if finishes_compaction { meta.compacted } else { NOT_COMPACTED };
         Ok(Self { tree, resume_key: Vec::new(), interrupted_compaction, records_read: 0 })
     }
 
@@ -243,90 +243,103 @@ impl TreeFormat {
 /// versions by key (`KV_TABLE`).
 pub(super) fn build_tree<E: From<Box<Damage>>>(
     view: &View,
-    mut write: impl FnMut(Piece) -> Result<(), E>,
+    write: impl FnMut(Piece) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut build = Build::default();
     let reader = view.snapshot();
-    let mut add = |key: &[u8], value: &[u8], is_live_key| {
-        build.add(key, value, is_live_key);
-        if build.ready_bytes() >= 1 << 20 { write(build.take_pages()) } else { Ok(()) }
-    };
-    let mut records_before_rev = reader.cursor_in(&[], vec![REV_TABLE])?;
-    while let Some((key, value)) = records_before_rev.try_next()? {
-        add(key, value, false)?;
-    }
-    let tombstones = add_changes_by_revision(view, &mut add)?;
-    let mut cursor = reader.cursor_at(&[REV_TABLE])?;
-    while let Some((key, value)) = cursor.try_next()? {
-        add(key, value, false)?;
-    }
-    add_versions_by_key(reader, tombstones, &mut add)?;
-    build.finish(view.stamp(), TreeFormat::of(view)).into_iter().try_for_each(write)
+    let mut writer = TreeWriter { build: Build::default(), write };
+    writer.add_table_records(reader.cursor_in(&[], vec![REV_TABLE])?)?;
+    let tombstones = writer.add_changes_by_revision(view)?;
+    writer.add_table_records(reader.cursor_at(&[REV_TABLE])?)?;
+    writer.add_versions_by_key(reader, tombstones)?;
+    writer.build.finish(view.stamp(), TreeFormat::of(view)).into_iter().try_for_each(writer.write)
 }
 
-/// Calls `add` with the key and the value of each record of `REV_TABLE`, and false: none counts as a live key. Returns the keys
-/// in `KV_TABLE` of the tombstones at the compacted revision. The B+tree needs them, but the index may have dropped them.
-fn add_changes_by_revision<E: From<Box<Damage>>>(
-    view: &View,
-    add: &mut impl FnMut(&[u8], &[u8], bool) -> Result<(), E>,
-) -> Result<Vec<Vec<u8>>, E> {
-    let mut record = Vec::new();
-    let mut tombstones = Vec::new();
-    let mut cursor = view.snapshot().changes(ChangeId::default())?;
-    while let Some(change) = cursor.try_next()? {
-        record.clear();
-        // A change's record begins with `t` for a tombstone, `p` for a put, or `v` and the length for a compressed put.
-        match LoadedKeyValue::of_change(&change).map(|live| live.record.value) {
-            None => record.push(b't'),
-            Some(value) if value.form() == ValueForm::Plain => record.push(b'p'),
-            Some(value) => {
-                record.push(b'v');
-                encode_varint(value.len() as u64, &mut record);
+/// Adds records to a new tree in key order, and passes its complete pages to `write`.
+struct TreeWriter<W> {
+    build: Build,
+    write: W,
+}
+
+/// Whether the tree counts a record: it does so only for the newest version of a live user key.
+#[derive(PartialEq)]
+enum Counted {
+    Yes,
+    No,
+}
+
+impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
+    fn add(&mut self, key: &[u8], value: &[u8], counted: Counted) -> Result<(), E> {
+        self.build.add(key, value, counted == Counted::Yes);
+        if self.build.ready_bytes() < PIECE_BYTES {
+            return Ok(());
+        }
+        (self.write)(self.build.take_pages())
+    }
+
+    fn add_table_records(&mut self, mut records: TableCursor<'_>) -> Result<(), E> {
+        while let Some((key, value)) = records.try_next()? {
+            self.add(key, value, Counted::No)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the records of `REV_TABLE`. Returns the keys in `KV_TABLE` of the tombstones at the compacted revision. The B+tree
+    /// needs them, but the index may have dropped them.
+    fn add_changes_by_revision(&mut self, view: &View) -> Result<Vec<Vec<u8>>, E> {
+        let mut record = Vec::new();
+        let mut tombstones = Vec::new();
+        let mut cursor = view.snapshot().changes(ChangeId::default())?;
+        while let Some(change) = cursor.try_next()? {
+            record.clear();
+            // A change's record begins with `t` for a tombstone, `p` for a put, or `v` and the length for a compressed put.
+            match LoadedKeyValue::of_change(&change).map(|live| live.record.value) {
+                None => record.push(b't'),
+                Some(value) if value.form() == ValueForm::Plain => record.push(b'p'),
+                Some(value) => {
+                    record.push(b'v');
+                    encode_varint(value.len() as u64, &mut record);
+                }
+            }
+            record.extend_from_slice(change.key);
+            let key: Vec<u8> = [REV_TABLE].into_iter().chain(id_bytes(change.id)).collect();
+            self.add(&key, &record, Counted::No)?;
+            if !change.is_live && change.id.revision == view.finished_compaction() {
+                tombstones.push(kv_key(change.key, change.id));
             }
         }
-        record.extend_from_slice(change.key);
-        add(
-            &[REV_TABLE].into_iter().chain(id_bytes(change.id)).collect::<Vec<_>>(),
-            &record,
-            false,
-        )?;
-        if !change.is_live && change.id.revision == view.finished_compaction() {
-            tombstones.push(kv_key(change.key, change.id));
-        }
+        Ok(tombstones)
     }
-    Ok(tombstones)
-}
 
-/// Calls `add` with the key and the value of each record of `KV_TABLE`, and whether it is the newest version of a live key.
-/// `tombstones` has the keys of further records, for deletions that only the history has.
-fn add_versions_by_key<E: From<Box<Damage>>>(
-    reader: &EngineReader,
-    mut tombstones: Vec<Vec<u8>>,
-    add: &mut impl FnMut(&[u8], &[u8], bool) -> Result<(), E>,
-) -> Result<(), E> {
-    let mut record = Vec::new();
-    // Sort in descending order, so that popping merges the tombstones into the versions in key order.
-    tombstones.sort_unstable_by(|one, other| other.cmp(one));
-    let mut last_key = None;
-    let mut cursor = reader.versions(&[])?;
-    while let Some(entry) = cursor.try_next()? {
-        let key = kv_key(entry.key, entry.id);
-        while let Some(tombstone) = tombstones.pop_if(|tombstone_key| *tombstone_key < key) {
-            add(&tombstone, TOMBSTONE, false)?;
+    /// Adds the records of `KV_TABLE`. `tombstones` has the keys of further ones, for deletions that only the history has.
+    fn add_versions_by_key(
+        &mut self,
+        reader: &EngineReader,
+        mut tombstones: Vec<Vec<u8>>,
+    ) -> Result<(), E> {
+        let mut record = Vec::new();
+        // Sort in descending order, so that popping merges the tombstones into the versions in key order.
+        tombstones.sort_unstable_by(|one, other| other.cmp(one));
+        let mut last_key = None;
+        let mut cursor = reader.versions(&[])?;
+        while let Some(entry) = cursor.try_next()? {
+            let key = kv_key(entry.key, entry.id);
+            while let Some(tombstone) = tombstones.pop_if(|tombstone_key| *tombstone_key < key) {
+                self.add(&tombstone, TOMBSTONE, Counted::No)?;
+            }
+            let is_newest = last_key.replace(entry.key) != Some(entry.key);
+            let Some(live) = LiveKeyValue::of_entry(reader, entry) else {
+                self.add(&key, TOMBSTONE, Counted::No)?;
+                continue;
+            };
+            // Read this key version from the history, not the index: the history's copy was verified for `REV_TABLE`.
+            let version = LoadedKeyValue::read_existing(reader, live.id)?.record;
+            version.encode_metadata(live.id, &mut record);
+            record.extend_from_slice(version.value.stored_bytes());
+            self.add(&key, &record, if is_newest { Counted::Yes } else { Counted::No })?;
         }
-        let is_newest = last_key.replace(entry.key) != Some(entry.key);
-        let Some(live) = LiveKeyValue::of_entry(reader, entry) else {
-            add(&key, TOMBSTONE, false)?;
-            continue;
-        };
-        // Read this key version from the history, not the index: the history's copy was verified for `REV_TABLE`.
-        let version = LoadedKeyValue::read_existing(reader, live.id)?.record;
-        version.encode_metadata(live.id, &mut record);
-        record.extend_from_slice(version.value.stored_bytes());
-        add(&key, &record, is_newest)?;
+        for key in tombstones.iter().rev() {
+            self.add(key, TOMBSTONE, Counted::No)?;
+        }
+        Ok(())
     }
-    for key in tombstones.iter().rev() {
-        add(key, TOMBSTONE, false)?;
-    }
-    Ok(())
 }

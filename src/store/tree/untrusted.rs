@@ -14,8 +14,8 @@ use super::damage::{TreeDamage, ensure, quote_key};
 use super::layout::u16_at;
 use super::page::{
     BODY_BYTES, CELL_BYTES_MAX, CELL_COUNT_AT, COMMON_BYTES_MAX, HEADER_BYTES, HEAP_START_AT,
-    HOLES_AT, Head, KIND_AT, KIND_BRANCH, KIND_LEAF, PREFIX_LEN_AT, PageKind, SLOT_BYTES,
-    SLOT_OFFSET_AT, TreeNode, USABLE_BYTES,
+    HOLES_AT, Head, KIND_AT, KIND_BRANCH, KIND_LEAF, PREFIX_LEN_AT, SLOT_BYTES, SLOT_OFFSET_AT,
+    TreeNode, USABLE_BYTES,
 };
 use super::page_id::PageId;
 
@@ -116,8 +116,7 @@ fn checked_key_len(page: PageId, cell: &[u8]) -> Result<usize, TreeDamage> {
 /// bytes after that prefix.
 fn check_heads(id: PageId, node: &TreeNode) -> Result<(), TreeDamage> {
     let prefix_len = node.common_prefix_len();
-    // The first cell of a branch has no key.
-    let first_index = usize::from(node.kind() == PageKind::Branch);
+    let first_index = node.first_keyed_cell();
     for index in first_index..node.cell_count() {
         let key = node.key(index).inline_bytes();
         let first_key = node.key(first_index).inline_bytes();

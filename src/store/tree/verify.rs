@@ -31,7 +31,9 @@ impl Tree {
                     "others"
                 );
                 ensure!(is_leaf || node.cell_count() > 0, id, "a branch with cells", "none");
-                records += if is_leaf { node.cell_count() as u64 } else { 0 };
+                if is_leaf {
+                    records += node.cell_count() as u64;
+                }
                 pending_pages
                     .extend(references(node).rev().map(|it| (it.shape, it.page, levels_left - 1)));
             }
