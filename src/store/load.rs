@@ -15,7 +15,7 @@ use urd_proto::etcdserverpb::AlarmMember;
 use super::compressed::compress_if_worthwhile;
 use super::fault::StoreFault;
 use super::lease::Lease;
-use super::meta::StoreMeta;
+use super::meta::{NOT_COMPACTED, StoreMeta};
 use super::mvcc::{KeyWriter, Scratch};
 use super::record::KeyRecord;
 use super::store::Store;
@@ -248,8 +248,7 @@ impl Loader {
             applied: position.index,
             term: position.term,
             revision: position.revision,
-            // -1 means that nothing was compacted.
-            compacted: position.compacted.unwrap_or(Revision(-1)),
+            compacted: position.compacted.unwrap_or(NOT_COMPACTED),
             ..StoreMeta::default()
         };
         engine.insert(keys::META_KEY, &meta.encode())?;
@@ -286,7 +285,7 @@ fn checked_change_id(change: &ImportedChange<'_>) -> Result<ChangeId, &'static s
         if !(Revision(1)..=main).contains(&put.create_revision) {
             return Err("create revision out of range");
         }
-        if put.version < 1 {
+        if !(1..=RECEIVED_NUMBER_MAX.cast_signed()).contains(&put.version) {
             return Err("version out of range");
         }
     }

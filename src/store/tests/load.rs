@@ -148,13 +148,14 @@ fn invalid_changes_are_refused() {
     let view = feed.view();
     let sound = Changes::of(&view).0;
     type Damage = fn(&mut Vec<Owned>);
-    let damages: [(Damage, &str); 6] = [
+    let damages: [(Damage, &str); 7] = [
         (|changes| changes.swap(0, 1), "not after the change before it"),
         (|changes| changes[1].revision.0 = i64::MAX, "revision out of range"),
         (|changes| changes[1].revision.1 = -1, "revision out of range"),
         (|changes| changes[1].key.clear(), "the key is empty"),
         (|changes| changes[1].put.as_mut().expect("a put").0 = 77, "create revision out of range"),
         (|changes| changes[1].put.as_mut().expect("a put").1 = 0, "version out of range"),
+        (|changes| changes[1].put.as_mut().expect("a put").1 = i64::MAX, "version out of range"),
     ];
     for (damage, expected) in damages {
         let mut changes = Changes(sound.clone());
