@@ -123,19 +123,14 @@ pub enum Timeout {
 }
 
 impl Timeout {
-    /// Runs one attempt of a call within this timeout. `None` if it times out.
+    /// Runs one attempt of a call within this timeout. `None` if it times out, or if the timeout is below `TIMEOUT_MIN`.
     pub async fn limit<T>(self, attempt: impl Future<Output = T>) -> Option<T> {
         match self {
             Timeout::Deadline(deadline) => run_until(deadline, attempt).await,
             Timeout::Each { response: None, .. } => Some(attempt.await),
-            // As in etcdctl, a timeout below the resolution of the timers fails the call before its request is sent.
-            Timeout::Each { response: Some(response_timeout), .. }
-                if response_timeout < TIMEOUT_MIN =>
-            {
-                None
-            }
-            Timeout::Each { response: Some(response_timeout), .. } => {
-                tokio::time::timeout(response_timeout, attempt).await.ok()
+            Timeout::Each { response: Some(limit), .. } if limit < TIMEOUT_MIN => None,
+            Timeout::Each { response: Some(limit), .. } => {
+                tokio::time::timeout(limit, attempt).await.ok()
             }
         }
     }
@@ -246,13 +241,17 @@ impl<P: Policy> Failover<P> {
         if let Some(link) = &*self.current.borrow() {
             return Ok(link.clone());
         }
-        let connected = match timeout {
-            Timeout::Deadline(deadline) => {
-                run_until(deadline, self.connect(Duration::MAX)).await.flatten()
-            }
+        match timeout {
+            Timeout::Deadline(deadline) => run_until(deadline, self.connect(Duration::MAX))
+                .await
+                .unwrap_or_else(|| Err(self.unreachable_error())),
             Timeout::Each { connect, .. } => self.connect(connect).await,
-        };
-        connected.unwrap_or_else(|| Err(self.policy.unreachable(&self.connect_errors.borrow())))
+        }
+    }
+
+    /// The error if no endpoint has connected in time, with the last failure of each.
+    fn unreachable_error(&self) -> P::Error {
+        self.policy.unreachable(&self.connect_errors.borrow())
     }
 
     /// The current connection or a new one. Renews an old auth token first: etcd would open a stream with an expired token, and
@@ -269,16 +268,14 @@ impl<P: Policy> Failover<P> {
         self.connection(timeout).await
     }
 
-    /// Tries the endpoints in turn until one connects. `None` if all have failed and `timeout` has passed.
-    async fn connect(
-        &self,
-        timeout: Duration,
-    ) -> Option<Result<EndpointConnection<P::Target>, P::Error>> {
+    /// Tries the endpoints in turn until one connects. Fails if a login is refused, or once all endpoints have failed and
+    /// `timeout` has passed.
+    async fn connect(&self, timeout: Duration) -> Result<EndpointConnection<P::Target>, P::Error> {
         let started_at = Instant::now();
         // One call connects at a time. Calls that have waited for the lock use its connection.
         let _connecting = self.connect_lock.lock().await;
         if let Some(link) = &*self.current.borrow() {
-            return Some(Ok(link.clone()));
+            return Ok(link.clone());
         }
         let mut is_first_round = true;
         loop {
@@ -293,9 +290,9 @@ impl<P: Policy> Failover<P> {
                         // The policy is notified of the endpoints that failed before this one, unless all endpoints have already
                         // failed once.
                         let skipped = if is_first_round { &errors[..] } else { &[] };
-                        return Some(self.make_current(index, link, skipped).await);
+                        return self.make_current(index, link, skipped).await;
                     }
-                    Err(Unusable::Refused(error)) => return Some(Err(error)),
+                    Err(Unusable::Refused(error)) => return Err(error),
                     Err(Unusable::Endpoint(reason)) => {
                         errors.push((targets[index].clone(), reason))
                     }
@@ -304,7 +301,7 @@ impl<P: Policy> Failover<P> {
             // Keep the errors for the message of a call that times out.
             self.connect_errors.replace(errors);
             if started_at.elapsed() >= timeout {
-                return None;
+                return Err(self.unreachable_error());
             }
             is_first_round = false;
             tokio::time::sleep(P::PAUSE).await;

@@ -70,8 +70,8 @@ use urd_proto::etcdserverpb::{
 pub use self::call::Metadata;
 use self::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
 use self::failover::Timeout;
-use self::link::{Endpoints, KEEP_ALIVE, NO_LEADER, ServerPolicy, TargetLink};
-pub use self::link::{LEARNER, StartError};
+use self::link::{ClientRole, Endpoints, KEEP_ALIVE, NO_LEADER, ServerPolicy, TargetLink};
+pub use self::link::{LEARNER, StartError, UNREACHABLE};
 pub use self::raw::Raw;
 pub use urd_base::credentials::ClientCredentials;
 pub use urd_base::source::{SourceCluster, Timing};
@@ -99,7 +99,7 @@ impl Client {
     /// # Errors
     /// A file cannot be used, or the thread cannot be started.
     pub fn start(source: &SourceCluster) -> Result<Client, StartError> {
-        Client::start_with(source, false, Timing::default())
+        Client::start_with(source, ClientRole::Caller, Timing::default())
     }
 
     /// Starts a client with the timeouts of `timing`, in place of those of [`Client::start`].
@@ -107,23 +107,22 @@ impl Client {
         source: &SourceCluster,
         timing: Timing,
     ) -> Result<Client, StartError> {
-        Client::start_with(source, false, timing)
+        Client::start_with(source, ClientRole::Caller, timing)
     }
 
     /// Starts a client that forwards the calls of other clients ([`Client::pass`]). All streams share one connection, because
     /// there may be thousands.
     pub fn start_passing(source: &SourceCluster) -> Result<Client, StartError> {
-        Client::start_with(source, true, Timing::default())
+        Client::start_with(source, ClientRole::Proxy, Timing::default())
     }
 
-    /// Starts the client's thread, which runs tokio and owns the connections. `is_proxy`: the client forwards the calls of other
-    /// clients for a proxy, so all its streams share one connection.
+    /// Starts the client's thread, which runs tokio and owns the connections.
     fn start_with(
         source: &SourceCluster,
-        is_proxy: bool,
+        role: ClientRole,
         timing: Timing,
     ) -> Result<Client, StartError> {
-        let endpoints = Endpoints::new(ServerPolicy::new(source, is_proxy, timing)?);
+        let endpoints = Endpoints::new(ServerPolicy::new(source, role, timing)?);
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (jobs, mut job_receiver) = mpsc::unbounded_channel::<Job>();
         urd_base::thread::spawn("urd-client", move || {

@@ -36,6 +36,9 @@ const OUTCOME_UNKNOWN: &str = "; it is not known whether the request was carried
 /// The reason why the endpoint of a learner is not used.
 pub const LEARNER: &str = "it is a learner";
 
+/// Start of the status text if no endpoint can be used in time. The reason of each endpoint follows.
+pub const UNREACHABLE: &str = "etcd cannot be reached: ";
+
 /// Pause before the client tries again after a failure, such as when no endpoint was usable.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 const UNTRUSTED_CA_REASON: &str = "its certificate is from a CA that is not trusted";
@@ -82,6 +85,15 @@ pub(super) struct Target {
     connector: Connector,
 }
 
+/// Whose calls a client sends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClientRole {
+    /// The client makes its own calls. Each long stream has a separate connection.
+    Caller,
+    /// The client forwards the calls of other clients. All streams share one connection.
+    Proxy,
+}
+
 pub(super) struct ServerPolicy {
     /// The configured endpoints, then those that were learned from the list of members. Not empty.
     targets: RefCell<Vec<Arc<Target>>>,
@@ -91,19 +103,17 @@ pub(super) struct ServerPolicy {
     credentials: ClientCredentials,
     /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
     ca_flag: &'static str,
-    /// Whether this client forwards calls for a proxy. If so, all its streams share one connection.
-    is_proxy: bool,
+    role: ClientRole,
     /// The cluster id that usable endpoints must have. `None` until `stay_with` or the first usable endpoint sets it.
     cluster_id: Cell<Option<u64>>,
     timing: Timing,
 }
 
 impl ServerPolicy {
-    /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS. `is_proxy`: the client forwards
-    /// the calls of other clients for a proxy.
+    /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS.
     pub(super) fn new(
         source: &SourceCluster,
-        is_proxy: bool,
+        role: ClientRole,
         timing: Timing,
     ) -> Result<Self, StartError> {
         let uses_tls = source.endpoints.iter().any(Url::is_encrypted);
@@ -126,22 +136,21 @@ impl ServerPolicy {
             configured_count: source.endpoints.len(),
             credentials: read_password_file(&source.login)?,
             ca_flag: source.ca_flag,
-            is_proxy,
+            role,
             cluster_id: Cell::new(None),
             timing,
         })
     }
 
-    /// Connects to an endpoint, logs in, and checks by `Status` that its member has a leader, is not a learner that should be
-    /// skipped, and belongs to the expected cluster. The first usable endpoint sets the expected cluster id. Has no timeout.
+    /// Connects to an endpoint, logs in, and checks by `Status` that its member can be used. Has no timeout.
     async fn open_usable(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
         let endpoint = target.connector.endpoint(self.timing).map_err(unusable_endpoint)?;
         // A proxy's streams share one connection, whose window must be so large that an unread stream blocks no other.
-        let endpoint = match self.is_proxy {
-            true => endpoint
+        let endpoint = match self.role {
+            ClientRole::Proxy => endpoint
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES),
-            false => endpoint.http2_adaptive_window(true),
+            ClientRole::Caller => endpoint.http2_adaptive_window(true),
         };
         let channel = target.connector.clone().channel(endpoint).await;
         let channel = channel
@@ -156,20 +165,27 @@ impl ServerPolicy {
             // Use the endpoint although `Status` has failed: the user may lack only the permission for `Status`.
             Err(_) => return Ok(link),
         };
+        self.check_member(&status).map_err(Unusable::Endpoint)?;
+        Ok(link)
+    }
+
+    /// Fails with the reason if the member that has reported `status` has no leader, is a learner that should be skipped, or
+    /// belongs to another cluster. The first usable member sets the expected cluster id.
+    fn check_member(&self, status: &pb::StatusResponse) -> Result<(), String> {
         if status.leader == 0 {
-            return Err(unusable_endpoint("it has no leader"));
+            return Err("it has no leader".to_owned());
         }
         if status.is_learner && self.skips_learners() {
-            return Err(unusable_endpoint(LEARNER));
+            return Err(LEARNER.to_owned());
         }
-        let cluster_id = status.header.map_or(0, |header| header.cluster_id);
+        let cluster_id = status.header.as_ref().map_or(0, |header| header.cluster_id);
         match self.cluster_id.get() {
-            Some(expected_id) if expected_id != cluster_id => Err(unusable_endpoint(format!(
+            Some(expected_id) if expected_id != cluster_id => Err(format!(
                 "it belongs to another cluster ({cluster_id:x} instead of {expected_id:x})"
-            ))),
+            )),
             _ => {
                 self.cluster_id.set(Some(cluster_id));
-                Ok(link)
+                Ok(())
             }
         }
     }
@@ -196,7 +212,7 @@ impl ServerPolicy {
 
     /// Whether to skip learners, which serve few kinds of requests. Only a proxy with a single endpoint uses a learner.
     fn skips_learners(&self) -> bool {
-        !self.is_proxy || self.targets.borrow().len() > 1
+        self.role == ClientRole::Caller || self.targets.borrow().len() > 1
     }
 
     /// Whether a learner has refused a request that another endpoint may serve.
@@ -270,7 +286,7 @@ impl Policy for ServerPolicy {
         if text.is_empty() {
             text = format!("{}: {NO_RESPONSE}", urls_of(&self.targets.borrow()).join(", "));
         }
-        Status::unavailable(format!("etcd cannot be reached: {text}"))
+        Status::unavailable(format!("{UNREACHABLE}{text}"))
     }
 
     fn has_password(&self) -> bool {

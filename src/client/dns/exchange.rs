@@ -10,6 +10,7 @@ use simple_dns::rdata::OPT;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::conf::Conf;
@@ -30,6 +31,12 @@ pub(super) enum DnsFailure {
     Refused(RCODE),
     #[error("the name server offers no recursion, and has no authority for this name")]
     NoRecursion,
+}
+
+impl From<Elapsed> for DnsFailure {
+    fn from(_: Elapsed) -> Self {
+        Self::TimedOut
+    }
 }
 
 /// Queries the SRV records of `name`. Returns the first DNS response that has them or says that there are none.
@@ -67,17 +74,12 @@ async fn query_server(
     // EDNS allows responses by UDP of more than 512 bytes.
     *query.opt_mut() =
         Some(OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES_MAX, version: 0 });
-    let udp_response = match conf.is_tcp_only {
-        true => None,
-        false => timeout(conf.timeout, query_by_udp(server, &query))
-            .await
-            .or(Err(DnsFailure::TimedOut))??,
-    };
-    let response = match udp_response {
-        Some(response) => response,
-        None => timeout(conf.timeout, query_by_tcp(server, &query))
-            .await
-            .or(Err(DnsFailure::TimedOut))??,
+    let response = if !conf.is_tcp_only
+        && let Some(untruncated) = timeout(conf.timeout, query_by_udp(server, &query)).await??
+    {
+        untruncated
+    } else {
+        timeout(conf.timeout, query_by_tcp(server, &query)).await??
     };
     check_response(&Packet::parse(&response)?)?;
     Ok(response)

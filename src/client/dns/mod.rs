@@ -14,6 +14,7 @@ use simple_dns::{CLASS, Name, Packet};
 use tokio::runtime;
 
 use self::conf::Conf;
+use self::exchange::DnsFailure;
 
 /// The most CNAME records that are followed in one DNS response.
 const ALIASES_MAX: usize = 20;
@@ -114,8 +115,9 @@ async fn look_up(
             Ok(mut ranked) if !ranked.is_empty() => {
                 // Lower priorities come first. Records of one priority are in a random order that favours high weights.
                 ranked.sort_by(|one, other| {
-                    let by_random_key = || other.random_key.total_cmp(&one.random_key);
-                    one.priority.cmp(&other.priority).then_with(by_random_key)
+                    one.priority
+                        .cmp(&other.priority)
+                        .then(other.random_key.total_cmp(&one.random_key))
                 });
                 return Ok(ranked.into_iter().map(|ranked| ranked.server).collect());
             }
@@ -149,10 +151,9 @@ async fn query_servers(
 ) -> Result<Vec<RankedServer>, String> {
     let name = conf::parse_name(name)
         .ok_or("invalid DNS name: labels need 1 to 63 ASCII characters, and names at most 253")?;
-    let response = exchange::query(conf, &name).await;
-    let ranked =
-        response.and_then(|it| Ok(servers_in_response(&Packet::parse(&it)?, &name, is_encrypted)));
-    ranked.map_err(|failure| failure.to_string())
+    let bytes = exchange::query(conf, &name).await.map_err(|failure| failure.to_string())?;
+    let response = Packet::parse(&bytes).map_err(|it| DnsFailure::Malformed(it).to_string())?;
+    Ok(servers_in_response(&response, &name, is_encrypted))
 }
 
 /// The servers in the SRV records that `response` has for `name`, or for its target if `name` is an alias.

@@ -27,7 +27,8 @@ impl HttpAnswer {
     ) -> io::Result<HttpAnswer> {
         let mut reader = Reader { stream, body: Vec::new(), body_bytes_max };
         loop {
-            let (head, (status, framing)) = reader.read_item(parse_head, no_response_error).await?;
+            let (head, Head { status, framing }) =
+                reader.read_item(parse_head, no_response_error).await?;
             match framing {
                 _ if (100..200).contains(&status) => continue,
                 // "No Content" and "Not Modified" never have a body.
@@ -61,6 +62,12 @@ impl HttpAnswer {
     }
 }
 
+/// The parts of a response's head that decide how its body is read.
+struct Head {
+    status: u16,
+    framing: Framing,
+}
+
 /// How the end of a response's body is marked.
 enum Framing {
     Length(u64),
@@ -74,12 +81,11 @@ type Parsed<T> = Option<Status<(usize, T)>>;
 /// Reads only the head of a response, and returns its status.
 pub(super) async fn read_status(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<u16> {
     let mut reader = Reader { stream, body: Vec::new(), body_bytes_max: 0 };
-    reader.read_item(parse_head, no_response_error).await.map(|(_, (status, _))| status)
+    reader.read_item(parse_head, no_response_error).await.map(|(_bytes, head)| head.status)
 }
 
-/// Parses a response's status line and headers. Returns their length in bytes, the status code, and how the end of the body is
-/// marked. `Partial` if more bytes are needed, and `None` if they are invalid.
-fn parse_head(bytes: &[u8]) -> Parsed<(u16, Framing)> {
+/// Parses a response's status line and headers. `Partial` if more bytes are needed, and `None` if they are invalid.
+fn parse_head(bytes: &[u8]) -> Parsed<Head> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
     let Status::Complete(length) = head.parse(bytes).ok()? else { return Some(Status::Partial) };
@@ -90,7 +96,7 @@ fn parse_head(bytes: &[u8]) -> Parsed<(u16, Framing)> {
         (None, Some(digits)) => Framing::Length(str::from_utf8(digits).ok()?.parse().ok()?),
         _ => Framing::UntilClosed,
     };
-    Some(Status::Complete((length, (head.code?, framing))))
+    Some(Status::Complete((length, Head { status: head.code?, framing })))
 }
 
 /// Parses up to `N` headers and the empty line after them, and returns only their length. `None` if they are invalid.

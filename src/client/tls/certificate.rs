@@ -10,6 +10,10 @@ use super::signature::{PublicKey, SUPPORTED_KEYS, SigningScheme};
 /// Most characters that an error quotes of a certificate's name, and of the reason for refusing the certificate. Both can contain
 /// text from untrusted clients, and errors are logged.
 const QUOTED_CHARS_MAX: usize = 300;
+/// The versions of X.509 as a certificate encodes them. Version 2 has added unique identifiers, and version 3 extensions.
+const VERSION_1: i64 = 0;
+const VERSION_3: i64 = 2;
+const COMMON_NAME_OID: &str = "2.5.4.3";
 
 #[derive(Debug)]
 pub(super) struct Certificate {
@@ -104,23 +108,22 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Reads the optional field `[0]`, the X.509 version as it is encoded: 0 means version 1, which is also the default.
+    /// Reads the optional field `[0]`, the X.509 version. `None` if it is invalid.
     fn read_version(signed_fields: &mut DerReader<'a>) -> Option<i64> {
         if !signed_fields.next_is(der::constructed_field_tag(0)) {
-            return Some(0);
+            return Some(VERSION_1);
         }
         signed_fields.enter_explicit(0)?.read_i64(INTEGER)
     }
 
-    /// Reads the fields after the key, and returns the content of the list of extensions, which may be empty. `version` is as it
-    /// is encoded: 1 means X.509 version 2, which added unique identifiers, and 2 means version 3, which added extensions.
+    /// Reads the fields after the key, and returns the content of the list of extensions, which may be empty.
     fn read_extensions(signed_fields: &mut DerReader<'a>, version: i64) -> Option<&'a [u8]> {
-        if version > 0 {
+        if version > VERSION_1 {
             // The unique identifiers of the issuer and the subject.
             signed_fields.read_content_or_empty(der::primitive_field_tag(1))?;
             signed_fields.read_content_or_empty(der::primitive_field_tag(2))?;
         }
-        if version < 2 || !signed_fields.next_is(der::constructed_field_tag(3)) {
+        if version < VERSION_3 || !signed_fields.next_is(der::constructed_field_tag(3)) {
             return Some(&[]);
         }
         signed_fields.enter(der::constructed_field_tag(3))?.read_content(SEQUENCE)
@@ -151,8 +154,8 @@ impl Certificate {
         let subject = parse_attributes(fields.subject);
         let subject =
             subject.ok_or_else(|| CertificateViolation::new("", "has an invalid subject"))?;
-        // 2.5.4.3 is the OID of the common name. Of several, the last one counts, as in Go.
-        let common_name = subject.iter().rfind(|it| it.id == "2.5.4.3").map(|it| &it.text);
+        // Of several common names, the last one counts, as in Go.
+        let common_name = subject.iter().rfind(|it| it.id == COMMON_NAME_OID).map(|it| &it.text);
         // Errors name the certificate by its common name, or else by its whole subject.
         let display_name = common_name.cloned().unwrap_or_else(|| {
             subject.iter().map(|it| it.text.as_str()).collect::<Vec<_>>().join(", ")
@@ -169,8 +172,7 @@ impl Certificate {
         common_name: String,
         display_name: &str,
     ) -> Result<Self, String> {
-        // The encoded versions 0 to 2 mean X.509 versions 1 to 3.
-        if !(0..=2).contains(&fields.version) {
+        if !(VERSION_1..=VERSION_3).contains(&fields.version) {
             return Err("has an unknown version of X.509".to_owned());
         }
         let serial_bytes = DerReader::new(fields.serial.encoded).read_integer_bytes(INTEGER);
@@ -190,7 +192,7 @@ impl Certificate {
             common_name,
             period: ValidityPeriod::parse(fields.validity.content).ok_or("has an invalid date")?,
             key: PublicKey::parse(fields.key)?,
-            is_version_3: fields.version == 2,
+            is_version_3: fields.version == VERSION_3,
             extensions: Extensions::parse(fields.extensions)?,
             display_name: display_name.to_owned(),
             signed_bytes: fields.signed_bytes.to_vec(),

@@ -50,8 +50,7 @@ impl Name {
         })
     }
 
-    /// Whether Go accepts this name in a CA's name constraints. A domain may begin with a dot. An IP range is an IPv4 or IPv6
-    /// address, followed by a mask of the same length whose ones all come first.
+    /// Whether Go accepts this name in a CA's name constraints. A domain may begin with a dot.
     fn is_valid_constraint(&self) -> bool {
         let is_domain_constraint =
             |text: &str| text != "." && is_domain(text.strip_prefix('.').unwrap_or(text));
@@ -59,15 +58,7 @@ impl Name {
             Self::Email(text) if text.contains('@') => split_mailbox(text).is_some(),
             Self::Dns(text) | Self::Email(text) => is_domain_constraint(text),
             Self::Uri(text) => is_domain_constraint(text) && text.parse::<IpAddr>().is_err(),
-            Self::Address(bytes) => {
-                let (_, mask) = bytes.split_at(bytes.len() / 2);
-                let mut after_full_bytes = mask.iter().skip_while(|byte| **byte == 0xff);
-                matches!(bytes.len(), 8 | 32)
-                    && after_full_bytes
-                        .next()
-                        .is_none_or(|byte| byte.leading_ones() == byte.count_ones())
-                    && after_full_bytes.all(|byte| *byte == 0)
-            }
+            Self::Address(bytes) => is_network(bytes),
         }
     }
 
@@ -166,26 +157,26 @@ impl NameConstraints {
             Name::Email(text) => split_mailbox(text).map(|(local, _)| local),
             _ => None,
         };
-        let covers = |constraint: &Name, is_excluded: bool| match (constraint, name) {
+        let covers = |constraint: &Name| match (constraint, name) {
             (Name::Address(network), Name::Address(bytes)) => is_in_network(bytes, network),
             (Name::Email(constraint), _) if constraint.contains('@') => split_mailbox(constraint)
                 .is_some_and(|(local, host)| {
                     Some(&local) == local_part.as_ref() && host.eq_ignore_ascii_case(domain)
                 }),
-            // A wildcard name is also excluded if it could match an excluded host.
             (Name::Dns(constraint) | Name::Email(constraint) | Name::Uri(constraint), _) => {
                 is_within_domain(domain, constraint)
-                    || (is_excluded && wildcard_may_match(domain, constraint))
             }
             (Name::Address(_), _) => false,
         };
         let is_same_kind = |constraint: &&Name| discriminant(*constraint) == discriminant(name);
         // A kind of name without any permitted constraint is not restricted.
         let mut permitted = self.permitted.iter().filter(is_same_kind).peekable();
-        if permitted.peek().is_some() && !permitted.any(|constraint| covers(constraint, false)) {
+        if permitted.peek().is_some() && !permitted.any(covers) {
             return Err(format!("has name constraints that do not permit {name}"));
         }
-        if self.excluded.iter().filter(is_same_kind).any(|constraint| covers(constraint, true)) {
+        // A wildcard name is also excluded if it could match an excluded host.
+        let excludes = |constraint| covers(constraint) || wildcard_may_match(domain, constraint);
+        if self.excluded.iter().filter(is_same_kind).any(excludes) {
             return Err(format!("has name constraints that exclude {name}"));
         }
         Ok(())
@@ -195,6 +186,20 @@ impl NameConstraints {
 pub(super) fn parse_ip_address(bytes: &[u8]) -> Option<IpAddr> {
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+/// Whether `bytes` are an IPv4 or IPv6 address, followed by a mask of the same length whose ones all come first.
+fn is_network(bytes: &[u8]) -> bool {
+    let (address, mask) = bytes.split_at(bytes.len() / 2);
+    match (parse_ip_address(address), parse_ip_address(mask)) {
+        (Some(_), Some(IpAddr::V4(mask))) => {
+            mask.to_bits().leading_ones() == mask.to_bits().count_ones()
+        }
+        (Some(_), Some(IpAddr::V6(mask))) => {
+            mask.to_bits().leading_ones() == mask.to_bits().count_ones()
+        }
+        _ => false,
+    }
 }
 
 /// Whether `address` is in `network`, which is an address followed by a mask of the same length.
@@ -221,8 +226,13 @@ fn is_within_domain(domain: &str, base: &str) -> bool {
     })
 }
 
-/// Whether `pattern` is a wildcard that may match `host`.
-fn wildcard_may_match(pattern: &str, host: &str) -> bool {
+/// Whether `pattern` is a wildcard that may match the host in `constraint`. A mailbox or an IP range is no host.
+fn wildcard_may_match(pattern: &str, constraint: &Name) -> bool {
+    let host = match constraint {
+        Name::Address(_) => return false,
+        Name::Email(mailbox) if mailbox.contains('@') => return false,
+        Name::Dns(host) | Name::Email(host) | Name::Uri(host) => host,
+    };
     let parents = pattern.split_once('.').zip(host.split_once('.'));
     pattern.starts_with('*')
         && parents.is_some_and(|((_, pattern_parent), (_, host_parent))| {

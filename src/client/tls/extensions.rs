@@ -6,6 +6,21 @@ use super::constraints::{Name, NameConstraints};
 use super::der::{self, DerReader, INTEGER, OCTET_STRING, SEQUENCE};
 use super::policies::Policies;
 
+/// Identifiers of extensions (RFC 5280, 4.2).
+const SUBJECT_KEY_ID: &str = "2.5.29.14";
+const KEY_USAGE: &str = "2.5.29.15";
+const ALTERNATIVE_NAMES: &str = "2.5.29.17";
+const BASIC_CONSTRAINTS: &str = "2.5.29.19";
+const NAME_CONSTRAINTS: &str = "2.5.29.30";
+const CRL_DISTRIBUTION_POINTS: &str = "2.5.29.31";
+const CERTIFICATE_POLICIES: &str = "2.5.29.32";
+const POLICY_MAPPINGS: &str = "2.5.29.33";
+const AUTHORITY_KEY_ID: &str = "2.5.29.35";
+const POLICY_CONSTRAINTS: &str = "2.5.29.36";
+const EXTENDED_KEY_USAGE: &str = "2.5.29.37";
+const INHIBIT_ANY_POLICY: &str = "2.5.29.54";
+const AUTHORITY_INFO_ACCESS: &str = "1.3.6.1.5.5.7.1.1";
+
 /// Identifiers of extended key usages.
 const ANY_USAGE: &str = "2.5.29.37.0";
 const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
@@ -76,13 +91,17 @@ impl Extensions {
                 return Err(format!("has the extension {oid} twice"));
             }
             // The key identifiers and the authority information access must not be critical (RFC 5280, 4.2).
-            if is_critical && matches!(&*oid, "2.5.29.14" | "2.5.29.35" | "1.3.6.1.5.5.7.1.1") {
+            if is_critical
+                && matches!(&*oid, SUBJECT_KEY_ID | AUTHORITY_KEY_ID | AUTHORITY_INFO_ACCESS)
+            {
                 return Err(format!(
                     "has the extension {oid} as a critical one, which is forbidden"
                 ));
             }
-            let is_understood = extensions.add(&oid, DerReader::new(value));
-            if !is_understood.ok_or_else(|| invalid_extension_text(&oid))? && is_critical {
+            let is_understood = extensions
+                .add(&oid, DerReader::new(value))
+                .ok_or_else(|| invalid_extension_text(&oid))?;
+            if !is_understood && is_critical {
                 extensions.unknown_critical = Some(oid);
             }
         }
@@ -92,54 +111,51 @@ impl Extensions {
     /// Parses and stores the extension with the OID `id`. Returns whether it is understood, or `None` if it is invalid.
     fn add(&mut self, id: &str, mut value: DerReader<'_>) -> Option<bool> {
         match id {
-            // Subject key identifier.
-            "2.5.29.14" => self.key_id = value.read_content(OCTET_STRING)?.to_vec(),
-            // Key usage. As in Go, one without any bit restricts nothing.
-            "2.5.29.15" => {
+            SUBJECT_KEY_ID => self.key_id = value.read_content(OCTET_STRING)?.to_vec(),
+            // As in Go, a key usage without any bit restricts nothing.
+            KEY_USAGE => {
                 let bytes = value.read_bit_string()?.bytes;
                 let first_two_bytes = [0, 1].map(|index| bytes.get(index).copied().unwrap_or(0));
                 let usage = u16::from_be_bytes(first_two_bytes) & KEY_USAGE_BITS;
                 self.forbids_issuing = usage != 0 && usage & KEY_CERT_SIGN == 0;
             }
-            // Subject alternative names. They count as understood only if one is of a known kind.
-            "2.5.29.17" => {
+            // Subject alternative names count as understood only if one is of a known kind.
+            ALTERNATIVE_NAMES => {
                 self.alternative_names = Name::parse_alternatives(value.enter(SEQUENCE)?)?;
                 return Some(!self.alternative_names.is_empty());
             }
-            // Basic constraints.
-            "2.5.29.19" => {
+            BASIC_CONSTRAINTS => {
                 let mut fields = value.enter(SEQUENCE)?;
                 self.is_ca = Some(fields.read_boolean()?);
                 if fields.next_is(INTEGER) {
                     self.path_length = Some(fields.read_i64(INTEGER)?.try_into().ok()?);
                 }
             }
-            // Name constraints. They count as understood only if all are of known kinds.
-            "2.5.29.30" => {
+            // Name constraints count as understood only if all are of known kinds.
+            NAME_CONSTRAINTS => {
                 let constraints = self.constraints.insert(NameConstraints::parse(value)?);
                 return Some(!constraints.has_unknown_kinds);
             }
-            // CRL distribution points. As in Go, only their form is checked.
-            "2.5.29.31" => _ = value.enter(SEQUENCE)?.read_each(skip_distribution_point)?,
-            // Certificate policies, and policy mappings.
-            "2.5.29.32" => self.policies.read_asserted(value)?,
-            "2.5.29.33" => self.policies.read_mappings(value)?,
-            // Authority key identifier.
-            "2.5.29.35" => {
+            // As in Go, only the form is checked.
+            CRL_DISTRIBUTION_POINTS => {
+                _ = value.enter(SEQUENCE)?.read_each(skip_distribution_point)?
+            }
+            CERTIFICATE_POLICIES => self.policies.read_asserted(value)?,
+            POLICY_MAPPINGS => self.policies.read_mappings(value)?,
+            AUTHORITY_KEY_ID => {
                 let key_id =
                     value.enter(SEQUENCE)?.read_content_or_empty(der::primitive_field_tag(0))?;
                 self.issuer_key_id = key_id.to_vec();
             }
-            // Policy constraints.
-            "2.5.29.36" => self.policies.read_constraints(value)?,
-            // Extended key usage.
-            "2.5.29.37" => {
+            POLICY_CONSTRAINTS => self.policies.read_constraints(value)?,
+            EXTENDED_KEY_USAGE => {
                 self.extended_key_usages = value.enter(SEQUENCE)?.read_each(DerReader::read_oid)?
             }
-            // `inhibitAnyPolicy`.
-            "2.5.29.54" => self.policies.read_inhibit_any(value)?,
-            // Authority information access. As in Go, only its form is checked.
-            "1.3.6.1.5.5.7.1.1" => _ = value.enter(SEQUENCE)?.read_each(skip_access_description)?,
+            INHIBIT_ANY_POLICY => self.policies.read_inhibit_any(value)?,
+            // As in Go, only the form is checked.
+            AUTHORITY_INFO_ACCESS => {
+                _ = value.enter(SEQUENCE)?.read_each(skip_access_description)?
+            }
             _ => return Some(false),
         }
         Some(true)
@@ -185,11 +201,11 @@ fn skip_access_description(list: &mut DerReader<'_>) -> Option<()> {
 /// The error text for an invalid extension with the OID `id`. It continues the sentence "the certificate NAME".
 fn invalid_extension_text(id: &str) -> String {
     match id {
-        "2.5.29.15" => "has an invalid key usage".to_owned(),
-        "2.5.29.17" => "has an invalid subject alternative name".to_owned(),
-        "2.5.29.19" => "has invalid basic constraints".to_owned(),
-        "2.5.29.30" => "has invalid name constraints".to_owned(),
-        "2.5.29.37" => "has an invalid extended key usage".to_owned(),
+        KEY_USAGE => "has an invalid key usage".to_owned(),
+        ALTERNATIVE_NAMES => "has an invalid subject alternative name".to_owned(),
+        BASIC_CONSTRAINTS => "has invalid basic constraints".to_owned(),
+        NAME_CONSTRAINTS => "has invalid name constraints".to_owned(),
+        EXTENDED_KEY_USAGE => "has an invalid extended key usage".to_owned(),
         _ => format!("has the invalid extension {id}"),
     }
 }

@@ -20,7 +20,7 @@ use super::error::{Error, Flaw, TlsFileCause, TlsFileRole, Warning};
 use super::pem;
 use super::period::{CertificateTime, ValidityPeriod};
 use super::rules::Rules;
-use super::verifier::{AcceptedServers, ClientVerifier, ServerVerifier, Trusted};
+use super::verifier::{AcceptedServers, ClientVerifier, ExpectedName, ServerVerifier, Trusted};
 
 /// The local TLS certificate, and the rules for peers' certificates, shared by all shards. When the files change,
 /// [`watch`](super::watch()) loads them again for new connections.
@@ -193,17 +193,9 @@ fn client_config(
         Some(trusted) => AcceptedServers::IssuedBy(trusted),
         None => AcceptedServers::IssuedBySystem(OnceLock::new()),
     };
-    // With DNS discovery, a server's certificate may or must name the discovery's domain instead of the host.
-    let domain = settings.server_domain.as_ref().map(|domain| {
-        let name = domain.name.trim_end_matches('.').to_owned();
-        let name = ServerName::try_from(name).map_err(|_| {
-            Error::Setup(format!("{:?} is not a valid name in a certificate", domain.name))
-        })?;
-        Ok::<_, Error>((name, domain.is_required))
-    });
     let verifier = ServerVerifier {
         accepted_servers,
-        domain: domain.transpose()?,
+        expected_name: expected_name(settings)?,
         rules: name_rules(settings),
     };
     let config = ClientConfig::builder_with_provider(Arc::clone(provider))
@@ -213,6 +205,18 @@ fn client_config(
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_cert_resolver(Arc::new(OwnCertificate(own_certificate)));
     Ok(config)
+}
+
+/// The name that servers' certificates must have. With DNS discovery, they may or must name its domain instead of the host.
+fn expected_name(settings: &Settings) -> Result<ExpectedName, Error> {
+    let Some(domain) = &settings.server_domain else { return Ok(ExpectedName::Host) };
+    match ServerName::try_from(domain.name.trim_end_matches('.').to_owned()) {
+        Ok(name) if domain.is_required => Ok(ExpectedName::Domain(name)),
+        Ok(name) => Ok(ExpectedName::HostOrDomain(name)),
+        Err(_) => {
+            Err(Error::Setup(format!("{:?} is not a valid name in a certificate", domain.name)))
+        }
+    }
 }
 
 /// The rules for the names in the other side's certificate, without any revoked certificates.

@@ -44,9 +44,7 @@ where
                     return Ok(());
                 }
                 Ok(_) => {}
-                Err(error) => {
-                    lookup_errors = format!("{lookup_errors}; looking up {name}: {error}")
-                }
+                Err(error) => lookup_errors += &format!("; looking up {name}: {error}"),
             }
         }
     }

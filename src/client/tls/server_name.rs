@@ -8,6 +8,7 @@
 //! two types, which has no effect here.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use rustls::crypto::hash::{Context, Hash, HashAlgorithm, Output};
@@ -40,36 +41,10 @@ pub(super) enum ClientHelloScan {
 /// Changes the extension type of an invalid server name (SNI) in a `ClientHello`, so that `rustls` ignores the name instead of
 /// refusing the handshake. `records` are the TLS records received so far: the message may span several.
 pub(super) fn hide_invalid_name(records: &mut [u8]) -> ClientHelloScan {
-    // Stop waiting for more bytes once too many are buffered, and leave the message to `rustls`.
-    let if_incomplete = if records.len() < BUFFERED_HELLO_BYTES_MAX {
-        ClientHelloScan::Incomplete
-    } else {
-        ClientHelloScan::Unchanged
+    let JoinedHello { message, fragment_ranges } = match join_hello(records) {
+        Ok(hello) => hello,
+        Err(scan) => return scan,
     };
-    let mut message = Vec::new();
-    let mut fragment_ranges = Vec::new();
-    let mut record_start = 0;
-    // Join the handshake records into the message, and remember where its bytes are in `records`.
-    while !is_complete(&message) {
-        let Some(&[kind, major_version, _, length_high, length_low]) =
-            records.get(record_start..record_start + RECORD_HEAD_BYTES)
-        else {
-            return if_incomplete;
-        };
-        let length = usize::from(u16::from_be_bytes([length_high, length_low]));
-        let is_expected =
-            major_version == 3 && matches!(kind, HANDSHAKE_RECORD | CHANGE_CIPHER_SPEC_RECORD);
-        if !is_expected || !(1..BUFFERED_HELLO_BYTES_MAX).contains(&length) {
-            return ClientHelloScan::Unchanged;
-        }
-        let fragment = record_start + RECORD_HEAD_BYTES..record_start + RECORD_HEAD_BYTES + length;
-        let Some(bytes) = records.get(fragment.clone()) else { return if_incomplete };
-        record_start = fragment.end;
-        if kind == HANDSHAKE_RECORD {
-            message.extend_from_slice(bytes);
-            fragment_ranges.push(fragment);
-        }
-    }
     // In the SNI extension, the name begins after 5 bytes: the list's length, the name's type and the name's length.
     let is_invalid =
         |value: &[u8]| value.get(5..).is_some_and(|it| ServerName::try_from(it).is_err());
@@ -87,6 +62,48 @@ pub(super) fn hide_invalid_name(records: &mut [u8]) -> ClientHelloScan {
         }
     }
     ClientHelloScan::Hidden
+}
+
+/// A client's first handshake message, without the heads of its TLS records.
+struct JoinedHello {
+    message: Vec<u8>,
+    /// Where the bytes of `message` are in the records.
+    fragment_ranges: Vec<Range<usize>>,
+}
+
+/// Joins the handshake records at the start of `records` into one message. Fails with `Incomplete` if more bytes are needed, and
+/// with `Unchanged` if the records are malformed or too long.
+fn join_hello(records: &[u8]) -> Result<JoinedHello, ClientHelloScan> {
+    // Stop waiting for more bytes once too many are buffered, and leave the message to `rustls`.
+    let if_incomplete = if records.len() < BUFFERED_HELLO_BYTES_MAX {
+        ClientHelloScan::Incomplete
+    } else {
+        ClientHelloScan::Unchanged
+    };
+    let mut message = Vec::new();
+    let mut fragment_ranges = Vec::new();
+    let mut record_start = 0;
+    while !is_complete(&message) {
+        let Some(&[kind, major_version, _, length_high, length_low]) =
+            records.get(record_start..record_start + RECORD_HEAD_BYTES)
+        else {
+            return Err(if_incomplete);
+        };
+        let length = usize::from(u16::from_be_bytes([length_high, length_low]));
+        let is_expected =
+            major_version == 3 && matches!(kind, HANDSHAKE_RECORD | CHANGE_CIPHER_SPEC_RECORD);
+        if !is_expected || !(1..BUFFERED_HELLO_BYTES_MAX).contains(&length) {
+            return Err(ClientHelloScan::Unchanged);
+        }
+        let fragment = record_start + RECORD_HEAD_BYTES..record_start + RECORD_HEAD_BYTES + length;
+        let Some(bytes) = records.get(fragment.clone()) else { return Err(if_incomplete) };
+        record_start = fragment.end;
+        if kind == HANDSHAKE_RECORD {
+            message.extend_from_slice(bytes);
+            fragment_ranges.push(fragment);
+        }
+    }
+    Ok(JoinedHello { message, fragment_ranges })
 }
 
 /// Whether `message` needs no more bytes: it has a whole `ClientHello`, or is a handshake message of another type.

@@ -11,6 +11,14 @@ use super::der::{Algorithm, DerReader, DerValue, INTEGER, NULL, SEQUENCE};
 pub(super) const SUPPORTED_KEYS: &str =
     "use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits";
 
+/// Object identifiers of algorithms.
+const RSA_OID: &str = "1.2.840.113549.1.1.1";
+const MGF1_OID: &str = "1.2.840.113549.1.1.8";
+const RSA_PSS_OID: &str = "1.2.840.113549.1.1.10";
+const DSA_OID: &str = "1.2.840.10040.4.1";
+const ECDSA_OID: &str = "1.2.840.10045.2.1";
+const ED25519_OID: &str = "1.3.101.112";
+
 /// The schemes for the signatures of handshakes, the preferred one first.
 pub(super) const HANDSHAKE_SCHEMES: [(SignatureScheme, SigningScheme); 10] = [
     (SignatureScheme::ECDSA_NISTP384_SHA384, SigningScheme::Ecdsa(SignatureHash::Sha384)),
@@ -54,8 +62,8 @@ impl SigningScheme {
             "1.2.840.10045.4.3.2" => Self::Ecdsa(SignatureHash::Sha256),
             "1.2.840.10045.4.3.3" => Self::Ecdsa(SignatureHash::Sha384),
             "1.2.840.10045.4.3.4" => Self::Ecdsa(SignatureHash::Sha512),
-            "1.3.101.112" if algorithm.parameters.is_empty() => Self::Ed25519,
-            "1.2.840.113549.1.1.10" => Self::Pss(pss_hash(algorithm.parameters).ok_or(
+            ED25519_OID if algorithm.parameters.is_empty() => Self::Ed25519,
+            RSA_PSS_OID => Self::Pss(pss_hash(algorithm.parameters).ok_or(
                 "unsupported parameters of RSA-PSS: the salt must be as long as the hash",
             )?),
             "1.2.840.113549.1.1.4" => return Err("MD5, which is insecure".to_owned()),
@@ -85,8 +93,7 @@ fn pss_hash(parameters: &[u8]) -> Option<SignatureHash> {
         ("2.16.840.1.101.3.4.2.3", 64) => SignatureHash::Sha512,
         _ => return None,
     };
-    // 1.2.840.113549.1.1.8 is the OID of MGF1.
-    let is_supported = mask_function.id == "1.2.840.113549.1.1.8"
+    let is_supported = mask_function.id == MGF1_OID
         && mask_digest.id == digest.id
         && [digest, mask_digest].iter().all(|it| matches!(it.parameters, [] | NULL))
         && trailer == 1;
@@ -111,8 +118,8 @@ impl fmt::Display for PublicKeyKind {
             Self::Ecdsa(bits) => write!(f, "ECDSA with P-{bits}"),
             Self::Ed25519 => f.write_str("Ed25519"),
             Self::Other(id) => f.write_str(match id.as_str() {
-                "1.2.840.10040.4.1" => "DSA",
-                "1.2.840.113549.1.1.10" => "RSA that is restricted to PSS",
+                DSA_OID => "DSA",
+                RSA_PSS_OID => "RSA that is restricted to PSS",
                 "1.3.101.113" => "Ed448",
                 id => id,
             }),
@@ -135,14 +142,13 @@ impl PublicKey {
         let Algorithm { id, parameters } = fields.read_algorithm().ok_or("has an invalid key")?;
         let bytes = fields.read_bit_string().ok_or("has an invalid key")?.right_aligned();
         let kind = match id.as_str() {
-            // The OIDs of RSA, ECDSA, Ed25519 and DSA keys.
-            "1.2.840.113549.1.1.1" => PublicKeyKind::Rsa(
+            RSA_OID => PublicKeyKind::Rsa(
                 modulus_bits(parameters, &bytes).ok_or("has an invalid RSA key")?,
             ),
-            "1.2.840.10045.2.1" => PublicKeyKind::Ecdsa(curve_bits(parameters, &bytes)?),
-            "1.3.101.112" if parameters.is_empty() && bytes.len() == 32 => PublicKeyKind::Ed25519,
-            "1.3.101.112" => return Err("has an invalid Ed25519 key".to_owned()),
-            "1.2.840.10040.4.1" if !is_dsa_key(parameters, &bytes) => {
+            ECDSA_OID => PublicKeyKind::Ecdsa(curve_bits(parameters, &bytes)?),
+            ED25519_OID if parameters.is_empty() && bytes.len() == 32 => PublicKeyKind::Ed25519,
+            ED25519_OID => return Err("has an invalid Ed25519 key".to_owned()),
+            DSA_OID if !is_dsa_key(parameters, &bytes) => {
                 return Err("has an invalid DSA key".to_owned());
             }
             _ => PublicKeyKind::Other(id),

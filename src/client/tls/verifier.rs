@@ -25,8 +25,9 @@ use super::{chain, pem, server_name};
 pub(super) type Trusted = Arc<[Certificate]>;
 
 /// Defines rustls' methods that verify a TLS handshake's signature, for the verifiers of both client and server certificates.
+/// `$signed_bytes` turns the message that `rustls` passes in TLS 1.2 into the bytes that the other side has signed.
 macro_rules! check_signatures {
-    () => {
+    ($signed_bytes:path) => {
         fn verify_tls12_signature(
             &self,
             message: &[u8],
@@ -34,14 +35,7 @@ macro_rules! check_signatures {
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let certificate = Certificate::parse(certificate)?;
-            // A client's signature covers its `ClientHello` as it was sent, before an invalid server name was hidden from
-            // `rustls`.
-            check_signature(
-                TlsVersion::Tls12,
-                &Self::signed_bytes(message),
-                &certificate,
-                signature,
-            )
+            check_signature(TlsVersion::Tls12, &$signed_bytes(message), &certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -126,11 +120,6 @@ impl ClientVerifier {
             rules,
         }
     }
-
-    /// The bytes that a client has signed in TLS 1.2: all messages so far, with its `ClientHello` as it was sent.
-    fn signed_bytes(message: &[u8]) -> Cow<'_, [u8]> {
-        server_name::with_name_restored(message)
-    }
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -152,15 +141,23 @@ impl ClientCertVerifier for ClientVerifier {
         Ok(ClientCertVerified::assertion())
     }
 
-    check_signatures!();
+    // A client's signature covers its `ClientHello` as it was sent, before an invalid server name was hidden from `rustls`.
+    check_signatures!(server_name::with_name_restored);
 }
 
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     pub(super) accepted_servers: AcceptedServers,
-    /// The domain of DNS discovery. With `true` the server's certificate must name it; with `false` it may name the host instead.
-    pub(super) domain: Option<(ServerName<'static>, bool)>,
+    pub(super) expected_name: ExpectedName,
     pub(super) rules: Rules,
+}
+
+/// The name that a server's certificate must have: the host that was dialed, or the domain of DNS discovery.
+#[derive(Debug)]
+pub(super) enum ExpectedName {
+    Host,
+    Domain(ServerName<'static>),
+    HostOrDomain(ServerName<'static>),
 }
 
 /// Which server certificates a client accepts.
@@ -171,14 +168,6 @@ pub(super) enum AcceptedServers {
     IssuedBy(Trusted),
     /// One of the system's CAs must have issued the server's certificate. They are loaded lazily: most members never need them.
     IssuedBySystem(OnceLock<Trusted>),
-}
-
-impl ServerVerifier {
-    /// The bytes that a server has signed in TLS 1.2: `message` unchanged. Unlike a client's signature, a server's does not cover
-    /// the whole `ClientHello`, whose SNI extension `hide_invalid_name` may have altered.
-    fn signed_bytes(message: &[u8]) -> Cow<'_, [u8]> {
-        Cow::Borrowed(message)
-    }
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -203,15 +192,17 @@ impl ServerCertVerifier for ServerVerifier {
         let sent = parse_distinct(intermediates)?;
         chain::verify(&leaf, &sent, trusted, Purpose::Server, now)?;
         let names = CertificateNames::of(&leaf);
-        // With DNS discovery, the certificate must name the discovery's domain. Unless that is required, the host will do too.
-        match &self.domain {
-            Some((_, is_required)) if !is_required && names.include(&server_name.to_str()) => {}
-            Some((domain, _)) => names.check_server(domain)?,
-            None => names.check_server(server_name)?,
+        match &self.expected_name {
+            ExpectedName::Host => names.check_server(server_name)?,
+            ExpectedName::HostOrDomain(_) if names.include(&server_name.to_str()) => {}
+            ExpectedName::HostOrDomain(domain) | ExpectedName::Domain(domain) => {
+                names.check_server(domain)?
+            }
         }
         self.rules.check(&leaf, &sent)?;
         Ok(ServerCertVerified::assertion())
     }
 
-    check_signatures!();
+    // A server's signature does not cover the server name in the `ClientHello`, so the message stays unchanged.
+    check_signatures!(Cow::Borrowed);
 }

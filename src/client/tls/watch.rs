@@ -63,12 +63,12 @@ pub fn watch(identity: &Arc<TlsIdentity>, purpose: &'static str) {
     WATCHED.lock().push((purpose, Arc::downgrade(identity)));
     let mut watched = WatchedIdentity::new(identity, purpose);
     watched.log_new_warnings(identity);
+    let identity = Arc::downgrade(identity);
     let spawned = urd_base::thread::spawn("urd-certs", move || {
         loop {
             thread::sleep(CHECK_INTERVAL);
-            if !watched.reload_if_changed() {
-                return;
-            }
+            let Some(identity) = identity.upgrade() else { return };
+            watched.reload_if_changed(&identity);
         }
     });
     if let Err(error) = spawned {
@@ -76,8 +76,8 @@ pub fn watch(identity: &Arc<TlsIdentity>, purpose: &'static str) {
     }
 }
 
+/// What the thread that watches an identity's files keeps between two checks.
 pub(super) struct WatchedIdentity {
-    identity: Weak<TlsIdentity>,
     purpose: &'static str,
     /// Metadata of the TLS files when they were last loaded or refused. A change causes a reload.
     handled_stamps: Vec<Option<FileStamp>>,
@@ -91,13 +91,10 @@ pub(super) struct WatchedIdentity {
 
 impl WatchedIdentity {
     /// Starts to watch `identity`. Its files count as loaded in their current state.
-    pub(super) fn new(identity: &Arc<TlsIdentity>, purpose: &'static str) -> Self {
-        let handled_stamps = file_stamps(identity);
-        let identity = Arc::downgrade(identity);
+    pub(super) fn new(identity: &TlsIdentity, purpose: &'static str) -> Self {
         Self {
-            identity,
             purpose,
-            handled_stamps,
+            handled_stamps: file_stamps(identity),
             failed_stamps: None,
             retry_at: None,
             logged_warnings: Vec::new(),
@@ -114,16 +111,15 @@ impl WatchedIdentity {
         self.logged_warnings = warnings;
     }
 
-    /// Reloads the TLS files if they have changed. Returns false once their `TlsIdentity` was dropped and needs no more checks.
-    pub(super) fn reload_if_changed(&mut self) -> bool {
-        let Some(identity) = self.identity.upgrade() else { return false };
-        self.log_new_warnings(&identity);
+    /// Reloads the TLS files of `identity` if they have changed, or if a refused certificate has become valid.
+    pub(super) fn reload_if_changed(&mut self, identity: &TlsIdentity) {
+        self.log_new_warnings(identity);
         // Read the TLS files' metadata before their content, so that the next check detects a change in between.
-        let current_stamps = file_stamps(&identity);
+        let current_stamps = file_stamps(identity);
         let is_retry_due = self.retry_at.take_if(|time| CertificateTime::now() >= *time).is_some();
         let failed_stamps = self.failed_stamps.take();
         if current_stamps == self.handled_stamps && !is_retry_due {
-            return true;
+            return;
         }
         let purpose = self.purpose;
         match identity.reload() {
@@ -146,7 +142,6 @@ impl WatchedIdentity {
                 self.handled_stamps = current_stamps;
             }
         }
-        true
     }
 }
 

@@ -217,7 +217,7 @@ fn changed_files_are_reloaded_unless_they_are_invalid() {
     let first = identity.server();
     let mut is_changed_after = |looks: usize| {
         let before = identity.server();
-        (0..looks).for_each(|_| assert!(watched.reload_if_changed()));
+        (0..looks).for_each(|_| watched.reload_if_changed(&identity));
         !std::sync::Arc::ptr_eq(&before, &identity.server())
     };
     assert!(!is_changed_after(2));
@@ -227,8 +227,10 @@ fn changed_files_are_reloaded_unless_they_are_invalid() {
     assert!(is_changed_after(1));
     assert!(!is_changed_after(2));
     assert!(!std::sync::Arc::ptr_eq(&first, &identity.server()));
+    let weak = std::sync::Arc::downgrade(&identity);
+    crate::tls::watch(&identity, "test");
     drop(identity);
-    assert!(!watched.reload_if_changed(), "nobody uses it any more");
+    assert!(weak.upgrade().is_none(), "the watching thread does not keep the identity");
 }
 
 #[test]
@@ -241,7 +243,7 @@ fn a_timed_reload_that_fails_is_repeated_at_the_next_date() {
     // The new files count as handled, so only the due time causes the reload.
     let mut watched = WatchedIdentity::new(&identity, "test");
     watched.retry_at = Some(CertificateTime(0));
-    assert!(watched.reload_if_changed());
+    watched.reload_if_changed(&identity);
     assert!(watched.retry_at > Some(CertificateTime::now()), "{:?}", watched.retry_at);
 }
 
