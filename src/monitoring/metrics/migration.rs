@@ -29,15 +29,16 @@ impl MigrationMetrics {
             page.gauge("urd_migration_source_watchers", help, self.watchers.load(Relaxed));
         }
         if let Some(mirror) = published.view.migration_record() {
-            let help = "Phase of the migration: 0 copying, 1 following, 2 switching, 3 aborted.";
-            page.gauge("urd_migration_phase", help, mirror.phase);
-            let help = "Newest revision that was copied from etcd.";
-            page.gauge("urd_migration_revision", help, mirror.revision);
-            let help = "Newest revision that etcd has reported.";
-            page.gauge("urd_migration_source_revision", help, mirror.source_revision);
-            let help =
-                "Unix time up to which all changes of etcd are copied. Only the leader updates it.";
-            page.gauge("urd_migration_caught_up_time_seconds", help, self.caught_up.load(Relaxed));
+            #[rustfmt::skip] // Keeps the form of a table.
+            page.gauges(&[
+                ("urd_migration_phase", "Phase of the migration: 0 copying, 1 following, 2 switching, 3 aborted.",
+                    &mirror.phase),
+                ("urd_migration_revision", "Newest revision that was copied from etcd.", &mirror.revision),
+                ("urd_migration_source_revision", "Newest revision that etcd has reported.", &mirror.source_revision),
+                ("urd_migration_caught_up_time_seconds",
+                    "Unix time up to which all changes of etcd are copied. Only the leader updates it.",
+                    &self.caught_up.load(Relaxed)),
+            ]);
         }
         if published.view.lease_hold().is_some() || published.view.migration_record().is_some() {
             let help = "Errors that interrupted the copying from etcd.";

@@ -1,7 +1,6 @@
 //! Metrics of the audit log and of traces.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::page::MetricsPage;
 use crate::audit;
@@ -15,12 +14,13 @@ pub struct Observers {
 
 /// Renders how many lines of the audit log and spans of traces were delivered, and how many were lost.
 pub(super) fn render(page: &mut MetricsPage, Observers { audit, traces }: &Observers) {
-    let name = "urd_audit_lines_total";
-    page.counter(name, "Lines written to the audit log.", audit.written.load(Relaxed));
-    let help = "Lines that are missing in the audit log, because the disk was too slow or full.";
-    page.counter("urd_audit_lines_lost_total", help, audit.lost.load(Relaxed));
-    let help = "Spans that the collector has accepted.";
-    page.counter("urd_traces_spans_exported_total", help, traces.exported.load(Relaxed));
-    let help = "Spans that were lost, because the collector was too slow or could not be reached.";
-    page.counter("urd_traces_spans_lost_total", help, traces.lost.load(Relaxed));
+    #[rustfmt::skip] // Keeps the form of a table.
+    page.counters(&[
+        ("urd_audit_lines_total", "Lines written to the audit log.", &audit.written),
+        ("urd_audit_lines_lost_total", "Lines that are missing in the audit log, because the disk was too slow or full.",
+            &audit.lost),
+        ("urd_traces_spans_exported_total", "Spans that the collector has accepted.", &traces.exported),
+        ("urd_traces_spans_lost_total", "Spans that were lost, because the collector was too slow or could not be reached.",
+            &traces.lost),
+    ]);
 }

@@ -1,6 +1,7 @@
 //! Renders Prometheus' text format 0.0.4.
 
 use std::fmt::{Arguments, Display, Write as _};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use urd_base::durations::Histogram;
 
@@ -59,6 +60,20 @@ impl MetricsPage {
     pub(super) fn counter(&mut self, name: &'static str, help: &str, value: impl Display) {
         self.begin_metric(name, help, "counter");
         self.series(&[], value);
+    }
+
+    /// Adds a table of gauges without labels. Each row has the name, the help text and the value.
+    pub(super) fn gauges(&mut self, rows: &[(&'static str, &str, &dyn Display)]) {
+        for (name, help, value) in rows {
+            self.gauge(name, help, value);
+        }
+    }
+
+    /// Adds a table of counters without labels. Each row has the name, the help text and the counter.
+    pub(super) fn counters(&mut self, rows: &[(&'static str, &str, &AtomicU64)]) {
+        for (name, help, counter) in rows {
+            self.counter(name, help, counter.load(Relaxed));
+        }
     }
 
     /// Adds an info metric: a gauge with the value 1, whose `labels` carry texts such as a version.

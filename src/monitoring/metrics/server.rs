@@ -101,48 +101,39 @@ impl ServerMetrics {
 
     /// Renders raft's commit index and applied index, and the counters of proposals and of applying them.
     fn render_proposals(&self, page: &mut MetricsPage, published: &Published) {
-        let committed = published.committed.0;
-        page.gauge("etcd_server_proposals_committed_total", "Newest committed entry.", committed);
-        let applied = published.view.applied().0;
-        page.gauge("etcd_server_proposals_applied_total", "Newest applied entry.", applied);
-        let pending = self.proposals_pending.load(Relaxed);
-        page.gauge("etcd_server_proposals_pending", "Entries not yet applied.", pending);
-        let name = "etcd_server_proposals_failed_total";
-        page.counter(name, "Failed proposals.", self.proposals_failed.load(Relaxed));
-        let help = "Times that applying entries took longer than --warning-apply-duration.";
-        page.counter("etcd_server_slow_apply_total", help, self.slow_applies.load(Relaxed));
-        let name = "urd_server_requests_applied_total";
-        page.counter(name, "Requests applied.", self.requests_applied.load(Relaxed));
-        let name = "urd_server_entries_touched_total";
-        let help = "Entries whose pages were prefetched because memory was short.";
-        page.counter(name, help, self.entries_prefetched.load(Relaxed));
+        #[rustfmt::skip] // Keeps the form of a table.
+        page.gauges(&[
+            ("etcd_server_proposals_committed_total", "Newest committed entry.", &published.committed.0),
+            ("etcd_server_proposals_applied_total", "Newest applied entry.", &published.view.applied().0),
+            ("etcd_server_proposals_pending", "Entries not yet applied.", &self.proposals_pending.load(Relaxed)),
+        ]);
+        #[rustfmt::skip] // Keeps the form of a table.
+        page.counters(&[
+            ("etcd_server_proposals_failed_total", "Failed proposals.", &self.proposals_failed),
+            ("etcd_server_slow_apply_total", "Times that applying entries took longer than --warning-apply-duration.",
+                &self.slow_applies),
+            ("urd_server_requests_applied_total", "Requests applied.", &self.requests_applied),
+            ("urd_server_entries_touched_total", "Entries whose pages were prefetched because memory was short.",
+                &self.entries_prefetched),
+        ]);
     }
 
     /// Renders the counters of leader changes, late heartbeats, read indexes and promotions, and whether a snapshot is being
     /// installed.
     fn render_events(&self, page: &mut MetricsPage) {
-        let name = "etcd_server_leader_changes_seen_total";
-        let help = "Changes of the leader that this member has seen.";
-        page.counter(name, help, self.leader_changes.load(Relaxed));
-        let name = "etcd_server_heartbeat_send_failures_total";
-        let help =
-            "Heartbeats that this member sent too late as the leader, because it was overloaded.";
-        page.counter(name, help, self.heartbeats_late.load(Relaxed));
-        let help = "Read index requests that were repeated because no response arrived in time.";
-        page.counter(
-            "etcd_server_slow_read_indexes_total",
-            help,
-            self.read_indexes_repeated.load(Relaxed),
-        );
-        let name = "etcd_server_read_indexes_failed_total";
-        page.counter(
-            name,
-            "Read index requests that failed.",
-            self.read_indexes_failed.load(Relaxed),
-        );
-        let name = "etcd_server_learner_promote_successes";
-        let help = "Learners that this member promoted as the leader.";
-        page.counter(name, help, self.learners_promoted.load(Relaxed));
+        #[rustfmt::skip] // Keeps the form of a table.
+        page.counters(&[
+            ("etcd_server_leader_changes_seen_total", "Changes of the leader that this member has seen.", &self.leader_changes),
+            ("etcd_server_heartbeat_send_failures_total",
+                "Heartbeats that this member sent too late as the leader, because it was overloaded.",
+                &self.heartbeats_late),
+            ("etcd_server_slow_read_indexes_total",
+                "Read index requests that were repeated because no response arrived in time.",
+                &self.read_indexes_repeated),
+            ("etcd_server_read_indexes_failed_total", "Read index requests that failed.", &self.read_indexes_failed),
+            ("etcd_server_learner_promote_successes", "Learners that this member promoted as the leader.",
+                &self.learners_promoted),
+        ]);
         let installing = self.is_installing_snapshot.load(Relaxed);
         let help = "Whether a snapshot from another member is being installed.";
         page.gauge("etcd_server_snapshot_apply_in_progress_total", help, installing);

@@ -106,26 +106,25 @@ impl StoreMetrics {
         let sizes = &published.sizes;
         let view = &published.view;
         let counts = &self.counts;
-        page.gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the store.", sizes.bytes);
-        let used = sizes.bytes_in_use;
-        let help = "Bytes of the data that are kept.";
-        page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, used);
-        page.gauge("urd_store_files", "Files of the store.", sizes.files);
-        page.gauge("urd_store_runs", "Runs in files that a look-up may have to ask.", sizes.runs);
-        let unwritten = sizes.unwritten_bytes + sizes.flushing_bytes;
-        let help = "Bytes of changes that are in no file yet.";
-        page.gauge("urd_store_unwritten_bytes", help, unwritten);
-        page.gauge("etcd_debugging_mvcc_keys_total", "Keys.", view.live_keys());
-        let revision = view.revision().0;
-        page.gauge("etcd_debugging_mvcc_current_revision", "Current revision.", revision);
-        let compacted = view.compacted().0;
-        page.gauge("etcd_debugging_mvcc_compact_revision", "Compacted revision.", compacted);
-        let auth = view.auth().revision();
-        page.gauge("etcd_debugging_auth_revision", "Revision of users and roles.", auth);
-        page.counter("etcd_mvcc_put_total", "Puts applied.", counts.puts.load(Relaxed));
-        page.counter("etcd_mvcc_delete_total", "Deletions applied.", counts.deletes.load(Relaxed));
-        page.counter("etcd_mvcc_txn_total", "Transactions applied.", counts.txns.load(Relaxed));
-        page.counter("etcd_mvcc_range_total", "Ranges served.", counts.ranges.load(Relaxed));
+        #[rustfmt::skip] // Keeps the form of a table.
+        page.gauges(&[
+            ("etcd_mvcc_db_total_size_in_bytes", "Bytes of the store.", &sizes.bytes),
+            ("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the data that are kept.", &sizes.bytes_in_use),
+            ("urd_store_files", "Files of the store.", &sizes.files),
+            ("urd_store_runs", "Runs in files that a look-up may have to ask.", &sizes.runs),
+            ("urd_store_unwritten_bytes", "Bytes of changes that are in no file yet.",
+                &(sizes.unwritten_bytes + sizes.flushing_bytes)),
+            ("etcd_debugging_mvcc_keys_total", "Keys.", &view.live_keys()),
+            ("etcd_debugging_mvcc_current_revision", "Current revision.", &view.revision().0),
+            ("etcd_debugging_mvcc_compact_revision", "Compacted revision.", &view.compacted().0),
+            ("etcd_debugging_auth_revision", "Revision of users and roles.", &view.auth().revision()),
+        ]);
+        page.counters(&[
+            ("etcd_mvcc_put_total", "Puts applied.", &counts.puts),
+            ("etcd_mvcc_delete_total", "Deletions applied.", &counts.deletes),
+            ("etcd_mvcc_txn_total", "Transactions applied.", &counts.txns),
+            ("etcd_mvcc_range_total", "Ranges served.", &counts.ranges),
+        ]);
         self.render_leases(page);
         self.render_watchers(page);
         self.render_compactions(page);
@@ -133,14 +132,13 @@ impl StoreMetrics {
 
     fn render_leases(&self, page: &mut MetricsPage) {
         let counts = &self.counts;
-        let name = "etcd_debugging_server_lease_expired_total";
-        page.counter(name, "Expired leases.", counts.leases_expired.load(Relaxed));
-        let name = "etcd_debugging_lease_granted_total";
-        page.counter(name, "Leases granted.", counts.leases_granted.load(Relaxed));
-        let name = "etcd_debugging_lease_revoked_total";
-        page.counter(name, "Revoked and expired leases.", counts.leases_revoked.load(Relaxed));
-        let name = "etcd_debugging_lease_renewed_total";
-        page.counter(name, "Keep-alives of leases.", counts.leases_renewed.load(Relaxed));
+        #[rustfmt::skip] // Keeps the form of a table.
+        page.counters(&[
+            ("etcd_debugging_server_lease_expired_total", "Expired leases.", &counts.leases_expired),
+            ("etcd_debugging_lease_granted_total", "Leases granted.", &counts.leases_granted),
+            ("etcd_debugging_lease_revoked_total", "Revoked and expired leases.", &counts.leases_revoked),
+            ("etcd_debugging_lease_renewed_total", "Keep-alives of leases.", &counts.leases_renewed),
+        ]);
         let help = "TTLs of granted leases, in seconds.";
         page.histogram(&self.lease_ttls, "etcd_debugging_lease_ttl_total", help);
     }
@@ -150,15 +148,14 @@ impl StoreMetrics {
         let sum = |value: fn(&WatchCounts) -> u64| {
             self.watch_counts_by_shard.iter().map(|shard| value(&shard.load())).sum::<u64>()
         };
-        let streams = sum(|shard| shard.streams as u64);
-        page.gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", streams);
-        let watchers = sum(|shard| shard.watchers as u64);
-        page.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watchers);
-        let lagging = sum(|shard| shard.behind as u64);
-        page.gauge("etcd_debugging_mvcc_slow_watcher_total", "Lagging watchers.", lagging);
-        let pending = sum(|shard| shard.events_pending as u64);
-        let help = "Events not sent to watchers yet.";
-        page.gauge("etcd_debugging_mvcc_pending_events_total", help, pending);
+        #[rustfmt::skip] // Keeps the form of a table.
+        page.gauges(&[
+            ("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", &sum(|shard| shard.streams as u64)),
+            ("etcd_debugging_mvcc_watcher_total", "Watchers.", &sum(|shard| shard.watchers as u64)),
+            ("etcd_debugging_mvcc_slow_watcher_total", "Lagging watchers.", &sum(|shard| shard.behind as u64)),
+            ("etcd_debugging_mvcc_pending_events_total", "Events not sent to watchers yet.",
+                &sum(|shard| shard.events_pending as u64)),
+        ]);
         let sent = sum(|shard| shard.events_sent);
         page.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", sent);
     }

@@ -84,12 +84,14 @@ impl Tracer {
     }
 }
 
+/// Converts `rate`, in samples per million calls, to a fraction of 2^63.
 fn sampling_threshold(rate: u32) -> u64 {
     let threshold = u128::from(rate) * (1 << 63) / u128::from(MILLION);
     u64::try_from(threshold).unwrap_or(u64::MAX)
 }
 
-/// Whether a trace is recorded. The id alone decides, so all processes with equal rates sample the same traces.
+/// Whether a trace is recorded. The upper 63 bits of its id's lower half decide, so all processes with equal rates sample the
+/// same traces.
 fn is_sampled(trace: [u8; 16], sampling_threshold: u64) -> bool {
     let id = u128::from_be_bytes(trace) as u64;
     id >> 1 < sampling_threshold

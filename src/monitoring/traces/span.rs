@@ -15,6 +15,8 @@ use super::otlp::{self, Attribute, SpanKind, SpanStatus};
 
 /// Most unanswered requests of one gRPC stream that have an open span. One more request ends the oldest span early.
 const UNANSWERED_MAX: usize = 16;
+/// OpenTelemetry's status code of a span that has failed.
+const STATUS_ERROR: i32 = 2;
 
 /// The span of one sampled call, from its beginning to its end.
 pub(super) struct CallSpan {
@@ -65,7 +67,7 @@ impl CallSpan {
     /// The span of an operation inside this call, below the span with the id `parent`.
     fn child_span(
         &self,
-        parent: [u8; 8],
+        parent: &[u8],
         operation: TracedOperation,
         start: Instant,
         end: Instant,
@@ -85,7 +87,7 @@ impl CallSpan {
 
     /// If the call was a write, adds a span below `parent` for each of its stages. They follow each other without gaps, and the
     /// last one ends when the write became visible to readers (`published`).
-    fn add_stage_spans(&self, parent: [u8; 8], spans: &mut Vec<otlp::Span>) {
+    fn add_stage_spans(&self, parent: &[u8], spans: &mut Vec<otlp::Span>) {
         let Some((stages, published)) = &self.write_stages else { return };
         let WriteStages { queue, log_write, replication, apply } = *stages;
         let durations =
@@ -105,7 +107,7 @@ impl CallSpan {
     /// Ends and exports the span of the oldest unanswered request of this gRPC stream, if there is one.
     fn end_oldest_request(&mut self) {
         if let Some((operation, start)) = self.unanswered.pop_front() {
-            self.exporter.export(vec![self.child_span(self.id, operation, start, Instant::now())]);
+            self.exporter.export(vec![self.child_span(&self.id, operation, start, Instant::now())]);
         }
     }
 
@@ -117,8 +119,8 @@ impl CallSpan {
             Attribute::text("rpc.system.name", "grpc"),
             Attribute::text("rpc.response.status_code", code_name(status.code)),
         ];
-        // 2 is OpenTelemetry's status code for an error.
-        let failure = SpanStatus { code: 2, message: status.message.clone().into_owned() };
+        let failure =
+            SpanStatus { code: STATUS_ERROR, message: status.message.clone().into_owned() };
         otlp::Span {
             trace_id: self.context.trace.to_vec(),
             span_id: self.id.to_vec(),
@@ -169,15 +171,15 @@ impl CallObserver for CallSpan {
             self.end_oldest_request();
         }
         let mut spans = vec![self.call_span(now, &status)];
-        let mut parent = self.id;
+        let mut parent = self.id.to_vec();
         if !self.method.streams_requests()
             && let Some(operation) = operation::describe(self.method, &self.message)
         {
-            let span = self.child_span(self.id, operation, self.started.monotonic, now);
-            parent = span.span_id.as_slice().try_into().unwrap_or(self.id);
+            let span = self.child_span(&self.id, operation, self.started.monotonic, now);
+            parent.clone_from(&span.span_id);
             spans.push(span);
         }
-        self.add_stage_spans(parent, &mut spans);
+        self.add_stage_spans(&parent, &mut spans);
         self.exporter.export(spans);
     }
 }
