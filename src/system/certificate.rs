@@ -50,7 +50,7 @@ pub fn own_certificate(
     };
     write(&key, &generated.key)?;
     write(&certificate, &generated.certificate)?;
-    tracing::warn!(purpose, ?certificate, years, "automatically generate certificates");
+    tracing::warn!(purpose, certificate = %certificate.display(), years, "automatically generate certificates");
     Ok(TlsIdentity::load(&settings)?)
 }
 

@@ -27,8 +27,9 @@ pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
         .index_on_host()
         .map_or_else(|| stable_hash(&(&config.name, client_addresses)), |index| index as u64);
     let Some(chosen_cpus) = &config.cpus else {
-        let default_shard_count =
-            || shards_within_memory(usable_cpu_count()?, memory_limit::of(config.memory_limit));
+        let default_shard_count = || {
+            Some(shards_within_memory(usable_cpu_count()?, memory_limit::of(config.memory_limit)))
+        };
         return Ok(assign(config.shards.or_else(default_shard_count), &allowed, first_cpu_index));
     };
     if let Some(forbidden) = chosen_cpus.iter().find(|cpu| !allowed.contains(cpu)) {
@@ -45,6 +46,7 @@ pub fn one(salt: &impl Hash) -> Result<usize, CpuError> {
     cpus.first().copied().ok_or_else(none)
 }
 
+/// The error for an empty list of CPUs.
 pub fn none() -> CpuError {
     CpuError("no CPU to run on".to_owned())
 }
@@ -56,10 +58,9 @@ fn usable_cpu_count() -> Option<NonZeroUsize> {
 }
 
 /// Reduces `shards` until they need at most a third of `memory` bytes, but not below one. The rest stays for data and requests.
-/// Never returns `None`.
-fn shards_within_memory(shards: NonZeroUsize, memory: u64) -> Option<NonZeroUsize> {
-    let fitting = memory / (3 * BYTES_PER_SHARD);
-    NonZeroUsize::new(usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, shards.get()))
+fn shards_within_memory(shards: NonZeroUsize, memory: u64) -> NonZeroUsize {
+    let fitting = usize::try_from(memory / (3 * BYTES_PER_SHARD)).unwrap_or(usize::MAX);
+    NonZeroUsize::new(fitting).unwrap_or(NonZeroUsize::MIN).min(shards)
 }
 
 /// Assigns `cpus` to the shards round robin; without `shards`, each CPU gets one. Servers on one machine differ in
@@ -100,13 +101,12 @@ mod tests {
     fn a_small_container_on_a_large_machine_has_few_shards() {
         let shards = |cpus, mebibytes: Option<u64>| {
             let cpus = NonZeroUsize::new(cpus).unwrap();
-            shards_within_memory(cpus, mebibytes.map_or(u64::MAX, |count| count << 20))
-                .map(NonZeroUsize::get)
+            shards_within_memory(cpus, mebibytes.map_or(u64::MAX, |count| count << 20)).get()
         };
-        assert_eq!(shards(64, None), Some(64));
-        assert_eq!(shards(64, Some(256)), Some(7));
-        assert_eq!(shards(2, Some(256)), Some(2));
-        assert_eq!(shards(2, Some(16)), Some(1));
+        assert_eq!(shards(64, None), 64);
+        assert_eq!(shards(64, Some(256)), 7);
+        assert_eq!(shards(2, Some(256)), 2);
+        assert_eq!(shards(2, Some(16)), 1);
     }
 
     #[test]

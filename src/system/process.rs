@@ -24,6 +24,7 @@ pub fn again() -> Command {
     command
 }
 
+/// Sleeps briefly, so that the logging thread can write its queued lines before the process exits or restarts.
 pub fn wait_for_last_lines() {
     thread::sleep(LAST_LINES);
 }

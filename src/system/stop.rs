@@ -115,8 +115,11 @@ impl Stop {
     /// # Errors
     /// [`SystemError::Stopped`] after a signal or a requested stop.
     pub fn sleep(&self, time: Duration) -> Result<(), SystemError> {
-        let never_succeeds = || Err::<(), ()>(());
-        self.retry(time, never_succeeds, |()| true).map(drop)
+        let started_at = Instant::now();
+        while !self.must_stop() && started_at.elapsed() < time {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        self.check()
     }
 
     /// Runs `work` on a separate thread and waits for its result, however long that takes.
@@ -127,13 +130,12 @@ impl Stop {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, SystemError> {
-        const TEN_YEARS: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-        self.run_until_stopped(TEN_YEARS, work)?
+        self.run_until_stopped(Duration::MAX, work)?
             .ok_or_else(|| SystemError::Executor { what: "a thread has panicked".to_owned() })
     }
 
-    /// Runs `work` on a separate thread and waits for its result. `None` if that takes longer than `timeout`. After a timeout or
-    /// a stop, the thread is left running.
+    /// Runs `work` on a separate thread and waits for its result. `None` if it panics or takes longer than `timeout`. After a
+    /// timeout or a stop, the thread is left running.
     ///
     /// # Errors
     /// [`SystemError::Stopped`] after a signal or a requested stop; the system's error if the thread cannot be started.
@@ -153,7 +155,7 @@ impl Stop {
         work: BoxedWork,
     ) -> Result<Option<BoxedOutput>, SystemError> {
         let (sender, receiver) = mpsc::channel();
-        let deadline = Instant::now() + timeout;
+        let started_at = Instant::now();
         let run_and_send = move || {
             // The result is dropped if the caller has stopped waiting.
             sender.send(work()).ok();
@@ -167,7 +169,7 @@ impl Stop {
                 Err(RecvTimeoutError::Disconnected) => return Ok(None),
                 Err(RecvTimeoutError::Timeout) => self.check()?,
             }
-            if Instant::now() >= deadline {
+            if started_at.elapsed() >= timeout {
                 return Ok(None);
             }
         }

@@ -119,9 +119,8 @@ impl Write for LogFile {
             length_of_fitting_lines(bytes, bytes_max.saturating_sub(file_bytes));
         if bytes_to_write == 0 && file_bytes > 0 {
             let wake_cleanup = wake_cleanup.clone();
-            let is_local_time = rotation.is_local_time;
             // If the file cannot be rotated, for example without permission for its directory, keep writing to it.
-            if self.rotate(is_local_time).is_ok() {
+            if self.rotate(rotation.is_local_time).is_ok() {
                 // Wake the cleanup thread. A full channel means that a wake-up is already pending.
                 wake_cleanup.try_send(()).ok();
             }
@@ -170,8 +169,7 @@ fn length_of_fitting_lines(bytes: &[u8], bytes_max: u64) -> usize {
     if bytes.len() <= bytes_max {
         return bytes.len();
     }
-    let fitting_part = bytes.get(..bytes_max).unwrap_or(bytes);
-    fitting_part.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1)
+    bytes.iter().take(bytes_max).rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1)
 }
 
 /// The parts of a rotated file's name before and after the time: `etcd-` and `.log` for `etcd.log`.
@@ -181,12 +179,17 @@ fn rotated_name_affixes(path: &Path) -> (String, String) {
     (format!("{stem}-"), extension.to_owned())
 }
 
+/// `time` in the zone of rotated files' names: the local one, or UTC.
+fn time_for_names(time: SystemTime, is_local_time: bool) -> NaiveDateTime {
+    match is_local_time {
+        true => DateTime::<Local>::from(time).naive_local(),
+        false => DateTime::<Utc>::from(time).naive_utc(),
+    }
+}
+
 /// The path that the log file gets when it is rotated at `now`: `etcd.log` becomes `etcd-2026-01-02T03-04-05.678.log`.
 fn rotated_name(path: &Path, now: SystemTime, is_local_time: bool) -> PathBuf {
-    let time = match is_local_time {
-        true => DateTime::<Local>::from(now).format(TIME_FORMAT),
-        false => DateTime::<Utc>::from(now).format(TIME_FORMAT),
-    };
+    let time = time_for_names(now, is_local_time).format(TIME_FORMAT);
     let (prefix, suffix) = rotated_name_affixes(path);
     path.with_file_name(format!("{prefix}{time}{suffix}"))
 }
@@ -212,10 +215,7 @@ fn rotated_files(path: &Path) -> io::Result<Vec<(NaiveDateTime, PathBuf)>> {
 /// Removes rotated files that are too many or too old, and compresses the others if `rotation` says so. Continues after an
 /// error, and returns the first one.
 fn clean_up(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<()> {
-    let now = match rotation.is_local_time {
-        true => DateTime::<Local>::from(now).naive_local(),
-        false => DateTime::<Utc>::from(now).naive_utc(),
-    };
+    let now = time_for_names(now, rotation.is_local_time);
     let age_max = rotation.age_max.and_then(|age| chrono::Duration::from_std(age).ok());
     let mut rotation_times = Vec::new();
     let mut outcome = Ok(());

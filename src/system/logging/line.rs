@@ -111,9 +111,8 @@ impl Fields {
             self.fields_json.push_str(comma);
         }
         // A field whose name is a keyword of Rust, such as `r#type`, is logged without the `r#`.
-        self.fields_json.push_str(&json_string(name.strip_prefix("r#").unwrap_or(name)));
-        self.fields_json.push_str(colon);
-        self.fields_json.push_str(json_value);
+        let name = json_string(name.strip_prefix("r#").unwrap_or(name));
+        self.fields_json.extend([&name, colon, json_value]);
     }
 
     /// Adds a field of an event as a string. Fields named `log.*` are the metadata of an event from the `log` crate: only the

@@ -43,7 +43,6 @@ impl Sink {
                 self.lost_lines += newly_lost;
                 return newly_lost;
             }
-            self.lost_lines = 0;
         }
         self.lost_lines = count_lines(self.write_until_error(lines));
         self.lost_lines
