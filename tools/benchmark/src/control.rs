@@ -48,7 +48,7 @@ pub(crate) async fn find_leader(
 ) -> Result<(Endpoint, Vec<Endpoint>), String> {
     let mut responses = members::statuses(given, STATUS_TIMEOUT).await;
     let Some(responding) = responses.iter().position(Result::is_ok).map(|nth| &given[nth]) else {
-        return Err(format!("--target-leader: no endpoint responds{}", error_lines(&responses)));
+        return Err(no_status_error("--target-leader", &responses));
     };
     let path = "/etcdserverpb.Cluster/MemberList";
     let request = MemberListRequest::default();
@@ -82,6 +82,18 @@ pub(crate) async fn find_leader(
     }
 }
 
+/// The error text if `flag` needs a member's status, and all `responses` to Status are errors.
+fn no_status_error<T>(flag: &str, responses: &[Result<T, UnaryError>]) -> String {
+    let needs_login = responses
+        .iter()
+        .any(|it| matches!(it, Err(UnaryError::Call(error)) if error.needs_login()));
+    let reason = match needs_login {
+        true => "the cluster requires authentication: log in with --user",
+        false => "no endpoint responds",
+    };
+    format!("{flag}: {reason}{}", error_lines(responses))
+}
+
 /// Joins the errors in `responses` to a text with one line for each.
 fn error_lines<T>(responses: &[Result<T, UnaryError>]) -> String {
     let errors = responses.iter().filter_map(|response| response.as_ref().err());
@@ -94,7 +106,7 @@ pub(crate) async fn reachable_endpoints(endpoints: &[Endpoint]) -> Result<Vec<En
     let reachable = endpoints.iter().zip(&responses).filter(|(_, response)| response.is_ok());
     let reachable: Vec<Endpoint> = reachable.map(|(endpoint, _)| endpoint.clone()).collect();
     match reachable.is_empty() {
-        true => Err(format!("--survive-failover: no endpoint responds{}", error_lines(&responses))),
+        true => Err(no_status_error("--survive-failover", &responses)),
         false => Ok(reachable),
     }
 }

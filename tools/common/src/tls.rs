@@ -154,7 +154,7 @@ const NO_TLS: &str = "the server does not speak TLS at this address";
 /// Explains why a server has refused the TLS handshake. `None` unless the error `text` reports a received TLS alert.
 fn explain_alert(text: &str) -> Option<String> {
     let (_, alert) = text.split_once(ALERT_RECEIVED)?;
-    Some(match alert.contains("certificate") {
+    Some(match alert.contains("certificate") && !alert.ends_with("is revoked") {
         true => format!(
             "the server wants a certificate that it accepts, which --cert and --key name ({alert})"
         ),

@@ -8,7 +8,7 @@ use futures_lite::future::block_on;
 use urd_base::ids::Revision;
 use urd_base::url::Url;
 use urd_client::tls;
-use urd_client::{CALL_TIMEOUT, Client, SourceCluster};
+use urd_client::{CALL_TIMEOUT, Client, SourceCluster, UNREACHABLE};
 use urd_formats::archive::catalogue::RestoreTarget;
 use urd_formats::archive::restore::restore;
 use urd_proto::etcdserverpb::{CompactionRequest, HashKvRequest, HashKvResponse};
@@ -126,7 +126,8 @@ fn compare_with_cluster(
 fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse, Failure> {
     // The call itself would try to connect until its long timeout.
     block_on(client.reach(CALL_TIMEOUT)).map_err(|status| {
-        Failure::Unusable(format!("cannot connect to the cluster: {}", status.message()))
+        let reason = status.message().trim_start_matches(UNREACHABLE);
+        Failure::Unusable(format!("cannot connect to the cluster: {reason}"))
     })?;
     let path = "/etcdserverpb.Maintenance/HashKV";
     let request = HashKvRequest { revision };

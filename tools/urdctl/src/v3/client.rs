@@ -264,11 +264,15 @@ impl CommandPolicy {
     /// A hint to append to a connection error, empty if the server has responded. A server that requires TLS or a client
     /// certificate may end a connection without a reason.
     fn advice_on_tls(&self, endpoint: &str) -> &'static str {
-        let is_plain = |target: EndpointTarget| matches!(self.encryption(&target), Ok(None));
-        match (self.has_responded.get(), endpoint.parse().is_ok_and(is_plain)) {
-            (true, _) => "",
-            (false, true) => "; if the server speaks TLS, write https:// before its address",
-            (false, false) => "; if the server wants a certificate, name one with --cert and --key",
+        if self.has_responded.get() {
+            return "";
+        }
+        match endpoint.parse().map(|target| self.encryption(&target)) {
+            Ok(Ok(None)) => "; if the server speaks TLS, write https:// before its address",
+            Ok(Ok(Some(tls))) if tls.config.client_auth_cert_resolver.has_certs() => {
+                "; if the server refuses the client's certificate, its log has the reason"
+            }
+            _ => "; if the server wants a certificate, name one with --cert and --key",
         }
     }
 

@@ -28,6 +28,7 @@ eventually verify --user root:sesame && verify --user root --password sesame && 
     verify --user root <<<sesame && ! verify || wrong "urdutl does not log in as urdctl does"
 said=$(timeout 60 "${URD%/*}/urdutl" archive verify "$T/archive" --endpoints https://127.0.0.1:$C 2>&1)
 [[ $said == *'cannot connect to the cluster'* ]] || wrong "a failed handshake is not reported soon: $said"
+[[ $said != *'etcd cannot be reached'* ]] || wrong "the cluster is called etcd: $said"
 again
 refused 'in the future' --restore-from "$T/archive" --restore-to 2200-01-01T00:00:00Z || wrong "a later time is taken"
 serve --restore-from "$T/archive" --restore-to 3

@@ -12,5 +12,7 @@ for port in $C $((C + 10)); do
     "$(dirname "$URD")/benchmark" --endpoints "127.0.0.1:$port" --user root:secret --target-leader put --total 5 >"$T/out" 2>&1 ||
         wrong "benchmark through port $port: $(head -n 1 "$T/out")"
 done
+said=$("$(dirname "$URD")/benchmark" --endpoints "127.0.0.1:$C" --target-leader put --total 5 2>&1)
+[[ $said == *'requires authentication: log in with --user'* ]] || wrong "benchmark without --user: $said"
 one_of_three 2
 C=$((C + 20)) healthy || wrong "the third member does not join: $(last_words "$T/m2.log")"

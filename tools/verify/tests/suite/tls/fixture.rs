@@ -78,7 +78,7 @@ impl CertificateFiles {
 /// A server with one encrypted port for clients. The harness requests its health at another one.
 pub(super) struct Secured {
     /// Dropping it ends the server.
-    _server: Server,
+    pub server: Server,
     /// `127.0.0.1:PORT`
     pub endpoint: String,
 }
@@ -95,7 +95,7 @@ impl Secured {
             .argument(format!("--key-file={}", own.key.display()))
             .argument("--bcrypt-cost=4");
         let launch = arguments.iter().fold(launch, |launch, argument| launch.argument(argument));
-        Secured { _server: launch.start(), endpoint }
+        Secured { server: launch.start(), endpoint }
     }
 
     /// Starts a server that requires certificates of the same CA from clients.
