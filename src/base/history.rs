@@ -146,10 +146,11 @@ impl ClusterHistory {
         let timeline = Timeline(reader.u64()?);
         let mut branches = Vec::new();
         while !reader.unread.is_empty() && branches.len() < BRANCHES_MAX {
-            let parent = Timeline(reader.u64()?);
-            let index = Index(reader.u64()?);
-            let revision = Revision(reader.u64()?.cast_signed());
-            branches.push(Branch { parent, index, revision });
+            branches.push(Branch {
+                parent: Timeline(reader.u64()?),
+                index: Index(reader.u64()?),
+                revision: Revision(reader.u64()?.cast_signed()),
+            });
         }
         if !reader.unread.is_empty() {
             return None;

@@ -1,6 +1,7 @@
 //! Numbers in files and messages: little-endian, or varints as in protobuf.
 
-/// Revisions, counters and file numbers that the engine reads must be below this, so that adding to them cannot overflow.
+/// Counters and file numbers that the engine reads must be below this, so that adding to them cannot overflow. A stored revision
+/// below it fits a [`Revision`](crate::ids::Revision).
 pub const NUMBER_LIMIT: u64 = 1 << 63;
 
 /// Appends `number` as protobuf's varint: seven bits in each byte, the lowest first. The high bit means that more follow.

@@ -12,7 +12,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ClusterId, MemberId};
+use crate::ids::{ClusterId, MemberId, Revision};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -30,6 +30,7 @@ impl MemberProgram {
         }
     }
 
+    /// The program that a value of the key `urd-takeover/CLUSTER/order` names. `None` for any other value.
     pub fn of_order(value: &[u8]) -> Option<Self> {
         [Self::Etcd, Self::Urd].into_iter().find(|program| program.order().as_bytes() == value)
     }
@@ -53,12 +54,12 @@ pub struct TakeoverReport {
     /// Whether the member has read an order to switch, and waits only for the other members.
     pub is_prepared: bool,
     /// The revision of the newest roll call that the member has read, or 0.
-    pub roll_call: i64,
+    pub roll_call: Revision,
 }
 
 impl TakeoverReport {
     pub fn new(runs: MemberProgram, version: String, checks: Vec<TakeoverCheck>) -> Self {
-        Self { runs, version, checks, is_prepared: false, roll_call: 0 }
+        Self { runs, version, checks, is_prepared: false, roll_call: Revision(0) }
     }
 
     pub fn is_ready(&self) -> bool {
@@ -75,6 +76,7 @@ pub struct TakeoverCheck {
 }
 
 impl TakeoverCheck {
+    /// A check that has passed if `outcome` is `Ok`. Either text becomes its finding.
     pub fn new(name: &str, outcome: Result<String, String>) -> Self {
         let has_passed = outcome.is_ok();
         Self { name: name.to_owned(), has_passed, text: outcome.unwrap_or_else(|text| text) }
@@ -86,7 +88,7 @@ impl TakeoverCheck {
 pub struct TakeoverKeys(pub ClusterId);
 
 impl TakeoverKeys {
-    /// The first key of the range that has all keys, and its exclusive end.
+    /// The first key of the range that has all keys, and its exclusive end: `0` is the character after `/`.
     pub fn range(self) -> [String; 2] {
         ['/', '0'].map(|last| format!("urd-takeover/{}{last}", self.0))
     }

@@ -178,20 +178,16 @@ fn split_scheme(text: &str) -> Option<(&str, &str)> {
 pub fn unescape(text: &[u8], plus_replacement: u8) -> Result<Vec<u8>, String> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text;
-    while let Some((&byte, after_byte)) = rest.split_first() {
-        rest = match byte {
-            b'%' => {
-                decoded.push(escaped(after_byte).ok_or_else(|| {
-                    let invalid = rest.get(..3).unwrap_or(rest);
-                    format!("invalid URL escape {}", quote(invalid))
-                })?);
-                after_byte.get(2..).unwrap_or_default()
-            }
-            byte => {
-                decoded.push(if byte == b'+' { plus_replacement } else { byte });
-                after_byte
-            }
-        };
+    while let Some(&byte) = rest.first() {
+        let encoded_bytes = if byte == b'%' { "%XX".len() } else { 1 };
+        let (encoded, after) = rest.split_at(encoded_bytes.min(rest.len()));
+        decoded.push(match byte {
+            b'%' => escaped(&encoded[1..])
+                .ok_or_else(|| format!("invalid URL escape {}", quote(encoded)))?,
+            b'+' => plus_replacement,
+            _ => byte,
+        });
+        rest = after;
     }
     Ok(decoded)
 }

@@ -123,7 +123,7 @@ impl CarrierSession {
         board: &Board,
         timeout: Duration,
     ) -> Result<(), Status> {
-        let report = TakeoverReport { roll_call: board.roll_call.0, ..local.report.clone() };
+        let report = TakeoverReport { roll_call: board.roll_call, ..local.report.clone() };
         let recently_renewed_lease =
             self.lease.filter(|(_, renewed_at)| renewed_at.elapsed() < RENEWAL_INTERVAL);
         if let Some((lease_id, _)) = self.lease

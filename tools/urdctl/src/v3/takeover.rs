@@ -134,7 +134,7 @@ async fn call_the_roll(client: &Client, keys: TakeoverKeys) -> Result<Cluster, F
         let mut cluster = retry_transient(async || Cluster::read(client).await).await?;
         let reports = cluster.members.iter_mut().map(|member| &mut member.report);
         let stale_count = reports
-            .filter_map(|report| report.take_if(|it| it.roll_call < roll_call_revision))
+            .filter_map(|report| report.take_if(|it| it.roll_call.0 < roll_call_revision))
             .count();
         if stale_count == 0 || Instant::now() >= deadline {
             return Ok(cluster);
