@@ -11,6 +11,7 @@ use crate::damage::{Checked, Damage};
 use crate::map::{DirectRead, MappedFile};
 
 pub(crate) const PAGE_BYTES: usize = 4096;
+pub(crate) const PAGE_CHECKSUM_BYTES: usize = 4;
 const MAGIC: [u8; 4] = *b"urdf";
 /// Size of a file's trailer: the length of the body, the checksum of the page checksums, and [`MAGIC`].
 const TRAILER_BYTES: usize = 16;
@@ -81,12 +82,9 @@ impl Blob {
     /// path, for error messages.
     pub(crate) fn of_file(name: String, number: u64, storage: BlobStorage) -> Checked<Self> {
         let total_bytes = storage.bytes().len();
-        let matches_file_length = |(body_bytes, _): &(usize, u32)| {
-            *body_bytes < total_bytes && file_bytes(*body_bytes) == total_bytes
-        };
-        let Some((body_bytes, fingerprint)) =
-            parse_trailer(storage.bytes()).filter(matches_file_length)
-        else {
+        let trailer = parse_trailer(storage.bytes())
+            .filter(|it| it.body_bytes < total_bytes && file_bytes(it.body_bytes) == total_bytes);
+        let Some(FileTrailer { body_bytes, fingerprint }) = trailer else {
             let offset = total_bytes.saturating_sub(TRAILER_BYTES);
             return Err(Damage::at(&name, offset, "the file does not end with a valid trailer"));
         };
@@ -187,8 +185,9 @@ impl Blob {
             return Ok(());
         }
         let whole_file = self.raw_bytes();
-        // The data are followed by a checksum of 4 bytes for each page.
-        let padding_start = self.body_bytes + 4 * self.body_bytes.div_ceil(PAGE_BYTES);
+        // The data are followed by a checksum for each page.
+        let padding_start =
+            self.body_bytes + PAGE_CHECKSUM_BYTES * self.body_bytes.div_ceil(PAGE_BYTES);
         let padding = &whole_file[padding_start..whole_file.len() - TRAILER_BYTES];
         match padding.iter().position(|byte| *byte != 0) {
             Some(at) => Err(self.damage(padding_start + at, "a byte that should be zero is not")),
@@ -216,7 +215,7 @@ impl Blob {
     /// Whether `bytes`, a copy of the page at `page_offset`, match that page's checksum.
     pub(crate) fn is_page_intact(&self, page_offset: usize, bytes: &[u8]) -> bool {
         let computed = crc32fast::hash(&bytes[..PAGE_BYTES.min(self.body_bytes - page_offset)]);
-        self.raw_bytes()[self.body_bytes + 4 * (page_offset / PAGE_BYTES)..]
+        self.raw_bytes()[self.body_bytes + PAGE_CHECKSUM_BYTES * (page_offset / PAGE_BYTES)..]
             .starts_with(&computed.to_le_bytes())
     }
 
@@ -270,21 +269,25 @@ fn page_numbers(range: &Range<usize>) -> Range<usize> {
     range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES)
 }
 
-/// Parses the trailer at the end of a file: the data's length and the checksum of the page checksums. `None` if invalid.
-pub(crate) fn parse_trailer(file_end: &[u8]) -> Option<(usize, u32)> {
-    let mut input = ByteReader { unread: file_end.last_chunk::<TRAILER_BYTES>()? };
-    let body_bytes = usize::try_from(input.u64()?).ok()?;
-    let fingerprint = input.u32()?;
-    // The unread rest of the trailer must be the magic bytes.
-    if input.unread != MAGIC {
-        return None;
-    }
-    Some((body_bytes, fingerprint))
+/// The numbers at the end of a file.
+pub(crate) struct FileTrailer {
+    /// The length of the file's data.
+    pub(crate) body_bytes: usize,
+    /// The checksum of the page checksums.
+    fingerprint: u32,
+}
+
+/// Parses the trailer at the end of a file. `None` if `file_end` is too short, or does not end with the magic bytes.
+pub(crate) fn parse_trailer(file_end: &[u8]) -> Option<FileTrailer> {
+    let trailer = file_end.last_chunk::<TRAILER_BYTES>()?;
+    let mut input = ByteReader { unread: trailer.strip_suffix(&MAGIC)? };
+    Some(FileTrailer { body_bytes: input.u64()?.try_into().ok()?, fingerprint: input.u32()? })
 }
 
 /// The length of a file with `body_bytes` of data, with its page checksums, padding and trailer.
 fn file_bytes(body_bytes: usize) -> usize {
-    (body_bytes + 4 * body_bytes.div_ceil(PAGE_BYTES) + TRAILER_BYTES).next_multiple_of(PAGE_BYTES)
+    (body_bytes + PAGE_CHECKSUM_BYTES * body_bytes.div_ceil(PAGE_BYTES) + TRAILER_BYTES)
+        .next_multiple_of(PAGE_BYTES)
 }
 
 /// Checksums the pages of a new file as they are produced, and appends the checksums and the trailer at the end.

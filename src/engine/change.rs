@@ -36,3 +36,19 @@ pub(crate) fn encode_revision(revision: Revision) -> u64 {
 pub(crate) fn decode_revision(number: u64) -> Revision {
     i64::try_from(number).map_or(Revision::MAX, Revision)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_upper_bound_of_revisions_is_stored_with_all_bits_set() {
+        for (revision, number) in
+            [(Revision(0), 0), (Revision(1 << 62), 1 << 62), (Revision::MAX, u64::MAX)]
+        {
+            assert_eq!(encode_revision(revision), number);
+            assert_eq!(decode_revision(number), revision);
+        }
+        assert_eq!(decode_revision(1 << 63), Revision::MAX);
+    }
+}

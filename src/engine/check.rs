@@ -12,7 +12,7 @@ use crate::change::ChangeId;
 use crate::damage::{Checked, Damage};
 use crate::history::{HistoryChange, HistoryPart, SLOT_BYTES, bytes_in_history_and_index};
 use crate::index::Index;
-use crate::reader::{EngineReader, TABLE_RECORD_OVERHEAD_BYTES};
+use crate::reader::{EngineReader, table_record_bytes};
 use crate::run::IndexEntry;
 
 const SMALL_TABLES_BYTES: usize = 32 << 20;
@@ -65,11 +65,16 @@ impl EngineReader {
         for run in self.keys.runs.iter().chain(&self.tables.runs) {
             run.check()?;
         }
+        self.check_tables()?;
+        self.check_index_against_history()
+    }
+
+    /// Checks that the entries of each table record follow each other, and that the live records have the counted size.
+    fn check_tables(&self) -> Checked<()> {
         let mut table_bytes = 0;
         check_key_chains(&self.tables, |entry, newer_id, _| {
             if newer_id.is_none() && entry.is_live {
-                table_bytes +=
-                    (entry.key.len() + entry.payload.len()) as u64 + TABLE_RECORD_OVERHEAD_BYTES;
+                table_bytes += table_record_bytes(entry.key, entry.payload.len());
             }
             // Tables have no revisions, so all their entries must have the default id.
             entry.id == ChangeId::default()
@@ -77,6 +82,11 @@ impl EngineReader {
         if table_bytes != self.table_bytes {
             return Err(mismatch("the tables have another size"));
         }
+        Ok(())
+    }
+
+    /// Checks that the key index and the history have the same changes, and that these have the counted size.
+    fn check_index_against_history(&self) -> Checked<()> {
         let compacted_before = self.history.compacted_before;
         // Add up a hash of each change in the index. `check_segment` subtracts those of the history, so the sum must end at 0.
         let mut hash_sum = 0_u64;
@@ -137,17 +147,18 @@ fn check_segment(
     kept_bytes: &mut u64,
 ) -> Checked<()> {
     let blob = &part.segment.blob;
-    let records = part.segment.records();
+    let records = part.records();
     let mut previous_id = None;
     let mut dead_records = 0;
     let mut dead_bytes = 0;
     for index in 0..records.len() {
-        let (change, record) = records.read_sequentially(index)?;
+        let change = records.read_sequentially(index)?;
+        let record = records.byte_range(index)?;
         if previous_id >= Some(change.id) {
-            return Err(blob.damage(records.byte_range(index)?.start, "a record is out of order"));
+            return Err(blob.damage(record.start, "a record is out of order"));
         }
         previous_id = Some(change.id);
-        if part.is_dead(index) {
+        if records.is_dead(index) {
             dead_records += 1;
             dead_bytes += (record.len() + SLOT_BYTES) as u64;
             continue;

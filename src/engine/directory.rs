@@ -78,14 +78,19 @@ pub fn has_trailer(file_end: &[u8]) -> bool {
     parse_trailer(file_end).is_some()
 }
 
-/// The manifest's file, its decoded contents, and the result of opening each file that it lists.
-pub(crate) type Loaded = (Blob, Manifest, Vec<Checked<Blob>>);
+/// A checkpoint whose files are open, and not parsed yet.
+pub(crate) struct CheckpointFiles {
+    pub(crate) manifest_blob: Blob,
+    pub(crate) manifest: Manifest,
+    /// The result of opening each file that the manifest lists, in its order.
+    pub(crate) blobs: Vec<Checked<Blob>>,
+}
 
 /// Opens the manifest `name` and the files that it lists. `None` if the manifest is missing or empty.
 pub(crate) async fn open_manifest_and_files<D: ReadDisk>(
     disk: &D,
     name: &str,
-) -> Result<Option<Loaded>, EngineError> {
+) -> Result<Option<CheckpointFiles>, EngineError> {
     let listed = disk.list().await.map_err(EngineError::of(disk, "find", name))?;
     let open_unless_empty = async |name: &str| match listed.iter().find(|file| file.name == name) {
         Some(file) if file.bytes > 0 => open_storage(disk, name, file.bytes).await.map(Some),
@@ -101,8 +106,8 @@ pub(crate) async fn open_manifest_and_files<D: ReadDisk>(
     {
         return Err(EngineError::Newer { file: disk.path(name), found });
     }
-    let manifest_file = manifest_file?;
-    let manifest = Manifest::decode(&manifest_file)?;
+    let manifest_blob = manifest_file?;
+    let manifest = Manifest::decode(&manifest_blob)?;
     let mut blobs = Vec::new();
     for file in &manifest.files {
         // A missing or damaged data file is not an error here: a salvage can use the other files.
@@ -112,7 +117,7 @@ pub(crate) async fn open_manifest_and_files<D: ReadDisk>(
             open_unless_empty(&name).await?.ok_or_else(|| Damage::at(&disk.path(&name), 0, what));
         blobs.push(storage.and_then(|it| Blob::of_file(disk.path(&name), file.id.number, it)));
     }
-    Ok(Some((manifest_file, manifest, blobs)))
+    Ok(Some(CheckpointFiles { manifest_blob, manifest, blobs }))
 }
 
 /// Gives access to the contents of the file `name`, which is `bytes` long: maps a real file, and copies one of a simulated disk
@@ -146,21 +151,14 @@ pub(crate) async fn create_if_missing<D: Disk>(disk: &D, name: &str) -> io::Resu
 
 /// Removes a file, if it exists.
 pub async fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), EngineError> {
-    ignore_missing_file(disk, name, disk.remove(name).await)
+    if_present(disk.remove(name).await).map(drop).map_err(EngineError::of(disk, "remove", name))
 }
 
 /// Removes a data file, if it exists. Its blocks are freed gradually, so that writes to the log do not stall.
 pub(crate) async fn remove_gradually<D: Disk>(disk: &D, name: &str) -> Result<(), EngineError> {
-    ignore_missing_file(disk, name, disk.remove_gradually(name).await)
-}
-
-/// The result of the `removal` of the file `name`. A file that did not exist is no error.
-fn ignore_missing_file<D: Disk>(
-    disk: &D,
-    name: &str,
-    removal: io::Result<()>,
-) -> Result<(), EngineError> {
-    if_present(removal).map(drop).map_err(EngineError::of(disk, "remove", name))
+    if_present(disk.remove_gradually(name).await)
+        .map(drop)
+        .map_err(EngineError::of(disk, "remove", name))
 }
 
 /// Writes and syncs the file of `output`, but not its directory. Returns `output` and the opened file. An error removes the file.
@@ -224,11 +222,10 @@ async fn write_contents<D: Disk>(
         });
         let pieces = pieces.take(steps_per_cancel_check).filter(|(_, piece)| !piece.is_empty());
         // Sync after each piece of full size, so that a write to the raft log never queues behind more than that at the disk.
-        file.write_pieces(pieces, write_bytes / 2).await.map_err(|(_, source)| io_error(source))?;
+        file.write_pieces(pieces, write_bytes / 2).await.map_err(&io_error)?;
     }
-    // Move the output, or the damage that has stopped it, out of the mutex. The placeholder is never read.
-    let placeholder = Blob::in_memory(Vec::new()).damage(0, "taken");
-    let output = std::mem::replace(&mut *shared_output.lock(), Err(placeholder))?;
+    let output = Arc::into_inner(shared_output).expect("invariant: a write drops its pieces");
+    let output = output.into_inner()?;
     // Give back the reserved space that the file has not used.
     if let Some(id) = output.file_id().filter(|id| id.bytes < reserved_bytes) {
         file.truncate(id.bytes).await.map_err(&io_error)?;
@@ -249,7 +246,7 @@ pub(crate) async fn write_temporary_manifest<D: Disk>(
     let file = disk.open_cached(name).await.map_err(&io_error)?;
     let piece = std::iter::once_with(move || (0, manifest.encode()));
     // `usize::MAX`: do not sync on the way.
-    file.write_pieces(piece, usize::MAX).await.map_err(|(_, source)| io_error(source))?;
+    file.write_pieces(piece, usize::MAX).await.map_err(&io_error)?;
     file.sync().await.map_err(&io_error)?;
     file.close().await.map_err(&io_error)?;
     disk.sync_directory().await.map_err(&io_error)

@@ -9,7 +9,7 @@ use crate::damage::Checked;
 use crate::history::{History, HistoryChange};
 use crate::index::{ALL_COMPACTED, CachedLookUps, Index, MemoryMerges};
 use crate::plan::JobPlan;
-use crate::reader::{EngineReader, EngineSnapshot, EngineStatistics, TABLE_RECORD_OVERHEAD_BYTES};
+use crate::reader::{EngineReader, EngineSnapshot, EngineStatistics, table_record_bytes};
 use crate::run::IndexEntry;
 use crate::sizes::EngineSizes;
 
@@ -222,20 +222,23 @@ impl Engine {
         value: Option<&[u8]>,
     ) {
         let EngineReader { tables, table_bytes, sizes, .. } = &mut self.data;
-        let was_live = old_value_bytes.is_some();
-        let is_live = value.is_some();
-        let record_bytes =
-            |value_bytes: usize| (key.len() + value_bytes) as u64 + TABLE_RECORD_OVERHEAD_BYTES;
         let payload = value.unwrap_or_default();
-        if is_live {
-            *table_bytes += record_bytes(payload.len());
+        let record_bytes = table_record_bytes(key, payload.len());
+        if value.is_some() {
+            *table_bytes += record_bytes;
         }
         if let Some(value_bytes) = old_value_bytes {
-            *table_bytes -= record_bytes(value_bytes);
+            *table_bytes -= table_record_bytes(key, value_bytes);
         }
-        self.plan.unwritten_bytes += record_bytes(payload.len());
+        self.plan.unwritten_bytes += record_bytes;
         // Tables have no revisions, so all their entries have the same id.
-        let entry = IndexEntry { key, id: ChangeId::default(), is_live, was_live, payload };
+        let entry = IndexEntry {
+            key,
+            id: ChangeId::default(),
+            is_live: value.is_some(),
+            was_live: old_value_bytes.is_some(),
+            payload,
+        };
         tables.insert(buffer_position, &entry);
         if tables.is_buffer_full(sizes) {
             tables.seal_buffer(&mut self.table_merges, ALL_COMPACTED, sizes);
@@ -300,11 +303,7 @@ impl Engine {
 
     /// Recomputes the number of files and their total size.
     pub(crate) fn update_file_totals(&mut self) {
-        self.plan.file_count = 0;
-        self.plan.file_bytes = 0;
-        for file in self.data.blobs().filter_map(|blob| blob.file_id()) {
-            self.plan.file_count += 1;
-            self.plan.file_bytes += file.bytes;
-        }
+        self.plan.file_count = self.data.file_ids().count() as u64;
+        self.plan.file_bytes = self.data.file_ids().map(|file| file.bytes).sum();
     }
 }

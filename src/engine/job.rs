@@ -17,6 +17,7 @@ use urd_base::coverage::RarePath;
 use urd_wal::disk::Disk;
 
 use crate::blob::{Blob, FileId};
+use crate::damage::Checked;
 use crate::directory::{self, EngineError};
 use crate::history::{Compaction, CompactionResult};
 use crate::manifest::Manifest;
@@ -35,13 +36,18 @@ pub enum JobKind {
     Rewrite,
 }
 
+/// The files that a checkpoint writes and deletes.
+pub(crate) struct CheckpointWork {
+    pub(crate) outputs: Vec<OutputFile>,
+    /// Lists the existing files. Each of `outputs` is added once it is written.
+    pub(crate) manifest: Manifest,
+    /// The manifest's file name.
+    pub(crate) name: &'static str,
+    pub(crate) obsolete: Vec<(FileRole, FileId)>,
+}
+
 pub(crate) enum JobWork {
-    Checkpoint {
-        outputs: Vec<OutputFile>,
-        manifest: Manifest,
-        name: &'static str,
-        obsolete: Vec<(FileRole, FileId)>,
-    },
+    Checkpoint(CheckpointWork),
     Compaction(Compaction),
     Output(OutputFile),
 }
@@ -75,43 +81,22 @@ impl EngineJob {
     /// Runs the job in the engine's directory. Long computations run on the disk's threads.
     pub async fn run<D: Disk>(self, disk: &D) -> JobResult {
         let Self { kind, number, work, sizes, is_canceled } = self;
-        let mut job_result =
-            JobResult { kind, number, files: Vec::new(), compaction: None, result: Ok(()) };
-        let do_work = async {
-            match work {
-                JobWork::Compaction(compaction) => {
-                    job_result.compaction = Some(disk.compute(move || compaction.run()).await?)
-                }
-                JobWork::Output(output) => job_result
-                    .files
-                    .push(directory::write(disk, output, &sizes, &is_canceled).await?),
-                JobWork::Checkpoint { outputs, manifest, name, obsolete } => {
-                    let temporary_name = format!("{name}.new");
-                    let files = &mut job_result.files;
-                    let written = write_checkpoint_files(
-                        disk,
-                        outputs,
-                        manifest,
-                        &temporary_name,
-                        &sizes,
-                        &is_canceled,
-                        files,
-                    );
-                    if let Err(failure) = written.await {
-                        remove_failed_checkpoint(disk, &temporary_name, files).await?;
-                        return Err(failure);
-                    }
-                    // Only once the new manifest is durable may the files of earlier checkpoints be deleted.
-                    directory::commit_manifest(disk, &temporary_name, name).await?;
-                    for (role, id) in obsolete {
-                        directory::remove_gradually(disk, &role.file_name(id.number)).await?;
-                    }
-                }
+        let mut files = Vec::new();
+        let result = match work {
+            JobWork::Compaction(compaction) => {
+                return JobResult::of_compaction(
+                    number,
+                    disk.compute(move || compaction.run()).await,
+                );
             }
-            Ok(())
+            JobWork::Output(output) => directory::write(disk, output, &sizes, &is_canceled)
+                .await
+                .map(|file| files.push(file)),
+            JobWork::Checkpoint(checkpoint) => {
+                checkpoint.run(disk, &sizes, &is_canceled, &mut files).await
+            }
         };
-        job_result.result = do_work.await;
-        job_result
+        JobResult { kind, number, files, compaction: None, result }
     }
 
     /// Runs a compaction on this thread, for an engine without a directory.
@@ -119,33 +104,46 @@ impl EngineJob {
     /// # Panics
     /// If the job is of another kind.
     pub fn compact(self) -> JobResult {
-        let Self { kind, number, work: JobWork::Compaction(compaction), .. } = self else {
-            panic!("not a compaction")
-        };
-        let (compaction_result, result) = match compaction.run() {
-            Ok(compaction_result) => (Some(compaction_result), Ok(())),
-            Err(damage) => (None, Err(damage.into())),
-        };
-        JobResult { kind, number, files: Vec::new(), compaction: compaction_result, result }
+        match self.work {
+            JobWork::Compaction(compaction) => {
+                JobResult::of_compaction(self.number, compaction.run())
+            }
+            _ => panic!("not a compaction"),
+        }
     }
 }
 
-/// Writes the files of a checkpoint, and its manifest under the name `temporary_name`. Adds each complete file to `files`.
-async fn write_checkpoint_files<D: Disk>(
-    disk: &D,
-    outputs: Vec<OutputFile>,
-    mut manifest: Manifest,
-    temporary_name: &str,
-    sizes: &EngineSizes,
-    is_canceled: &AtomicBool,
-    files: &mut Vec<(OutputFile, Blob)>,
-) -> Result<(), EngineError> {
-    for output in outputs {
-        let (output, blob) = directory::write(disk, output, sizes, is_canceled).await?;
-        manifest.add(output.role, blob.file_id().expect("invariant: it is a file"));
-        files.push((output, blob));
+impl CheckpointWork {
+    /// Writes the new files, durably replaces the manifest, and deletes the obsolete files. Adds each complete file to `files`. A
+    /// failure before the manifest's rename removes them again.
+    async fn run<D: Disk>(
+        self,
+        disk: &D,
+        sizes: &EngineSizes,
+        is_canceled: &AtomicBool,
+        files: &mut Vec<(OutputFile, Blob)>,
+    ) -> Result<(), EngineError> {
+        let Self { outputs, mut manifest, name, obsolete } = self;
+        let temporary_name = format!("{name}.new");
+        let write_files = async {
+            for output in outputs {
+                let (output, blob) = directory::write(disk, output, sizes, is_canceled).await?;
+                manifest.add(output.role, blob.file_id().expect("invariant: it is a file"));
+                files.push((output, blob));
+            }
+            directory::write_temporary_manifest(disk, &temporary_name, manifest).await
+        };
+        if let Err(failure) = write_files.await {
+            remove_failed_checkpoint(disk, &temporary_name, files).await?;
+            return Err(failure);
+        }
+        // Only once the new manifest is durable may the files of earlier checkpoints be deleted.
+        directory::commit_manifest(disk, &temporary_name, name).await?;
+        for (role, id) in obsolete {
+            directory::remove_gradually(disk, &role.file_name(id.number)).await?;
+        }
+        Ok(())
     }
-    directory::write_temporary_manifest(disk, temporary_name, manifest).await
 }
 
 /// Removes the files of a checkpoint that has failed before its rename. Otherwise each retry on a full disk would take more of
@@ -166,6 +164,15 @@ async fn remove_failed_checkpoint<D: Disk>(
 }
 
 impl JobResult {
+    /// The result of the compaction job `number`, which writes no file.
+    fn of_compaction(number: u64, outcome: Checked<CompactionResult>) -> Self {
+        let (compaction, result) = match outcome {
+            Ok(compaction) => (Some(compaction), Ok(())),
+            Err(damage) => (None, Err(damage.into())),
+        };
+        Self { kind: JobKind::Compaction, number, files: Vec::new(), compaction, result }
+    }
+
     pub fn has_found_no_space(&self) -> bool {
         matches!(self.result, Err(EngineError::Full { .. }))
     }

@@ -131,27 +131,9 @@ impl Manifest {
         blobs: Vec<Blob>,
         mut on_damage: impl FnMut(Box<Damage>) -> Checked<()>,
     ) -> Checked<EngineReader> {
-        let mut parts = Vec::<HistoryPart>::new();
-        let mut keys = Vec::new();
-        let mut tables = Vec::new();
-        let mut add_file = |listed: &ListedFile, blob: Blob| {
-            if blob.file_id() != Some(listed.id) {
-                return Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"));
-            }
-            if listed.role == FileRole::History {
-                let part = open_history_file(listed, blob, parts.last())?;
-                parts.push(part);
-                return Ok(());
-            }
-            let run = Run::open(blob)?;
-            if !run.is_empty() {
-                let runs = if listed.role == FileRole::Keys { &mut keys } else { &mut tables };
-                runs.push(Arc::new(run));
-            }
-            Ok(())
-        };
+        let mut parsed = ParsedFiles::default();
         for (listed, blob) in self.files.iter().zip(blobs) {
-            if let Err(damage) = add_file(listed, blob) {
+            if let Err(damage) = parsed.add(listed, blob) {
                 on_damage(damage)?;
             }
         }
@@ -160,13 +142,38 @@ impl Manifest {
             Index::from_runs(runs).ok_or_else(|| manifest_blob.damage(0, "a run is missing"))
         };
         Ok(EngineReader {
-            keys: build_index(keys)?,
-            tables: build_index(tables)?,
-            history: History::from_segments(parts, self.kept_bytes, self.compacted_before),
+            keys: build_index(parsed.keys)?,
+            tables: build_index(parsed.tables)?,
+            history: History::from_segments(parsed.history, self.kept_bytes, self.compacted_before),
             table_bytes: self.table_bytes,
             expects_scattered_reads: Arc::default(),
             sizes: EngineSizes::default(),
         })
+    }
+}
+
+/// The segments and runs of a checkpoint, the oldest first.
+#[derive(Default)]
+struct ParsedFiles {
+    history: Vec<HistoryPart>,
+    keys: Vec<Arc<Run>>,
+    tables: Vec<Arc<Run>>,
+}
+
+impl ParsedFiles {
+    /// Adds `blob` as the newest segment or run of its role. Fails if it is damaged, or is not the `listed` file.
+    fn add(&mut self, listed: &ListedFile, blob: Blob) -> Checked<()> {
+        if blob.file_id() != Some(listed.id) {
+            return Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"));
+        }
+        match listed.role {
+            FileRole::History => {
+                self.history.push(open_history_file(listed, blob, self.history.last())?)
+            }
+            FileRole::Keys => self.keys.extend(Run::open(blob)?.unless_empty()),
+            FileRole::Tables => self.tables.extend(Run::open(blob)?.unless_empty()),
+        }
+        Ok(())
     }
 }
 
@@ -179,10 +186,9 @@ fn open_history_file(
 ) -> Checked<HistoryPart> {
     let mut part = HistoryPart::new(Segment::open(blob)?);
     let segment = &part.segment;
-    let record_count = part.segment.records().len();
     let bitmap_fits = |dead: &Arc<DeadRecords>| {
-        dead.bits.len() == record_count.div_ceil(64)
-            && dead.count < record_count as u64
+        dead.bits.len() == segment.record_count.div_ceil(64)
+            && dead.count < segment.record_count as u64
             && dead.bytes < segment.blob.len() as u64
     };
     let follows_previous =

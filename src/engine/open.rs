@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use urd_wal::disk::{Disk, ReadDisk};
 
-use crate::blob::{Blob, FileId};
+use crate::blob::FileId;
 use crate::damage::Checked;
 use crate::directory::{
-    CHECKPOINT_FILE, EngineError, create_if_missing, file_number, open_manifest_and_files,
-    parse_file_name, remove_if,
+    CHECKPOINT_FILE, CheckpointFiles, EngineError, create_if_missing, file_number,
+    open_manifest_and_files, parse_file_name, remove_if,
 };
 use crate::engine::Engine;
 
@@ -32,7 +32,7 @@ pub async fn open<D: Disk>(disk: &D) -> Result<Engine, EngineError> {
         return Ok(engine);
     }
     let obsolete = engine.plan.obsolete_files.iter().map(|(_, file)| *file);
-    let files = engine.blobs().filter_map(Blob::file_id).chain(obsolete);
+    let files = engine.file_ids().chain(obsolete);
     let listed: BTreeSet<u64> = files.map(|file| file.number).collect();
     // Remove the data files that the manifest does not list, and temporary manifests (`checkpoint.*`).
     remove_if(disk, |name| {
@@ -51,7 +51,9 @@ pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, EngineError> {
 /// Builds an engine from the manifest `name` and the files that it lists, and changes no file. Without that manifest, the engine
 /// is empty.
 pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, EngineError> {
-    let Some((manifest_blob, manifest, blobs)) = open_manifest_and_files(disk, name).await? else {
+    let Some(CheckpointFiles { manifest_blob, manifest, blobs }) =
+        open_manifest_and_files(disk, name).await?
+    else {
         return Ok(Engine::new());
     };
     let blobs = blobs.into_iter().collect::<Checked<_>>()?;
@@ -61,8 +63,7 @@ pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engi
         Engine::from_data(manifest.assemble(&manifest_blob, blobs, Err)?, next_file_number);
     engine.plan.checkpoint_number = manifest.checkpoint_number;
     // Leave listed but unused files (empty runs) for the next checkpoint to delete: they must stay while a manifest lists them.
-    let used: BTreeSet<u64> =
-        engine.blobs().filter_map(Blob::file_id).map(|it| it.number).collect();
+    let used: BTreeSet<u64> = engine.file_ids().map(|it| it.number).collect();
     let unused = manifest.files.iter().filter(|file| !used.contains(&file.id.number));
     engine.plan.obsolete_files = unused.map(|file| (file.role, file.id)).collect();
     Ok(engine)

@@ -31,8 +31,11 @@ impl FileRole {
 pub(crate) enum FileSource {
     Merge(Box<Merge>),
     Rewrite(Rewrite),
-    /// Copies an existing file. The number is the offset of the next byte to copy.
-    Copy(BlobOwner, usize),
+    /// Copies an existing file. `offset` is that of the next byte to copy.
+    Copy {
+        owner: BlobOwner,
+        offset: usize,
+    },
 }
 
 /// A reference to a run or a segment that keeps its bytes alive.
@@ -83,9 +86,7 @@ impl OutputFile {
 
     /// Plans the history file `number`, with those records of the segments `parts` that are not compacted.
     pub(crate) fn from_segments(number: u64, parts: &[HistoryPart]) -> Self {
-        // Do not count the 16-byte footer of each segment.
-        let estimated_bytes =
-            parts.iter().map(|part| part.bytes_without_dead().saturating_sub(16)).sum();
+        let estimated_bytes = parts.iter().map(HistoryPart::kept_record_bytes).sum();
         Self::new(
             FileRole::History,
             number,
@@ -111,7 +112,7 @@ impl OutputFile {
         self.is_complete = match &mut self.source {
             FileSource::Merge(merge) => merge.step(step_bytes, &mut self.body)?,
             FileSource::Rewrite(rewrite) => rewrite.step(step_bytes, &mut self.body)?,
-            FileSource::Copy(owner, offset) => {
+            FileSource::Copy { owner, offset } => {
                 let blob = owner.blob();
                 let begin = *offset;
                 *offset = blob.len().min(begin + step_bytes);

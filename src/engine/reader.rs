@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use urd_base::ids::Revision;
 
-use crate::blob::Blob;
+use crate::blob::{Blob, FileId};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::history::{History, HistoryChange, HistoryCursor, ReplacedVersions};
@@ -18,7 +18,12 @@ use crate::run::{IndexEntry, Residence, RunQueue, descend};
 use crate::sizes::EngineSizes;
 
 /// Approximate overhead of a record in the unversioned tables (leases, users and so on), beyond its key and value.
-pub(crate) const TABLE_RECORD_OVERHEAD_BYTES: u64 = 12;
+const TABLE_RECORD_OVERHEAD_BYTES: u64 = 12;
+
+/// The approximate size of a record in the unversioned tables.
+pub(crate) fn table_record_bytes(key: &[u8], value_bytes: usize) -> u64 {
+    (key.len() + value_bytes) as u64 + TABLE_RECORD_OVERHEAD_BYTES
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineStatistics {
@@ -262,6 +267,12 @@ impl EngineReader {
         }
     }
 
+    /// The ids of the files of all runs and segments.
+    pub(crate) fn file_ids(&self) -> impl Iterator<Item = FileId> {
+        self.blobs().filter_map(Blob::file_id)
+    }
+
+    /// The bytes of all runs and segments, in files or in memory.
     pub(crate) fn blobs(&self) -> impl Iterator<Item = &Blob> {
         let runs = self.keys.runs.iter().chain(&self.tables.runs).map(|run| &run.blob);
         runs.chain(self.history.parts().map(|part| &part.segment.blob))

@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use urd_wal::disk::{Disk, ReadDisk};
 
-use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::choice::AllowedJobs;
 use crate::damage::{Checked, Damage};
-use crate::directory::{self, CHECKPOINT_FILE, EngineError};
+use crate::directory::{self, CHECKPOINT_FILE, CheckpointFiles, EngineError};
 use crate::engine::Engine;
-use crate::history::{HistoryChange, HistoryPart};
+use crate::history::{CHECKSUM_BYTES, HistoryChange, HistoryPart};
 use crate::output::FileRole;
 use crate::reader::EngineReader;
 use crate::sizes::EngineSizes;
@@ -34,7 +33,7 @@ pub struct StoreSalvage {
 impl StoreSalvage {
     /// Opens a damaged store read-only: its manifest, and those history and table files that can still be opened.
     pub async fn open<D: ReadDisk>(disk: &D) -> Result<Self, EngineError> {
-        let Some((manifest_blob, mut manifest, blobs)) =
+        let Some(CheckpointFiles { manifest_blob, mut manifest, blobs }) =
             directory::open_manifest_and_files(disk, CHECKPOINT_FILE).await?
         else {
             return Err(
@@ -82,8 +81,8 @@ impl StoreSalvage {
         }
         let mut missing = Vec::new();
         for part in self.data.history.parts() {
-            let records = part.segment.records();
-            for index in (0..records.len()).filter(|index| !part.is_dead(*index)) {
+            let records = part.records();
+            for index in (0..records.len()).filter(|index| !records.is_dead(*index)) {
                 if records.read_sequentially(index).is_err() {
                     missing.push(records.id(index)?);
                 }
@@ -147,17 +146,12 @@ fn replay_segment(
     replacements: &Replacements,
     engine: &mut Engine,
 ) -> Checked<()> {
-    let records = part.segment.records();
-    for index in (0..records.len()).filter(|index| !part.is_dead(*index)) {
-        let change =
-            records.read_sequentially(index).map(|(change, _)| change).or_else(|damage| {
-                let replacement = replacements
-                    .get(&records.id(index)?)
-                    .filter(|it| is_copy_of_record(part, index, it));
-                replacement
-                    .and_then(|it| HistoryChange::decode(records.id(index).ok()?, it))
-                    .ok_or(damage)
-            })?;
+    let records = part.records();
+    for index in (0..records.len()).filter(|index| !records.is_dead(*index)) {
+        let change = match records.read_sequentially(index) {
+            Ok(change) => change,
+            Err(damage) => replacement_of(part, index, replacements).ok_or(damage)?,
+        };
         let HistoryChange { id, key, is_live, metadata, value, .. } = change;
         if engine.history.last_change_id() >= Some(id) {
             return Err(part.segment.blob.damage(0, "a record is out of order"));
@@ -172,23 +166,25 @@ fn replay_segment(
     Ok(())
 }
 
-/// Whether a peer's record `replacement` is a copy of the damaged history record `index`. `replacement` was fetched by the local
-/// record's change id, so it can be a different record if that id is damaged too.
-fn is_copy_of_record(part: &HistoryPart, index: usize, replacement: &[u8]) -> bool {
-    let blob: &Blob = &part.segment.blob;
-    let records = part.segment.records();
-    let is_id_intact =
-        part.segment.byte_ranges_of_id(index).all(|it| blob.read_reverified(it).is_ok());
-    let damaged =
-        records.byte_range(index).and_then(|range| blob.read_unverified(range)).unwrap_or_default();
-    // A record is a 4-byte checksum and its contents. If the change id may be damaged, one of the two must match the peer's copy.
-    let checksums_and_contents = damaged.split_at_checked(4).zip(replacement.split_at_checked(4));
-    is_id_intact
-        || checksums_and_contents.is_some_and(
-            |((checksum, contents), (peer_checksum, peer_contents))| {
-                checksum == peer_checksum || contents == peer_contents
-            },
-        )
+/// The change in another member's copy of the damaged history record `index`. `None` without a valid copy.
+fn replacement_of<'a>(
+    part: &HistoryPart,
+    index: usize,
+    replacements: &'a Replacements,
+) -> Option<HistoryChange<'a>> {
+    let blob = &part.segment.blob;
+    let id = part.records().id(index).ok()?;
+    let copy = replacements.get(&id)?;
+    // The copy was fetched by `id`. If that may be damaged too, it can be another record, so a part of the two must match.
+    if part.segment.byte_ranges_of_id(index).any(|range| blob.read_reverified(range).is_err()) {
+        let damaged = blob.read_unverified(part.records().byte_range(index).ok()?).ok()?;
+        let (checksum, contents) = damaged.split_at_checked(CHECKSUM_BYTES)?;
+        let (copied_checksum, copied_contents) = copy.split_at_checked(CHECKSUM_BYTES)?;
+        if checksum != copied_checksum && contents != copied_contents {
+            return None;
+        }
+    }
+    HistoryChange::decode(id, copy)
 }
 
 /// Copies the records of leases, users and other tables, from `key` on, until `engine` needs a checkpoint. Returns the key to

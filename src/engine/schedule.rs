@@ -12,7 +12,7 @@ use crate::damage::Checked;
 use crate::directory::{CHECKPOINT_FILE, EngineError};
 use crate::engine::Engine;
 use crate::history::{Compaction, HistoryPart, Rewrite, Segment};
-use crate::job::{EngineJob, JobKind, JobResult, JobWork};
+use crate::job::{CheckpointWork, EngineJob, JobKind, JobResult, JobWork};
 use crate::manifest::Manifest;
 use crate::output::{FileRole, FileSource, OutputFile};
 use crate::plan::Defragmentation;
@@ -73,7 +73,8 @@ impl EngineReader {
         let estimated_bytes =
             input_bytes / input_entries.max(1) * input_entries.saturating_sub(obsolete_entries);
         // The oldest run gets no Bloom filter: nearly all look-ups that reach it find their key.
-        let merge = Merge::new(inputs, compacted_before, positions.start > 0);
+        let has_filter = positions.start > 0;
+        let merge = Merge::new(inputs, compacted_before, has_filter);
         OutputFile::new(role, file_number, FileSource::Merge(Box::new(merge)), estimated_bytes)
     }
 
@@ -169,7 +170,7 @@ impl Engine {
         let obsolete = plan.obsolete_files.clone();
         manifest.checkpoint_number = plan.checkpoint_number + 1;
         let name = plan.manifest_name.unwrap_or(CHECKPOINT_FILE);
-        let work = JobWork::Checkpoint { outputs, manifest, name, obsolete };
+        let work = JobWork::Checkpoint(CheckpointWork { outputs, manifest, name, obsolete });
         plan.register_job(JobKind::Checkpoint, work, self.data.sizes)
     }
 
@@ -226,10 +227,7 @@ impl Engine {
             "invariant: the runs in files come first"
         );
         debug_assert!(
-            self.data
-                .blobs()
-                .filter_map(Blob::file_id)
-                .all(|file| file.number < self.plan.next_file_number),
+            self.data.file_ids().all(|file| file.number < self.plan.next_file_number),
             "invariant: a new file overwrites none that is in use"
         );
     }
@@ -262,7 +260,7 @@ impl Engine {
                     plan.schedule_deletion(role, &run.blob);
                 }
             }
-            FileSource::Copy(..) => unreachable!("invariant: only exports copy files"),
+            FileSource::Copy { .. } => unreachable!("invariant: only exports copy files"),
         }
         Ok(())
     }

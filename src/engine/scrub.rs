@@ -4,7 +4,7 @@ use std::io;
 
 use urd_base::coverage::RarePath;
 
-use crate::blob::{FileChecksummer, PAGE_BYTES, parse_trailer};
+use crate::blob::{FileChecksummer, FileTrailer, PAGE_BYTES, PAGE_CHECKSUM_BYTES, parse_trailer};
 use crate::damage::Damage;
 use crate::directory::CHECKPOINT_FILE;
 use crate::manifest::{ListedFile, Manifest};
@@ -69,7 +69,7 @@ pub(crate) fn verify_file(
     mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
 ) -> Result<u32, Box<Damage>> {
     let damage = |offset: usize, what: &str| Damage::at(file, offset, what);
-    let (body_bytes, _) = parse_trailer(last_page)
+    let FileTrailer { body_bytes, .. } = parse_trailer(last_page)
         .ok_or_else(|| damage(0, "it does not end with a valid trailer"))?;
     let mut checksummer = FileChecksummer::default();
     let mut unprocessed = Vec::new();
@@ -91,9 +91,9 @@ pub(crate) fn verify_file(
     if expected == unprocessed {
         return Ok(checksummer.fingerprint);
     }
-    // The file's end has a checksum of 4 bytes for each page, so the first byte that differs identifies the damaged page.
+    // The file's end has a checksum for each page, so the first byte that differs identifies the damaged page.
     let equal_bytes =
         expected.iter().zip(&unprocessed).take_while(|(one, other)| one == other).count();
-    let page = (equal_bytes - tail_bytes) / 4;
+    let page = (equal_bytes - tail_bytes) / PAGE_CHECKSUM_BYTES;
     Err(damage(body_bytes.min(page * PAGE_BYTES), "the checksum of the page is wrong"))
 }

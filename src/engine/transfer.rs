@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use urd_base::numbers::ByteReader;
+use urd_base::numbers::{ByteReader, put_numbers};
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File};
 
@@ -31,23 +31,38 @@ pub struct EngineExport {
     /// The files that are not completely sent, in the order of the manifest.
     outputs: VecDeque<OutputFile>,
     manifest: Manifest,
-    /// Number of the snapshot's files that are completely exported.
-    sent_files: usize,
-    unsent: UnsentPiece,
+    /// The rest of the piece of a file that the next chunks carry.
+    unsent: VecDeque<u8>,
+    /// The position of `unsent`. All files before it are completely exported.
+    position: ChunkPosition,
     /// Most bytes of file contents in one chunk.
     chunk_data_bytes: usize,
     sent_bytes: u64,
     estimated_bytes: u64,
 }
 
-/// The rest of the piece of a file that the next chunks carry.
-#[derive(Default)]
-struct UnsentPiece {
-    /// The kind of the file, as a chunk's header has it.
+/// A position in the stream of a snapshot's files, as a chunk's header has it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct ChunkPosition {
+    /// The kind of the file: a [`FileRole`], or [`MANIFEST_ROLE`].
     role: u32,
-    /// The offset of `data` in the file.
+    /// In the stream, the files are numbered from 0.
+    file_number: u64,
     offset: u64,
-    data: VecDeque<u8>,
+}
+
+impl ChunkPosition {
+    /// Reads the rest of a chunk's header after its format. `None` if it is cut short.
+    fn decode(input: &mut ByteReader<'_>) -> Option<Self> {
+        Some(Self { role: input.u32()?, file_number: input.u64()?, offset: input.u64()? })
+    }
+
+    /// Whether a chunk at this position continues the file of the previous chunk, or begins the next file. `previous_end` is
+    /// `None` for the first chunk.
+    fn follows(self, previous_end: Option<Self>) -> bool {
+        let next_file_number = previous_end.map_or(0, |end| end.file_number + 1);
+        previous_end == Some(self) || (self.file_number == next_file_number && self.offset == 0)
+    }
 }
 
 impl EngineExport {
@@ -55,7 +70,7 @@ impl EngineExport {
     pub fn new(snapshot: &EngineSnapshot) -> Self {
         let plan_copy = |role, owner: BlobOwner| {
             let bytes = owner.blob().file_id()?.bytes;
-            Some(OutputFile::new(role, 0, FileSource::Copy(owner, 0), bytes))
+            Some(OutputFile::new(role, 0, FileSource::Copy { owner, offset: 0 }, bytes))
         };
         let parts = snapshot
             .history
@@ -69,7 +84,7 @@ impl EngineExport {
             parts.chain(keys).chain(tables).filter_map(|(role, owner)| plan_copy(role, owner));
         let mut outputs: Vec<OutputFile> = files.collect();
         let mut manifest = Manifest::of(snapshot);
-        // The file numbers and ids here are placeholders, which `next_chunk` fills in.
+        // The file numbers and ids here are placeholders, which `refill` fills in.
         for output in snapshot.plan_flush(|| 0) {
             manifest.add(output.role, Default::default());
             outputs.push(output);
@@ -81,8 +96,8 @@ impl EngineExport {
         Self {
             outputs: outputs.into(),
             manifest,
-            sent_files: 0,
-            unsent: UnsentPiece::default(),
+            unsent: VecDeque::new(),
+            position: ChunkPosition::default(),
             // A chunk has whole pages of data, and one page of its limit is left for its header.
             chunk_data_bytes: CHUNK_BYTES - PAGE_BYTES,
             sent_bytes: 0,
@@ -112,42 +127,43 @@ impl EngineExport {
     /// # Errors
     /// A file is damaged. The stream cannot go on.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Box<Damage>> {
-        while self.unsent.data.is_empty() {
-            let Some(output) = self.outputs.front_mut() else {
-                // All data files are sent. The manifest comes last, since it lists their lengths and checksums.
-                if self.unsent.role == MANIFEST_ROLE {
-                    return Ok(None);
-                }
-                self.unsent = UnsentPiece {
-                    role: MANIFEST_ROLE,
-                    offset: 0,
-                    data: self.manifest.encode().into(),
-                };
-                break;
-            };
-            // In the stream, the files are numbered from 0.
-            output.number = self.sent_files as u64;
-            if let Some((offset, piece)) = output.next_piece(self.chunk_data_bytes)? {
-                self.unsent = UnsentPiece { role: output.role as u32, offset, data: piece.into() };
-            } else {
-                self.manifest.files[self.sent_files].id =
-                    output.file_id().expect("invariant: it is complete");
-                self.outputs.pop_front();
-                self.sent_files += 1;
-            }
+        if !self.refill()? {
+            return Ok(None);
         }
-        let UnsentPiece { role, offset, data } = &mut self.unsent;
-        let bytes = data.len().min(self.chunk_data_bytes);
+        let ChunkPosition { role, file_number, offset } = self.position;
+        let bytes = self.unsent.len().min(self.chunk_data_bytes);
         let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + bytes);
-        // The header: magic bytes, format, the file's kind, its number, and the offset in it.
         chunk.extend(MAGIC.into_iter().chain(FORMAT.to_le_bytes()).chain(role.to_le_bytes()));
-        chunk
-            .extend((self.sent_files as u64).to_le_bytes().into_iter().chain(offset.to_le_bytes()));
-        chunk.extend_from_slice(&data.make_contiguous()[..bytes]);
-        data.drain(..bytes);
-        *offset += bytes as u64;
+        put_numbers(&mut chunk, &[file_number, offset]);
+        chunk.extend_from_slice(&self.unsent.make_contiguous()[..bytes]);
+        self.unsent.drain(..bytes);
+        self.position.offset += bytes as u64;
         self.sent_bytes += bytes as u64;
         Ok(Some(chunk))
+    }
+
+    /// Produces the next piece of a file, unless `unsent` still has bytes. Returns false at the end of the stream.
+    fn refill(&mut self) -> Result<bool, Box<Damage>> {
+        while self.unsent.is_empty() && self.position.role != MANIFEST_ROLE {
+            let file_number = self.position.file_number;
+            let Some(output) = self.outputs.front_mut() else {
+                // All data files are sent. The manifest comes last, since it lists their lengths and checksums.
+                self.position = ChunkPosition { role: MANIFEST_ROLE, file_number, offset: 0 };
+                self.unsent = self.manifest.encode().into();
+                break;
+            };
+            output.number = file_number;
+            if let Some((offset, piece)) = output.next_piece(self.chunk_data_bytes)? {
+                self.position = ChunkPosition { role: output.role as u32, file_number, offset };
+                self.unsent = piece.into();
+            } else {
+                self.manifest.files[file_number as usize].id =
+                    output.file_id().expect("invariant: it is complete");
+                self.outputs.pop_front();
+                self.position.file_number += 1;
+            }
+        }
+        Ok(!self.unsent.is_empty())
     }
 }
 
@@ -156,8 +172,8 @@ pub struct EngineImport<D: Disk> {
     staging: Staging<D>,
     /// The data file that received chunks are written to, and its name. `None` before the first data file and after the last.
     file: Option<(D::File, String)>,
-    /// File kind, file number and end offset of the last received snapshot chunk, to check that the next chunk follows it.
-    last_chunk: Option<(u32, u64, u64)>,
+    /// The end of the last received chunk. `None` before the first one.
+    received_end: Option<ChunkPosition>,
     received_manifest: Vec<u8>,
 }
 
@@ -169,7 +185,7 @@ impl<D: Disk> EngineImport<D> {
 
     pub async fn begin(disk: D) -> Result<Self, EngineError> {
         let staging = Staging::begin(disk).await?;
-        Ok(Self { staging, file: None, last_chunk: None, received_manifest: Vec::new() })
+        Ok(Self { staging, file: None, received_end: None, received_manifest: Vec::new() })
     }
 
     /// Writes the next received chunk of a snapshot, and syncs its file. An error removes all files received so far.
@@ -183,31 +199,31 @@ impl<D: Disk> EngineImport<D> {
         }
     }
 
-    /// Checks that a snapshot chunk continues the previous one, and writes it to its data file, which is then synced. Chunks of
-    /// the manifest, which comes last, are collected in memory.
-    async fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
-        let refused = |text: &str| EngineError::Refused(text.to_owned());
+    /// Splits a chunk into its position and its data. Refuses it unless it has this format and whole pages, and follows the last
+    /// received chunk.
+    fn parse_chunk<'a>(&self, chunk: &'a [u8]) -> Result<(ChunkPosition, &'a [u8]), String> {
+        const NO_HEADER: &str = "a chunk has no head";
         let mut input = ByteReader { unread: chunk.strip_prefix(&MAGIC).unwrap_or_default() };
-        let header = (|| Some((input.u32()?, input.u32()?, input.numbers()?)))();
-        let (format, role, [file_number, offset]) =
-            header.ok_or_else(|| refused("a chunk has no head"))?;
+        let format = input.u32().ok_or(NO_HEADER)?;
+        let position = ChunkPosition::decode(&mut input).ok_or(NO_HEADER)?;
         if format > FORMAT {
-            return Err(refused(&format!("their format is {format}, {NEWER}")));
+            return Err(format!("their format is {format}, {NEWER}"));
         }
-        // A chunk continues the same file, or begins the next one.
-        let follows_last_chunk = match self.last_chunk {
-            Some((last_role, last_number, last_end)) if last_number == file_number => {
-                (last_role, last_end) == (role, offset)
-            }
-            last => offset == 0 && file_number == last.map_or(0, |(_, number, _)| number + 1),
-        };
-        // The unread rest of the chunk is its data.
         let data = input.unread;
+        let is_known_kind = format == FORMAT && position.role <= MANIFEST_ROLE;
         let has_whole_pages = !data.is_empty() && data.len().is_multiple_of(PAGE_BYTES);
-        if format != FORMAT || role > MANIFEST_ROLE || !follows_last_chunk || !has_whole_pages {
-            return Err(refused("a chunk does not follow the one before"));
+        if !is_known_kind || !has_whole_pages || !position.follows(self.received_end) {
+            return Err("a chunk does not follow the one before".to_owned());
         }
-        self.last_chunk = Some((role, file_number, offset + data.len() as u64));
+        Ok((position, data))
+    }
+
+    /// Writes a chunk to its data file, and syncs that. Chunks of the manifest, which comes last, are collected in memory.
+    async fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
+        let (ChunkPosition { role, file_number, offset }, data) =
+            self.parse_chunk(chunk).map_err(EngineError::Refused)?;
+        self.received_end =
+            Some(ChunkPosition { role, file_number, offset: offset + data.len() as u64 });
         let disk = &self.staging.disk;
         if offset == 0
             && let Some((file, name)) = self.file.take()
@@ -218,7 +234,7 @@ impl<D: Disk> EngineImport<D> {
         let Some(role) = FileRole::ALL.get(role as usize) else {
             self.received_manifest.extend_from_slice(data);
             return if self.received_manifest.len() > MANIFEST_BYTES_MAX {
-                Err(refused("too many files"))
+                Err(EngineError::Refused("too many files".to_owned()))
             } else {
                 Ok(())
             };
@@ -229,8 +245,9 @@ impl<D: Disk> EngineImport<D> {
             Some(file) => file,
             none => none.insert((disk.open_cached(&name).await.map_err(&io_error)?, name)),
         };
-        let written = file.write_pieces(std::iter::once((offset, data.to_vec())), usize::MAX).await;
-        written.map_err(|(_, source)| io_error(source))?;
+        let piece = std::iter::once((offset, data.to_vec()));
+        // `usize::MAX`: do not sync on the way.
+        file.write_pieces(piece, usize::MAX).await.map_err(&io_error)?;
         file.sync().await.map_err(&io_error)
     }
 
@@ -252,7 +269,9 @@ impl<D: Disk> EngineImport<D> {
     /// staging name. Then opens the received store, and verifies all its data.
     async fn stage_and_verify(&mut self) -> Result<(), EngineError> {
         // The last chunk must be of the manifest. Its file number is the count of the data files before it.
-        let Some((MANIFEST_ROLE, data_file_count, _)) = self.last_chunk else {
+        let Some(ChunkPosition { role: MANIFEST_ROLE, file_number: data_file_count, .. }) =
+            self.received_end
+        else {
             return Err(EngineError::Refused("they are incomplete".to_owned()));
         };
         let bytes = BlobStorage::Heap(std::mem::take(&mut self.received_manifest));

@@ -42,6 +42,10 @@ use crate::writer::{CompletedWrite, NewEntry, WriteBatch, WriteContext, WriteNum
 /// new leader can append its first entry on a full disk. For larger appends, the caller must check [`Log::has_space`] first.
 const TINY_ENTRY_BYTES: usize = 64;
 
+/// The most bytes of a write besides its entries and a start frame: its head, a hard state, and a restart, which has no payload.
+const OVERHEAD_BYTES_MAX: usize =
+    3 * format::FRAME_HEADER_BYTES + format::WRITE_HEAD_BYTES + HARD_STATE_BYTES_MAX;
+
 /// Bytes of zeros that go to the next segment for each byte that is appended. Zeros at the disk's full speed would delay the
 /// appends, on all members at once. At this pace, the next segment is ready when half of the current one is used.
 const FILL_PACE: u32 = 2;
@@ -292,12 +296,7 @@ impl<D: Disk> Log<D> {
         let usable = (self.options.segment_bytes - format::first_write_offset(block)) as usize;
         let reserved = options::reserve_bytes(self.options.segment_bytes, block);
         // Leave space for the frames that the first write of a segment has besides its entries.
-        let extra = WriteBatch {
-            start: Some(StartFrame { previous_end: LogPosition::default() }),
-            restart: Some(0),
-            ..WriteBatch::default()
-        };
-        usable - reserved - extra.bytes() - format::frame_bytes(HARD_STATE_BYTES_MAX)
+        usable - reserved - OVERHEAD_BYTES_MAX - format::frame_bytes(format::START_BYTES)
     }
 
     /// From now on, a write that finds the disk full does not fail, but waits for [`Log::repeat_writes`].
@@ -318,8 +317,7 @@ impl<D: Disk> Log<D> {
     /// Whether there is space now for an append whose entries take `bytes` (see [`append_bytes_max`](Log::append_bytes_max)).
     /// Call it before raft gets the entries: their append cannot be refused afterwards.
     pub fn has_space(&self, bytes: usize) -> bool {
-        let extra = WriteBatch { restart: Some(0), ..WriteBatch::default() };
-        let bytes = bytes + extra.bytes() + format::frame_bytes(HARD_STATE_BYTES_MAX);
+        let bytes = bytes + OVERHEAD_BYTES_MAX;
         !self.has_failed.get()
             && !self.waiters.has_waiting_writes()
             && bytes <= self.append_bytes_max()
@@ -416,8 +414,8 @@ impl<D: Disk> Log<D> {
             if is_needed || is_in_use {
                 break;
             }
-            let oldest = self.segments.pop_front().expect("invariant: there are two");
-            let Segment { header, origin, .. } = oldest;
+            let Segment { header, origin, .. } =
+                self.segments.pop_front().expect("invariant: there are two");
             self.files.to_recycle.push(Trimmed { id: header.id, bytes: header.bytes, origin });
         }
         self.check_invariants();
@@ -643,7 +641,7 @@ impl<D: Disk> Log<D> {
         if tail.end > format::first_write_offset(tail.header.block_bytes) {
             return None;
         }
-        let previous = self.segments.len().checked_sub(2).and_then(|nth| self.segments.get(nth));
+        let previous = self.segments.iter().nth_back(1);
         Some(StartFrame {
             previous_end: previous.map_or(LogPosition::default(), Segment::end_position),
         })
@@ -693,8 +691,8 @@ impl<D: Disk> Log<D> {
             assert!(locations.put(index, location), "invariant: the entries have been checked");
         });
         let last_index = entries.last().map(|entry| entry.index);
-        self.last_written_index = last_index.or(restart).unwrap_or(self.last_written_index);
         if let Some(last_index) = last_index.or(restart) {
+            self.last_written_index = last_index;
             assert_eq!(
                 last_index,
                 self.locations.last(),
@@ -732,20 +730,16 @@ impl<D: Disk> Log<D> {
         let guard = FailGuard(Some(self.has_failed.clone()));
         let waiters = if self.waiters.may_wait.get() { Some(self.waiters.clone()) } else { None };
         async move {
-            let at = u64::from(offset);
             let bytes = buffer.as_ref().len();
             let name = || disk.path(&segment::segment_name(id));
-            let check = |written| match written {
+            let write = async || match file.write(offset.into(), buffer.clone()).await {
                 Ok(written) if written == bytes => Ok(()),
                 Ok(written) => Err(WriteError::Short { file: name(), offset, bytes, written }),
                 Err(source) => Err(WriteError::Io { file: name(), offset, bytes, source }),
             };
-            let retry = waiters.map(|waiters| (waiters, buffer.clone()));
-            let written = check(file.write(at, buffer).await);
-            match (written, retry) {
-                (Err(error), Some((waiters, buffer))) => {
-                    let write_again = async || check(file.write(at, buffer.clone()).await);
-                    Box::pin(waiters.retry_while_full(error, write_again)).await?;
+            match (write().await, waiters) {
+                (Err(error), Some(waiters)) => {
+                    Box::pin(waiters.retry_while_full(error, write)).await?
                 }
                 (written, _) => written?,
             }

@@ -55,7 +55,7 @@ impl DirectoryScan {
     }
 
     fn trailing(&self) -> TrailingBytes {
-        self.log_segments.last().map_or(TrailingBytes::Blank, |tail| tail.trailing)
+        self.log_segments.last().map_or(TrailingBytes::Blank, |tail| tail.trailing.kind)
     }
 
     /// Whether the log's last segment ends with a whole write, and a later segment continues from a later place in it. A copy has
@@ -63,7 +63,7 @@ impl DirectoryScan {
     fn was_copied_before_segment_switch(&self) -> bool {
         let link = self.later_segments.first().and_then(|next| next.link);
         let Some((tail, link)) = self.log_segments.last().zip(link) else { return false };
-        matches!(tail.trailing, TrailingBytes::Blank | TrailingBytes::Leftover)
+        matches!(tail.trailing.kind, TrailingBytes::Blank | TrailingBytes::Leftover)
             && tail.marker_after_end.is_none()
             && link.previous_end.segment == tail.id()
             && link.previous_end.offset > tail.end()
@@ -124,7 +124,7 @@ impl DirectoryScan {
             return;
         };
         // Earlier segments were trimmed, so the oldest one's link says at which index the log begins.
-        if let (Some(link), true) = (segment.link, is_oldest) {
+        if is_oldest && let Some(link) = segment.link {
             self.locations.restart(link.last_index);
         }
         for event in std::mem::take(&mut segment.events) {
@@ -451,7 +451,7 @@ pub(crate) fn check_end<D: ReadDisk>(
 
 /// Describes the bytes after the last valid write of `tail`, and the link of the next segment that does not continue it.
 fn describe_end(scan: &DirectoryScan, tail: &SegmentScan) -> String {
-    let mut found = format!("{} ({})", tail.trailing, tail.fault);
+    let mut found = format!("{} ({})", tail.trailing.kind, tail.trailing.description);
     if !scan.log_segments.is_empty()
         && let Some((id, link)) =
             scan.later_segments.iter().find_map(|other| Some((other.id(), other.link?)))

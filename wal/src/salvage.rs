@@ -79,7 +79,11 @@ pub async fn salvage<D: ReadDisk>(
         let bytes = map.as_ref().map_or(&[][..], AsRef::as_ref);
         if let Some(header) = SegmentHeader::decode(bytes).ok().filter(|header| header.id == id) {
             scan.read_segment(bytes, &header);
-        } else if map.is_none() || bytes.chunks(512).any(|it| format::may_be_write_head(it, id)) {
+        } else if map.is_none()
+            || bytes
+                .chunks(format::BLOCK_BYTES_MIN as usize)
+                .any(|it| format::may_be_write_head(it, id))
+        {
             // The segment is unreadable, or has a damaged header and some sector that looks like a write. Without the header's
             // salt no write can be verified, so count them as lost: offset 1 is after all earlier segments.
             scan.durable_end = scan.durable_end.max(LogPosition { segment: id, offset: 1 });
@@ -99,14 +103,15 @@ struct SalvageScan {
 }
 
 impl SalvageScan {
-    /// Collects all valid writes of one segment, and skips damage block by block. A write that does not continue the previous one
-    /// begins a new fragment. Even a damaged write shows how far the log was durable, if its first frame is valid.
+    /// Collects all valid writes of one segment, and skips damage block by block. Even a damaged write shows how far the log was
+    /// durable, if its first frame is valid.
     fn read_segment(&mut self, bytes: &[u8], header: &SegmentHeader) {
         let mut offset = format::first_write_offset(header.block_bytes) as usize;
         while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {
             let head = decode_write_head(rest, header);
-            self.durable_end =
-                self.durable_end.max(head.map(|head| head.durable_end).unwrap_or_default());
+            if let Some(head) = head {
+                self.durable_end = self.durable_end.max(head.durable_end);
+            }
             let Some((head, frames)) =
                 head.and_then(|it| Some((it, valid_frames(rest, header, it)?)))
             else {
@@ -116,18 +121,23 @@ impl SalvageScan {
             offset += format::padded(head.bytes as usize, header.block_bytes);
             self.valid_end = LogPosition { segment: header.id, offset: offset as u32 };
             for (_, frame) in frames {
-                let last_index = self.fragments.last().map(Fragment::last);
-                let continues_fragment =
-                    frame.previous_crc == self.last_crc && last_index == Some(frame.index);
-                if frame.kind == FrameKind::Write && !continues_fragment {
-                    self.fragments.push(Fragment { base: frame.index, ..Fragment::default() });
-                }
-                if let Some(fragment) = self.fragments.last_mut() {
-                    fragment.apply(&frame);
-                }
-                self.last_crc = frame.crc;
+                self.add_frame(&frame);
             }
         }
+    }
+
+    /// Replays a frame of a valid write. A write that does not continue the last fragment begins a new one.
+    fn add_frame(&mut self, frame: &Frame<'_>) {
+        let last_index = self.fragments.last().map(Fragment::last);
+        let continues_fragment =
+            frame.previous_crc == self.last_crc && last_index == Some(frame.index);
+        if frame.kind == FrameKind::Write && !continues_fragment {
+            self.fragments.push(Fragment { base: frame.index, ..Fragment::default() });
+        }
+        if let Some(fragment) = self.fragments.last_mut() {
+            fragment.apply(frame);
+        }
+        self.last_crc = frame.crc;
     }
 }
 
@@ -160,7 +170,7 @@ pub async fn remove<D: Disk>(disk: &D) -> Result<(), LogFileError> {
 pub fn verify(
     file: &str,
     end: LogPosition,
-    mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
+    read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
 ) -> Result<(), LogDamage> {
     let damage = |offset: usize, found: String| LogDamage {
         file: file.to_owned(),
@@ -168,21 +178,9 @@ pub fn verify(
         found,
         expected: "the bytes that were written".to_owned(),
     };
-    // `read_at` returns a range of the file, and drops the buffered bytes before it. So its offsets must not decrease.
-    let mut buffer = Vec::new();
-    let mut buffer_offset = 0;
-    let mut read_at = |offset: usize, bytes: usize| {
-        while buffer_offset + buffer.len() < offset + bytes {
-            buffer_offset += buffer.drain(..buffer.len().min(offset - buffer_offset)).count();
-            if read(&mut buffer).map_err(|error| damage(offset, error.to_string()))? == 0 {
-                return Err(damage(offset, "the end of the file".to_owned()));
-            }
-        }
-        Ok(buffer
-            .get(offset - buffer_offset..offset - buffer_offset + bytes)
-            .unwrap_or_default()
-            .to_vec())
-    };
+    let mut reader = ForwardReader { read, buffer: Vec::new(), buffer_offset: 0 };
+    let mut read_at =
+        |offset, bytes| reader.read_at(offset, bytes).map_err(|found| damage(offset, found));
     let header = SegmentHeader::decode(&read_at(0, format::SEGMENT_HEADER_BYTES)?).ok();
     let header = header.filter(|header| header.id == end.segment);
     let header = header.ok_or_else(|| damage(0, "an invalid header".to_owned()))?;
@@ -196,4 +194,28 @@ pub fn verify(
         offset += format::padded(head.bytes as usize, header.block_bytes);
     }
     Ok(())
+}
+
+/// Reads ranges of a file from `read`, which appends the file's next bytes to its argument.
+struct ForwardReader<R> {
+    read: R,
+    buffer: Vec<u8>,
+    /// The offset of `buffer` in the file.
+    buffer_offset: usize,
+}
+
+impl<R: FnMut(&mut Vec<u8>) -> io::Result<usize>> ForwardReader<R> {
+    /// Copies `bytes` bytes at `offset`, or describes what was found instead. Drops earlier bytes, so offsets must not decrease.
+    fn read_at(&mut self, offset: usize, bytes: usize) -> Result<Vec<u8>, String> {
+        loop {
+            let start = offset - self.buffer_offset;
+            if let Some(range) = self.buffer.get(start..start + bytes) {
+                return Ok(range.to_vec());
+            }
+            self.buffer_offset += self.buffer.drain(..start.min(self.buffer.len())).count();
+            if (self.read)(&mut self.buffer).map_err(|error| error.to_string())? == 0 {
+                return Err("the end of the file".to_owned());
+            }
+        }
+    }
 }

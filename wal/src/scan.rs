@@ -90,9 +90,8 @@ pub(crate) struct SegmentScan {
     pub(crate) events: Vec<ReplayEvent>,
     /// The valid writes from the segment's start, each chained to the one before it.
     valid_writes: Vec<ValidWrite>,
-    /// The kind of bytes after the segment's last valid write, such as zeros or a torn write. `fault` has the details as text.
-    pub(crate) trailing: TrailingBytes,
-    pub(crate) fault: String,
+    /// The bytes after the segment's last valid write, such as zeros or a torn write.
+    pub(crate) trailing: SegmentFlaw,
     /// The highest sync marker (the position up to which the WAL was durable) before the segment's first invalid write.
     pub(crate) marker_in_valid_writes: Option<SyncMarker>,
     pub(crate) marker_after_end: Option<SyncMarker>,
@@ -146,8 +145,10 @@ impl SegmentScan {
         if nth + 1 < self.valid_writes.len() {
             self.valid_writes.truncate(nth + 1);
             self.events.truncate(self.valid_writes.last().map_or(0, |write| write.event_count));
-            self.trailing = TrailingBytes::Leftover;
-            self.fault = "writes that arrived after their process was gone".to_owned();
+            self.trailing = SegmentFlaw::new(
+                TrailingBytes::Leftover,
+                "writes that arrived after their process was gone",
+            );
         }
         true
     }
@@ -161,21 +162,18 @@ pub(crate) fn scan(bytes: &[u8], header: SegmentHeader) -> SegmentScan {
         link: None,
         events: Vec::new(),
         valid_writes: Vec::new(),
-        trailing: TrailingBytes::Blank,
-        fault: String::new(),
+        trailing: SegmentFlaw::new(TrailingBytes::Blank, ""),
         marker_in_valid_writes: None,
         marker_after_end: None,
         highest_index: 0,
     };
-    let (trailing, fault) = loop {
+    scan.trailing = loop {
         let rest = bytes.get(scan.end() as usize..).unwrap_or_default();
         match next_write(rest, &scan) {
             Ok(write) => scan.add_write(write),
             Err(end) => break end,
         }
     };
-    scan.trailing = trailing;
-    scan.fault = fault;
     scan.find_later_marker(bytes);
     scan
 }
@@ -231,15 +229,28 @@ pub(crate) fn decode_write_head(bytes: &[u8], header: &SegmentHeader) -> Option<
     WriteHead::decode(&frame).ok()
 }
 
-/// A valid part of a write, or else the kind of bytes that are there instead, with a description.
-type ScanResult<T> = Result<T, (TrailingBytes, String)>;
-
-fn torn(fault: FrameFault) -> (TrailingBytes, String) {
-    (TrailingBytes::Torn, fault.to_string())
+/// The bytes at which a segment's valid writes end.
+#[derive(Debug)]
+pub(crate) struct SegmentFlaw {
+    pub(crate) kind: TrailingBytes,
+    /// The details, for a warning or a report of damage.
+    pub(crate) description: String,
 }
 
-fn contradiction(fault: FrameFault) -> (TrailingBytes, String) {
-    (TrailingBytes::Contradiction, fault.to_string())
+impl SegmentFlaw {
+    fn new(kind: TrailingBytes, description: impl fmt::Display) -> Self {
+        Self { kind, description: description.to_string() }
+    }
+}
+
+type ScanResult<T> = Result<T, SegmentFlaw>;
+
+fn torn(fault: FrameFault) -> SegmentFlaw {
+    SegmentFlaw::new(TrailingBytes::Torn, fault)
+}
+
+fn contradiction(fault: FrameFault) -> SegmentFlaw {
+    SegmentFlaw::new(TrailingBytes::Contradiction, fault)
 }
 
 /// Decodes the write at the start of `rest`, if it is valid and continues the writes scanned so far.
@@ -247,9 +258,9 @@ fn next_write(rest: &[u8], scanned: &SegmentScan) -> ScanResult<DecodedWrite> {
     let header = &scanned.header;
     let frame = first_frame(rest, header)?;
     if frame.segment != header.id {
-        return Err((
+        return Err(SegmentFlaw::new(
             TrailingBytes::Leftover,
-            FrameFault::Segment { found: frame.segment }.to_string(),
+            FrameFault::Segment { found: frame.segment },
         ));
     }
     let head = WriteHead::decode(&frame).map_err(torn)?;
@@ -261,25 +272,25 @@ fn next_write(rest: &[u8], scanned: &SegmentScan) -> ScanResult<DecodedWrite> {
     let encoded_write = rest
         .get(..head.bytes as usize)
         .ok_or_else(|| torn(FrameFault::Short { need: head.bytes as usize, have: rest.len() }))?;
-    let frames = decode_frames(encoded_write, header)?;
+    let frames = decode_frames(encoded_write, header).map_err(torn)?;
     if head.durable_end > scanned.end_position() {
         return Err(contradiction(FrameFault::Structure("a write whose sync marker is after it")));
     }
-    interpret_frames(scanned, &frame, head, &frames)
+    interpret_frames(scanned, &frame, head, &frames).map_err(contradiction)
 }
 
 /// Decodes the first frame of a write. The error says whether `rest` has zeros, old data or a torn write instead.
 fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> ScanResult<Frame<'a>> {
     let block = rest.get(..header.block_bytes as usize).unwrap_or_default();
     if block.iter().all(|byte| *byte == 0) {
-        return Err((TrailingBytes::Blank, "zeros, or the end of the segment".to_owned()));
+        return Err(SegmentFlaw::new(TrailingBytes::Blank, "zeros, or the end of the segment"));
     }
     Frame::decode(rest, header.salt).map_err(|fault| {
         if format::has_segment_id(rest, header.id) {
             return torn(fault);
         }
         // Bytes without this segment's id are no torn write: they are left from an earlier use of the recycled file.
-        (TrailingBytes::Leftover, "bytes that are not of this segment".to_owned())
+        SegmentFlaw::new(TrailingBytes::Leftover, "bytes that are not of this segment")
     })
 }
 
@@ -287,22 +298,19 @@ fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> ScanResult<Frame<'
 pub(crate) fn decode_frames<'a>(
     encoded_write: &'a [u8],
     header: &SegmentHeader,
-) -> ScanResult<Vec<(usize, Frame<'a>)>> {
+) -> Result<Vec<(usize, Frame<'a>)>, FrameFault> {
     let mut frames: Vec<(usize, Frame<'a>)> = Vec::new();
     let mut offset = 0;
     while offset < encoded_write.len() {
         let rest = encoded_write.get(offset..).unwrap_or_default();
-        let frame = Frame::decode(rest, header.salt).map_err(torn)?;
+        let frame = Frame::decode(rest, header.salt)?;
         if frame.segment != header.id {
-            return Err(torn(FrameFault::Segment { found: frame.segment }));
+            return Err(FrameFault::Segment { found: frame.segment });
         }
         if let Some((_, previous)) = frames.last()
             && frame.previous_crc != previous.crc
         {
-            return Err(torn(FrameFault::Previous {
-                found: frame.previous_crc,
-                expected: previous.crc,
-            }));
+            return Err(FrameFault::Previous { found: frame.previous_crc, expected: previous.crc });
         }
         frames.push((offset, frame));
         offset += frame.bytes();
@@ -317,18 +325,15 @@ fn interpret_frames(
     head_frame: &Frame<'_>,
     head: WriteHead,
     frames: &[(usize, Frame<'_>)],
-) -> ScanResult<DecodedWrite> {
+) -> Result<DecodedWrite, FrameFault> {
     let is_first_write = scanned.valid_writes.is_empty();
     // Reject huge indexes even if their checksum is valid, so that adding to an index cannot overflow.
     if frames.iter().any(|(_, frame)| frame.index > NUMBER_MAX) {
-        return Err(contradiction(FrameFault::Structure("an index out of range")));
+        return Err(FrameFault::Structure("an index out of range"));
     }
     // A write's first frame has the index of the log's last entry before that write.
     if !is_first_write && head_frame.index != scanned.last_index() {
-        return Err(contradiction(FrameFault::Index {
-            found: head_frame.index,
-            last: scanned.last_index(),
-        }));
+        return Err(FrameFault::Index { found: head_frame.index, last: scanned.last_index() });
     }
     let mut last_index = head_frame.index;
     let mut link = None;
@@ -336,10 +341,10 @@ fn interpret_frames(
     for (nth, (frame_offset, frame)) in frames.iter().skip(1).enumerate() {
         match frame.kind {
             FrameKind::Write => {
-                return Err(contradiction(FrameFault::Structure("a head inside a write")));
+                return Err(FrameFault::Structure("a head inside a write"));
             }
             FrameKind::Start if is_first_write && nth == 0 => {
-                let start = StartFrame::decode(frame).map_err(contradiction)?;
+                let start = StartFrame::decode(frame)?;
                 link = Some(Link {
                     previous_end: start.previous_end,
                     previous_crc: head_frame.previous_crc,
@@ -347,10 +352,10 @@ fn interpret_frames(
                 });
             }
             FrameKind::Start => {
-                return Err(contradiction(FrameFault::Structure("a second start frame")));
+                return Err(FrameFault::Structure("a second start frame"));
             }
             FrameKind::HardState if frame.payload.len() > HARD_STATE_BYTES_MAX => {
-                return Err(contradiction(FrameFault::Structure("a hard state that is too long")));
+                return Err(FrameFault::Structure("a hard state that is too long"));
             }
             FrameKind::HardState => events.push(ReplayEvent::HardState(frame.payload.to_vec())),
             FrameKind::Restart => {
@@ -360,10 +365,7 @@ fn interpret_frames(
             FrameKind::Entry => {
                 // An entry may replace earlier ones, but must not leave a gap.
                 if frame.index == 0 || frame.index > last_index.saturating_add(1) {
-                    return Err(contradiction(FrameFault::Index {
-                        found: frame.index,
-                        last: last_index,
-                    }));
+                    return Err(FrameFault::Index { found: frame.index, last: last_index });
                 }
                 last_index = frame.index;
                 let offset = format::to_u32(scanned.end() as usize + frame_offset);
@@ -373,7 +375,7 @@ fn interpret_frames(
         }
     }
     if is_first_write && link.is_none() {
-        return Err(contradiction(FrameFault::Structure("a segment without a start frame")));
+        return Err(FrameFault::Structure("a segment without a start frame"));
     }
     let crc = frames.last().map_or(head_frame.crc, |(_, frame)| frame.crc);
     Ok(DecodedWrite { link, events, head, crc, last_index })

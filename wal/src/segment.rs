@@ -68,16 +68,13 @@ impl LogFileName {
     /// Classifies a file of the log's directory by its name: a segment, a spare file that is kept for reuse, or a new file that
     /// is being filled with zeros.
     pub(crate) fn parse(name: &str) -> LogFileName {
-        if name.ends_with(FILL_SUFFIX) {
-            return LogFileName::Fill;
+        let (stem, suffix) = name.split_at(name.rfind('.').unwrap_or(name.len()));
+        match (parse_id(stem), suffix) {
+            (_, FILL_SUFFIX) => LogFileName::Fill,
+            (Some(id), SEGMENT_SUFFIX) => LogFileName::Segment(id),
+            (Some(id), SPARE_SUFFIX) => LogFileName::Spare(id),
+            _ => LogFileName::Unknown,
         }
-        if let Some(id) = name.strip_suffix(SEGMENT_SUFFIX).and_then(parse_id) {
-            return LogFileName::Segment(id);
-        }
-        if let Some(id) = name.strip_suffix(SPARE_SUFFIX).and_then(parse_id) {
-            return LogFileName::Spare(id);
-        }
-        LogFileName::Unknown
     }
 }
 

@@ -10,7 +10,7 @@ use urd_base::coverage::RarePath;
 use urd_base::ids::Revision;
 
 use super::segment::{SLOT_BYTES, bytes_in_history_and_index};
-use super::{DeadRecords, History, HistoryPart, RecordLocation};
+use super::{DeadRecords, History, HistoryCursor, HistoryPart, RecordLocation};
 use crate::change::ChangeId;
 use crate::cpu::yield_cpu;
 use crate::damage::Checked;
@@ -20,6 +20,13 @@ use crate::sizes::EngineSizes;
 const PREFETCH_DISTANCE: usize = 8;
 /// Number of changes after which a compaction yields the CPU.
 const CHANGES_PER_YIELD: usize = 4096;
+
+/// Yields the CPU at one in `CHANGES_PER_YIELD` positions of a loop.
+fn yield_at_intervals(position: usize) {
+    if (position + 1).is_multiple_of(CHANGES_PER_YIELD) {
+        yield_cpu();
+    }
+}
 
 pub(crate) struct Compaction {
     /// The history to compact. None of its segments is changed by later writes.
@@ -74,39 +81,26 @@ impl Compaction {
             ..CompactionResult::default()
         };
         // Begin at the previously compacted revision: its deletions were kept for watchers that start there, and can go now.
-        let (first_segment, mut first_index) =
-            history.locate(ChangeId::first_of(history.compacted().unwrap_or_default()))?;
+        let mut changes =
+            history.changes(ChangeId::first_of(history.compacted().unwrap_or_default()))?;
         let mut replaced = Vec::new();
-        'changes: for (segment_number, part) in
-            history.frozen.iter().enumerate().skip(first_segment)
-        {
-            let records = part.segment.records();
-            // `take` leaves 0, so all segments after the first are read from their beginning.
-            for index in std::mem::take(&mut first_index)..records.len() {
-                if records.id(index)?.revision > end_revision {
-                    break 'changes;
-                }
-                if index % CHANGES_PER_YIELD == CHANGES_PER_YIELD - 1 {
-                    yield_cpu();
-                }
-                if part.is_dead(index) {
-                    continue;
-                }
-                let (change, _) = records.read_sequentially(index)?;
-                if !change.is_live && change.id.revision < end_revision {
-                    result.mark_dead(history, segment_number, index, change.key.len())?;
-                }
-                // Changes at the previously compacted revision have had their replaced versions removed already.
-                if let Some(previous) = change.previous
-                    && change.id.revision >= history.compacted_before
-                {
-                    replaced.push((previous, change.key.len()));
-                }
-                // Bound the memory of the list.
-                if replaced.len() == self.changes_max {
-                    RarePath::CompactionInParts.mark();
-                    result.mark_all_dead(history, &mut replaced)?;
-                }
+        while changes.peek()?.is_some_and(|id| id.revision <= end_revision) {
+            let HistoryCursor { segment_number, record_index, .. } = changes;
+            yield_at_intervals(record_index);
+            let change = changes.try_next()?.expect("invariant: it was peeked");
+            if !change.is_live && change.id.revision < end_revision {
+                result.mark_dead(history, segment_number, record_index, change.key.len())?;
+            }
+            // Changes at the previously compacted revision have had their replaced versions removed already.
+            if let Some(previous) = change.previous
+                && change.id.revision >= history.compacted_before
+            {
+                replaced.push((previous, change.key.len()));
+            }
+            // Bound the memory of the list.
+            if replaced.len() == self.changes_max {
+                RarePath::CompactionInParts.mark();
+                result.mark_all_dead(history, &mut replaced)?;
             }
         }
         result.mark_all_dead(history, &mut replaced)?;
@@ -115,12 +109,11 @@ impl Compaction {
 
     /// The revision up to which this job compacts: the requested one, or an earlier one after about `changes_max` changes.
     fn end_revision(&self) -> Checked<Revision> {
-        let (first_segment, index) =
-            self.history.locate(ChangeId::first_of(self.history.compacted_before))?;
+        let first = self.history.changes(ChangeId::first_of(self.history.compacted_before))?;
         // Find the record that is `changes_max` records after the first uncompacted one. It may be in a later segment.
-        let mut index = index + self.changes_max;
-        for part in &self.history.frozen[first_segment..] {
-            let records = part.segment.records();
+        let mut index = first.record_index + self.changes_max;
+        for part in &self.history.frozen[first.segment_number..] {
+            let records = part.records();
             if index < records.len() {
                 return Ok(records.id(index)?.revision.min(self.target_revision));
             }
@@ -143,9 +136,7 @@ impl CompactionResult {
             if let Some((upcoming, _)) = versions.get(position + PREFETCH_DISTANCE) {
                 history.prefetch_slot(*upcoming);
             }
-            if position % CHANGES_PER_YIELD == CHANGES_PER_YIELD - 1 {
-                yield_cpu();
-            }
+            yield_at_intervals(position);
             let RecordLocation { segment_number, record_index, .. } =
                 history.replaced_version(id)?;
             self.mark_dead(history, segment_number, record_index, key_bytes)?;
@@ -164,13 +155,10 @@ impl CompactionResult {
         key_bytes: usize,
     ) -> Checked<()> {
         let part = &history.frozen[segment_number];
-        let records = part.segment.records();
-        let dead = self.dead_by_segment[segment_number].get_or_insert_with(|| {
-            let empty_bitmap = || DeadRecords {
-                bits: vec![0; records.len().div_ceil(64)],
-                ..DeadRecords::default()
-            };
-            part.dead.as_deref().cloned().unwrap_or_else(empty_bitmap)
+        let records = part.records();
+        let dead = self.dead_by_segment[segment_number].get_or_insert_with(|| match &part.dead {
+            Some(dead) => DeadRecords::clone(dead),
+            None => DeadRecords { bits: vec![0; records.len().div_ceil(64)], count: 0, bytes: 0 },
         });
         assert!(!dead.has(index), "invariant: a version has one successor");
         let record_bytes = records.byte_range(index)?.len();

@@ -15,9 +15,10 @@ pub(crate) use self::compaction::{Compaction, CompactionResult};
 pub use self::replaced::ReplacedVersions;
 pub(crate) use self::rewrite::{Rewrite, range_worth_rewriting};
 pub use self::segment::HistoryChange;
-use self::segment::{FOOTER_BYTES, INDEX_ENTRY_OVERHEAD_BYTES};
-use self::segment::{REVISION_SPAN_MAX, RecordBuffer};
-pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, bytes_in_history_and_index};
+pub(crate) use self::segment::{
+    CHECKSUM_BYTES, DeadRecords, Records, SLOT_BYTES, Segment, bytes_in_history_and_index,
+};
+use self::segment::{FOOTER_BYTES, INDEX_ENTRY_OVERHEAD_BYTES, REVISION_SPAN_MAX, RecordBuffer};
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::{Checked, unwrap_heap_read};
@@ -25,23 +26,6 @@ use crate::sizes::EngineSizes;
 
 /// Number of recent segments at which they are frozen together. Each freezing copies the list of all frozen segments.
 const RECENT_SEGMENTS_MAX: usize = 24;
-
-/// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
-#[derive(Clone, Default)]
-pub(crate) struct DeadRecords {
-    /// A bit for each record of the segment, set if a compaction has removed the record.
-    pub(crate) bits: Vec<u64>,
-    pub(crate) count: u64,
-    /// Bytes that the compacted records take in the segment, including their entries in its table of record ids and offsets.
-    pub(crate) bytes: u64,
-}
-
-impl DeadRecords {
-    #[inline]
-    fn has(&self, index: usize) -> bool {
-        self.bits[index / 64] >> (index % 64) & 1 != 0
-    }
-}
 
 /// A history segment, with the bitmap of its records that compactions have removed.
 #[derive(Clone)]
@@ -58,8 +42,8 @@ impl HistoryPart {
     }
 
     #[inline]
-    pub(crate) fn is_dead(&self, index: usize) -> bool {
-        self.dead.as_ref().is_some_and(|dead| dead.has(index))
+    pub(crate) fn records(&self) -> Records<'_> {
+        self.segment.records(self.dead.as_deref())
     }
 
     pub(crate) fn dead_bytes(&self) -> u64 {
@@ -70,9 +54,14 @@ impl HistoryPart {
         self.segment.blob.len() as u64 - self.dead_bytes()
     }
 
+    /// The size of the records that no compaction has removed, with their slots.
+    pub(crate) fn kept_record_bytes(&self) -> u64 {
+        self.bytes_without_dead().saturating_sub(FOOTER_BYTES as u64)
+    }
+
     /// The number of records that no compaction has removed.
     pub(crate) fn kept_records(&self) -> u64 {
-        self.segment.records().len() as u64 - self.dead.as_ref().map_or(0, |dead| dead.count)
+        self.segment.record_count as u64 - self.dead.as_ref().map_or(0, |dead| dead.count)
     }
 }
 
@@ -80,18 +69,9 @@ impl HistoryPart {
 struct RecordLocation<'a> {
     /// The number of the record's segment.
     segment_number: usize,
-    /// That segment. `None` for the write buffer.
-    part: Option<&'a HistoryPart>,
     records: Records<'a>,
     /// The record's position in `records`.
     record_index: usize,
-}
-
-impl RecordLocation<'_> {
-    #[inline]
-    fn is_dead(&self) -> bool {
-        self.part.is_some_and(|part| part.is_dead(self.record_index))
-    }
 }
 
 #[derive(Default)]
@@ -118,15 +98,11 @@ impl History {
         kept_bytes: u64,
         compacted_before: Revision,
     ) -> Self {
-        let kept_records = parts.iter().map(HistoryPart::kept_records).sum();
-        let bytes_of_kept_records =
-            |part: &HistoryPart| part.bytes_without_dead().saturating_sub(FOOTER_BYTES as u64);
-        let kept_record_bytes = parts.iter().map(bytes_of_kept_records).sum();
         Self {
+            kept_records: parts.iter().map(HistoryPart::kept_records).sum(),
+            kept_record_bytes: parts.iter().map(HistoryPart::kept_record_bytes).sum(),
             frozen: Arc::new(parts),
-            kept_records,
             kept_bytes,
-            kept_record_bytes,
             compacted_before,
             ..Self::default()
         }
@@ -219,7 +195,7 @@ impl History {
         let body = if first_joined == self.recent.len() && self.buffer.is_nearly_full() {
             self.buffer.take_as_segment()
         } else {
-            let joined = self.recent[first_joined..].iter().map(|part| part.segment.records());
+            let joined = self.recent[first_joined..].iter().map(HistoryPart::records);
             unwrap_heap_read(segment::join(
                 &joined.chain([self.buffer.records()]).collect::<Vec<_>>(),
             ))
@@ -280,15 +256,15 @@ impl History {
         );
     }
 
-    /// Looks up segment `number`: (records, segment, last change id). The write buffer comes last, with `None` as its segment.
+    /// The records of segment `number`. The numbers count the frozen segments, the recent ones, and then the write buffer unless
+    /// it is empty. `None` after these.
     #[inline(always)]
-    fn segment_at(&self, number: usize) -> Option<(Records<'_>, Option<&HistoryPart>, ChangeId)> {
-        // The numbers count the frozen segments, then the recent ones. For a frozen segment, this wraps and is not used.
-        let recent_index = number.wrapping_sub(self.frozen.len());
-        match self.frozen.get(number).or_else(|| self.recent.get(recent_index)) {
-            Some(part) => Some((part.segment.records(), Some(part), part.segment.last_id)),
-            None if recent_index == self.recent.len() && !self.buffer.data.is_empty() => {
-                Some((self.buffer.records(), None, self.buffer.slot_table.last_id))
+    fn segment_at(&self, number: usize) -> Option<Records<'_>> {
+        let buffer_number = self.frozen.len() + self.recent.len();
+        match self.frozen.get(number).or_else(|| self.recent.get(number - self.frozen.len())) {
+            Some(part) => Some(part.records()),
+            None if number == buffer_number && !self.buffer.data.is_empty() => {
+                Some(self.buffer.records())
             }
             None => None,
         }
@@ -309,30 +285,21 @@ impl History {
     /// Speeds up a later search for change `id`: prefetches its likely place in a segment's table of ids into the CPU's cache.
     #[inline]
     pub(crate) fn prefetch_slot(&self, id: ChangeId) {
-        if let Some((records, _, last_id)) = self.segment_at(self.segment_number_of(id)) {
-            records.prefetch_slot(id, last_id);
+        if let Some(records) = self.segment_at(self.segment_number_of(id)) {
+            records.prefetch_slot(id);
         }
-    }
-
-    /// Finds the first record at or after `id`: (segment number, index in the segment). The index may be the segment's end.
-    #[inline]
-    fn locate(&self, id: ChangeId) -> Checked<(usize, usize)> {
-        let segment_number = self.segment_number_of(id);
-        let index = self
-            .segment_at(segment_number)
-            .map_or(Ok(0), |(records, _, last_id)| records.count_before(id, last_id))?;
-        Ok((segment_number, index))
     }
 
     /// The location of the record `id`, even of a dead one. `None` if no segment has it.
     #[inline(always)]
     fn location_of(&self, id: ChangeId) -> Checked<Option<RecordLocation<'_>>> {
-        let (segment_number, record_index) = self.locate(id)?;
-        let Some((records, part, _)) = self.segment_at(segment_number) else { return Ok(None) };
+        let segment_number = self.segment_number_of(id);
+        let Some(records) = self.segment_at(segment_number) else { return Ok(None) };
+        let record_index = records.count_before(id)?;
         if record_index >= records.len() || records.id(record_index)? != id {
             return Ok(None);
         }
-        Ok(Some(RecordLocation { segment_number, part, records, record_index }))
+        Ok(Some(RecordLocation { segment_number, records, record_index }))
     }
 
     /// The location of the version `id`, which a change that is not compacted names as its previous one.
@@ -348,8 +315,10 @@ impl History {
     #[inline]
     pub(crate) fn find(&self, id: ChangeId) -> Checked<Option<(Records<'_>, usize)>> {
         Ok(match self.location_of(id)? {
-            Some(location) if !location.is_dead() => {
-                Some((location.records, location.record_index))
+            Some(RecordLocation { records, record_index, .. })
+                if !records.is_dead(record_index) =>
+            {
+                Some((records, record_index))
             }
             _ => None,
         })
@@ -362,8 +331,13 @@ impl History {
         Some(record)
     }
 
+    /// A cursor at the first record at or after `from`. It may be at the end of a segment.
     pub(crate) fn changes(&self, from: ChangeId) -> Checked<HistoryCursor<'_>> {
-        let (segment_number, record_index) = self.locate(from)?;
+        let segment_number = self.segment_number_of(from);
+        let record_index = match self.segment_at(segment_number) {
+            Some(records) => records.count_before(from)?,
+            None => 0,
+        };
         Ok(HistoryCursor { history: self, segment_number, record_index })
     }
 }
@@ -380,9 +354,9 @@ impl<'a> HistoryCursor<'a> {
     #[inline]
     fn skip_dead_records(&mut self) -> Option<Records<'a>> {
         loop {
-            let (records, part, _) = self.history.segment_at(self.segment_number)?;
+            let records = self.history.segment_at(self.segment_number)?;
             while self.record_index < records.len() {
-                if !part.is_some_and(|part| part.is_dead(self.record_index)) {
+                if !records.is_dead(self.record_index) {
                     return Some(records);
                 }
                 self.record_index += 1;
@@ -402,7 +376,7 @@ impl<'a> HistoryCursor<'a> {
     #[inline]
     pub fn try_next(&mut self) -> Checked<Option<HistoryChange<'a>>> {
         let Some(records) = self.skip_dead_records() else { return Ok(None) };
-        let (change, _) = records.read_sequentially(self.record_index)?;
+        let change = records.read_sequentially(self.record_index)?;
         self.record_index += 1;
         Ok(Some(change))
     }

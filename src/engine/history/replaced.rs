@@ -55,26 +55,24 @@ impl ReplacedVersions {
                 batch.push(id);
             }
             if batch.len() == VERSIONS_PER_BATCH {
-                for id in batch.drain(..) {
-                    self.add(history, id)?;
-                }
+                self.add_all(history, &mut batch)?;
             }
         }
-        for id in batch {
-            self.add(history, id)?;
-        }
+        self.add_all(history, &mut batch)?;
         self.resume_at = paused_at;
         Ok(paused_at.is_none())
     }
 
-    /// Adds the key version `id` to the set, by setting its bit in the bitmap of its history segment.
-    fn add(&mut self, history: &History, id: ChangeId) -> Checked<()> {
-        let RecordLocation { segment_number, records, record_index, .. } =
-            history.replaced_version(id)?;
-        self.bitmaps.resize_with(self.bitmaps.len().max(segment_number + 1), Vec::new);
-        let bits = &mut self.bitmaps[segment_number];
-        bits.resize(records.len().div_ceil(64), 0);
-        bits[record_index / 64] |= 1 << (record_index % 64);
+    /// Moves the key versions of `batch` into the set: sets the bit of each in the bitmap of its history segment.
+    fn add_all(&mut self, history: &History, batch: &mut Vec<ChangeId>) -> Checked<()> {
+        for id in batch.drain(..) {
+            let RecordLocation { segment_number, records, record_index, .. } =
+                history.replaced_version(id)?;
+            self.bitmaps.resize_with(self.bitmaps.len().max(segment_number + 1), Vec::new);
+            let bits = &mut self.bitmaps[segment_number];
+            bits.resize(records.len().div_ceil(64), 0);
+            bits[record_index / 64] |= 1 << (record_index % 64);
+        }
         Ok(())
     }
 

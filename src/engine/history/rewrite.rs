@@ -7,6 +7,10 @@ use super::segment::{REVISION_SPAN_MAX, SlotTable};
 use crate::damage::Checked;
 use crate::sizes::EngineSizes;
 
+/// Fewest small segments that are rewritten only to join them.
+const JOINED_SEGMENTS_MIN: usize = 4;
+
+#[derive(Default)]
 pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<HistoryPart>,
     /// The position in `inputs` of the segment that is being copied.
@@ -20,13 +24,7 @@ pub(crate) struct Rewrite {
 
 impl Rewrite {
     pub(crate) fn new(inputs: &[HistoryPart]) -> Self {
-        Self {
-            inputs: inputs.to_vec(),
-            input_index: 0,
-            next_record_index: 0,
-            read_ahead_offset: 0,
-            slot_table: SlotTable::default(),
-        }
+        Self { inputs: inputs.to_vec(), ..Self::default() }
     }
 
     /// How many leading segments of `parts` fit into one history file. At least one, unless `parts` is empty. A file is limited
@@ -46,9 +44,9 @@ impl Rewrite {
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
         let out_bytes_max = out.len().saturating_add(bytes);
         while let Some(part) = self.inputs.get(self.input_index) {
-            let records = part.segment.records();
+            let records = part.records();
             for index in
-                (self.next_record_index..records.len()).filter(|index| !part.is_dead(*index))
+                (self.next_record_index..records.len()).filter(|index| !records.is_dead(*index))
             {
                 if out.len() >= out_bytes_max {
                     self.next_record_index = index;
@@ -83,20 +81,17 @@ pub(crate) fn range_worth_rewriting(
     for first in 0..parts.len() {
         let fitting =
             &parts[first..first + Rewrite::count_fitting_one_file(&parts[first..], sizes)];
-        let candidates =
-            fitting.iter().take_while(|part| is_sparse(part) || is_small(part)).count();
+        let candidates = fitting.iter().take_while(|part| is_sparse(part) || is_small(part));
         let mut total_bytes = 0;
         let mut largest_bytes = 0;
-        let begins_sparse = is_sparse(&parts[first]);
         let mut chosen_count = 0;
-        for (position, part) in fitting[..candidates].iter().enumerate() {
+        for (count, part) in (1..).zip(candidates) {
             total_bytes += part.bytes_without_dead();
             largest_bytes = largest_bytes.max(part.bytes_without_dead());
-            // The range may end here if it begins and ends with a sparse segment, or if it has at least four segments and none
-            // has more than half of its bytes.
-            if begins_sparse && is_sparse(part) || position >= 3 && largest_bytes * 2 <= total_bytes
-            {
-                chosen_count = position + 1;
+            let frees_space = is_sparse(&parts[first]) && is_sparse(part);
+            let doubles_size = count >= JOINED_SEGMENTS_MIN && largest_bytes * 2 <= total_bytes;
+            if frees_space || doubles_size {
+                chosen_count = count;
             }
         }
         if chosen_count > 0 {

@@ -19,7 +19,17 @@ pub(crate) const REVISION_SPAN_MAX: i64 = u32::MAX as i64;
 /// Approximate size of an index entry without its key.
 pub(super) const INDEX_ENTRY_OVERHEAD_BYTES: u64 = 20;
 
-const CHECKSUM_BYTES: usize = 4;
+/// A sequential reader requests the slots from the disk in batches of this many.
+const SLOTS_PER_READ_AHEAD: usize = 8192;
+/// A search for a record interpolates this many probes before it bisects.
+const INTERPOLATED_PROBES: usize = 8;
+/// Cache lines to prefetch at the start of a record.
+const RECORD_LINES: usize = 8;
+/// Cache lines to prefetch at the estimated slot of a record.
+const SLOT_LINES: usize = 2;
+
+/// Size of the checksum with which a record begins.
+pub(crate) const CHECKSUM_BYTES: usize = 4;
 /// The most bytes of a record before its key: the checksum and four varints.
 const RECORD_HEAD_BYTES_MAX: usize = CHECKSUM_BYTES + 4 * 10;
 const IS_LIVE: u64 = 1;
@@ -113,14 +123,42 @@ pub(crate) fn bytes_in_history_and_index(record_bytes: usize, key_bytes: usize) 
     (record_bytes + SLOT_BYTES + key_bytes) as u64 + INDEX_ENTRY_OVERHEAD_BYTES
 }
 
+/// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
+#[derive(Clone, Default)]
+pub(crate) struct DeadRecords {
+    /// A bit for each record of the segment, set if a compaction has removed the record.
+    pub(crate) bits: Vec<u64>,
+    pub(crate) count: u64,
+    /// Bytes that the compacted records take in the segment, including their entries in its table of record ids and offsets.
+    pub(crate) bytes: u64,
+}
+
+impl DeadRecords {
+    #[inline]
+    pub(super) fn has(&self, index: usize) -> bool {
+        self.bits[index / 64] >> (index % 64) & 1 != 0
+    }
+}
+
+/// A decoded entry of a segment's table of records.
+struct RecordSlot {
+    /// The record's revision minus the segment's first.
+    revision_distance: u32,
+    sub: u32,
+    record_end: u32,
+}
+
 /// Read access to the records of a segment, or of the write buffer.
 #[derive(Clone, Copy)]
 pub(crate) struct Records<'a> {
     first_revision: Revision,
+    last_id: ChangeId,
     data: &'a [u8],
     slots: &'a [[u8; SLOT_BYTES]],
     /// The file that has the records. `None` if they are in the heap.
     file: Option<&'a Blob>,
+    /// The records that compactions have removed. `None` if there are none.
+    dead: Option<&'a DeadRecords>,
 }
 
 impl<'a> Records<'a> {
@@ -128,26 +166,36 @@ impl<'a> Records<'a> {
         self.slots.len()
     }
 
+    /// Whether a compaction has removed record `index`.
+    #[inline]
+    pub(crate) fn is_dead(&self, index: usize) -> bool {
+        self.dead.is_some_and(|dead| dead.has(index))
+    }
+
     #[cold]
     fn damage(&self, offset: usize, what: &str) -> Box<Damage> {
         self.file.unwrap_or(&Blob::in_memory(Vec::new())).damage(offset, what)
     }
 
-    /// Reads entry `index` of the segment's table of records: [revision minus the segment's first, `sub`, record's end offset].
+    /// Reads entry `index` of the segment's table of records.
     #[inline(always)]
-    fn slot(&self, index: usize) -> Checked<[u32; 3]> {
+    fn slot(&self, index: usize) -> Checked<RecordSlot> {
         if let Some(file) = self.file {
             let offset = self.data.len() + index * SLOT_BYTES;
             // This read only verifies the page's checksum: unlike a record, a slot has none.
             file.read(offset..offset + SLOT_BYTES)?;
         }
         let (numbers, _) = self.slots[index].as_chunks();
-        Ok([0, 1, 2].map(|number| u32::from_le_bytes(numbers[number])))
+        Ok(RecordSlot {
+            revision_distance: u32::from_le_bytes(numbers[0]),
+            sub: u32::from_le_bytes(numbers[1]),
+            record_end: u32::from_le_bytes(numbers[2]),
+        })
     }
 
     #[inline(always)]
     pub(crate) fn id(&self, index: usize) -> Checked<ChangeId> {
-        let [revision_distance, sub, _] = self.slot(index)?;
+        let RecordSlot { revision_distance, sub, .. } = self.slot(index)?;
         Ok(ChangeId {
             revision: Revision(self.first_revision.0.saturating_add(revision_distance.into())),
             sub,
@@ -157,8 +205,8 @@ impl<'a> Records<'a> {
     /// The byte range of record `index` in the segment.
     #[inline]
     pub(crate) fn byte_range(&self, index: usize) -> Checked<Range<usize>> {
-        let begin = if index == 0 { 0 } else { self.slot(index - 1)?[2] };
-        Ok(begin as usize..self.slot(index)?[2] as usize)
+        let begin = if index == 0 { 0 } else { self.slot(index - 1)?.record_end };
+        Ok(begin as usize..self.slot(index)?.record_end as usize)
     }
 
     /// Verifies the checksum of record `index`, and returns the decoded change and the record's bytes.
@@ -171,43 +219,43 @@ impl<'a> Records<'a> {
         change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
     }
 
-    /// Returns record `index` as (decoded change, verified bytes), and starts read-ahead of the following records.
+    /// Verifies and decodes record `index`, and starts read-ahead of the following records.
     #[inline]
-    pub(crate) fn read_sequentially(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
+    pub(crate) fn read_sequentially(&self, index: usize) -> Checked<HistoryChange<'a>> {
         if let Some(file) = self.file {
             let record_range = self.byte_range(index)?;
             let slot_offset = self.data.len() + index * SLOT_BYTES;
             file.read_ahead(record_range.start, record_range.end);
-            // The table of ids and offsets follows all records, so read it ahead separately, two batches of 8192 entries at a
-            // time.
-            if index.is_multiple_of(8192) {
-                file.prefetch_from_disk(slot_offset..slot_offset + 2 * 8192 * SLOT_BYTES);
+            // The table of ids and offsets follows all records, so read it ahead separately, two batches at a time.
+            if index.is_multiple_of(SLOTS_PER_READ_AHEAD) {
+                file.prefetch_from_disk(
+                    slot_offset..slot_offset + 2 * SLOTS_PER_READ_AHEAD * SLOT_BYTES,
+                );
             }
         }
-        self.read(index)
+        self.read(index).map(|(change, _)| change)
     }
 
     /// Prefetches the beginning of a record into the CPU's cache.
     #[inline]
     pub(crate) fn prefetch_record(&self, range: Range<usize>) {
-        prefetch_lines(self.data.get(range).unwrap_or_default(), 8);
+        prefetch_lines(self.data.get(range).unwrap_or_default(), RECORD_LINES);
     }
 
-    /// Prefetches into the CPU's cache the part of the segment's table of record offsets where change `id` probably is. `last_id`
-    /// is the id of the segment's last change.
+    /// Prefetches into the CPU's cache the part of the segment's table of record offsets where change `id` probably is.
     #[inline]
-    pub(crate) fn prefetch_slot(&self, id: ChangeId, last_id: ChangeId) {
+    pub(crate) fn prefetch_slot(&self, id: ChangeId) {
         let estimated_index = id.revision.0.saturating_sub(self.first_revision.0) as f64
-            * self.records_per_revision(last_id);
+            * self.records_per_revision();
         let slots =
             self.slots.get((estimated_index as usize).saturating_sub(1)..).unwrap_or_default();
-        prefetch_lines(slots.as_flattened(), 2);
+        prefetch_lines(slots.as_flattened(), SLOT_LINES);
     }
 
-    /// The segment's average number of records per revision. `last_id` is the id of its last change.
+    /// The segment's average number of records per revision.
     #[inline]
-    fn records_per_revision(&self, last_id: ChangeId) -> f64 {
-        self.len() as f64 / (last_id.revision.0 - self.first_revision.0 + 1) as f64
+    fn records_per_revision(&self) -> f64 {
+        self.len() as f64 / (self.last_id.revision.0 - self.first_revision.0 + 1) as f64
     }
 
     /// Asks the kernel to read the bytes `range` of the segment into the page cache. Does nothing for records in the heap.
@@ -218,23 +266,23 @@ impl<'a> Records<'a> {
     }
 
     /// Counts the segment's records before change `id`. The first probes interpolate, since revisions are mostly spread evenly.
-    /// Later ones bisect. `last_id` is the id of the segment's last change.
+    /// Later ones bisect.
     #[inline]
-    pub(crate) fn count_before(&self, id: ChangeId, last_id: ChangeId) -> Checked<usize> {
-        if id > last_id {
+    pub(crate) fn count_before(&self, id: ChangeId) -> Checked<usize> {
+        if id > self.last_id {
             return Ok(self.len());
         }
         if id.revision < self.first_revision {
             return Ok(0);
         }
-        let records_per_revision = self.records_per_revision(last_id);
+        let records_per_revision = self.records_per_revision();
         let mut low = 0;
         let mut high = self.len();
         let mut estimated_index =
             (id.revision.0 - self.first_revision.0) as f64 * records_per_revision;
         let mut probes = 0;
         while low < high {
-            let middle = if probes < 8 {
+            let middle = if probes < INTERPOLATED_PROBES {
                 (estimated_index as usize).clamp(low, high - 1)
             } else {
                 (low + high) / 2
@@ -249,14 +297,12 @@ impl<'a> Records<'a> {
                 high = middle;
             }
             // Estimate the next probe from the signed distance to `id`: in revisions, or within one revision in sub revisions.
-            let revision_distance = (id.revision.0 - probed_id.revision.0) as f64;
-            let sub_distance = if revision_distance == 0.0 {
-                f64::from(id.sub) - f64::from(probed_id.sub)
-            } else {
-                0.0
+            let distance = match id.revision.0 - probed_id.revision.0 {
+                0 => f64::from(id.sub) - f64::from(probed_id.sub),
+                revisions => revisions as f64 * records_per_revision,
             };
-            estimated_index =
-                middle as f64 + 0.5 + revision_distance * records_per_revision + sub_distance;
+            // Adding 0.5 makes the conversion to an index round to the nearest one.
+            estimated_index = middle as f64 + 0.5 + distance;
             probes += 1;
         }
         Ok(low)
@@ -265,7 +311,7 @@ impl<'a> Records<'a> {
 
 pub(crate) struct Segment {
     pub(crate) blob: Blob,
-    record_count: usize,
+    pub(crate) record_count: usize,
     pub(crate) first_id: ChangeId,
     pub(crate) last_id: ChangeId,
 }
@@ -284,7 +330,7 @@ impl Segment {
         let first = ChangeId::first_of(first_revision);
         let mut segment =
             Self { blob, record_count: count as usize, first_id: first, last_id: first };
-        let records = segment.records();
+        let records = segment.records(None);
         let first = records.id(0)?;
         let last = records.id(records.len() - 1)?;
         if first.revision != first_revision || last < first {
@@ -303,14 +349,22 @@ impl Segment {
     }
 
     /// Splits the segment into its records and the table of their ids and offsets. Checksums are verified when these are read.
+    /// `dead` has the records that compactions have removed, if any.
     #[inline]
-    pub(crate) fn records(&self) -> Records<'_> {
+    pub(super) fn records<'a>(&'a self, dead: Option<&'a DeadRecords>) -> Records<'a> {
         let footer_offset = self.blob.len() - FOOTER_BYTES;
         let body =
             self.blob.read_unverified(0..footer_offset).expect("invariant: it is within the body");
         let (data, slots) = body.split_at(footer_offset - self.record_count * SLOT_BYTES);
         let file = self.blob.file_id().map(|_| &self.blob);
-        Records { first_revision: self.first_id.revision, data, slots: slots.as_chunks().0, file }
+        Records {
+            first_revision: self.first_id.revision,
+            last_id: self.last_id,
+            data,
+            slots: slots.as_chunks().0,
+            file,
+            dead,
+        }
     }
 }
 
@@ -401,14 +455,20 @@ impl RecordBuffer {
     /// Turns the buffered records into a segment's bytes by appending the table of their offsets. The result takes the buffer's
     /// allocation, so nothing is copied.
     pub(crate) fn take_as_segment(&mut self) -> Vec<u8> {
-        let mut body = std::mem::take(&mut self.data);
-        self.slot_table.finish(&mut body);
-        body
+        self.slot_table.finish(&mut self.data);
+        std::mem::take(&mut self.data)
     }
 
     pub(crate) fn records(&self) -> Records<'_> {
-        let SlotTable { slots, first_id, .. } = &self.slot_table;
-        Records { first_revision: first_id.revision, data: &self.data, slots, file: None }
+        let SlotTable { slots, first_id, last_id, .. } = &self.slot_table;
+        Records {
+            first_revision: first_id.revision,
+            last_id: *last_id,
+            data: &self.data,
+            slots,
+            file: None,
+            dead: None,
+        }
     }
 }
 

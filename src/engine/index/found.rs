@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use urd_base::ids::Revision;
 
-use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::run::filter::KeyHash;
 use crate::run::{IndexEntry, Residence, Run, descend, newest_entries};
@@ -27,8 +26,8 @@ pub struct CachedLookUps {
 struct CachedKey {
     key_range: Range<usize>,
     payload_end: usize,
-    /// The key's newest change: (its id, whether the key exists after it, whether it existed before). `None` for an unknown key.
-    entry: Option<(ChangeId, bool, bool)>,
+    /// The key's newest entry, without its key and payload. `None` for an unknown key.
+    entry: Option<IndexEntry<'static>>,
 }
 
 /// The cached look-up of one key. The default says nothing about the key, so all runs must be searched.
@@ -57,14 +56,8 @@ impl CachedLookUps {
             return None;
         }
         let payload = &self.keys_and_payloads[cached.key_range.end..cached.payload_end];
-        let entry = |(id, is_live, was_live)| IndexEntry {
-            key: cached_key,
-            id,
-            is_live,
-            was_live,
-            payload,
-        };
-        Some(CachedEntry { since_revision: self.since_revision, entry: cached.entry.map(entry) })
+        let entry = cached.entry.map(|entry| IndexEntry { key: cached_key, payload, ..entry });
+        Some(CachedEntry { since_revision: self.since_revision, entry })
     }
 
     /// Looks up a few dozen keys in an index's `runs`, to speed up later writes of them. `index_identity` identifies that index.
@@ -84,7 +77,13 @@ impl CachedLookUps {
             keys_and_payloads.extend_from_slice(key);
             let key_range = begin..keys_and_payloads.len();
             keys_and_payloads.extend_from_slice(entry.map_or(&[], |entry| entry.payload));
-            let entry = entry.map(|it| (it.id, it.is_live, it.was_live));
+            let entry = entry.map(|IndexEntry { id, is_live, was_live, .. }| IndexEntry {
+                key: &[],
+                id,
+                is_live,
+                was_live,
+                payload: &[],
+            });
             keys.push(CachedKey { key_range, payload_end: keys_and_payloads.len(), entry });
         })?;
         Ok(Self {

@@ -12,7 +12,7 @@ use super::Index;
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::unwrap_heap_read;
-use crate::run::{IndexEntry, Merge, Run};
+use crate::run::{IndexEntry, Merge, Run, total_bytes};
 use crate::sizes::EngineSizes;
 
 /// The write buffer becomes a run at this size, even with fewer than [`EngineSizes::buffer_entries`] entries.
@@ -93,30 +93,13 @@ impl Index {
         if self.buffer_slots.is_empty() {
             return;
         }
-        let step_bytes =
-            (self.buffer_cells.len() * MERGE_BYTES_PER_NEW_BYTE).max(sizes.merge_step_bytes);
-        merges.unfinished.retain_mut(|(merge, out)| {
-            let is_complete = unwrap_heap_read(merge.step(step_bytes, out));
-            if is_complete {
-                RarePath::MergeInSteps.mark();
-                self.replace_runs(&merge.inputs, open_run_in_memory(std::mem::take(out)));
-            }
-            !is_complete
-        });
-        // Only the runs from `first_unclaimed` on may be merged: earlier ones are in files, or are taken by a merge or a
-        // checkpoint.
-        let last_claimed = merges.unfinished.last().and_then(|(merge, _)| merge.inputs.last());
-        let last_claimed = last_claimed
-            .or(merges.last_frozen_run.as_ref())
-            .and_then(|last| self.position_of_run(last));
-        let first_unclaimed = last_claimed.map_or(0, |last| last + 1).max(self.runs_in_files());
+        self.advance_merges(merges, sizes);
         // Estimate the size of the buffer as a run, and let it count as the newest run in the choice of the runs to merge.
         let buffer_run_bytes = (self.buffer_cells.len() + 4 * self.buffer_slots.len() + 128) as u64;
-        let run_bytes = self.runs[first_unclaimed..].iter().map(|run| run.blob.stored_bytes());
+        let run_bytes = self.unclaimed_runs(merges).iter().map(|run| run.blob.stored_bytes());
         let first_to_merge = self.runs.len()
             - run_count_to_merge(run_bytes.chain([buffer_run_bytes])).saturating_sub(1);
-        let bytes_to_merge: u64 =
-            self.runs[first_to_merge..].iter().map(|run| run.blob.stored_bytes()).sum();
+        let bytes_to_merge = total_bytes(&self.runs[first_to_merge..]);
         // Merge the buffer with the runs from `first_to_merge` on at once if they are small. Otherwise begin a merge in steps
         // below.
         let first_merged_now = if bytes_to_merge <= sizes.merge_at_once_bytes {
@@ -130,18 +113,41 @@ impl Index {
             compacted_before,
         )));
         self.runs.truncate(first_merged_now);
-        if !run.is_empty() {
-            self.runs.push(Arc::new(run));
-        }
+        self.runs.extend(run.unless_empty());
         self.buffer_slots.clear();
         self.buffer_cells.clear();
         self.buffer_cells.shrink_to(2 * BUFFER_BYTES_MAX);
         if first_merged_now > first_to_merge {
-            let merge = Merge::new(self.runs[first_to_merge..].to_vec(), compacted_before, true);
+            let has_filter = true;
+            let merge =
+                Merge::new(self.runs[first_to_merge..].to_vec(), compacted_before, has_filter);
             merges
                 .unfinished
                 .push((merge, Vec::with_capacity((bytes_to_merge + buffer_run_bytes) as usize)));
         }
+    }
+
+    /// Takes a step in each unfinished merge, in proportion to the write buffer's size. A complete merge replaces its inputs.
+    fn advance_merges(&mut self, merges: &mut MemoryMerges, sizes: &EngineSizes) {
+        let step_bytes =
+            (self.buffer_cells.len() * MERGE_BYTES_PER_NEW_BYTE).max(sizes.merge_step_bytes);
+        merges.unfinished.retain_mut(|(merge, out)| {
+            let is_complete = unwrap_heap_read(merge.step(step_bytes, out));
+            if is_complete {
+                RarePath::MergeInSteps.mark();
+                self.replace_runs(&merge.inputs, open_run_in_memory(std::mem::take(out)));
+            }
+            !is_complete
+        });
+    }
+
+    /// The newest runs, which a merge in memory may take. Earlier ones are in files, or are taken by a merge or a checkpoint.
+    fn unclaimed_runs(&self, merges: &MemoryMerges) -> &[Arc<Run>] {
+        let last_merged = merges.unfinished.last().and_then(|(merge, _)| merge.inputs.last());
+        let last_claimed = last_merged
+            .or(merges.last_frozen_run.as_ref())
+            .and_then(|last| self.position_of_run(last));
+        &self.runs[last_claimed.map_or(0, |last| last + 1).max(self.runs_in_files())..]
     }
 
     pub(crate) fn position_of_run(&self, run: &Arc<Run>) -> Option<usize> {
@@ -157,8 +163,8 @@ impl Index {
             run.footer.live_key_delta, live_key_delta,
             "invariant: a merge keeps the number of keys"
         );
-        let new = if run.is_empty() { None } else { Some(Arc::new(run)) };
-        let old = self.runs.splice(first_position..first_position + inputs.len(), new);
+        let old =
+            self.runs.splice(first_position..first_position + inputs.len(), run.unless_empty());
         assert!(
             old.zip(inputs).all(|(old, input)| Arc::ptr_eq(&old, input)),
             "invariant: the inputs of a merge are adjacent"

@@ -20,6 +20,17 @@ pub(super) fn leaf_end(offset: usize) -> usize {
     (offset + PAGE_BYTES / 2).next_multiple_of(PAGE_BYTES)
 }
 
+/// Shortens a leaf's `first` entry for the parent node, to the shortest prefix of its key that sorts after `previous_key`, the
+/// last key of the previous leaf (`None` for the first leaf). If both keys are equal, the whole key and the change id are needed.
+fn shortest_separator<'a>(previous_key: Option<&[u8]>, first: IndexEntry<'a>) -> IndexEntry<'a> {
+    let key_bytes =
+        previous_key.map_or(0, |previous| common_prefix_length(previous, first.key) + 1);
+    match first.key.get(..key_bytes) {
+        Some(key) => IndexEntry { key, id: ChangeId::MAX, ..first },
+        None => first,
+    }
+}
+
 /// The unfinished, rightmost node of one level of the B-tree.
 struct Level {
     node: NodeBuilder,
@@ -112,17 +123,7 @@ impl RunBuilder {
             for hash in self.pending_hashes.drain(..) {
                 hash.add_to(&mut self.filter);
             }
-            // The parent node needs only the shortest prefix of this leaf's first key that sorts after the previous leaf's last
-            // key. If both keys are equal, it needs the whole key and the change id.
-            let common_prefix_bytes = self
-                .previous_leaf_last_key
-                .as_ref()
-                .map(|last| common_prefix_length(last, first_entry.key));
-            if common_prefix_bytes != Some(first_entry.key.len()) {
-                first_entry.key =
-                    &first_entry.key[..common_prefix_bytes.map_or(0, |bytes| bytes + 1)];
-                first_entry.id = ChangeId::MAX;
-            }
+            first_entry = shortest_separator(self.previous_leaf_last_key.as_deref(), first_entry);
             let last = current.node.entry(current.node.len() - 1);
             last.key.clone_into(self.previous_leaf_last_key.get_or_insert_default());
         }

@@ -11,6 +11,15 @@ use crate::damage::Checked;
 /// The cursor steps over at most this many entries of one key. For more, a seek from the root is cheaper.
 const STEPS_BEFORE_SEEK: usize = 8;
 
+/// The entry at which a scan of a whole run continues. The default is the run's first entry.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RunPosition {
+    /// The entry is in the first leaf at or after this byte offset.
+    node_offset: usize,
+    entry_index: usize,
+}
+
+#[derive(Default)]
 pub(crate) struct RunCursor<'a> {
     /// The run that the cursor reads. `None` if it reads a single leaf outside any run, such as the index's write buffer.
     pub(crate) run: Option<&'a Run>,
@@ -32,39 +41,30 @@ impl<'a> RunCursor<'a> {
     /// A cursor over the index entries of `run`. Its leaf is empty, so it is at no entry until a seek loads one.
     #[inline]
     pub(crate) fn new(run: &'a Run) -> Self {
-        Self { run: Some(run), ..Self::of_leaf(RunNode::default()) }
+        Self { run: Some(run), ..Self::default() }
     }
 
     /// A cursor over a single leaf outside any run, such as the index's write buffer. It is at no entry before a seek or a load.
     #[inline]
     pub(crate) fn of_leaf(leaf: RunNode<'a>) -> Self {
-        Self {
-            run: None,
-            is_full_scan: false,
-            leaf,
-            entry_index: 0,
-            leaf_offset: 0,
-            next_node_offset: 0,
-            entry: None,
-            cell: &[],
-        }
+        Self { leaf, ..Self::default() }
     }
 
-    /// A cursor for a merge or a check, which read all of a run: it reads ahead, and verifies every page again. It begins at
-    /// entry `index` of the first leaf at or after the byte `offset`.
-    pub(super) fn for_full_scan(run: &'a Run, offset: usize, index: usize) -> Checked<Self> {
-        let mut cursor = Self { is_full_scan: true, next_node_offset: offset, ..Self::new(run) };
+    /// A cursor for a merge or a check, which read all of a run: it reads ahead, and verifies every page again.
+    pub(super) fn for_full_scan(run: &'a Run, from: RunPosition) -> Checked<Self> {
+        let mut cursor =
+            Self { is_full_scan: true, next_node_offset: from.node_offset, ..Self::new(run) };
         cursor.next_leaf()?;
-        cursor.entry_index = index;
+        cursor.entry_index = from.entry_index;
         cursor.load_entry()?;
         Ok(cursor)
     }
 
-    /// The `offset` and `index` with which [`RunCursor::for_full_scan`] continues at this cursor's entry.
-    pub(super) fn resume_position(&self) -> (usize, usize) {
+    /// The position with which [`RunCursor::for_full_scan`] continues at this cursor's entry.
+    pub(super) fn resume_position(&self) -> RunPosition {
         match self.entry {
-            Some(_) => (self.leaf_offset, self.entry_index),
-            None => (self.next_node_offset, 0),
+            Some(_) => RunPosition { node_offset: self.leaf_offset, entry_index: self.entry_index },
+            None => RunPosition { node_offset: self.next_node_offset, entry_index: 0 },
         }
     }
 

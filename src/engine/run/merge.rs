@@ -8,14 +8,15 @@ use std::sync::Arc;
 use urd_base::ids::Revision;
 
 use super::build::RunBuilder;
+use super::cursor::RunPosition;
 use super::{IndexEntry, Run, RunCursor, RunNode, RunQueue, filter, total_bytes, total_entries};
 use crate::damage::Checked;
 
 pub(crate) struct Merge {
     /// The runs to merge, the oldest first.
     pub(crate) inputs: Vec<Arc<Run>>,
-    /// Where the merge resumes in each input run: the byte offset of a node, and the index of the next entry in that node.
-    resume_positions: Vec<(usize, usize)>,
+    /// Where the merge resumes in each input run.
+    resume_positions: Vec<RunPosition>,
     builder: RunBuilder,
     compacted_before: Revision,
 }
@@ -26,14 +27,18 @@ impl Merge {
     pub(crate) fn new(inputs: Vec<Arc<Run>>, compacted_before: Revision, has_filter: bool) -> Self {
         let filter_bytes = if has_filter { filter::bytes_for(total_entries(&inputs)) } else { 0 };
         let builder = RunBuilder::new(filter_bytes, compacted_before);
-        Self { resume_positions: vec![(0, 0); inputs.len()], inputs, builder, compacted_before }
+        Self {
+            resume_positions: vec![RunPosition::default(); inputs.len()],
+            inputs,
+            builder,
+            compacted_before,
+        }
     }
 
     /// Merges about `bytes` of input entries, and appends the new run's next bytes to `out`. True once the merge is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
         let inputs = self.inputs.iter().zip(&self.resume_positions);
-        let cursors =
-            inputs.map(|(run, &(offset, index))| RunCursor::for_full_scan(run, offset, index));
+        let cursors = inputs.map(|(run, from)| RunCursor::for_full_scan(run, *from));
         let mut queue = RunQueue::new(cursors.collect::<Checked<_>>()?);
         let is_complete = merge(&mut queue, self.compacted_before, bytes, &mut self.builder, out)?;
         self.resume_positions = queue.cursors.iter().map(RunCursor::resume_position).collect();
@@ -48,7 +53,7 @@ impl Merge {
     ) -> Checked<Vec<u8>> {
         let mut cursors = runs
             .iter()
-            .map(|run| RunCursor::for_full_scan(run, 0, 0))
+            .map(|run| RunCursor::for_full_scan(run, RunPosition::default()))
             .collect::<Checked<Vec<_>>>()?;
         let mut leaf_cursor = RunCursor::of_leaf(leaf);
         leaf_cursor.load_entry()?;
@@ -104,19 +109,9 @@ impl Run {
     pub(crate) fn check(&self) -> Checked<()> {
         let mut builder =
             RunBuilder::new(self.footer.filter_bytes as usize, self.footer.compacted_before);
-        let mut cursor = RunCursor::for_full_scan(self, 0, 0)?;
+        let mut cursor = RunCursor::for_full_scan(self, RunPosition::default())?;
         let mut rebuilt = Vec::new();
         let mut compared_bytes = 0;
-        let mut compare_and_clear = |rebuilt: &mut Vec<u8>| {
-            if self.blob.read_reverified(compared_bytes..compared_bytes + rebuilt.len())?
-                != &rebuilt[..]
-            {
-                return Err(self.blob.damage(compared_bytes, "the nodes do not match the entries"));
-            }
-            compared_bytes += rebuilt.len();
-            rebuilt.clear();
-            Ok(compared_bytes)
-        };
         let mut previous: Option<IndexEntry<'_>> = None;
         while let Some(entry) = cursor.entry {
             let is_in_order =
@@ -127,15 +122,25 @@ impl Run {
             }
             builder.push(&entry, None, &mut rebuilt);
             if !rebuilt.is_empty() {
-                compare_and_clear(&mut rebuilt)?;
+                compared_bytes = self.expect_bytes(compared_bytes, &rebuilt)?;
+                rebuilt.clear();
             }
             previous = Some(entry);
             cursor.next_entry()?;
         }
         builder.finish(&mut rebuilt);
-        if compare_and_clear(&mut rebuilt)? != self.blob.len() {
+        if self.expect_bytes(compared_bytes, &rebuilt)? != self.blob.len() {
             return Err(self.blob.damage(self.nodes_end(), "the run is longer than its entries"));
         }
         Ok(())
+    }
+
+    /// Fails unless the run has the bytes `expected` at `offset`. Returns the offset after them.
+    fn expect_bytes(&self, offset: usize, expected: &[u8]) -> Checked<usize> {
+        let end = offset + expected.len();
+        if self.blob.read_reverified(offset..end)? != expected {
+            return Err(self.blob.damage(offset, "the nodes do not match the entries"));
+        }
+        Ok(end)
     }
 }

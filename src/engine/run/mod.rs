@@ -75,30 +75,27 @@ impl Footer {
 
     /// Parses the footer of a run: ten numbers of 8 bytes. `None` if `input` is too short.
     fn decode(mut input: ByteReader<'_>) -> Option<Self> {
-        let [
-            entry_count,
-            live_key_delta,
-            oldest_revision,
-            newest_revision,
-            compacted_before,
-            root_offset,
-            height,
-            nodes_end,
-            filter_bytes,
-            creations_and_deletions,
-        ] = input.numbers()?;
         Some(Self {
-            entry_count,
-            live_key_delta: live_key_delta.cast_signed(),
-            oldest_revision: decode_revision(oldest_revision),
-            newest_revision: decode_revision(newest_revision),
-            compacted_before: decode_revision(compacted_before),
-            root_offset,
-            height,
-            nodes_end,
-            filter_bytes,
-            creations_and_deletions,
+            entry_count: input.u64()?,
+            live_key_delta: input.u64()?.cast_signed(),
+            oldest_revision: decode_revision(input.u64()?),
+            newest_revision: decode_revision(input.u64()?),
+            compacted_before: decode_revision(input.u64()?),
+            root_offset: input.u64()?,
+            height: input.u64()?,
+            nodes_end: input.u64()?,
+            filter_bytes: input.u64()?,
+            creations_and_deletions: input.u64()?,
         })
+    }
+
+    /// Whether the nodes and a filter of whole blocks fit in `bytes_before_footer`, and the counts fit the nodes.
+    fn fits(&self, bytes_before_footer: u64) -> bool {
+        self.nodes_end <= bytes_before_footer
+            && self.filter_bytes <= bytes_before_footer - self.nodes_end
+            && self.filter_bytes.is_multiple_of(filter::BLOCK_BYTES as u64)
+            && self.entry_count <= self.nodes_end
+            && self.live_key_delta.unsigned_abs() <= self.entry_count
     }
 }
 
@@ -155,17 +152,17 @@ pub(crate) fn total_entries(runs: &[Arc<Run>]) -> u64 {
 impl Run {
     /// Opens a run (an immutable B-tree of index entries): reads its footer, and checks that the sizes there fit `blob`.
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
-        let footer = Footer::decode(blob.footer(FOOTER_BYTES)?).filter(|footer| {
-            let bytes_before_footer = (blob.len() - FOOTER_BYTES) as u64;
-            footer.nodes_end <= bytes_before_footer
-                && footer.filter_bytes <= bytes_before_footer - footer.nodes_end
-                && footer.filter_bytes.is_multiple_of(filter::BLOCK_BYTES as u64)
-                && footer.entry_count <= footer.nodes_end
-                && footer.live_key_delta.unsigned_abs() <= footer.entry_count
-        });
-        let footer =
-            footer.ok_or_else(|| blob.damage(blob.len(), "the run's footer is invalid"))?;
-        Ok(Self { blob, footer })
+        match Footer::decode(blob.footer(FOOTER_BYTES)?) {
+            Some(footer) if footer.fits((blob.len() - FOOTER_BYTES) as u64) => {
+                Ok(Self { blob, footer })
+            }
+            _ => Err(blob.damage(blob.len(), "the run's footer is invalid")),
+        }
+    }
+
+    /// The run as an index holds it. `None` if it has no entries: such a run has no root to search.
+    pub(crate) fn unless_empty(self) -> Option<Arc<Self>> {
+        if self.is_empty() { None } else { Some(Arc::new(self)) }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -192,9 +189,17 @@ impl Run {
         Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
     }
 
+    /// The B-tree node at `offset`, and the next node's offset.
     #[inline]
     fn node(&self, offset: usize) -> Checked<(RunNode<'_>, usize)> {
         self.read_node_with(offset, Blob::read)
+    }
+
+    /// The byte offset of the child in which a search for `(key, id)` continues after the branch at `branch_offset`.
+    #[inline(always)]
+    fn child_offset(&self, branch_offset: usize, key: &[u8], id: ChangeId) -> Checked<usize> {
+        let (branch, _) = self.node(branch_offset)?;
+        Ok(ChildPointer::decode(&branch, branch.child_index_for(key, id)?)?.offset as usize)
     }
 
     /// The byte offset of the B-tree leaf in which the entry `(key, id)` belongs. The leaf itself is not read.
@@ -202,9 +207,7 @@ impl Run {
     fn leaf_offset_of(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
         let mut offset = self.footer.root_offset as usize;
         for _ in 0..self.footer.height {
-            let (branch, _) = self.node(offset)?;
-            offset =
-                ChildPointer::decode(&branch, branch.child_index_for(key, id)?)?.offset as usize;
+            offset = self.child_offset(offset, key, id)?;
             self.prefetch_slots(offset);
         }
         Ok(offset)

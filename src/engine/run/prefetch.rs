@@ -11,7 +11,7 @@ use urd_wal::disk::ring;
 use super::build::leaf_end;
 use super::filter::{BLOCK_BYTES, KeyHash};
 use super::node::BRANCH_BYTES;
-use super::{ChildPointer, IndexEntry, Run, RunNode, find_newest};
+use super::{IndexEntry, Run, RunNode, find_newest};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
 use crate::damage::Checked;
@@ -69,10 +69,7 @@ impl<'r> Descent<'r, '_> {
     fn step_down(&mut self, residence: Residence) -> Checked<()> {
         let run =
             self.candidate_runs.last().expect("invariant: a descent with levels left is in a run");
-        let (branch, _) = run.node(self.node_offset)?;
-        let offset =
-            ChildPointer::decode(&branch, branch.child_index_for(self.key, ChangeId::MAX)?)?.offset
-                as usize;
+        let offset = run.child_offset(self.node_offset, self.key, ChangeId::MAX)?;
         self.node_offset = offset;
         self.levels_left -= 1;
         match residence {

@@ -253,3 +253,17 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
         }
     }
 }
+
+#[test]
+fn a_negative_revision_is_before_all_changes() {
+    let mut engine = Engine::new();
+    write(&mut engine, &mut 0, b"a", Some(b"1"));
+    let snapshot = engine.publish();
+    for id in [Revision(-1), Revision(i64::MIN)].map(ChangeId::last_of) {
+        assert_eq!(snapshot.find(b"a", id).unwrap(), None);
+        assert_eq!(snapshot.record(id), None);
+        assert_eq!(snapshot.changes(id).unwrap().count(), 1);
+        let count = snapshot.count_at(&mut CountProgress::default(), b"", None, id, &mut 10);
+        assert_eq!(count.unwrap(), Some(0));
+    }
+}

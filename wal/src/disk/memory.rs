@@ -23,7 +23,7 @@
 
 mod random;
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
@@ -486,6 +486,12 @@ impl Content {
         Content::write_at(&mut self.visible, write.offset, &write.data);
     }
 
+    /// The numbers of the writes that are complete, but not durable.
+    fn completed_writes(&self) -> Vec<u64> {
+        let completed = self.unsynced.iter().filter(|write| write.progress == Progress::Done);
+        completed.map(|write| write.number).collect()
+    }
+
     /// The file's bytes after a power cut: the durable ones, plus those sectors of the unsynced writes that `survival` keeps.
     fn after_crash(mut self, survival: Survival, random: &mut Random) -> Vec<u8> {
         for write in std::mem::take(&mut self.unsynced) {
@@ -646,6 +652,11 @@ impl Disk for MemoryDisk {
 }
 
 impl MemoryFile {
+    /// The file's contents. The whole disk is borrowed until the result is dropped.
+    fn content(&self) -> RefMut<'_, Content> {
+        RefMut::map(self.state.borrow_mut(), |state| state.files.entry(self.inode).or_default())
+    }
+
     /// Begins a simulated write: applies an injected fault, checks the free space, and draws the latency in polls. From here on a
     /// power cut may keep any part of the write.
     fn submit(&self, mut offset: u64, mut data: Vec<u8>) -> io::Result<Submitted> {
@@ -686,9 +697,8 @@ impl MemoryFile {
 
     /// Completes a write: makes it visible to readers, and durable if the file was opened for synchronous writes.
     fn finish(&self, number: u64) {
-        let mut state = self.state.borrow_mut();
-        let lies_about_durability = state.lies_about_durability;
-        let content = state.files.entry(self.inode).or_default();
+        let lies_about_durability = self.state.borrow().lies_about_durability;
+        let mut content = self.content();
         // The write is gone if an injected fault has dropped it, or a truncation has cut it off.
         let Some(nth) = content.unsynced.iter().position(|write| write.number == number) else {
             return;
@@ -717,18 +727,16 @@ impl File for MemoryFile {
         Ok(length)
     }
 
-    /// Writes each `(offset, bytes)`, and never syncs on the way. An error has the offset of the failed piece.
+    /// Writes each `(offset, bytes)`, and never syncs on the way.
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
         _: usize,
-    ) -> Result<(), (u64, io::Error)> {
+    ) -> io::Result<()> {
         for (offset, bytes) in pieces {
             let length = bytes.len();
-            match self.write(offset, bytes).await {
-                Ok(written) if written == length => {}
-                Ok(_) => return Err((offset, io::ErrorKind::WriteZero.into())),
-                Err(error) => return Err((offset, error)),
+            if self.write(offset, bytes).await? != length {
+                return Err(io::ErrorKind::WriteZero.into());
             }
         }
         Ok(())
@@ -737,18 +745,12 @@ impl File for MemoryFile {
     /// Makes durable the writes that were complete when the sync began, and the length that the file had then. Writes that
     /// complete during its simulated latency stay unsynced.
     async fn sync(&self) -> io::Result<()> {
-        let (to_sync, file_bytes, polls) = {
-            let mut state = self.state.borrow_mut();
-            state.begin_operation_or_fail()?;
-            let content = state.files.entry(self.inode).or_default();
-            let completed =
-                content.unsynced.iter().filter(|write| write.progress == Progress::Done);
-            let to_sync: Vec<u64> = completed.map(|write| write.number).collect();
-            (to_sync, content.visible.len(), state.draw_sync_polls())
-        };
+        self.state.borrow_mut().begin_operation_or_fail()?;
+        let to_sync = self.content().completed_writes();
+        let file_bytes = self.content().visible.len();
+        let polls = self.state.borrow_mut().draw_sync_polls();
         simulate_latency(&self.state, polls).await;
-        let mut state = self.state.borrow_mut();
-        let content = state.files.entry(self.inode).or_default();
+        let content = &mut *self.content();
         for write in content.unsynced.extract_if(.., |write| to_sync.contains(&write.number)) {
             Content::write_at(&mut content.durable, write.offset, &write.data);
         }
@@ -763,24 +765,18 @@ impl File for MemoryFile {
     async fn allocate(&self, bytes: u64) -> io::Result<()> {
         self.state.borrow_mut().begin_operation_or_fail()?;
         hang_if_power_is_cut(&self.state).await;
-        let mut state = self.state.borrow_mut();
-        let old_bytes = state.length(&self.inode);
-        state.check_space(bytes.saturating_sub(old_bytes))?;
-        let content = state.files.entry(self.inode).or_default();
-        Content::lengthen(&mut content.visible, old_bytes.max(bytes) as usize);
+        let old_bytes = self.content().visible.len() as u64;
+        self.state.borrow().check_space(bytes.saturating_sub(old_bytes))?;
+        Content::lengthen(&mut self.content().visible, old_bytes.max(bytes) as usize);
         Ok(())
     }
 
     /// Shortens the file to `bytes`, durably at once. Drops the unsynced writes that end beyond that length.
     async fn truncate(&self, bytes: u64) -> io::Result<()> {
         self.state.borrow_mut().begin_operation_or_fail()?;
-        {
-            let mut state = self.state.borrow_mut();
-            let content = state.files.entry(self.inode).or_default();
-            content.visible.truncate(bytes as usize);
-            content.durable.truncate(bytes as usize);
-            content.unsynced.retain(|write| write.offset + write.data.len() <= bytes as usize);
-        }
+        self.content().visible.truncate(bytes as usize);
+        self.content().durable.truncate(bytes as usize);
+        self.content().unsynced.retain(|write| write.offset + write.data.len() <= bytes as usize);
         hang_if_power_is_cut(&self.state).await;
         Ok(())
     }

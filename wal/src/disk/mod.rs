@@ -117,13 +117,13 @@ pub trait File: 'static {
     /// Writes the buffer at `offset` and returns how many bytes were written.
     fn write(&self, offset: u64, buffer: Self::Buffer) -> impl Future<Output = io::Result<usize>>;
 
-    /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on another thread. An error has the
-    /// failed piece's offset. May sync after every `bytes_per_sync` bytes, so that no large flush delays writes to other files.
+    /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on another thread. May sync after
+    /// every `bytes_per_sync` bytes, so that no large flush delays writes to other files. Drops `pieces` before it completes.
     fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
         bytes_per_sync: usize,
-    ) -> impl Future<Output = Result<(), (u64, io::Error)>>;
+    ) -> impl Future<Output = io::Result<()>>;
 
     /// Makes all writes that have returned durable, the file's size included.
     fn sync(&self) -> impl Future<Output = io::Result<()>>;

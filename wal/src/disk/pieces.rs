@@ -9,25 +9,22 @@ use std::os::unix::fs::FileExt;
 use std::sync::mpsc;
 use std::thread;
 
-/// An I/O error with a file offset: that of the failed write, or of the last write before a failed `fdatasync`.
-pub(super) type FailedWrite = (u64, io::Error);
-
 /// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `bytes_per_sync` bytes. A shorter remainder is not
 /// synced.
 pub(super) fn write(
     file: &File,
     pieces: impl Iterator<Item = (u64, Vec<u8>)>,
     bytes_per_sync: usize,
-) -> Result<(), FailedWrite> {
-    let flush = |offset| file.sync_data().map_err(|error| (offset, error));
+) -> io::Result<()> {
     thread::scope(|scope| {
         // Requests an `fdatasync` from a second thread. With no buffer, a send blocks until the previous `fdatasync` has ended.
         let (flush_requests, received) = mpsc::sync_channel(0);
         let flusher = thread::Builder::new().name("urd-flush".to_owned());
-        let flusher = flusher.spawn_scoped(scope, move || received.into_iter().try_for_each(flush));
+        let flusher = flusher
+            .spawn_scoped(scope, move || received.into_iter().try_for_each(|()| file.sync_data()));
         let mut unflushed_bytes = 0;
         for (offset, bytes) in pieces {
-            file.write_all_at(&bytes, offset).map_err(|error| (offset, error))?;
+            file.write_all_at(&bytes, offset)?;
             unflushed_bytes += bytes.len();
             if unflushed_bytes < bytes_per_sync {
                 continue;
@@ -35,8 +32,8 @@ pub(super) fn write(
             unflushed_bytes = 0;
             if flusher.is_err() {
                 // The flush thread could not be started, so flush on this thread.
-                flush(offset)?;
-            } else if flush_requests.send(offset).is_err() {
+                file.sync_data()?;
+            } else if flush_requests.send(()).is_err() {
                 // The flush thread has ended with an error: stop writing, and return that error.
                 break;
             }
@@ -67,9 +64,10 @@ mod tests {
     fn a_failed_flush_is_reported() {
         // It takes writes, but cannot be flushed.
         let file = File::options().write(true).open("/dev/null").unwrap();
-        for (bytes_per_sync, offset) in [(250, 700), (1000, 0)] {
-            let (failed_at, error) = write(&file, pieces(), bytes_per_sync).unwrap_err();
-            assert_eq!((failed_at, error.kind()), (offset, io::ErrorKind::InvalidInput));
+        for bytes_per_sync in [250, 1000] {
+            let error = write(&file, pieces(), bytes_per_sync).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
         }
+        write(&file, pieces(), 1001).expect("a shorter remainder is not flushed");
     }
 }

@@ -87,15 +87,13 @@ impl File for PlainFile {
         Ok(buffer.len())
     }
 
-    /// Writes each `(offset, bytes)`, and never syncs on the way. An error has the offset of the failed piece.
+    /// Writes each `(offset, bytes)`, and never syncs on the way.
     async fn write_pieces(
         &self,
         mut pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
         _: usize,
-    ) -> Result<(), (u64, io::Error)> {
-        pieces.try_for_each(|(offset, bytes)| {
-            self.0.write_all_at(&bytes, offset).map_err(|error| (offset, error))
-        })
+    ) -> io::Result<()> {
+        pieces.try_for_each(|(offset, bytes)| self.0.write_all_at(&bytes, offset))
     }
 
     async fn sync(&self) -> io::Result<()> {

@@ -133,12 +133,12 @@ impl<T: Threads> File for RealFile<T> {
     }
 
     /// Computes and writes the pieces on a helper thread, with an `fdatasync` after every `bytes_per_sync`. Uses that thread's
-    /// io_uring where it can. An error has the offset of the failed piece.
+    /// io_uring where it can.
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
         bytes_per_sync: usize,
-    ) -> Result<(), (u64, io::Error)> {
+    ) -> io::Result<()> {
         let has_ring = self.disk.uses_ring();
         let write = move |file: &fs::File| match has_ring && ring::is_available() {
             true => ring::write_pieces(file, pieces, bytes_per_sync),

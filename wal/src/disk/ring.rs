@@ -17,8 +17,6 @@ use io_uring::{IoUring, opcode, squeue};
 use memmap2::MmapMut;
 use rustix::io::Errno;
 
-use super::pieces::FailedWrite;
-
 /// The most reads of one call of [`read_all`].
 const READS_MAX: usize = 128;
 const READ_BYTES_MAX: usize = 8192;
@@ -140,7 +138,7 @@ pub(super) fn write_pieces(
     file: &File,
     pieces: impl Iterator<Item = (u64, Vec<u8>)>,
     bytes_per_sync: usize,
-) -> Result<(), FailedWrite> {
+) -> io::Result<()> {
     RING.with_borrow_mut(|ring| {
         let ring = ring.as_mut().expect("invariant: the caller has checked that there is a ring");
         let mut writer = Writer { ring, file, in_flight: VecDeque::new(), first_piece_number: 0 };
@@ -166,8 +164,10 @@ struct Piece {
     offset: u64,
     bytes: Vec<u8>,
     flushes: bool,
-    /// The results of its write, and then of its flush.
-    results: Vec<io::Result<usize>>,
+    /// `None` until the write has completed.
+    write_result: Option<io::Result<usize>>,
+    /// `None` until the flush has completed. A flush that a failed write has cancelled may complete before that write.
+    flush_result: Option<io::Result<usize>>,
 }
 
 impl Piece {
@@ -176,15 +176,15 @@ impl Piece {
     }
 
     fn is_complete(&self) -> bool {
-        self.results.len() == 1 + usize::from(self.flushes)
+        self.write_result.is_some() && (!self.flushes || self.flush_result.is_some())
     }
 
     /// The result of a complete piece. System calls do what the ring has left undone: the rest of a short write, so that its
     /// cause is reported, and requests for which the kernel could not start a worker.
     fn complete(self, file: &File) -> io::Result<()> {
-        let mut results = self.results.into_iter();
-        let written = unless_cancelled(results.next())?.unwrap_or(0);
-        let is_flushed = unless_cancelled(results.next())?.is_some() && written == self.bytes.len();
+        let written = unless_cancelled(self.write_result)?.unwrap_or(0);
+        let is_flushed =
+            unless_cancelled(self.flush_result)?.is_some() && written == self.bytes.len();
         file.write_all_at(&self.bytes[written..], self.offset + written as u64)?;
         if self.flushes && !is_flushed {
             file.sync_data()?;
@@ -219,7 +219,13 @@ impl Writer<'_> {
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let write = opcode::Write::new(file, bytes.as_ptr(), length).offset(offset).build();
         let link = if flushes { squeue::Flags::IO_LINK } else { squeue::Flags::empty() };
-        self.in_flight.push_back(Piece { offset, bytes, flushes, results: Vec::new() });
+        self.in_flight.push_back(Piece {
+            offset,
+            bytes,
+            flushes,
+            write_result: None,
+            flush_result: None,
+        });
         // SAFETY: the piece stays in flight until it is complete, and `self` borrows the file.
         unsafe { self.ring.push(&write.flags(link).user_data(2 * piece_number)) };
         if flushes {
@@ -231,27 +237,27 @@ impl Writer<'_> {
     }
 
     /// Waits for the oldest pieces until at most `in_flight_max` are in flight. Returns the first error among them.
-    fn wait_until_at_most(&mut self, in_flight_max: usize) -> Result<(), FailedWrite> {
+    fn wait_until_at_most(&mut self, in_flight_max: usize) -> io::Result<()> {
         while self.in_flight.len() > in_flight_max {
             let Some(piece) = self.in_flight.pop_front_if(|piece| piece.is_complete()) else {
                 self.take_completion();
                 continue;
             };
             self.first_piece_number += 1;
-            let offset = piece.offset;
-            piece.complete(self.file).map_err(|error| (offset, error))?;
+            piece.complete(self.file)?;
         }
         Ok(())
     }
 
-    /// Waits for one completion, and stores it in its piece: the write's result first, then the flush's. A request's `user_data`
-    /// is twice its piece's number, plus 1 for a flush.
+    /// Waits for one completion, and stores it in its piece. A request's `user_data` is twice its piece's number, plus 1 for a
+    /// flush.
     fn take_completion(&mut self) {
         let (user_data, result) = self.ring.next_completion();
-        let results =
-            &mut self.in_flight[(user_data / 2 - self.first_piece_number) as usize].results;
-        // A flush that a failed write has cancelled may complete before that write.
-        results.insert(results.len().min((user_data % 2) as usize), result);
+        let piece = &mut self.in_flight[(user_data / 2 - self.first_piece_number) as usize];
+        match user_data % 2 {
+            0 => piece.write_result = Some(result),
+            _ => piece.flush_result = Some(result),
+        }
     }
 }
 
@@ -285,13 +291,19 @@ mod tests {
 
     #[test]
     fn a_failed_write_or_flush_is_reported_and_the_ring_stays_usable() {
-        // The first takes writes, but cannot be flushed.
-        let cases = [("/dev/null", 250, 700, Errno::INVAL), ("/dev/full", 0, 900, Errno::NOSPC)];
-        for (path, bytes_per_sync, offset, errno) in cases.into_iter().cycle().take(100) {
+        // `/dev/null` takes writes, but cannot be flushed.
+        let cases = [
+            ("/dev/null", 250, Errno::INVAL),
+            ("/dev/null", 1000, Errno::INVAL),
+            ("/dev/full", 0, Errno::NOSPC),
+        ];
+        for (path, bytes_per_sync, errno) in cases.into_iter().cycle().take(100) {
             let file = File::options().write(true).open(path).unwrap();
-            let (failed_at, error) = write_pieces(&file, pieces(), bytes_per_sync).unwrap_err();
-            assert_eq!((failed_at, Errno::from_io_error(&error)), (offset, Some(errno)));
+            let error = write_pieces(&file, pieces(), bytes_per_sync).unwrap_err();
+            assert_eq!(Errno::from_io_error(&error), Some(errno));
         }
+        let file = File::options().write(true).open("/dev/null").unwrap();
+        write_pieces(&file, pieces(), 1001).expect("a shorter remainder is not flushed");
     }
 
     #[test]

@@ -207,8 +207,8 @@ fn pieces_are_written_up_to_the_first_short_write() {
     block_on(file.write_pieces(pieces.clone().into_iter(), usize::MAX)).expect("writes");
     assert_eq!(disk.bytes("file"), [[1; 1024], [2; 1024]].concat());
     disk.fail_at(disk.operations() + 1, InjectedFault::Short);
-    let (offset, error) = block_on(file.write_pieces(pieces.into_iter(), usize::MAX)).unwrap_err();
-    assert_eq!((offset, error.kind()), (1024, std::io::ErrorKind::WriteZero));
+    let error = block_on(file.write_pieces(pieces.into_iter(), usize::MAX)).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::WriteZero);
 }
 
 #[test]
