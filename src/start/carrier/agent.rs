@@ -37,13 +37,10 @@ pub(super) enum Advice {
     Unknown,
     /// Do all that shortens the switch, and then set [`TakeoverReport::is_prepared`].
     Prepare,
-    Switch(Switch),
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Switch {
-    /// A leader with this term or a later one has committed an entry.
-    pub(super) committed_term: Term,
+    Switch {
+        /// A leader with this term or a later one has committed an entry.
+        committed_term: Term,
+    },
 }
 
 /// A client of the member's own cluster, which decides when the member switches between etcd and Urd.
@@ -87,7 +84,7 @@ impl Agent {
             Ok(board) => self.decide(local, &board),
             // A majority was prepared, so the cluster has probably stopped responding because the others have switched.
             Err(_) if self.prepared_since.is_some() => {
-                Advice::Switch(Switch { committed_term: self.committed_term })
+                Advice::Switch { committed_term: self.committed_term }
             }
             Err(status) => {
                 self.warn_of_failure(&status);
@@ -134,26 +131,16 @@ impl Agent {
     }
 
     /// Decides whether this member stays, prepares or switches to the other program, etcd or Urd. It switches once it and a
-    /// majority are prepared, and no other ready member is still preparing, or `PREPARATION_WAIT_MAX` has passed. Also gives the
-    /// order of `--takeover-after`, and withdraws an order that no majority confirms.
+    /// majority are prepared, and no other ready member is still preparing, or `PREPARATION_WAIT_MAX` has passed. Before that, it
+    /// updates the cluster's order.
     fn decide(&mut self, local: &LocalReport, board: &Board) -> Advice {
         let own_program = local.report.runs;
         let order = board.order.filter(|order| order.program != own_program);
         let is_confirmed =
             order.is_some_and(|order| self.is_confirmed(local, board, order.program));
-        if has_held_for(
-            &mut self.unconfirmed_since,
-            order.is_some() && !is_confirmed,
-            CONFIRMATION_WAIT_MAX,
-        ) {
-            tracing::warn!("no majority has confirmed the order to switch: withdrawing it");
-            // An order for the program that runs already cancels the former one.
-            self.give_order(local, board, own_program);
-        }
-        if self.is_first_order_due(local, board) {
-            tracing::info!("all members have been ready for --takeover-after: ordering the switch");
-            self.give_order(local, board, MemberProgram::Urd);
-        }
+        let is_unconfirmed = order.is_some() && !is_confirmed;
+        self.update_order(local, board, is_unconfirmed);
+
         // An order up to `reverted_revision` is older than this member's last revert to etcd, and must not undo it.
         let obeys = order.is_some_and(|it| it.revision > local.reverted_revision)
             && local.report.is_ready();
@@ -162,15 +149,29 @@ impl Agent {
         let is_still_preparing =
             |it: &TakeoverReport| it.runs == own_program && it.is_ready() && !it.is_prepared;
         if may_switch && (is_wait_over || !board.reports.iter().flatten().any(is_still_preparing)) {
-            return Advice::Switch(Switch { committed_term: self.committed_term });
+            return Advice::Switch { committed_term: self.committed_term };
         }
         if obeys { Advice::Prepare } else { Advice::Stay }
+    }
+
+    /// Withdraws an order to switch that has been unconfirmed for `CONFIRMATION_WAIT_MAX`, and gives the order of
+    /// `--takeover-after` when that is due. `is_unconfirmed`: no majority confirms the order on the `board`.
+    fn update_order(&mut self, local: &LocalReport, board: &Board, is_unconfirmed: bool) {
+        if has_held_for(&mut self.unconfirmed_since, is_unconfirmed, CONFIRMATION_WAIT_MAX) {
+            tracing::warn!("no majority has confirmed the order to switch: withdrawing it");
+            // An order for the program that runs already cancels the former one.
+            self.give_order(local, board, local.report.runs);
+        }
+        if self.is_first_order_due(local, board) {
+            tracing::info!("all members have been ready for --takeover-after: ordering the switch");
+            self.give_order(local, board, MemberProgram::Urd);
+        }
     }
 
     /// Whether most voters run the program `wanted`, or are prepared to switch to it. Their reports on the `board` show that. If
     /// these confirm nothing for `REPORTS_WAIT_MAX`, asks each voter's peer URL which program runs there.
     fn is_confirmed(&self, local: &LocalReport, board: &Board, wanted: MemberProgram) -> bool {
-        if has_majority_of_reports(local, board, |it| it.runs == wanted || it.is_prepared) {
+        if is_confirmed_by_reports(local, board, wanted) {
             return true;
         }
         // Members that have switched long ago may carry no etcd any more, and so have no reports.
@@ -232,16 +233,13 @@ fn has_held_for(since: &mut Option<Instant>, holds: bool, duration: Duration) ->
     since.get_or_insert_with(Instant::now).elapsed() >= duration
 }
 
-/// Whether most voters have published a report on their switch between etcd and Urd for which `predicate` is true.
-fn has_majority_of_reports(
-    local: &LocalReport,
-    board: &Board,
-    predicate: impl Fn(&TakeoverReport) -> bool,
-) -> bool {
+/// Whether most voters report that they run the program `wanted`, or are prepared to switch to it.
+fn is_confirmed_by_reports(local: &LocalReport, board: &Board, wanted: MemberProgram) -> bool {
+    let confirms = |report: &TakeoverReport| report.runs == wanted || report.is_prepared;
     let voters =
         || local.members.iter().zip(&board.reports).filter(|(member, _)| !member.is_learner);
     let matching_voters =
-        voters().filter(|(_, report)| report.as_ref().is_some_and(&predicate)).count();
+        voters().filter(|(_, report)| report.as_ref().is_some_and(confirms)).count();
     matching_voters > voters().count() / 2
 }
 

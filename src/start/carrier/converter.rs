@@ -22,6 +22,8 @@ const FACTS_INTERVAL: Duration = Duration::from_secs(1);
 /// A conversion that has failed is repeated after this time, or once the disk has this much more free space.
 const RETRY_AFTER: Duration = Duration::from_secs(600);
 const RETRY_AFTER_FREED_BYTES: u64 = 200 << 20;
+/// Interval at which a member that lacks the memory for a conversion checks again.
+const MEMORY_RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// The facts that the main thread reads from the files of the running etcd.
 struct EtcdFacts {
@@ -53,11 +55,10 @@ pub(super) struct Converter<'a> {
 impl<'a> Converter<'a> {
     /// Creates the converter of the running etcd's data to Urd's files. `report` has the member's checks that do not change.
     pub(super) fn new(config: &'a Config, report: TakeoverReport) -> Self {
-        let reverted_revision = back::reverted_revision(&config.data_dir);
         Self {
             config,
             report,
-            reverted_revision,
+            reverted_revision: back::reverted_revision(&config.data_dir),
             etcd_facts: None,
             conversion: None,
             failure: None,
@@ -92,7 +93,7 @@ impl<'a> Converter<'a> {
             && let Err(text) =
                 checks::memory(self.config, child.memory_bytes(), facts.database_bytes)
         {
-            self.record_failure("memory", text, 10 * FACTS_INTERVAL);
+            self.record_failure("memory", text, MEMORY_RETRY_AFTER);
             return ConversionProgress::Idle;
         }
         self.convert_piece(facts.owner, is_switch_ordered).unwrap_or_else(|error| {

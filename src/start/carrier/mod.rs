@@ -99,8 +99,8 @@ impl Carrier {
             Err(error) => Err(error.into()),
             Ok(()) => match revert_watch.decided_switch() {
                 // Urd has stopped for an order to switch back: convert the data, and restart the process to run etcd.
-                Some(switch) if !stop.is_signalled() => {
-                    let revert_result = with_urd::revert(&self.0.config, switch);
+                Some(committed_term) if !stop.is_signalled() => {
+                    let revert_result = with_urd::revert(&self.0.config, committed_term);
                     restart(&stop, revert_result.as_ref().err().map(|error| error as _))
                 }
                 _ => Ok(ExitCode::SUCCESS),

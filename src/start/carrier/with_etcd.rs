@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use urd_base::ids::Term;
 use urd_base::mutex::Mutex;
 use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
-use super::agent::{Advice, Agent, SWITCH_DELAY, Switch};
+use super::agent::{Advice, Agent, SWITCH_DELAY};
 use super::converter::Converter;
 use super::session::LocalReport;
 use super::setup::{CarrierError, CarrierSetup};
@@ -73,7 +74,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
             return Ok(EtcdEnd::Ended(code));
         }
         let advice = shared.lock().advice;
-        if matches!(advice, Advice::Switch(_))
+        if matches!(advice, Advice::Switch { .. })
             && !stop.must_stop()
             && let Some(converted_data) = converter.take_if_caught_up()
         {
@@ -81,7 +82,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
             child.kill().map_err(etcd_error)?;
             return Ok(EtcdEnd::Killed(Box::new(converted_data)));
         }
-        let is_switch_ordered = matches!(advice, Advice::Prepare | Advice::Switch(_));
+        let is_switch_ordered = matches!(advice, Advice::Prepare | Advice::Switch { .. });
         let progress = converter.step(&child, is_switch_ordered);
         shared.lock().local_report = converter.local_report(is_switch_ordered);
         if progress == ConversionProgress::Idle {
@@ -118,17 +119,16 @@ fn advise(config: &Config, shared: &Mutex<Shared>) {
         rounds_without_majority = if is_urd_needed { rounds_without_majority + 1 } else { 0 };
         if rounds_without_majority >= ROUNDS_WITHOUT_MAJORITY {
             tracing::warn!("other members run Urd, and too few run etcd for a majority");
-            advice = Advice::Switch(Switch::default());
+            // Only the switch back to etcd uses the term.
+            advice = Advice::Switch { committed_term: Term(0) };
         }
-        let is_switch = matches!(advice, Advice::Switch(_));
-        if is_switch {
+        if let Advice::Switch { .. } = advice {
             // Let etcd run until the other members have reached the same decision.
             sleep(SWITCH_DELAY);
-        }
-        shared.lock().advice = advice;
-        if is_switch {
+            shared.lock().advice = advice;
             return;
         }
+        shared.lock().advice = advice;
         sleep(advice.poll_interval());
     }
 }

@@ -5,12 +5,12 @@ use std::thread::sleep;
 
 use urd_api::shard::Publication;
 use urd_base::identity::MemberIdentity;
-use urd_base::ids::Revision;
+use urd_base::ids::{Revision, Term};
 use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
-use super::agent::{Advice, Agent, SWITCH_DELAY, Switch};
+use super::agent::{Advice, Agent, SWITCH_DELAY};
 use super::checks;
 use super::session::LocalReport;
 use super::setup::CarrierSetup;
@@ -25,7 +25,8 @@ const STATUS: &str = "converting the data back for etcd";
 pub(super) struct RevertWatch {
     setup: CarrierSetup,
     stop: Stop,
-    decided_switch: Arc<OnceLock<Switch>>,
+    /// The committed term of the advice to switch, once Urd stops for it.
+    decided_switch: Arc<OnceLock<Term>>,
 }
 
 impl RevertWatch {
@@ -43,8 +44,8 @@ impl RevertWatch {
         }
     }
 
-    /// The decision for which Urd has stopped, if any.
-    pub(super) fn decided_switch(&self) -> Option<Switch> {
+    /// If Urd has stopped to switch back: a term such that a leader with it or a later one has committed an entry.
+    pub(super) fn decided_switch(&self) -> Option<Term> {
         self.decided_switch.get().copied()
     }
 
@@ -63,12 +64,12 @@ impl RevertWatch {
                 continue;
             }
             advice = agent.poll_cluster(&local);
-            if let Advice::Switch(switch) = advice {
+            if let Advice::Switch { committed_term } = advice {
                 // Let Urd run until the other members have reached the same decision.
                 sleep(SWITCH_DELAY);
                 tracing::info!("stopping to switch back to etcd");
                 // The main thread reads this after Urd has stopped, and then converts the data back.
-                self.decided_switch.get_or_init(|| switch);
+                self.decided_switch.get_or_init(|| committed_term);
                 // All members first end their clients' requests, and go on until each knows that its whole log is committed.
                 self.stop.request_drain();
                 sleep(config.election_timeout);
@@ -112,17 +113,16 @@ impl RevertWatch {
 }
 
 /// Converts the data of the stopped member back to etcd's files. If its log has entries that only Urd can commit, changes nothing
-/// and returns `Ok`, so that the next process runs Urd once more.
-pub(super) fn revert(config: &Config, switch: Switch) -> Result<(), back::RevertError> {
+/// and returns `Ok`, so that the next process runs Urd once more. A leader with `committed_term` or a later one has committed an
+/// entry.
+pub(super) fn revert(config: &Config, committed_term: Term) -> Result<(), back::RevertError> {
     tracing::info!("{STATUS}");
     let _probes = steps::answer_probes(config, STATUS);
     let (_lock, member) = RevertedMember::read(config)?;
     // Uncommitted entries may be dropped if a leader of a later term than this member's last entry has committed without it: that
     // leader has all acknowledged writes.
-    let options = RevertOptions {
-        has_v2: true,
-        drops_uncommitted: switch.committed_term > member.last_term(),
-    };
+    let options =
+        RevertOptions { has_v2: true, drops_uncommitted: committed_term > member.last_term() };
     match Revert::new(&config.data_dir, config.wal_dir.as_deref()).run(member, options) {
         Ok(kept_urd_dir) => {
             tracing::info!(kept = ?kept_urd_dir, "the data directory is etcd's again")
