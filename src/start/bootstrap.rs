@@ -51,6 +51,7 @@ pub fn to_member_message(initial_member: &InitialMember) -> Member {
     }
 }
 
+/// The identity of this member in the new cluster that its flags describe.
 #[must_use]
 pub fn of_new_cluster(config: &Config) -> StoredIdentity {
     let identity = config.identity();
@@ -61,40 +62,18 @@ pub fn of_new_cluster(config: &Config) -> StoredIdentity {
 ///
 /// # Errors
 /// `--initial-cluster` has other members than the cluster. The error texts are etcd's.
-pub fn find_own_id(
+pub(crate) fn find_own_id(
     running: &MemberList,
     config: &Config,
     resolver: &CachingResolver,
 ) -> Result<MemberId, RunError> {
-    let flag_members = &config.initial_cluster.members;
     let invalid = |reason: String| RunError::Join { cluster: running.to_string(), reason };
-    if running.members.len() != flag_members.len() {
+    if running.members.len() != config.initial_cluster.members.len() {
         return Err(invalid("member count is unequal".to_owned()));
     }
     let mut own_member = None;
     for member in &running.members {
-        let member_urls = peer_urls(member);
-        let mut dns_failure = String::new();
-        // Compare peer URLs as text first, and use DNS only if none match: a stopped member's host name may not resolve.
-        let same_text =
-            flag_members.iter().find(|(_, urls)| url::are_equivalent(&member_urls, urls));
-        let found = same_text.or_else(|| {
-            flag_members.iter().find(|(_, urls)| match resolver.are_same(&member_urls, urls) {
-                Ok(is_same) => is_same,
-                Err(unresolved) => {
-                    dns_failure = format!("; {unresolved}");
-                    false
-                }
-            })
-        });
-        let Some((name, _)) = found else {
-            return Err(invalid(format!(
-                "unmatched member while checking PeerURLs: no match found for existing member \
-                     ({:x}, {:?}){dns_failure}",
-                member.id, member.peer_ur_ls
-            )));
-        };
-        if *name == config.name {
+        if name_in_flags(member, config, resolver).map_err(invalid)? == config.name {
             own_member = Some(member);
         }
     }
@@ -106,4 +85,33 @@ pub fn find_own_id(
         return Err(invalid("too many learner members in cluster".to_owned()));
     }
     Ok(MemberId(own_member.id))
+}
+
+/// The name under which `--initial-cluster` lists the peer URLs of `member`. The error has etcd's text, and the last failure of
+/// DNS.
+fn name_in_flags<'a>(
+    member: &Member,
+    config: &'a Config,
+    resolver: &CachingResolver,
+) -> Result<&'a str, String> {
+    let flag_members = &config.initial_cluster.members;
+    let member_urls = peer_urls(member);
+    // Compare peer URLs as text first, and use DNS only if none match: a stopped member's host name may not resolve.
+    if let Some((name, _)) =
+        flag_members.iter().find(|(_, urls)| url::are_equivalent(&member_urls, urls))
+    {
+        return Ok(name);
+    }
+    let mut dns_failure = String::new();
+    for (name, urls) in flag_members {
+        match resolver.are_same(&member_urls, urls) {
+            Ok(true) => return Ok(name),
+            Ok(false) => {}
+            Err(unresolved) => dns_failure = format!("; {unresolved}"),
+        }
+    }
+    Err(format!(
+        "unmatched member while checking PeerURLs: no match found for existing member ({:x}, {:?}){dns_failure}",
+        member.id, member.peer_ur_ls
+    ))
 }

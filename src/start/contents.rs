@@ -104,36 +104,7 @@ fn check_layout_upgrade(
     data_dir: &DataDir,
     layout: DataDirLayout,
 ) -> Result<(), DataDirError> {
-    let path = &config.data_dir;
-    let mut conflicting_path = find_foreign_data(path);
-    conflicting_path =
-        conflicting_path.or(Some(config.state_dir()).filter(|state| has_member(state)));
-    if layout == DataDirLayout::Nested {
-        let log = log_dir(path, None);
-        // Only this release puts a token file (`urd-TOKEN.wal`) beside a log.
-        let is_log_of_this_release = names(&log).any(|name| urd_wal::is_owner_file(&name));
-        if conflicting_path.is_none() && is_log_of_this_release {
-            conflicting_path = Some(log);
-        }
-        if let Some(conflicting_path) = conflicting_path {
-            return Err(DataDirError::BesideMember {
-                state: data_dir.state_dir(),
-                other: conflicting_path,
-            });
-        }
-        nested::check_movable(path)?;
-    } else {
-        conflicting_path = conflicting_path
-            .or(Some(nested::old_state_dir(path)).filter(|state| has_member(state)));
-        conflicting_path = conflicting_path
-            .or(unknown_in_member(config)?.first().map(|it| path.join(MEMBER).join(it)));
-        if let Some(conflicting_path) = conflicting_path {
-            return Err(DataDirError::BesideFlat {
-                data_dir: path.clone(),
-                other: conflicting_path,
-            });
-        }
-    }
+    check_new_places(config, data_dir, layout)?;
     // An interrupted move has passed the remaining checks before it began.
     if layout == DataDirLayout::Moving {
         return Ok(());
@@ -150,6 +121,32 @@ fn check_layout_upgrade(
         return Ok(());
     }
     check_own_log(config, data_dir)
+}
+
+/// Checks that no other data lie where the files of an earlier release, which have `layout`, will move.
+fn check_new_places(
+    config: &Config,
+    data_dir: &DataDir,
+    layout: DataDirLayout,
+) -> Result<(), DataDirError> {
+    let path = &config.data_dir;
+    let current_member = Some(config.state_dir()).filter(|state| has_member(state));
+    let other_data = find_foreign_data(path).or(current_member);
+    if layout == DataDirLayout::Nested {
+        // Only this release puts a token file (`urd-TOKEN.wal`) beside a log.
+        let current_log = Some(log_dir(path, None))
+            .filter(|log| names(log).any(|name| urd_wal::is_owner_file(&name)));
+        return match other_data.or(current_log) {
+            Some(other) => Err(DataDirError::BesideMember { state: data_dir.state_dir(), other }),
+            None => nested::check_movable(path),
+        };
+    }
+    let nested_member = Some(nested::old_state_dir(path)).filter(|state| has_member(state));
+    let unknown_file = unknown_in_member(config)?.first().map(|name| path.join(MEMBER).join(name));
+    match other_data.or(nested_member).or(unknown_file) {
+        Some(other) => Err(DataDirError::BesideFlat { data_dir: path.clone(), other }),
+        None => Ok(()),
+    }
 }
 
 /// Creates and locks the member's directories. `first_identity` is the identity to store at a first start, in which case an error

@@ -48,13 +48,19 @@ pub(super) use self::layout::{DataDirLayout, has_member};
 
 pub(super) const LOCK: &str = "LOCK";
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LockMode {
+    /// Admits other processes that only read.
+    Shared,
+    Exclusive,
+}
+
 /// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     layout: DataDirLayout,
-    /// Whether the locks are shared ones, which admit other read-only users.
-    is_shared: bool,
+    lock_mode: LockMode,
     /// The files and directories that this process has locked. Closing one releases its lock.
     locks: Vec<File>,
 }
@@ -63,24 +69,24 @@ impl DataDir {
     /// Creates the data directory if necessary, and locks it. Does not create its subdirectory `member`.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         create_private_dir(path)?;
-        Self::lock(path, false)
+        Self::lock(path, LockMode::Exclusive)
     }
 
     /// Takes shared locks on an existing data directory of this or an earlier release, to keep out servers. Writes nothing.
     pub fn open_read_only(path: &Path) -> Result<Self, DataDirError> {
-        Self::lock_existing(path, true)
+        Self::lock_existing(path, LockMode::Shared)
     }
 
     /// Takes exclusive locks on an existing data directory of this or an earlier release, for a tool that changes its files.
     pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
-        Self::lock_existing(path, false)
+        Self::lock_existing(path, LockMode::Exclusive)
     }
 
     /// Locks a data directory that must exist. Refuses one whose move from release 0.1.0 was interrupted: a server must finish
-    /// that. `is_shared` takes shared locks, for a reader.
-    fn lock_existing(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
+    /// that.
+    fn lock_existing(path: &Path, lock_mode: LockMode) -> Result<Self, DataDirError> {
         fs::read_dir(path).map_err(|source| io_error("read the directory", path, source))?;
-        let data_dir = Self::lock(path, is_shared)?;
+        let data_dir = Self::lock(path, lock_mode)?;
         match data_dir.layout {
             DataDirLayout::Moving => Err(DataDirError::Moving(path.to_owned())),
             DataDirLayout::Current | DataDirLayout::Nested | DataDirLayout::Flat => Ok(data_dir),
@@ -88,10 +94,10 @@ impl DataDir {
     }
 
     /// Locks the directory and the lock files of all releases in it, and then finds out which release's layout it has.
-    fn lock(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
+    fn lock(path: &Path, lock_mode: LockMode) -> Result<Self, DataDirError> {
         // A placeholder: the layout is read last, when no other process can change it.
         let layout = DataDirLayout::Current;
-        let mut data_dir = Self { path: path.to_owned(), layout, is_shared, locks: Vec::new() };
+        let mut data_dir = Self { path: path.to_owned(), layout, lock_mode, locks: Vec::new() };
         data_dir.lock_directory(path)?;
         // Lock only the lock files that exist: a copy of a data directory may have none.
         for directory in [path, &nested::old_state_dir(path), &state_dir(path)] {
@@ -121,7 +127,7 @@ impl DataDir {
     /// Locks the file `LOCK` in `directory`, which on NFS also excludes other machines. Only an exclusive lock creates the file.
     fn lock_file(&mut self, directory: &Path) -> Result<(), DataDirError> {
         let path = directory.join(LOCK);
-        let is_exclusive = !self.is_shared;
+        let is_exclusive = self.lock_mode == LockMode::Exclusive;
         let file = File::options()
             .read(true)
             .write(is_exclusive)
@@ -143,9 +149,9 @@ impl DataDir {
         if self.locks.iter().any(|locked| inode_of(locked).is_ok_and(|inode| inode == new_inode)) {
             return Ok(());
         }
-        match self.is_shared {
-            true => file.try_lock_shared()?,
-            false => file.try_lock()?,
+        match self.lock_mode {
+            LockMode::Shared => file.try_lock_shared()?,
+            LockMode::Exclusive => file.try_lock()?,
         }
         self.locks.push(file);
         Ok(())

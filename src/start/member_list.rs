@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::path::PathBuf;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use prost::Message;
 use thiserror::Error;
 use urd_base::ids::{ClusterId, MemberId};
@@ -20,7 +20,7 @@ use urd_proto::etcdserverpb::{Member, MemberListResponse, ResponseHeader};
 /// Largest encoded list of members that a joining member accepts.
 const MEMBER_LIST_BYTES_MAX: usize = 4 << 20;
 const FORMAT: u8 = 1;
-pub const REQUEST: &[u8] = &[FORMAT];
+pub(crate) const REQUEST: &[u8] = &[FORMAT];
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberList {
@@ -44,9 +44,7 @@ pub fn is_request(bytes: &[u8]) -> bool {
 pub fn encode_response(cluster: ClusterId, members: Vec<Member>) -> Bytes {
     let header = Some(ResponseHeader { cluster_id: cluster.0, ..ResponseHeader::default() });
     let message = MemberListResponse { header, members };
-    let mut bytes = vec![FORMAT];
-    bytes.put_slice(&message.encode_to_vec());
-    bytes.into()
+    [vec![FORMAT], message.encode_to_vec()].concat().into()
 }
 
 impl MemberList {
@@ -86,12 +84,10 @@ impl MemberList {
 /// Formats the list for error messages: `{ClusterID:1 Members:[a=http://127.0.0.1:2380(2)]}`.
 impl fmt::Display for MemberList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{{ClusterID:{} Members:[", self.cluster)?;
-        for (nth, Member { id, name, peer_ur_ls, .. }) in self.members.iter().enumerate() {
-            let space = if nth == 0 { "" } else { " " };
-            write!(f, "{space}{name}={}({id:x})", peer_ur_ls.join(","))?;
-        }
-        f.write_str("]}")
+        let describe =
+            |it: &Member| format!("{}={}({:x})", it.name, it.peer_ur_ls.join(","), it.id);
+        let members: Vec<String> = self.members.iter().map(describe).collect();
+        write!(f, "{{ClusterID:{} Members:[{}]}}", self.cluster, members.join(" "))
     }
 }
 
@@ -107,7 +103,7 @@ pub fn peers<'a>(members: impl Iterator<Item = &'a Member>, own_id: MemberId) ->
 }
 
 /// Converts a peer URL to the TCP address or unix socket that the transport connects to.
-pub fn peer_address(url: &Url) -> PeerAddress {
+pub(crate) fn peer_address(url: &Url) -> PeerAddress {
     let endpoint = match url.scheme() {
         Scheme::Http | Scheme::Https => {
             PeerEndpoint::Tcp { host: url.host().to_owned(), port: url.port() }
@@ -118,6 +114,6 @@ pub fn peer_address(url: &Url) -> PeerAddress {
 }
 
 /// The peer URLs of a member, without invalid ones.
-pub fn peer_urls(member: &Member) -> Vec<Url> {
+pub(crate) fn peer_urls(member: &Member) -> Vec<Url> {
     member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect()
 }

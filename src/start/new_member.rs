@@ -110,7 +110,7 @@ impl NewMember {
 
     /// The directory of the future store.
     pub fn engine_dir(&self) -> PathBuf {
-        engine_dir(&self.locked_build_dir.state_dir())
+        engine_dir(&self.state_dir())
     }
 
     /// Builds the store by calling `build`. That gets a function to call after each change, which writes a checkpoint if the
@@ -151,7 +151,7 @@ impl NewMember {
         store
             .begin_cluster(&members.iter().map(bootstrap::to_member_message).collect::<Vec<_>>())?;
         // This marks the data as restored, so that the members agree on their new cluster at their first start.
-        disk_file::write_restored::<NewMemberError>(&self.locked_build_dir.state_dir(), &store)?;
+        disk_file::write_restored::<NewMemberError>(&self.state_dir(), &store)?;
         let hard_state =
             HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
         self.finish_with(Some(store), &hard_state, &[])
@@ -162,7 +162,7 @@ impl NewMember {
     ///
     /// # Errors
     /// For example, the disk is full.
-    pub fn finish_with(
+    pub(crate) fn finish_with(
         self,
         store: Option<Store>,
         hard_state: &HardState,
@@ -172,11 +172,7 @@ impl NewMember {
         data_dir::create_private_dir(&new_log_dir)?;
         // `--wal-dir` may still have the log of a former member of this data directory.
         log_move::set_aside(&new_log_dir)?;
-        log_owner::renew_token(
-            &self.locked_build_dir.state_dir(),
-            &new_log_dir,
-            &self.target.data_dir,
-        )?;
+        log_owner::renew_token(&self.state_dir(), &new_log_dir, &self.target.data_dir)?;
         let written = block_on(self.write(store, hard_state, entries, &new_log_dir))
             .and_then(|()| self.install());
         // The log may be outside the temporary directory. Remove it after a failure, unless the member is already in place.
@@ -191,7 +187,7 @@ impl NewMember {
     fn log_directory(&self) -> PathBuf {
         let default_log = log_dir(&self.target.data_dir, None);
         let Some(wal_dir) = self.target.wal_dir.as_ref().filter(|log| **log != default_log) else {
-            return log_move::inner_log_dir(&self.locked_build_dir.state_dir());
+            return log_move::inner_log_dir(&self.state_dir());
         };
         match wal_dir.strip_prefix(&self.target.data_dir) {
             Ok(relative_path) if !self.is_built_inside_target() => {
@@ -206,36 +202,32 @@ impl NewMember {
         self.build_dir.starts_with(&self.target.data_dir)
     }
 
-    /// Writes a checkpoint of `store`; `None` removes the store's files. Returns whether the data have records that
-    /// Urd's first release cannot read.
-    async fn write_checkpoint(&self, store: Option<Store>) -> Result<bool, NewMemberError> {
-        let disk = self.disk()?;
-        let Some(mut store) = store else {
-            urd_engine::remove(&disk, CHECKPOINT_FILE).await?;
-            urd_engine::remove_files(&disk).await?;
-            return Ok(false);
-        };
-        store.write_checkpoint(&disk).await?;
-        Ok(!store.view().fits_first_release())
-    }
-
-    /// Writes the checkpoint of `store`, a log with the `entries` after it, and last the member's identity.
+    /// Writes the checkpoint of `store`, a log with the `entries` after it, and last the member's identity. Without a `store`,
+    /// removes the files that building one has written.
     async fn write(
         &self,
-        store: Option<Store>,
+        mut store: Option<Store>,
         hard_state: &HardState,
         entries: &[Entry],
         log_directory: &Path,
     ) -> Result<(), NewMemberError> {
         let applied = store.as_ref().map_or(Index(0), Store::applied);
-        let needs_newer_release = self.write_checkpoint(store).await?;
+        let disk = self.disk()?;
+        match &mut store {
+            Some(store) => store.write_checkpoint(&disk).await?,
+            None => {
+                urd_engine::remove(&disk, CHECKPOINT_FILE).await?;
+                urd_engine::remove_files(&disk).await?;
+            }
+        }
+        let needs_newer_release = store.is_some_and(|store| !store.view().fits_first_release());
         write_log(log_directory, applied, hard_state, entries).await.map_err(|reason| {
             NewMemberError::Log { directory: log_directory.to_owned(), reason }
         })?;
         self.locked_build_dir.write_first_identity(&self.target.identity)?;
         // Urd's first release cannot read this checkpoint, and must ask for an upgrade instead of reporting damage.
         if needs_newer_release {
-            data_dir::refuse_first_release(&self.locked_build_dir.state_dir())?;
+            data_dir::refuse_first_release(&self.state_dir())?;
         }
         Ok(())
     }
@@ -255,7 +247,7 @@ impl NewMember {
             }
             data_dir::create_private_dir(&snap_dir(target_dir))?;
             data_dir::remove(&state)?;
-            rename(&self.locked_build_dir.state_dir(), &state)?;
+            rename(&self.state_dir(), &state)?;
             sync(&snap_dir(target_dir))?;
             etcd_paths::block_etcd_and_link_db(target_dir)?;
             return Ok(log_move::move_out_of_state_dir(target_dir, None)?);

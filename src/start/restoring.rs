@@ -184,9 +184,9 @@ fn from_snapshot(member: &NewMember, database: &Database, file: &str) -> Result<
         return Err(file_error(EtcdFileError::NoHash));
     }
     snapshot::verify(database).map_err(file_error)?;
-    // The 0 leaves the snapshot's revision as it is.
+    let revision_bump = 0;
     let mut store = member.build(|checkpoint_if_full| {
-        etcd::restore::build(database, 0, checkpoint_if_full).map_err(file_error)
+        etcd::restore::build(database, revision_bump, checkpoint_if_full).map_err(file_error)
     })?;
     // If Urd took the snapshot, record where the restored data branch off from their cluster's history.
     history::restore(database, &mut store).map_err(file_error)?;

@@ -112,11 +112,10 @@ fn missing_log_remedy(default_log: &Option<PathBuf>) -> String {
 /// Joins the first few names for an error message, and counts the rest.
 pub fn listed(names: &[String]) -> String {
     const SHOWN: usize = 5;
-    let mut text = names.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
-    if names.len() > SHOWN {
-        text.push_str(&format!(" and {} more", names.len() - SHOWN));
+    match names.len() {
+        ..=SHOWN => names.join(", "),
+        count => format!("{} and {} more", names[..SHOWN].join(", "), count - SHOWN),
     }
-    text
 }
 
 pub fn io_error(context: &'static str, path: &Path, source: io::Error) -> DataDirError {

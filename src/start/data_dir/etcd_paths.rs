@@ -47,14 +47,18 @@ pub fn is_urd_checkpoint(database: &Path) -> bool {
     if let Ok(target) = fs::read_link(database) {
         return target.ends_with(checkpoint_link_target());
     }
+    const PAGE_BYTES: usize = 4096;
     let mut head = Vec::new();
     // A checkpoint of release 0.1.0 has two meta pages, of which the first may be empty. A new member's checkpoint has no bytes.
-    let read = File::open(database).and_then(|file| file.take(8192).read_to_end(&mut head));
+    let read = File::open(database)
+        .and_then(|file| file.take(2 * PAGE_BYTES as u64).read_to_end(&mut head));
     // Only Urd makes `.touch` a directory, which keeps etcd from starting.
     let is_etcd_blocked = database.with_file_name(".touch").is_dir();
-    read.is_ok()
-        && (head.chunks(4096).any(|page| page.starts_with(b"urd-tree"))
-            || head.is_empty() && is_etcd_blocked)
+    match read {
+        Ok(0) => is_etcd_blocked,
+        Ok(_) => head.chunks(PAGE_BYTES).any(|page| page.starts_with(b"urd-tree")),
+        Err(_) => false,
+    }
 }
 
 fn checkpoint_link_target() -> PathBuf {

@@ -8,7 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use urd_base::files::sync_path;
+use urd_base::files::{parent, sync_path};
 use urd_config::{log_dir, state_dir};
 
 use super::error::{DataDirError, io_error};
@@ -99,7 +99,7 @@ pub(crate) fn move_out_of_state_dir(
             remove_or_rename_aside(&default_log)?;
             symlink(target, &default_log)
                 .map_err(|source| io_error("create the link", &default_log, source))?;
-            default_log.parent().map_or(Ok(()), sync)?;
+            sync(parent(&default_log))?;
         }
         return remove(&inner_log);
     }
@@ -113,7 +113,7 @@ pub(crate) fn move_out_of_state_dir(
     // The rename fails if `member/wal` is a link, a mount point or not empty.
     if fs::rename(&inner_log, &default_log).is_ok() {
         sync(&state)?;
-        return default_log.parent().map_or(Ok(()), sync);
+        return sync(parent(&default_log));
     }
     // Copy the log instead. The original is renamed before it is removed, so that no later start finds a part of it.
     copy(&inner_log, &default_log)?;

@@ -161,7 +161,7 @@ pub(crate) fn check_free(log: &Path, data_dir: &Path) -> Result<(), DataDirError
 ///
 /// # Errors
 /// The tokens differ, or one of the directories has several.
-pub fn check(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
+pub(crate) fn check(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
     let mut log_files = log_token_files(log);
     for files in [&state_token_files(state_dir), &log_files] {
         if let [first, second, ..] = &files[..] {

@@ -99,7 +99,9 @@ impl LiveConversion {
     pub fn step(mut self) -> Result<(Self, ConversionProgress), TakeoverError> {
         match self.add_piece() {
             Ok(progress) => Ok((self, progress)),
-            Err(ConversionFailure::Invalid(error)) => Err(self.invalid_database_error(error)),
+            Err(ConversionFailure::Invalid(error)) => {
+                Err(import::ImportError::database(&self.database_path(), error).into())
+            }
             Err(ConversionFailure::Outdated(orphans)) => {
                 tracing::debug!("beginning the conversion of etcd's data again");
                 let Self { paths, owner, new_member, .. } = self;
@@ -204,9 +206,5 @@ impl LiveConversion {
 
     fn database_path(&self) -> PathBuf {
         etcd_paths::database(&self.paths.data_dir)
-    }
-
-    fn invalid_database_error(&self, error: EtcdFileError) -> TakeoverError {
-        import::ImportError::database(&self.database_path(), error).into()
     }
 }

@@ -203,28 +203,7 @@ impl TakeOverPaths {
         };
         // Moving `snap` is the last step in this block. If it is gone, an interrupted call has done them all.
         if etcd_snap.exists() {
-            let default_log = self.default_log();
-            // Remove `member/wal` if it is the link of release 0.2.0, which dangles now.
-            if !default_log.exists() {
-                remove(&default_log)?;
-            }
-            if has_log(&default_log)
-                && !default_log.is_symlink()
-                && !log_move::is_wal_dir(&default_log, self.wal_dir.as_deref())
-            {
-                // Renaming `member/wal` fails if it is a mount point. Ignore that: its files are then set aside in it.
-                rename(
-                    &default_log,
-                    &log_move::inner_log_dir(&self.member_dir.join(REVERTING_URD_DIR)),
-                )
-                .ok();
-            }
-            let target_log = self.wal_dir.clone().unwrap_or(default_log);
-            if !target_log.exists() {
-                create_private_dir(&target_log)?;
-                self.give_to_owner(&target_log)?;
-            }
-            log_move::set_aside(&target_log)?;
+            let target_log = self.move_urd_log_aside()?;
             etcd_log.iter().try_for_each(|from| move_etcd_log(from, &target_log))?;
             let files = names(&target_log)
                 .filter(|name| is_of_etcd_log(name))
@@ -239,6 +218,34 @@ impl TakeOverPaths {
             fs::remove_dir(emptied).ok();
         }
         self.remove_exported()
+    }
+
+    /// Frees the directory of the log for etcd during a revert, and returns it. Creates it if necessary. Urd's log moves to
+    /// Urd's other files, or else to a subdirectory.
+    fn move_urd_log_aside(&self) -> Result<PathBuf, DataDirError> {
+        let default_log = self.default_log();
+        // Remove `member/wal` if it is the link of release 0.2.0, which dangles now.
+        if !default_log.exists() {
+            remove(&default_log)?;
+        }
+        if has_log(&default_log)
+            && !default_log.is_symlink()
+            && !log_move::is_wal_dir(&default_log, self.wal_dir.as_deref())
+        {
+            // Renaming `member/wal` fails if it is a mount point. Ignore that: its files are then set aside in it.
+            rename(
+                &default_log,
+                &log_move::inner_log_dir(&self.member_dir.join(REVERTING_URD_DIR)),
+            )
+            .ok();
+        }
+        let target_log = self.wal_dir.clone().unwrap_or(default_log);
+        if !target_log.exists() {
+            create_private_dir(&target_log)?;
+            self.give_to_owner(&target_log)?;
+        }
+        log_move::set_aside(&target_log)?;
+        Ok(target_log)
     }
 
     /// If root has created `path`, gives it to the owner of the directory `member`, so that an etcd without root can open it.

@@ -184,9 +184,11 @@ impl<'a> LockedEtcdData<'a> {
         let open = if converted_data.is_some() { EtcdFiles::open_lazily } else { EtcdFiles::open };
         let source = open(&self.config.data_dir, Some(&self.paths.etcd_log()))?;
         if let Some(torn) = &source.log.torn {
-            let file = &torn.file;
-            let offset = torn.offset;
-            tracing::warn!(file, offset, "skipping an incomplete record at the end of etcd's log");
+            tracing::warn!(
+                file = torn.file,
+                offset = torn.offset,
+                "skipping an incomplete record at the end of etcd's log"
+            );
         }
         let (_, last_entry) = source.end()?;
         let own_id = MemberId(source.log.owner.member);
@@ -244,16 +246,15 @@ impl<'a> LockedEtcdData<'a> {
         let member = self.paths.begin_building(source.log.owner)?;
         let usable_bytes = self.usable_bytes()?;
         let store = member.build(|checkpoint_if_full| {
-            // The 0 leaves etcd's revision as it is.
-            let built = restore::build(&source.database, 0, |engine| {
+            let revision_bump = 0;
+            let built = restore::build(&source.database, revision_bump, |engine| {
                 if engine.statistics().bytes > usable_bytes {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
                 if stop.must_stop() {
-                    Err(io::ErrorKind::Interrupted.into())
-                } else {
-                    checkpoint_if_full(engine)
+                    return Err(io::ErrorKind::Interrupted.into());
                 }
+                checkpoint_if_full(engine)
             });
             built.map_err(|error| match error {
                 EtcdFileError::Write(cause) if cause.kind() == io::ErrorKind::StorageFull => {
