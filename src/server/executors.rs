@@ -3,6 +3,7 @@
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use urd_member::MemberEnd;
 use urd_net as net;
 use urd_start::{PreparedMember, RunError};
@@ -13,8 +14,9 @@ use urd_system::{SystemError, cpus, memory_limit};
 use crate::frontend::Frontend;
 use crate::log_shard::log_executor::LogExecutor;
 use crate::mesh::uplink::Uplink;
-use crate::mesh::{self, ShardEnd, ToShard};
+use crate::mesh::{LogShardEnd, ToLog, ToShard};
 use crate::options;
+use crate::shard::table::LOG_SHARD;
 use crate::shard::{MemberShared, new_shard};
 use crate::supervisor::{self, LogShardReport};
 use crate::tasks::archiving;
@@ -29,7 +31,7 @@ impl Drop for Flushing<'_> {
     }
 }
 
-/// Starts an executor for each shard, the log shard's (0) last, and the archive's thread. Waits until the member has ended.
+/// Starts an executor for each shard, the log shard's last, and the archive's thread. Waits until the member has ended.
 pub fn serve(member: PreparedMember, manager: &ServiceManager) -> Result<MemberEnd, RunError> {
     let shared = Arc::new(options::member_shared(&member)?);
     let raft_options = options::raft_options(&member.config, shared.identity.member)?;
@@ -40,28 +42,26 @@ pub fn serve(member: PreparedMember, manager: &ServiceManager) -> Result<MemberE
     let mut threads = Vec::new();
     shared.memory.set_limit(memory_limit::of(member.config.memory_limit));
     for id in 1..shared.shards.count() {
-        let (log_shard_channel, shard_channel) = mesh::channel_pair();
-        log_shard_channels.push(log_shard_channel);
+        let (to_shard, from_log) = unbounded_channel();
+        let (to_log, from_shard) = unbounded_channel();
+        log_shard_channels.push(LogShardEnd { to_shard, from_shard });
         let options = options::connection_options(&member.config, &shared.memory);
         let thread_shared = Arc::clone(&shared);
-        let body = move || run_shard(id, thread_shared, options, shard_channel);
+        let body = move || run_shard(id, thread_shared, options, to_log, from_log);
         threads.push(spawn_shard("urd-shard", id, cpus, body)?);
     }
 
     let (archiver, archive_queue) = archiving::start(&member.config, &shared, &stop)?.unzip();
-    let log_executor = LogExecutor { member, raft_options, shared: Arc::clone(&shared) };
+    let log_executor = LogExecutor { prepared: member, raft_options, shared: Arc::clone(&shared) };
     let (report_sender, report_receiver) = mpsc::channel();
     let body = move || async move {
         let ended = log_executor.run(log_shard_channels, archive_queue, &report_sender).await;
         // Sending fails only if the main thread has given up the start, so the error is ignored.
         report_sender.send(LogShardReport::Ended(ended)).ok();
     };
-    threads.push(spawn_shard("urd-log", 0, cpus, body)?);
+    threads.push(spawn_shard("urd-log", LOG_SHARD, cpus, body)?);
 
-    let advertised = &shared.startup.advertised;
-    let progress = &shared.shards.progress;
-    let ended =
-        supervisor::run(&report_receiver, manager, advertised, progress, &stop, &shared.restarter)?;
+    let ended = supervisor::run(&report_receiver, manager, &shared, &stop)?;
     for thread in threads {
         join(thread)?;
     }
@@ -87,12 +87,11 @@ async fn run_shard(
     id: usize,
     shared: Arc<MemberShared>,
     options: net::Options,
-    channels: ShardEnd,
+    to_log: UnboundedSender<ToLog>,
+    mut from_log: UnboundedReceiver<ToShard>,
 ) {
-    let (to_log, mut receiver) = channels;
-
     let frontend = Frontend::start(new_shard(id, shared, Uplink::Mesh(to_log)), options);
-    while let Some(message) = receiver.recv().await
+    while let Some(message) = from_log.recv().await
         && !matches!(message, ToShard::End)
     {
         frontend.receive(message);

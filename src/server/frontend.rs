@@ -11,7 +11,7 @@ use urd_base::limits;
 use urd_member::ShardRequest;
 use urd_monitoring::metrics::ConnectionCounts;
 use urd_net::{self as net, ListenerOptions};
-use urd_runtime::{self as runtime, Task, TcpStream};
+use urd_runtime::{self as runtime, AcceptedTcpStream, Task, TcpStream};
 use urd_start::listeners::peer_port::PeerHttp;
 
 use crate::mesh::ToShard;
@@ -56,13 +56,7 @@ impl Frontend {
     pub fn receive(self: &Rc<Self>, message: ToShard) {
         match message {
             ToShard::Connection(accepted, listener) => {
-                let frontend = Rc::clone(self);
-                runtime::spawn_local(async move {
-                    frontend.serve(accepted.bind_to_executor(), listener).await;
-                    // The connection has ended, so it no longer counts as a load of this shard.
-                    frontend.shard.host().shared.shards.placement.release(frontend.shard.host().id);
-                })
-                .detach();
+                self.shard.host().spawn(Rc::clone(self).serve_placed(accepted, listener))
             }
             ToShard::Listeners(listeners) => {
                 // The probe shard is an extra one that serves only `--listen-metrics-urls`.
@@ -85,27 +79,31 @@ impl Frontend {
                 // While it sheds, requests have a shorter timeout. Fail those that exceed it, so that their clients go elsewhere.
                 self.shard.end_overdue(Instant::now());
             }
-            ToShard::Drain => {
-                let frontend = Rc::clone(self);
-                runtime::spawn_local(async move {
-                    frontend.shard.drain();
-                    frontend.connections.drain();
-                    let drained = frontend.connections.drained();
-                    if runtime::within(limits::SHUTDOWN_TIMEOUT, drained).await.is_none() {
-                        tracing::warn!("closing connections whose calls did not end in time");
-                    }
-                    frontend.shard.host().post(ShardRequest::Drained);
-                })
-                .detach();
-            }
+            ToShard::Drain => self.shard.host().spawn(Rc::clone(self).drain()),
             // Nothing to do here: `End` only stops the loop in which a shard receives the log shard's messages.
             ToShard::End => {}
             ToShard::Response(response) => self.shard.receive(response),
-            ToShard::Tokens { tokens, are_earlier_tokens_invalid } => {
-                self.shard.state().authenticator.learn(&tokens, are_earlier_tokens_invalid)
+            ToShard::Tokens(created) => {
+                self.shard.state().authenticator.learn(&created.tokens, created.invalidate_earlier)
             }
             ToShard::Published => self.shard.wake_watchers(),
         }
+    }
+
+    /// Serves a connection that the log shard has placed on this shard. Once it has ended, it no longer counts as a load here.
+    async fn serve_placed(self: Rc<Self>, accepted: AcceptedTcpStream, listener: ListenerOptions) {
+        self.serve(accepted.bind_to_executor(), listener).await;
+        self.shard.host().shared.shards.placement.release(self.shard.host().id);
+    }
+
+    /// Refuses new calls, and waits for those in flight, for `SHUTDOWN_TIMEOUT` at most. Then notifies the log shard.
+    async fn drain(self: Rc<Self>) {
+        self.shard.drain();
+        self.connections.drain();
+        if runtime::within(limits::SHUTDOWN_TIMEOUT, self.connections.drained()).await.is_none() {
+            tracing::warn!("closing connections whose calls did not end in time");
+        }
+        self.shard.host().post(ShardRequest::Drained);
     }
 
     /// Serves a connection until it ends.

@@ -1,8 +1,8 @@
 //! Runs a member: starts one executor for each CPU, connects them, and ends them in order.
 //!
-//! Each executor runs a [`shard`], which serves connections. One of them is the [`log_shard`]: it also runs the
+//! Each executor runs a `shard`, which serves connections. One of them is the `log_shard`: it also runs the
 //! [member](urd_member), and accepts the connections of all shards. The shards exchange messages with it through
-//! the [`mesh`]. Beside the requests run [`tasks`], such as the scrubber, and the comparison of [`hashes`].
+//! the `mesh`. Beside the requests run `tasks`, such as the scrubber, and the comparison of `hashes`.
 //!
 //! # Start
 //!

@@ -4,16 +4,14 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use urd_base::ids::MemberId;
 use urd_member::MemberEnd;
 use urd_member::repair::StartStage;
-use urd_proto::etcdserverpb::Member;
 use urd_start::RunError;
-use urd_start::repair::restart::Restarter;
 use urd_system::SystemError;
-use urd_system::progress::ShardProgress;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
+
+use crate::shard::MemberShared;
 
 /// How long the main thread waits at a time for a report of the log shard, once the member is ready and has no watchdog to ping.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);
@@ -37,12 +35,10 @@ pub enum LogShardReport {
 pub fn run(
     reports: &Receiver<LogShardReport>,
     manager: &ServiceManager,
-    advertised: &Member,
-    progress: &ShardProgress,
+    shared: &MemberShared,
     stop: &Stop,
-    restarter: &Restarter,
 ) -> Result<MemberEnd, RunError> {
-    let member = MemberId(advertised.id);
+    let restarter = &shared.restarter;
     let is_open = || restarter.stage() >= StartStage::Opened;
     let is_ready = || restarter.stage() == StartStage::Serving;
     loop {
@@ -57,8 +53,8 @@ pub fn run(
             Ok(LogShardReport::Ready) => {
                 assert!(is_open(), "invariant: the data are open before the member is ready");
                 restarter.set_stage(StartStage::Serving);
-                let clients = &advertised.client_ur_ls;
-                tracing::info!(%member, ?clients, "ready to serve client requests");
+                let clients = &shared.startup.advertised.client_ur_ls;
+                tracing::info!(member = %shared.identity.member, ?clients, "ready to serve client requests");
                 manager.ready(&format!("serving clients at {}", clients.join(",")));
             }
             // A stop without a signal is a restart in this process, which the service manager must not see as a stop.
@@ -90,7 +86,7 @@ pub fn run(
             manager.starting("reading the checkpoint and the log");
         }
         if let Some(period) = watchdog_period
-            && progress.is_steady(Instant::now(), period / 2)
+            && shared.shards.progress.is_steady(Instant::now(), period / 2)
         {
             manager.ping_watchdog();
         }

@@ -37,7 +37,7 @@ pub struct IdentityClaim {
 
 impl IdentityClaim {
     /// Reads the member's identity from the data directory. A first start derives it from the flags and the other members.
-    pub fn find(
+    pub(crate) fn find(
         config: &Config,
         data_dir: &DataDir,
         start: StartContext<'_>,
@@ -59,7 +59,7 @@ impl IdentityClaim {
     }
 
     /// Whether the directory has data with which `--force-new-cluster` can go on.
-    pub fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         !self.is_first_start && self.running_members.is_none()
     }
 
@@ -85,8 +85,8 @@ impl IdentityClaim {
                 founders: identity.initial_members.clone(),
                 ..session::newcomer_plan(config, NewcomerRole::Founder)
             };
-            // `.1` is the record with the id of the log on which they have agreed.
-            disk_record = Some(join_or_found(config, plan, restored, start)?.1);
+            let (_, record_with_log_id) = join_or_found(config, plan, restored, start)?;
+            disk_record = Some(record_with_log_id);
         }
         if let Some(log_id) = disk_record.as_ref().and_then(|it| it.log)
             && config.force_new_cluster

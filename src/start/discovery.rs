@@ -117,21 +117,31 @@ fn ask_each_peer(
             Err(reason) => reasons.push(format!("{address_text}: {reason}")),
         }
     }
-    Err(no_response_error(config, reasons.join("; "), certificate, stop))
+    refuse_etcd_peers(config, certificate, stop)?;
+    Err(RunError::NothingToJoin { reasons: reasons.join("; ") })
 }
 
-/// The error for a start at which no other member has responded, for `reasons`. Finds out whether the others are etcd.
-pub fn no_response_error(
+/// Asks the other members in `--initial-cluster` whether they run etcd, which would explain why none responds as a member.
+///
+/// # Errors
+/// One of them runs etcd, or a signal ended the start.
+pub fn refuse_etcd_peers(
     config: &Config,
-    reasons: String,
     certificate: &TlsIdentity,
     stop: &Stop,
-) -> RunError {
-    match etcd::find_etcd_peer(other_peer_urls(config).cloned().collect(), certificate, stop) {
-        Ok(Some((url, version))) => RunError::MemberIsEtcd { url, version },
-        Ok(None) => RunError::NothingToJoin { reasons },
-        Err(error) => error,
+) -> Result<(), RunError> {
+    let urls = other_peer_urls(config).cloned().collect();
+    let tls = certificate.settings().clone();
+    let asked =
+        stop.run_until_stopped(2 * etcd::DIAL_TIMEOUT, move || etcd::ask_versions(urls, tls))?;
+    for (url, versions) in asked.and_then(Result::ok).unwrap_or_default() {
+        if let Ok(versions) = versions
+            && !versions.is_urd()
+        {
+            return Err(RunError::MemberIsEtcd { url, version: versions.etcdserver });
+        }
     }
+    Ok(())
 }
 
 /// Asks the process at `url` for its list of members, and blocks until it has responded.

@@ -1,8 +1,10 @@
-//! All that a member does before its shards run, and the files of its data directory. No request of a client runs this code.
+//! All that a member does before its shards run, and the files of its data directory. The profile `quick` does not optimize
+//! this crate, so the requests of clients must not run its code. A running member uses it only beside them: to accept peers, to
+//! update the files `disk`, `members` and `log-end`, and to restart for a repair.
 //!
 //! `steps` has the steps of a start in their order. A signal ends each of their waits.
 //!
-//! 1. The system: limits and CPUs (`system`), and io_uring or epoll ([`runtime`](urd_runtime)).
+//! 1. The system: limits and CPUs ([`system`](urd_system)), and io_uring or epoll ([`runtime`](urd_runtime)).
 //! 2. The data directory: its locks (`data_dir`), and whether this start may use it (`contents`).
 //! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from now on (`early_probes`).
 //!    Data of an etcd are converted then ([`takeover`]), damaged files are repaired (`repair`), or an archive is restored
@@ -18,7 +20,7 @@
 pub mod admission;
 pub mod bootstrap;
 pub mod carrier;
-pub mod claim;
+mod claim;
 mod contents;
 mod context;
 pub mod data_dir;
@@ -36,5 +38,6 @@ mod steps;
 mod survivor;
 pub mod takeover;
 
+pub use self::claim::IdentityClaim;
 pub use self::error::RunError;
 pub use self::steps::{PreparedMember, Serve, run};

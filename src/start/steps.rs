@@ -19,13 +19,13 @@ use urd_system::{SystemError, cpus, resources};
 use crate::admission::disk_file;
 use crate::claim::IdentityClaim;
 use crate::context::StartContext;
-use crate::data_dir::{self, DataDir, DataDirError, MIGRATED};
+use crate::data_dir::{self, DataDir, DataDirError, MIGRATED, StoredIdentity};
 use crate::early_probes::EarlyProbes;
 use crate::error::RunError;
 use crate::listeners::certificates::Certificates;
 use crate::listeners::listen::{self, Listeners, Listening};
 use crate::repair::restart::Restarter;
-use crate::repair::session;
+use crate::repair::session::{self, RepairEnd};
 use crate::takeover::ahead::LiveConversion;
 use crate::takeover::{self, LockedEtcdData};
 use crate::{contents, restoring, survivor};
@@ -37,6 +37,8 @@ pub struct PreparedMember {
     /// One CPU for each shard that serves clients.
     pub cpus: Vec<usize>,
     pub listeners: Listeners,
+    /// The listeners of `--listen-metrics-urls`.
+    pub metrics_listeners: Vec<Listening>,
     /// Answers health probes until the checkpoint and the log are open.
     pub early_probes: Option<EarlyProbes>,
     /// The certificate for connections with other members.
@@ -53,6 +55,32 @@ pub struct PreparedMember {
 
 /// Runs a prepared member's shards until the member ends.
 pub type Serve<'a> = &'a dyn Fn(PreparedMember, &ServiceManager) -> Result<MemberEnd, RunError>;
+
+/// What a start does with the data directory before it reads the member's identity.
+enum DataStep<'a> {
+    /// Converts the data of an etcd.
+    TakeOver(Box<LockedEtcdData<'a>>),
+    /// Fills the empty directory from `--restore-from`.
+    Restore,
+    /// Goes on with the empty directory, unless `--require-empty-archive` forbids that.
+    BeginEmpty,
+    /// Repairs the files of the member with this identity.
+    Repair(StoredIdentity),
+    /// Uses the member's files as they are.
+    Keep,
+}
+
+impl DataStep<'_> {
+    /// The text that failed probes show during a start with this step.
+    fn probe_status(&self) -> &'static str {
+        match self {
+            Self::TakeOver(_) => takeover::STATUS,
+            Self::Restore => restoring::STATUS,
+            Self::Repair(_) => session::REPAIR_STATUS,
+            Self::BeginEmpty | Self::Keep => STARTING,
+        }
+    }
+}
 
 /// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
 pub fn run(config: &Config, serve: Serve<'_>) -> Result<(), RunError> {
@@ -146,23 +174,15 @@ fn start(
 
     // Step 2: lock and check the data directory. The lock is held until the member has ended.
     manager.starting("waiting for another process that uses the data directory");
-    let (mut data_dir, take_over) = open_data_dir(config, stop)?;
+    let (mut data_dir, data_step) = open_data_dir(config, stop, restarter)?;
 
     // Step 3: load the certificates, open the listeners for metrics, and convert, restore or repair the data.
-    let takes_over = take_over.is_some();
-    let stored_identity = if takes_over { None } else { data_dir.stored_identity()? };
-    let is_first_start = !takes_over && stored_identity.is_none();
-    if let Some(identity) = &stored_identity {
-        restarter.set_has_peers(session::has_peers(config, identity));
-    }
-    let is_damaged = stored_identity.is_some() && session::is_repair_due(config);
+    let takes_over = matches!(data_step, DataStep::TakeOver(_));
+    let is_first_start = matches!(data_step, DataStep::Restore | DataStep::BeginEmpty);
     let certificates = Certificates::load(config, is_first_start)?;
     let migration_client = migration_client(config)?;
     let metrics_listeners = listen::open(Scope::Metrics, config, &certificates, stop)?;
-    // A process that has restarted itself for a repair must not restore a backup.
-    let restores = is_first_start && config.restore.is_some() && !restarter.had_opened_data();
-    let probe_status = startup_status(takes_over, is_damaged, restores);
-    let early_probes = EarlyProbes::start(&metrics_listeners, probe_status, &cpus);
+    let early_probes = EarlyProbes::start(&metrics_listeners, data_step.probe_status(), &cpus);
     let opened_listeners = OnceCell::new();
     let start = StartContext {
         certificates: &certificates,
@@ -172,19 +192,25 @@ fn start(
         manager,
         restarter,
     };
-    if takes_over || restores {
-        obtain_data(config, take_over, converted_data, start)?;
-        contents::prepare(config, &mut data_dir)?;
-    }
-    if is_first_start && !restores {
-        restoring::require_empty_archive(config, start)?;
-    }
-    if is_damaged
-        && let Some(identity) = &stored_identity
-        // This runs the repair. It ends the member only if the cluster has removed it.
-        && let Some(end) = session::run(config, identity, start)?
-    {
-        return Ok(end);
+    // The ports are tried first, so that a start that cannot listen leaves the data directory unchanged.
+    let try_ports = || Listeners::open(config, &certificates, stop).map(drop);
+    match data_step {
+        DataStep::TakeOver(etcd_data) => {
+            try_ports()?;
+            etcd_data.run(converted_data, stop)?;
+            contents::prepare(config, &mut data_dir)?;
+        }
+        DataStep::Restore => {
+            try_ports()?;
+            restoring::run(config, start)?;
+            contents::prepare(config, &mut data_dir)?;
+        }
+        DataStep::BeginEmpty => restoring::require_empty_archive(config, start)?,
+        DataStep::Repair(identity) => match session::run(config, &identity, start)? {
+            RepairEnd::Repaired => {}
+            RepairEnd::Removed => return Ok(MemberEnd::Removed),
+        },
+        DataStep::Keep => {}
     }
 
     // Step 4: read the member's identity, or derive it at a first start.
@@ -193,13 +219,10 @@ fn start(
     let config = &Config { force_new_cluster, ..config.clone() };
 
     // Step 5: open the listeners for clients and peers, and create the member's directories.
-    let listeners = open_listeners(
-        config,
-        opened_listeners.into_inner(),
-        metrics_listeners,
-        &certificates,
-        stop,
-    )?;
+    let listeners = match opened_listeners.into_inner() {
+        Some(listeners) => listeners,
+        None => Listeners::open(config, &certificates, stop)?,
+    };
     create_member(config, &mut data_dir, &claim)?;
 
     let member = PreparedMember {
@@ -207,6 +230,7 @@ fn start(
         claim,
         cpus,
         listeners,
+        metrics_listeners,
         early_probes,
         peer_certificate: certificates.peer,
         migration_client,
@@ -237,49 +261,30 @@ fn migration_client(config: &Config) -> Result<Option<Client>, RunError> {
     }
 }
 
-/// Locks and checks the data directory. If it has the data of an etcd, locks those too.
+/// Locks and checks the data directory, and chooses what to do with its data. Those of an etcd are locked too. If it has a
+/// member, records in `restarter` whether that has peers to repair files from.
 fn open_data_dir<'a>(
     config: &'a Config,
     stop: &Stop,
-) -> Result<(DataDir, Option<LockedEtcdData<'a>>), RunError> {
+    restarter: &Restarter,
+) -> Result<(DataDir, DataStep<'a>), RunError> {
     let mut data_dir = lock_data_dir(config, stop)?;
     // A killed process may have left a take-over from etcd, or a revert to it, half done.
     takeover::finish_interrupted(config)?;
     if contents::is_of_etcd(config, &data_dir) {
-        return Ok((data_dir, Some(LockedEtcdData::open(config, stop)?)));
+        return Ok((data_dir, DataStep::TakeOver(Box::new(LockedEtcdData::open(config, stop)?))));
     }
     contents::prepare(config, &mut data_dir)?;
-    Ok((data_dir, None))
-}
-
-/// Converts the data of an etcd, or else restores those of `--restore-from`. `converted_data` has the keys that were converted
-/// while that etcd still ran.
-fn obtain_data(
-    config: &Config,
-    take_over: Option<LockedEtcdData<'_>>,
-    converted_data: Option<LiveConversion>,
-    start: StartContext<'_>,
-) -> Result<(), RunError> {
-    // Try the ports first, so that a start that cannot listen leaves the data directory unchanged.
-    drop(Listeners::open(config, Vec::new(), start.certificates, start.stop)?);
-    match take_over {
-        Some(take_over) => take_over.run(converted_data, start.stop),
-        None => restoring::run(config, start),
-    }
-}
-
-/// Opens the listeners for clients and peers, unless an earlier step has `opened` them already.
-fn open_listeners(
-    config: &Config,
-    opened: Option<Listeners>,
-    metrics: Vec<Listening>,
-    certificates: &Certificates,
-    stop: &Stop,
-) -> Result<Listeners, RunError> {
-    match opened {
-        Some(listeners) => Ok(Listeners { metrics, ..listeners }),
-        None => Listeners::open(config, metrics, certificates, stop),
-    }
+    let step = match data_dir.stored_identity()? {
+        Some(identity) => {
+            restarter.set_has_peers(session::has_peers(config, &identity));
+            if session::is_repair_due(config) { DataStep::Repair(identity) } else { DataStep::Keep }
+        }
+        // A process that has restarted itself for a repair must not restore a backup.
+        None if config.restore.is_some() && !restarter.had_opened_data() => DataStep::Restore,
+        None => DataStep::BeginEmpty,
+    };
+    Ok((data_dir, step))
 }
 
 /// Creates the member's directories, and at a first start its identity.
@@ -296,30 +301,15 @@ fn create_member(
     contents::create(config, data_dir, first_identity)
 }
 
-/// Answers probes with `reason` after the member has stopped, until the result is dropped.
+/// Answers probes with `reason` after the member has stopped, until the result is dropped. `None` without
+/// `--listen-metrics-urls`, and after any failure.
 pub(crate) fn answer_probes(config: &Config, reason: &'static str) -> Option<EarlyProbes> {
     // Use a new `Stop`: the member's own is set, and would end the wait for a port at once.
     let stop = Stop::default();
-    let certificates = Certificates::load(config, false).ok()?;
+    let is_first_start = false;
+    let certificates = Certificates::load(config, is_first_start).ok()?;
     let metrics = listen::open(Scope::Metrics, config, &certificates, &stop).ok()?;
     EarlyProbes::start(&metrics, reason, &cpus::of(config).ok()?)
-}
-
-/// The text that failed probes show during this start.
-fn startup_status(
-    takes_over_etcd_data: bool,
-    repairs_files: bool,
-    restores_backup: bool,
-) -> &'static str {
-    if takes_over_etcd_data {
-        takeover::STATUS
-    } else if repairs_files {
-        session::REPAIR_STATUS
-    } else if restores_backup {
-        restoring::STATUS
-    } else {
-        STARTING
-    }
 }
 
 /// Raises and checks the process's limits, and chooses io_uring or epoll. Returns the CPUs of the shards.

@@ -18,10 +18,8 @@ use urd_member::peer_request;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use urd_runtime as runtime;
-use urd_start::repair::divergence;
 use urd_store::View;
 use urd_store::command::CommandKind;
-use urd_system::stop::Stop;
 
 use super::comparer::Comparer;
 use crate::shard::ServerShard;
@@ -35,7 +33,7 @@ enum CheckedRevision {
 }
 
 /// Starts the periodic checks of `--corrupt-check-time` and `--compact-hash-check-time`, unless their interval is zero.
-pub fn start(shard: &Rc<ServerShard>, comparer: &Comparer, stop: &Stop, config: &Config) {
+pub fn start(shard: &Rc<ServerShard>, comparer: &Comparer, config: &Config) {
     let checks = [
         (CheckedRevision::Newest, config.corrupt_check_time),
         (CheckedRevision::Compacted, config.compact_hash_check_time),
@@ -43,13 +41,8 @@ pub fn start(shard: &Rc<ServerShard>, comparer: &Comparer, stop: &Stop, config: 
     for (checked_revision, interval) in
         checks.into_iter().filter(|(_, interval)| !interval.is_zero())
     {
-        let checking = check_periodically(
-            Rc::clone(shard),
-            comparer.clone(),
-            stop.clone(),
-            checked_revision,
-            interval,
-        );
+        let checking =
+            check_periodically(Rc::clone(shard), comparer.clone(), checked_revision, interval);
         runtime::spawn_local(checking).detach();
     }
 }
@@ -58,7 +51,6 @@ pub fn start(shard: &Rc<ServerShard>, comparer: &Comparer, stop: &Stop, config: 
 async fn check_periodically(
     shard: Rc<ServerShard>,
     comparer: Comparer,
-    stop: Stop,
     checked_revision: CheckedRevision,
     interval: Duration,
 ) {
@@ -76,10 +68,7 @@ async fn check_periodically(
             CheckedRevision::Compacted => view.compacted(),
         };
         // Skip a revision that was compared already, since its data cannot change, and a store that was never compacted.
-        if revision <= last_compared {
-            continue;
-        }
-        if compare_and_act(&shard, &comparer, &stop, &view, revision).await {
+        if revision > last_compared && compare_and_act(&shard, &comparer, &view, revision).await {
             last_compared = revision;
         }
     }
@@ -90,7 +79,6 @@ async fn check_periodically(
 async fn compare_and_act(
     shard: &Rc<ServerShard>,
     comparer: &Comparer,
-    stop: &Stop,
     view: &View,
     revision: Revision,
 ) -> bool {
@@ -100,7 +88,7 @@ async fn compare_and_act(
     let reference_hash = poll.majority.unwrap_or(poll.own_hash);
     for &(member, _) in poll.hashes.iter().filter(|(_, hash)| *hash != reference_hash) {
         if member == comparer.own_id {
-            divergence::stop_to_replace_own_data(&shard.host().shared.restarter, stop);
+            shard.host().shared.restarter.stop_to_replace_data();
         } else if poll.majority.is_some() && request_replacement(comparer, member).await {
             tracing::error!(%member, revision, "a member has other data than most, and replaces them");
         } else {

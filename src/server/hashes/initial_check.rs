@@ -12,11 +12,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use urd_api::node::{StateAccess, linearizable};
 use urd_base::ids::{Index, MemberId, Revision};
-use urd_member::repair::RepairCause;
 use urd_peer::PeerTransport;
 use urd_runtime::sleep;
 use urd_start::RunError;
-use urd_start::repair::divergence;
 use urd_store::View;
 
 use super::comparer::{Comparer, OwnHash};
@@ -28,6 +26,9 @@ use crate::tasks::publish::lists_name_and_client_urls;
 const ATTEMPTS_MAX: u32 = 3;
 /// How often the corruption check at startup polls while it waits for a majority or a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The revision of an empty store, which has nothing to compare.
+const EMPTY_REVISION: Revision = Revision(1);
 
 /// The result of comparing this member's data hash with its peers'. Peers that could not be compared are not counted.
 struct Tally {
@@ -89,8 +90,8 @@ async fn compare_until_conclusive(
     comparer: &Comparer,
     startup_view: View,
 ) -> Option<Tally> {
-    // A store that was empty at startup (revision 1) has nothing to compare. Its hash is checked after catching up instead.
-    let mut startup_view = Some(startup_view).filter(|view| view.revision().0 > 1);
+    // A store that was empty at startup is compared only after it has caught up.
+    let mut startup_view = Some(startup_view).filter(|view| view.revision() > EMPTY_REVISION);
     let mut attempt = 1;
     loop {
         let view = match &startup_view {
@@ -115,7 +116,7 @@ async fn compare_until_conclusive(
             if tally.differing_members.len() > tally.agreeing_count
                 && comparer.is_outvoted(&view).await
             {
-                shard.host().shared.restarter.restart_now(RepairCause::Differs, divergence::REASON);
+                shard.host().shared.restarter.restart_to_replace_data();
             }
             return Some(tally);
         }
@@ -241,9 +242,8 @@ async fn compare_with_peer(
     if own_position.contradicts(peer_position) {
         return PeerData::Different;
     }
-    // An empty store, at revision 1, has nothing to compare.
     let is_lagging =
-        peer_position.revision > Revision(1) && peer_position.revision < own_position.revision;
+        peer_position.revision > EMPTY_REVISION && peer_position.revision < own_position.revision;
     // The peer hashes the revision of `own_hash`. `None`: it does not respond, lacks that revision, or has another compacted one.
     match comparer.request_peer_hash(member, own_hash).await {
         Some(hash) if hash == own_hash.history.hash => PeerData::Same,

@@ -1,6 +1,5 @@
 //! Accepts the connections of clients, and hands each to a shard.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,11 +8,12 @@ use futures_lite::future::pending;
 use urd_net::{ListenerOptions, accept};
 use urd_rpc::Scope;
 use urd_runtime::{self as runtime, Task};
-use urd_start::listeners::listen::{Listeners, Listening};
+use urd_start::listeners::listen::Listening;
 
 use crate::mesh::ToShard;
 use crate::mesh::port::Port;
 use crate::shard::MemberShared;
+use crate::shard::table::LOG_SHARD;
 
 /// Time for which a starting member lets clients wait, as etcd does, before it refuses them and serves its console.
 const CONSOLE_DELAY: Duration = Duration::from_secs(10);
@@ -25,43 +25,49 @@ pub struct Accepting {
     ports: Rc<[Port]>,
     shared: Arc<MemberShared>,
     /// The clients' listeners, until the member is ready.
-    client_listeners: RefCell<Vec<Listening>>,
+    client_listeners: Vec<Listening>,
     /// The task that serves their addresses meanwhile, if the member may never be ready.
-    console_task: RefCell<Option<Task<()>>>,
-    accept_tasks: RefCell<Vec<Task<()>>>,
+    console_task: Option<Task<()>>,
+    accept_tasks: Vec<Task<()>>,
 }
 
 impl Accepting {
     /// Passes the listeners for metrics and health probes to the extra shard that serves only them. The connections of clients
     /// wait in the backlog until `admit_clients`.
-    pub fn start(listeners: Listeners, ports: &Rc<[Port]>, shared: &Arc<MemberShared>) -> Self {
+    pub fn start(
+        client_listeners: Vec<Listening>,
+        metrics_listeners: Vec<Listening>,
+        ports: &Rc<[Port]>,
+        shared: &Arc<MemberShared>,
+    ) -> Self {
         assert_eq!(ports.len(), shared.shards.count(), "invariant: every shard has a port");
         if let Some(id) = shared.shards.probe_shard() {
-            // The replay of the log has kept the timer of the log shard (0) from running. Record that it runs, so that probes do
+            // The replay of the log has kept the timer of the log shard from running. Record that it runs, so that probes do
             // not take it for hung.
-            shared.shards.progress.record_shard(0, Instant::now());
-            ports[id].post(ToShard::Listeners(listeners.metrics));
+            shared.shards.progress.record_shard(LOG_SHARD, Instant::now());
+            ports[id].post(ToShard::Listeners(metrics_listeners));
         }
         Self {
-            accept_tasks: RefCell::default(),
-            console_task: RefCell::new(Some(spawn_console_task(&listeners.clients, ports, shared))),
-            client_listeners: RefCell::new(listeners.clients),
+            accept_tasks: Vec::new(),
+            console_task: Some(spawn_console_task(&client_listeners, ports, shared)),
+            client_listeners,
             ports: Rc::clone(ports),
             shared: Arc::clone(shared),
         }
     }
 
     /// Begins to accept clients once the member is ready, and ends the task that served only the console and probes until then.
-    pub fn admit_clients(&self) {
+    pub fn admit_clients(&mut self) {
         let was_waiting = self.console_task.take().is_some();
         assert!(was_waiting, "invariant: clients are admitted once, and not after the stop");
-        let tasks = spawn_accept_tasks(self.client_listeners.take(), &self.ports, &self.shared);
-        self.accept_tasks.borrow_mut().extend(tasks);
+        let listeners = std::mem::take(&mut self.client_listeners);
+        self.accept_tasks = spawn_accept_tasks(listeners, &self.ports, &self.shared);
     }
 
-    pub fn end(&self) {
-        self.console_task.take();
-        self.accept_tasks.take();
+    /// Stops accepting clients: dropping the tasks cancels them.
+    pub fn end(&mut self) {
+        self.console_task = None;
+        self.accept_tasks.clear();
     }
 }
 

@@ -55,9 +55,11 @@ impl EndRecorder {
     }
 
     /// Writes the raft log's final `end` to the file `log-end`, and blocks until that file is durable.
-    pub fn finish(mut self, end: LogPosition) {
-        self.update(end, true);
+    pub fn finish(self, end: LogPosition) {
         if let Some((sender, thread)) = self.writer {
+            if end != self.last_sent {
+                sender.send(end).ok();
+            }
             // The thread syncs the file and ends when its channel closes.
             drop(sender);
             // Joining cannot fail, since a panic in the thread aborts the process.
@@ -76,7 +78,7 @@ fn write_ends(file: LogEndFile, mut last_end: LogPosition, ends: &Receiver<LogPo
         let is_new_segment = std::mem::replace(&mut last_end, end).segment != end.segment;
         let written =
             file.write(end).and_then(|()| if is_new_segment { file.sync() } else { Ok(()) });
-        if let (Err(error), false) = (&written, is_failing) {
+        if !is_failing && let Err(error) = &written {
             warn_of_write_failure(error);
         }
         is_failing = written.is_err();

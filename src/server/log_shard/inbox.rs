@@ -16,6 +16,14 @@ use urd_system::memory_pressure::Prefetcher;
 
 use crate::mesh::ToLog;
 
+/// The size of the raft log, from which the sender of a snapshot computes its pauses.
+#[derive(Clone, Copy, Default)]
+pub struct LogSize {
+    pub last_index: Index,
+    /// The bytes of the entries in memory.
+    pub window_bytes: usize,
+}
+
 /// The events that tasks of the log shard's executor have queued for the member.
 pub struct Inbox {
     events: RefCell<VecDeque<MemberEvent<runtime::Disk>>>,
@@ -24,8 +32,10 @@ pub struct Inbox {
     response_senders: RefCell<Slab<oneshot::Sender<PeerResponse>>>,
     /// Reports the outcome of the most recently received snapshot to the task that waits for it.
     pub snapshot_outcome: RefCell<Option<oneshot::Sender<Result<(), String>>>>,
-    /// The log's last index and the window's bytes after the last pass. The sender of a snapshot computes its pauses from them.
-    pub log_index_and_window_bytes: Cell<(Index, usize)>,
+    /// Whether raft's clock has ticked since the last pass.
+    pub has_ticked: Cell<bool>,
+    /// The size of the raft log after the last pass.
+    pub log_size: Cell<LogSize>,
     /// The durable end of each segment of the log, as of the last raft tick.
     pub durable_segment_ends: RefCell<Vec<urd_wal::LogPosition>>,
     pub prefetcher: Prefetcher,
@@ -39,7 +49,8 @@ impl Inbox {
             wakeup: Signal::default(),
             response_senders: RefCell::default(),
             snapshot_outcome: RefCell::default(),
-            log_index_and_window_bytes: Cell::default(),
+            has_ticked: Cell::new(false),
+            log_size: Cell::default(),
             durable_segment_ends: RefCell::default(),
             prefetcher,
         }

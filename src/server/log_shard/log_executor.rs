@@ -6,6 +6,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use futures_lite::future::{or, pending};
+use urd_api::node::Tasks;
 use urd_api::quota;
 use urd_base::ids::Index;
 use urd_base::version::SUPPORTED_VERSIONS;
@@ -39,6 +40,7 @@ use crate::mesh::port::{Port, post_to_all};
 use crate::mesh::uplink::Uplink;
 use crate::mesh::{LogShardEnd, ToShard};
 use crate::options;
+use crate::shard::table::LOG_SHARD;
 use crate::shard::{MemberShared, ServerShard, new_shard};
 use crate::supervisor::LogShardReport;
 use crate::tasks::scrubber::Scrubber;
@@ -49,7 +51,7 @@ const BOOTSTRAP_INDEX: Index = Index(1);
 
 /// The inputs of the log shard's thread, such as configuration and listeners, prepared before any executor starts.
 pub struct LogExecutor {
-    pub member: PreparedMember,
+    pub prepared: PreparedMember,
     pub raft_options: raft::DriverOptions,
     pub shared: Arc<MemberShared>,
 }
@@ -69,31 +71,32 @@ impl LogExecutor {
         let shared = Arc::clone(&self.shared);
         lower_blocking_thread_priority(shared.shards.cpus.clone()).await;
         let inbox = Rc::new(Inbox::new(Prefetcher::new(&shared.shards.cpus)));
-        let local_shard = new_shard(0, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
+        let local_shard =
+            new_shard(LOG_SHARD, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
         self.start_proposing(&local_shard);
         let frontend = Frontend::start(
             Rc::clone(&local_shard),
-            options::connection_options(&self.member.config, &shared.memory),
+            options::connection_options(&self.prepared.config, &shared.memory),
         );
         let shard_ports = connect_shards(&frontend, &inbox, shard_channels);
 
         let OpenedData { mut driver, disk } = self.open_data(archive).await?;
-        migration::begin(&local_shard, &driver.publish(), &self.member.config.state_dir())?;
+        migration::begin(&local_shard, &driver.publish(), &self.prepared.config.state_dir())?;
         let roster = self.open_roster(&driver)?;
-        root_password::begin(&local_shard, driver.published(), &self.member.config)?;
+        root_password::begin(&local_shard, driver.published(), &self.prepared.config)?;
         self.warn_of_changed_flags(&driver);
         report(LogShardReport::Opened);
 
         let log_end = driver.writer().log().durable_end();
         let log_end_recorder =
-            EndRecorder::start(&self.member.config.state_dir(), log_end, &shared.shards.cpus);
+            EndRecorder::start(&self.prepared.config.state_dir(), log_end, &shared.shards.cpus);
         let hasher = Rc::new(Hasher::new(&shared.shards.cpus, Arc::clone(&shared.restarter)));
         let peer_service = self.peer_service(&inbox, &local_shard, &disk, &hasher, &roster);
         let (transport, peer_accept_tasks) = self.connect_peers(peer_service, &frontend, &driver);
         let comparer = self.comparer(&transport, hasher);
         self.start_checks(&local_shard, &comparer, &inbox);
         let has_passed_initial_check = Cell::new(
-            !self.member.config.initial_corrupt_check || self.member.claim.is_first_start,
+            !self.prepared.config.initial_corrupt_check || self.prepared.claim.is_first_start,
         );
         let startup_view =
             if has_passed_initial_check.get() { None } else { Some(driver.publish()) };
@@ -110,16 +113,21 @@ impl LogExecutor {
         let defragmentations = Arc::clone(&shared.defragmentations);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
         // End the thread that has answered health probes during the start. A shard takes its listeners.
-        drop(self.member.early_probes);
+        drop(self.prepared.early_probes);
         // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
-        let accepting = Accepting::start(self.member.listeners, &shard_ports, &shared);
+        let mut accepting = Accepting::start(
+            self.prepared.listeners.clients,
+            self.prepared.metrics_listeners,
+            &shard_ports,
+            &shared,
+        );
         let member_loop = super::run(
             member,
-            self.member.config.heartbeat_interval,
-            &self.member.stop,
+            self.prepared.config.heartbeat_interval,
+            &self.prepared.stop,
             log_end_recorder,
             &has_passed_initial_check,
-            &accepting,
+            &mut accepting,
             report,
         );
         // The initial corruption check runs beside the loop, and completes only if it fails.
@@ -152,7 +160,7 @@ impl LogExecutor {
             shared: Arc::clone(&self.shared),
             ports: Rc::clone(ports),
             transport,
-            state_dir: self.member.config.state_dir(),
+            state_dir: self.prepared.config.state_dir(),
             last_published: Cell::default(),
             known_learners: RefCell::new(world::learner_ids(driver.members())),
         }
@@ -161,10 +169,11 @@ impl LogExecutor {
     /// Opens the checkpoint and the log. With `--force-new-cluster`, this member becomes the only one. The peer URLs of its flags
     /// count only if the store has none for it.
     async fn open_data(&self, archive: Option<ArchiveQueue>) -> Result<OpenedData, RunError> {
-        let config = &self.member.config;
+        let config = &self.prepared.config;
         let cpus = &self.shared.shards.cpus;
         let mut data =
-            OpenedData::open(config, &self.raft_options, &self.member.claim, archive, cpus).await?;
+            OpenedData::open(config, &self.raft_options, &self.prepared.claim, archive, cpus)
+                .await?;
         if config.force_new_cluster {
             let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
             let own_member = ProtoMember { peer_ur_ls, ..self.shared.startup.advertised.clone() };
@@ -178,9 +187,9 @@ impl LogExecutor {
     /// log, or another disk than before.
     fn open_roster(&self, driver: &ServerDriver) -> Result<Rc<Roster>, RunError> {
         let own_id = self.shared.identity.member;
-        let state_dir = self.member.config.state_dir();
+        let state_dir = self.prepared.config.state_dir();
         let record = DiskRecord::of_running(
-            self.member.claim.disk_record.clone(),
+            self.prepared.claim.disk_record.clone(),
             own_id,
             driver.members().recorded(),
         );
@@ -197,18 +206,17 @@ impl LogExecutor {
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
     fn start_proposing(&self, local_shard: &Rc<ServerShard>) {
-        let compacting =
-            auto_compaction::run(Rc::clone(local_shard), self.member.config.auto_compaction);
-        runtime::spawn_local(compacting).detach();
-        let own_member = self.shared.startup.advertised.clone();
-        let publishing = publish::run(Rc::clone(local_shard), own_member);
-        runtime::spawn_local(publishing).detach();
+        local_shard.spawn(auto_compaction::run(
+            Rc::clone(local_shard),
+            self.prepared.config.auto_compaction,
+        ));
+        local_shard.spawn(publish::run(Rc::clone(local_shard)));
     }
 
     /// Warns if bootstrap flags such as `--initial-cluster` have changed since the member's first start. The new values are
     /// ignored, which may explain why this member has no leader.
     fn warn_of_changed_flags(&self, driver: &ServerDriver) {
-        let flags = &self.member.claim.first_flags;
+        let flags = &self.prepared.claim.first_flags;
         let own_id = self.shared.identity.member;
         // A log that ends at the bootstrap index has no entry of any leader: this member has never been in a quorum.
         let warnings = if driver.node().last_index() > BOOTSTRAP_INDEX {
@@ -231,9 +239,8 @@ impl LogExecutor {
         roster: &Rc<Roster>,
     ) -> PeerService {
         PeerService {
-            rejoins: Rc::new(Rejoins::new(local_shard, roster, self.member.config.auto_rejoin)),
+            rejoins: Rc::new(Rejoins::new(local_shard, roster, self.prepared.config.auto_rejoin)),
             roster: Rc::clone(roster),
-            stop: self.member.stop.clone(),
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
             snapshots: SnapshotReceiver::new(
@@ -254,10 +261,10 @@ impl LogExecutor {
     ) -> (Rc<PeerTransport>, Vec<Task<()>>) {
         let own_id = self.shared.identity.member;
         let options = peer_port::transport_options(
-            &self.member.config,
+            &self.prepared.config,
             self.shared.identity,
             self.raft_options.start_id,
-            &self.member.peer_certificate,
+            &self.prepared.peer_certificate,
         );
         let rejoins = Rc::clone(&service.rejoins);
         let roster = Rc::clone(&service.roster);
@@ -265,14 +272,14 @@ impl LogExecutor {
         // The transport owns the service, so the service refers back to it only weakly.
         rejoins.transport.get_or_init(|| Rc::downgrade(&transport));
         // A member that joins has no members in its store yet, so it uses the list that the running cluster has sent.
-        let peers = match &self.member.claim.running_members {
+        let peers = match &self.prepared.claim.running_members {
             Some(running) if driver.members().is_empty() => {
                 member_list::peers(running.members.iter(), own_id)
             }
             _ => member_list::peers(driver.members().iter(), own_id),
         };
         transport.set_peers(&peers);
-        let listeners = std::mem::take(&mut self.member.listeners.peers);
+        let listeners = std::mem::take(&mut self.prepared.listeners.peers);
         let accept_tasks =
             peer_port::accept_all(listeners, &transport, Some(Rc::<Frontend>::clone(frontend)));
         (transport, accept_tasks)
@@ -290,14 +297,14 @@ impl LogExecutor {
 
     /// Starts the tasks that look for damaged files, and for data that differ between members.
     fn start_checks(&self, local_shard: &Rc<ServerShard>, comparer: &Comparer, inbox: &Rc<Inbox>) {
-        corruption::start(local_shard, comparer, &self.member.stop, &self.member.config);
+        corruption::start(local_shard, comparer, &self.prepared.config);
         let scrubber = Scrubber {
             shard: Rc::clone(local_shard),
             comparer: comparer.clone(),
             inbox: Rc::clone(inbox),
-            config: self.member.config.clone(),
-            identity: self.member.claim.identity.clone(),
-            stop: self.member.stop.clone(),
+            config: self.prepared.config.clone(),
+            identity: self.prepared.claim.identity.clone(),
+            stop: self.prepared.stop.clone(),
             pool: runtime::Pool::in_background("urd-scrub", 1, self.shared.shards.cpus.clone()),
         };
         runtime::spawn_local(scrubber.run()).detach();
@@ -305,9 +312,9 @@ impl LogExecutor {
 
     /// The settings of the member's loop, from the flags and from what this start has found.
     fn member_settings(&self) -> MemberSettings {
-        let config = &self.member.config;
+        let config = &self.prepared.config;
         // In a new cluster no member can go back to an older release, so the cluster version is raised at once.
-        let upgrade_after = match self.member.claim.begins_cluster() {
+        let upgrade_after = match self.prepared.claim.begins_cluster() {
             true => Duration::ZERO,
             false => limits::HEALTH_INTERVAL,
         };
@@ -327,7 +334,7 @@ impl LogExecutor {
                 sheds_clients: config.sheds_clients,
                 takes_clients: !config.is_arbiter,
                 // After a take-over from etcd all members start together, so the first election need not wait for a timeout.
-                campaigns_at_start: self.member.has_taken_over,
+                campaigns_at_start: self.prepared.has_taken_over,
             },
             v2_history: config.v2_history,
             checkpoint_entries: config.snapshot_count,
@@ -366,11 +373,11 @@ fn connect_shards(
     shard_channels: Vec<LogShardEnd>,
 ) -> Rc<[Port]> {
     let mut ports = vec![Port::Local(Rc::clone(local_frontend))];
-    for (to_shard, mut receiver) in shard_channels {
+    for LogShardEnd { to_shard, mut from_shard } in shard_channels {
         ports.push(Port::Mesh(to_shard));
         let inbox = Rc::clone(inbox);
         runtime::spawn_local(async move {
-            while let Some(message) = receiver.recv().await {
+            while let Some(message) = from_shard.recv().await {
                 inbox.push_request(message);
             }
         })

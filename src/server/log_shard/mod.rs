@@ -1,14 +1,14 @@
 //! The loop of the log shard: runs the member's passes until it has ended.
 
-pub(super) mod accepting;
+mod accepting;
 mod end_recorder;
 pub(super) mod inbox;
 pub(super) mod log_executor;
 mod open_data;
-pub(super) mod peer_service;
+mod peer_service;
 mod rejoins;
-pub(super) mod snapshots;
-pub(super) mod world;
+mod snapshots;
+mod world;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -25,7 +25,7 @@ use urd_system::stop::Stop;
 
 use self::accepting::Accepting;
 use self::end_recorder::EndRecorder;
-use self::inbox::Inbox;
+use self::inbox::{Inbox, LogSize};
 use self::world::ServerWorld;
 use crate::mesh::ToShard;
 use crate::mesh::port::post_to_all;
@@ -49,20 +49,13 @@ async fn wait_for_event(inbox: &Inbox, deadline: Option<Instant>) {
     runtime::within(deadline.saturating_duration_since(Instant::now()), inbox.wait()).await;
 }
 
-/// Starts raft's clock: a task that counts a tick and wakes the log shard's loop in each `interval`. Returns the counter.
-fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
-    let ticks = Rc::new(Cell::new(0));
-    let inbox = Rc::clone(inbox);
-    let task_ticks = Rc::clone(&ticks);
-    runtime::spawn_local(async move {
-        loop {
-            runtime::tick(interval).await;
-            task_ticks.set(task_ticks.get() + 1);
-            inbox.wake();
-        }
-    })
-    .detach();
-    ticks
+/// Raft's clock: a task that records a tick and wakes the log shard's loop in each `interval`.
+async fn run_clock(inbox: Rc<Inbox>, interval: Duration) {
+    loop {
+        runtime::tick(interval).await;
+        inbox.has_ticked.set(true);
+        inbox.wake();
+    }
 }
 
 /// Once in each heartbeat interval, updates the metrics, and records for systemd's watchdog since when a log write is pending.
@@ -114,17 +107,17 @@ impl Heartbeat {
 ///
 /// # Errors
 /// The member cannot go on, for example after a failed write to its log.
-pub async fn run(
+async fn run(
     mut member: Member<ServerWorld>,
     tick_interval: Duration,
     stop: &Stop,
     mut log_end_recorder: EndRecorder,
     has_passed_initial_check: &Cell<bool>,
-    accepting: &Accepting,
+    accepting: &mut Accepting,
     report: impl Fn(LogShardReport),
 ) -> Result<MemberEnd, MemberFailure> {
     let inbox = Rc::clone(&member.world().inbox);
-    let ticks = start_clock(&inbox, tick_interval);
+    runtime::spawn_local(run_clock(Rc::clone(&inbox), tick_interval)).detach();
     let mut deadline = None;
     let mut heartbeat = Heartbeat::new(tick_interval);
     let mut events = VecDeque::new();
@@ -139,17 +132,17 @@ pub async fn run(
             member.receive(event)?;
         }
         // Missed ticks count as one, so that raft's timeouts do not all expire after the process was paused.
-        let has_ticked = ticks.take() > 0;
+        let has_ticked = inbox.has_ticked.take();
         if has_ticked {
             member.tick();
             heartbeat.beat(&member);
         }
         let next_pass = member.pass()?;
         log_end_recorder.update(member.driver().writer().log().durable_end(), has_ticked);
-        // The sender of a snapshot computes its pauses from these.
-        inbox
-            .log_index_and_window_bytes
-            .set((member.driver().node().last_index(), member.driver().node().window_bytes()));
+        inbox.log_size.set(LogSize {
+            last_index: member.driver().node().last_index(),
+            window_bytes: member.driver().node().window_bytes(),
+        });
         // Work is left, so the next pass must not wait for an event.
         if next_pass.is_now {
             inbox.wake_after_polling_io();

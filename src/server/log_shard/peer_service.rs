@@ -18,8 +18,6 @@ use urd_runtime as runtime;
 use urd_start::admission::roster::Roster;
 use urd_start::admission::wire;
 use urd_start::member_list;
-use urd_start::repair::divergence;
-use urd_system::stop::Stop;
 
 use super::inbox::Inbox;
 use super::rejoins::Rejoins;
@@ -36,7 +34,6 @@ pub struct PeerService {
     pub hasher: Rc<Hasher>,
     pub rejoins: Rc<Rejoins>,
     pub roster: Rc<Roster>,
-    pub stop: Stop,
 }
 
 impl Handler for PeerService {
@@ -57,7 +54,7 @@ impl Handler for PeerService {
             (Some(PeerRequestKind::Rejoin), _) => return self.respond_to_rejoin(body),
             // The leader has found that this member's data differ from a majority's.
             (Some(PeerRequestKind::Differs), Some(_)) => {
-                divergence::stop_to_replace_own_data(&self.shared.restarter, &self.stop);
+                self.shared.restarter.stop_to_replace_data();
                 Ok(Bytes::new())
             }
             (Some(PeerRequestKind::Hash), Some(_)) => return self.respond_with_hash(&body),

@@ -31,7 +31,7 @@ use urd_store::View;
 use urd_store::storage::{EngineError, SnapshotExport};
 use urd_wal::disk::ReadDisk;
 
-use super::inbox::Inbox;
+use super::inbox::{Inbox, LogSize};
 use crate::shard::MemberShared;
 
 /// Longest pause after writing a part of a received snapshot. The pauses leave the disk to clients' writes.
@@ -209,7 +209,7 @@ impl SnapshotSender {
                 let time_at_min_rate =
                     Duration::from_secs_f64(sent_bytes as f64 / BYTES_PER_SECOND_MIN);
                 let pause_max = time_at_min_rate.saturating_sub(started_at.elapsed());
-                let (last_index, window_bytes) = inbox.log_index_and_window_bytes.get();
+                let LogSize { last_index, window_bytes } = inbox.log_size.get();
                 runtime::sleep(
                     pace.pause(took, sent_fraction, last_index, window_bytes).min(pause_max),
                 )

@@ -232,15 +232,10 @@ impl World for ServerWorld {
     /// Sends all shards the auth tokens of newly applied logins, and whether disabling authentication has ended the earlier ones.
     fn update_tokens(&self, changes: Vec<TokenChange>) {
         let published = self.shared.publication.load();
-        let (tokens, are_earlier_tokens_invalid) =
-            tokens::created_by(changes, published.view.auth(), Instant::now());
-        if tokens.is_empty() && !are_earlier_tokens_invalid {
-            return;
+        let created = Arc::new(tokens::created_by(changes, published.view.auth(), Instant::now()));
+        if !created.tokens.is_empty() || created.invalidate_earlier {
+            post_to_all(&self.ports, || ToShard::Tokens(Arc::clone(&created)));
         }
-        post_to_all(&self.ports, || ToShard::Tokens {
-            tokens: Arc::clone(&tokens),
-            are_earlier_tokens_invalid,
-        });
     }
 
     fn has_watchers_before(&self, revision: Revision) -> bool {

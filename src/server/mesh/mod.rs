@@ -8,11 +8,12 @@ pub(super) mod uplink;
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use urd_api::auth::SimpleToken;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use urd_member::{ShardRequest, ShardResponse};
 use urd_net::{Bound, ListenerOptions};
 use urd_runtime::AcceptedTcpStream;
+
+use crate::shard::tokens::NewTokens;
 
 /// A request to the log shard, with the number of the shard that gets the response.
 pub struct ToLog {
@@ -26,11 +27,7 @@ pub enum ToShard {
     Response(ShardResponse),
     /// New auth tokens. They are sent before the responses to their logins and to later linearizable reads, so a shard that has
     /// made such a read knows all earlier tokens.
-    Tokens {
-        tokens: Arc<[Arc<SimpleToken>]>,
-        /// Whether authentication was disabled, which invalidates all tokens sent before this message.
-        are_earlier_tokens_invalid: bool,
-    },
+    Tokens(Arc<NewTokens>),
     /// Wakes the shard's watchers, because a new view was published.
     Published,
     /// An accepted connection for the shard to serve.
@@ -45,15 +42,8 @@ pub enum ToShard {
     End,
 }
 
-/// A shard's end of its channels to and from the log shard.
-pub type ShardEnd = (UnboundedSender<ToLog>, UnboundedReceiver<ToShard>);
-
 /// The log shard's end of the channels with another shard.
-pub type LogShardEnd = (UnboundedSender<ToShard>, UnboundedReceiver<ToLog>);
-
-/// Creates the channels between the log shard and one other shard, before their executors run.
-pub fn channel_pair() -> (LogShardEnd, ShardEnd) {
-    let (to_shard, from_log) = unbounded_channel();
-    let (to_log, from_shard) = unbounded_channel();
-    ((to_shard, from_shard), (to_log, from_log))
+pub struct LogShardEnd {
+    pub to_shard: UnboundedSender<ToShard>,
+    pub from_shard: UnboundedReceiver<ToLog>,
 }

@@ -11,8 +11,9 @@ use urd_base::limits;
 /// While fewer connections than this are open, new ones go to the log shard.
 const FEW_CONNECTIONS: usize = 4;
 
-/// Weight of a connection on the log shard, where one on another shard weighs 4: the log shard also runs raft.
-const LOG_SHARD_WEIGHT_QUARTERS: usize = 5;
+/// Weight of a connection on the log shard, which also runs raft.
+const LOG_SHARD_WEIGHT: usize = 5;
+const OTHER_SHARD_WEIGHT: usize = 4;
 
 /// The number of open connections of each shard, the log shard's first.
 pub struct Placement {
@@ -46,14 +47,14 @@ fn choose_shard(open_connections: &[usize]) -> usize {
     if open_connections.iter().sum::<usize>() < FEW_CONNECTIONS {
         return 0;
     }
-    let weight_quarters = |shard: usize| if shard == 0 { LOG_SHARD_WEIGHT_QUARTERS } else { 4 };
+    let weight = |shard: usize| if shard == 0 { LOG_SHARD_WEIGHT } else { OTHER_SHARD_WEIGHT };
     let first_candidate =
         if limits::is_log_shard_dedicated(open_connections.len()) { 1 } else { 0 };
     open_connections
         .iter()
         .enumerate()
         .skip(first_candidate)
-        .min_by_key(|(shard, count)| (*count + 1) * weight_quarters(*shard))
+        .min_by_key(|(shard, count)| (*count + 1) * weight(*shard))
         .map_or(0, |(shard, _)| shard)
 }
 

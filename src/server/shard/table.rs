@@ -5,7 +5,10 @@ use urd_system::progress::ShardProgress;
 
 use super::placement::Placement;
 
-/// The CPU, the connections, the watchers and the progress of each shard, by its number. The log shard has number 0.
+/// The number of the shard on the log shard's executor.
+pub const LOG_SHARD: usize = 0;
+
+/// The CPU, the connections, the watchers and the progress of each shard, by its number.
 pub struct ShardTable {
     /// The CPU of each shard that serves clients.
     pub cpus: Vec<usize>,
@@ -20,7 +23,7 @@ impl ShardTable {
     /// The shared state of one shard for each of `cpus`, and of the [probe shard](Self::probe_shard), which serves only metrics
     /// and health probes, if there is one.
     pub fn new(cpus: &[usize], has_probe_shard: bool) -> Self {
-        let count = if has_probe_shard { cpus.len() + 1 } else { cpus.len() };
+        let count = cpus.len() + usize::from(has_probe_shard);
         Self {
             cpus: cpus.to_vec(),
             placement: Placement::new(cpus.len()),

@@ -7,33 +7,40 @@ use urd_api::auth::SimpleToken;
 use urd_rpc::Redacted;
 use urd_store::auth::{Auth, TokenChange};
 
-/// The tokens that `changes` create, and whether they invalidate all earlier tokens. `auth` has the users after the changes.
-pub fn created_by(
-    changes: Vec<TokenChange>,
-    auth: &Auth,
-    now: Instant,
-) -> (Arc<[Arc<SimpleToken>]>, bool) {
-    let mut tokens: Vec<Arc<SimpleToken>> = Vec::new();
-    let mut are_earlier_tokens_invalid = false;
+/// The tokens of newly applied logins.
+#[derive(Default)]
+pub struct NewTokens {
+    pub tokens: Vec<Arc<SimpleToken>>,
+    /// Whether authentication was disabled, which invalidates all tokens before these.
+    pub invalidate_earlier: bool,
+}
+
+/// The tokens that `changes` create. `auth` has the users after the changes.
+pub fn created_by(changes: Vec<TokenChange>, auth: &Auth, now: Instant) -> NewTokens {
+    let mut created = NewTokens::default();
     for change in changes {
         match change {
             TokenChange::Login { user, token } => {
                 // Create no token for a user that was deleted after the login.
                 if let Some(hash) = auth.user(&user).map(|user| user.password_hash().clone()) {
-                    tokens.push(Arc::new(SimpleToken::new(Redacted(token), user, hash, now)));
+                    created.tokens.push(Arc::new(SimpleToken::new(
+                        Redacted(token),
+                        user,
+                        hash,
+                        now,
+                    )));
                 }
             }
             // The user was deleted or has a new password. Older tokens become invalid because they store an outdated password
             // hash. Tokens from logins in the same list of changes store the newest hash, so drop those explicitly.
-            TokenChange::Logout { user } => tokens.retain(|token| token.user() != &*user),
+            TokenChange::Logout { user } => created.tokens.retain(|token| token.user() != &*user),
             TokenChange::Disabled => {
-                tokens.clear();
-                are_earlier_tokens_invalid = true;
+                created = NewTokens { tokens: Vec::new(), invalidate_earlier: true }
             }
             TokenChange::Enabled => {}
         }
     }
-    (tokens.into(), are_earlier_tokens_invalid)
+    created
 }
 
 #[cfg(test)]
@@ -60,11 +67,11 @@ mod tests {
         }
         store.apply(Index(2), Term(1), &Batch::decode(batch.finish()).unwrap()).unwrap();
         let left = |changes: Vec<TokenChange>| {
-            let (tokens, are_earlier_tokens_invalid) =
+            let NewTokens { tokens, invalidate_earlier } =
                 created_by(changes, store.auth(), Instant::now());
             (
                 tokens.iter().map(|token| token.user().to_owned()).collect::<Vec<_>>(),
-                are_earlier_tokens_invalid,
+                invalidate_earlier,
             )
         };
         let both = || vec![login("alice", "a"), login("bob", "b"), login("gone", "c")];

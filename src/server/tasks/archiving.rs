@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use urd_base::identity::MemberIdentity;
-use urd_base::ids::{Index, Revision, Term};
+use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::limits::LOCK_TIMEOUT;
 use urd_config::Config;
 use urd_config::archive::{Archive, Destination};
@@ -14,6 +14,7 @@ use urd_formats::archive::uploader::UploaderRole;
 use urd_formats::archive::{
     self, ArchiveDirectory, ArchiveOptions, ArchiveOwner, ArchiveQueue, Archiver, OpenArchiveError,
 };
+use urd_member::published::Published;
 use urd_member::raft::replay::ApplyObserver;
 use urd_runtime as runtime;
 use urd_start::RunError;
@@ -56,25 +57,31 @@ pub fn start(
             archive::ArchiveDestination::Bucket(address, recipients)
         }
     };
-    let election_timeout = config.election_timeout;
-    let progress_file = config.state_dir().join(UPLOADED_FILE);
-    let options =
-        ArchiveOptions { owner, interval, retention, election_timeout, progress: progress_file };
+    let options = ArchiveOptions {
+        owner,
+        interval,
+        retention,
+        election_timeout: config.election_timeout,
+        progress: config.state_dir().join(UPLOADED_FILE),
+    };
     let publication = Arc::clone(&shared.publication);
     // The closure gives the archiver's thread the newest view of the store, and this member's role.
     let started = Archiver::start(destination, options, status, lower_thread_priority, move || {
         let published = publication.load();
-        // The role is unsettled until this member knows a leader, and has applied an entry of its term.
-        let role = match published.leader {
-            _ if published.view.term() != published.term => UploaderRole::Unsettled,
-            Some(leader) if leader == member => UploaderRole::Leader,
-            Some(_) => UploaderRole::Follower,
-            None => UploaderRole::Unsettled,
-        };
-        (published.view.clone(), role)
+        (published.view.clone(), uploader_role(&published, member))
     });
     let failed = |error| SystemError::Executor { what: format!("start the archiver: {error}") };
     Ok(Some(started.map_err(failed)?))
+}
+
+/// The role of the member `own_id`. It is unsettled until that member knows a leader, and has applied an entry of its term.
+fn uploader_role(published: &Published, own_id: MemberId) -> UploaderRole {
+    match published.leader {
+        _ if published.view.term() != published.term => UploaderRole::Unsettled,
+        Some(leader) if leader == own_id => UploaderRole::Leader,
+        Some(_) => UploaderRole::Follower,
+        None => UploaderRole::Unsettled,
+    }
 }
 
 /// Opens the archive's directory. The outer error aborts the member's startup. The inner one may be temporary, and is retried.

@@ -112,12 +112,9 @@ pub async fn run(shard: Rc<ServerShard>, client: Client, snapshot_dir: PathBuf) 
     }
     let mut stopping = pin!(shard.drained());
     // Propose until the member stops. Queued changes are dropped at the stop: the next leader reads them from etcd again.
-    loop {
-        let stopped = after(stopping.as_mut(), None);
-        let Some(Proposal { message, outcome }) = or(proposal_receiver.recv(), stopped).await
-        else {
-            return;
-        };
+    while let Some(Proposal { message, outcome }) =
+        or(proposal_receiver.recv(), after(stopping.as_mut(), None)).await
+    {
         let reply = callback(|response| {
             // The outcome is dropped if the thread that copies from etcd no longer waits for it.
             outcome.send(response.map(drop).map_err(|status| status.message.into_owned())).ok();

@@ -26,16 +26,17 @@ pub fn lists_name_and_client_urls(published: &Published, own_member: &Member) ->
     })
 }
 
-/// While this member starts, proposes its name and client URLs (`own_member`) whenever its record in the member list differs. One
+/// While this member starts, proposes its name and client URLs whenever its record in the member list differs. One
 /// check is not enough: entries that it applies while it catches up may set the name of an earlier start.
-pub async fn run(shard: Rc<ServerShard>, own_member: Member) {
+pub async fn run(shard: Rc<ServerShard>) {
+    let own_member = &shard.host().shared.startup.advertised;
     while shard.is_starting() {
         let published = shard.published();
         // A joining member must wait until it is in its own list of members before it publishes its name and URLs.
         let is_member = published.view.members().get(MemberId(own_member.id)).is_some();
         if is_member
             && published.leader.is_some()
-            && !lists_name_and_client_urls(&published, &own_member)
+            && !lists_name_and_client_urls(&published, own_member)
         {
             let message = own_member.encode_to_vec().into();
             match response_to(|reply| shard.propose(CommandKind::MemberPublish, &message, reply))

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures_lite::future::zip;
+use futures_util::future::join3;
 use urd_api::node::StateAccess;
 use urd_base::ids::MemberId;
 use urd_config::Config;
@@ -18,7 +18,6 @@ use urd_engine::{CHECKPOINT_FILE, StoredFile};
 use urd_member::repair::{DamagedMember, RepairCause};
 use urd_runtime::{self as runtime, Pool};
 use urd_start::data_dir::StoredIdentity;
-use urd_start::repair::divergence;
 use urd_start::repair::known::KnownMembers;
 use urd_start::repair::restart::Restarter;
 use urd_start::repair::session::REPAIRED_FILE;
@@ -53,9 +52,17 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
-    /// Restores the times of the last scrub and repair from their files. Then, for as long as the member runs, scrubs (reads all
-    /// files to find damage) when that is due, and stops a damaged member for its repair.
+    /// For as long as the member runs, scrubs (reads all files to find damage) when that is due, and stops a damaged member for
+    /// its repair.
     pub async fn run(self) {
+        let last_scrub = self.load_status().await;
+        join3(self.scrub_when_due(last_scrub), self.do_periodic_upkeep(), self.stop_when_damaged())
+            .await;
+    }
+
+    /// Publishes the times of the last scrub and the last repair, from their files. Returns the time from which the scrub
+    /// interval counts.
+    async fn load_status(&self) -> SystemTime {
         let state_dir = self.config.state_dir();
         let scrubs = &self.shard.state().scrubs;
         let modified_at =
@@ -75,12 +82,7 @@ impl Scrubber {
             it.scrubbed =
                 if was_scrubbed { modified_at(SCRUBBED_FILE).map_or(0, unix_seconds) } else { 0 };
         });
-        let last_scrub = modified_at(SCRUBBED_FILE).unwrap_or_else(SystemTime::now);
-        zip(
-            zip(self.scrub_when_due(last_scrub), self.do_periodic_upkeep()),
-            self.stop_when_damaged(),
-        )
-        .await;
+        modified_at(SCRUBBED_FILE).unwrap_or_else(SystemTime::now)
     }
 
     /// Periodically saves a changed member list for use in repairs, reports known damage to health probes, and refills the
@@ -247,7 +249,7 @@ impl Scrubber {
         let view = self.shard.published().view.clone();
         // With fewer than three members, the others cannot be a majority.
         if view.members().len() > 2 && self.comparer.is_outvoted(&view).await {
-            divergence::stop_to_replace_own_data(self.restarter(), &self.stop);
+            self.restarter().stop_to_replace_data();
         }
     }
 

@@ -13,6 +13,7 @@ use memmap2::MmapMut;
 const READ_BYTES: usize = 128 << 10;
 /// The shortest pause after a read. It limits the rate to 32 MB a second.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The pause after a read, as a multiple of the read's duration. So a slow or busy disk gets fewer reads.
 const PAUSE_FACTOR: u32 = 9;
 const PAGE_BYTES: u64 = 4096;
@@ -54,7 +55,7 @@ impl SlowReader {
         out.extend_from_slice(&self.buffer[..bytes]);
         self.offset += bytes as u64;
         // The pause grows with the read's duration, so a slow or busy disk gets fewer reads.
-        thread::sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, 25 * PAUSE_MIN));
+        thread::sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
         Ok(bytes)
     }
 }

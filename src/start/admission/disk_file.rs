@@ -66,7 +66,7 @@ pub fn write(state_dir: &Path, record: &DiskRecord) -> Result<(), DataDirError> 
 ///
 /// # Errors
 /// For example, the disk is full.
-pub fn write_restored<E: From<DataDirError> + From<Box<Damage>>>(
+pub(crate) fn write_restored<E: From<DataDirError> + From<Box<Damage>>>(
     state_dir: &Path,
     store: &Store,
 ) -> Result<(), E> {

@@ -44,14 +44,16 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Time before the first warning: the members of a new cluster rarely start at the same moment.
 const WARNING_DELAY: Duration = Duration::from_secs(1);
-/// A warning is repeated after this time, and a different one follows after a sixth of it.
+/// The same warning is repeated after this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// The shortest time between two different warnings.
+const WARNING_PAUSE: Duration = Duration::from_secs(5);
 
 /// How a session has ended.
 pub enum Decision {
     /// The caller must store the record before the member runs.
     Admitted(Admitted, Box<DiskRecord>),
-    /// For a restorer: whether the cluster runs.
+    /// For a member that would restore a backup: whether the cluster runs.
     IsClusterRunning(bool),
 }
 
@@ -120,7 +122,7 @@ fn open_peer_listeners(
     let listeners = match start.listeners.get() {
         Some(listeners) => listeners,
         None => {
-            let opened = Listeners::open(config, Vec::new(), start.certificates, start.stop)?;
+            let opened = Listeners::open(config, start.certificates, start.stop)?;
             start.listeners.get_or_init(|| opened)
         }
     };
@@ -180,7 +182,7 @@ impl Session {
     async fn decide(&self, service: &NewcomerService) -> Result<Decision, RunError> {
         let started_at = Instant::now();
         let mut warnings = WaitWarnings {
-            throttle: Throttle::starting_at(started_at + WARNING_DELAY, WARNING_INTERVAL / 6),
+            throttle: Throttle::starting_at(started_at + WARNING_DELAY, WARNING_PAUSE),
             last_warning: None,
         };
         let mut step = service.newcomer.borrow_mut().begin();
@@ -219,13 +221,8 @@ impl Session {
                 NewcomerStep::Restore => return Ok(Decision::IsClusterRunning(false)),
                 NewcomerStep::SkipRestore => return Ok(Decision::IsClusterRunning(true)),
                 NewcomerStep::NothingToJoin => {
-                    let reasons = peer_errors.join("; ");
-                    return Err(discovery::no_response_error(
-                        &self.config,
-                        reasons,
-                        &self.certificate,
-                        &self.stop,
-                    ));
+                    discovery::refuse_etcd_peers(&self.config, &self.certificate, &self.stop)?;
+                    return Err(RunError::NothingToJoin { reasons: peer_errors.join("; ") });
                 }
                 // The cluster knows this member with another disk.
                 NewcomerStep::KnownWithOtherDisk(member) => {
@@ -297,9 +294,9 @@ impl Session {
             // A peer that still runs etcd may be the next one to change to Urd, so this is only a warning.
             let Self { config, certificate, stop } = self.clone();
             let warn_if_peers_run_etcd = move || {
-                let error =
-                    discovery::no_response_error(&config, String::new(), &certificate, &stop);
-                if matches!(error, RunError::MemberIsEtcd { .. }) {
+                if let Err(error @ RunError::MemberIsEtcd { .. }) =
+                    discovery::refuse_etcd_peers(&config, &certificate, &stop)
+                {
                     tracing::warn!("{error}");
                 }
             };

@@ -7,19 +7,15 @@ use futures_lite::future::block_on;
 use serde::Deserialize;
 use urd_base::tls;
 use urd_base::url::Url;
-use urd_client::tls::TlsIdentity;
 use urd_client::{Client, SourceCluster, Timing};
-use urd_system::stop::Stop;
-
-use crate::error::RunError;
 
 /// Timeout of asking peers whether they run etcd. Short, since a new cluster's first start may spend it on peers that are not up.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A peer's JSON response to `GET /version`.
 #[derive(Deserialize)]
 pub(crate) struct Versions {
-    etcdserver: String,
+    pub(super) etcdserver: String,
     /// Only Urd sends this field, so a peer without it is etcd.
     urdcluster: Option<u64>,
 }
@@ -49,23 +45,4 @@ pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Re
     let parse = |page: Bytes| serde_json::from_slice(&page).map_err(|error| error.to_string());
     let pages = block_on(client.get_each("/version"));
     Ok(pages.into_iter().map(|(url, page)| (url, page.and_then(parse))).collect())
-}
-
-/// Returns the URL and the version of the first peer that is etcd.
-///
-/// # Errors
-/// A signal ended the start.
-pub(super) fn find_etcd_peer(
-    endpoints: Vec<Url>,
-    certificate: &TlsIdentity,
-    stop: &Stop,
-) -> Result<Option<(String, String)>, RunError> {
-    let tls = certificate.settings().clone();
-    let request = move || {
-        ask_versions(endpoints, tls).ok()?.into_iter().find_map(|(url, versions)| {
-            let versions = versions.ok().filter(|versions| !versions.is_urd())?;
-            Some((url, versions.etcdserver))
-        })
-    };
-    Ok(stop.run_until_stopped(2 * DIAL_TIMEOUT, request)?.flatten())
 }

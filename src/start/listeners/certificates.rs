@@ -20,7 +20,8 @@ pub struct Certificates {
 
 impl Certificates {
     /// Loads the certificates for clients and peers, and reloads them when their files change. With `--auto-tls` or
-    /// `--peer-auto-tls` and no given certificate, uses a self-signed one in the data directory.
+    /// `--peer-auto-tls` and no given certificate, uses a self-signed one in the data directory. At a first start with
+    /// `--discovery-srv` and no CA for peers, their certificates must name that domain.
     pub fn load(config: &Config, is_first_start: bool) -> Result<Self, RunError> {
         let tls_flags = &config.tls;
         let load_identity = |purpose, settings: &tls::Settings, is_auto, urls: &[&[ListenUrl]]| {

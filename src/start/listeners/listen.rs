@@ -22,15 +22,13 @@ pub type Listening = (Bound, ListenerOptions);
 
 pub struct Listeners {
     pub clients: Vec<Listening>,
-    pub metrics: Vec<Listening>,
     pub peers: Vec<Listening>,
 }
 
 impl Listeners {
-    /// Opens the listeners for clients and peers. The caller passes in those for metrics, which are open already.
-    pub fn open(
+    /// Opens the listeners for clients and peers.
+    pub(crate) fn open(
         config: &Config,
-        metrics: Vec<Listening>,
         certificates: &Certificates,
         stop: &Stop,
     ) -> Result<Self, RunError> {
@@ -42,12 +40,12 @@ impl Listeners {
         };
         let mut clients = open_scope(client_scope)?;
         clients.extend(open_scope(Scope::Http)?);
-        Ok(Self { clients, metrics, peers: open_scope(Scope::Peers)? })
+        Ok(Self { clients, peers: open_scope(Scope::Peers)? })
     }
 }
 
 /// Opens the URLs of the `--listen-...` flag that belongs to `scope`.
-pub fn open(
+pub(crate) fn open(
     scope: Scope,
     config: &Config,
     certificates: &Certificates,
@@ -79,7 +77,7 @@ pub fn open(
 }
 
 /// Second descriptors of `listeners`, for an executor that serves them for a while.
-pub fn duplicate(listeners: &[Listening]) -> io::Result<Vec<Listening>> {
+pub(crate) fn duplicate(listeners: &[Listening]) -> io::Result<Vec<Listening>> {
     listeners.iter().map(|(bound, options)| Ok((bound.try_clone()?, options.clone()))).collect()
 }
 

@@ -32,7 +32,7 @@ impl KnownMembers {
 
     /// Reads the file `members`, which has the peers' URLs and a copy of this member's identity. `None` if it is missing or
     /// damaged.
-    pub fn read(state_dir: &Path) -> Option<Self> {
+    pub(crate) fn read(state_dir: &Path) -> Option<Self> {
         let text = fs::read_to_string(state_dir.join(MEMBERS)).ok()?;
         let known: Self = serde_json::from_str(text.lines().next()?).ok()?;
         // Encoding it again verifies the checksum in the second line.

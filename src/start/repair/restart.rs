@@ -34,6 +34,18 @@ const RESTART_VARIABLE: &str = "_URD_RESTART";
 /// handler of SIGBUS has no argument.
 static RESTART_PIPE: AtomicI32 = AtomicI32::new(-1);
 
+/// The reason for a repair after a comparison of the members' hashes.
+const DATA_DIFFER: &str = "its keys differ from those of most members";
+
+/// The byte that wakes the thread `urd-restart`.
+#[repr(u8)]
+enum RestartRequest {
+    /// The sender has recorded the damage.
+    DamageRecorded,
+    /// SIGBUS was raised. The thread records the damage, which a signal handler cannot do.
+    BusError,
+}
+
 /// Records why this member's files need a repair, and restarts the process. [`RestartFacts`] makes the decisions.
 pub struct Restarter {
     /// The directory for the marker files that make the next start repair the data.
@@ -50,7 +62,7 @@ pub struct Restarter {
 impl Restarter {
     /// Starts the thread that restarts the process to repair damaged files. Call it on the main thread: the next process inherits
     /// its CPUs and priority. `marker_dir` gets the file that asks the next process for the repair.
-    pub fn start(marker_dir: PathBuf, stop: &Stop) -> io::Result<Arc<Self>> {
+    pub(crate) fn start(marker_dir: PathBuf, stop: &Stop) -> io::Result<Arc<Self>> {
         // A former process of this member passes on the count of its restarts, and whether it had opened the data.
         let inherited = env::var(RESTART_VARIABLE).unwrap_or_default();
         let (restart_count, had_opened_data) = inherited.split_once(' ').unwrap_or_default();
@@ -68,11 +80,10 @@ impl Restarter {
         RESTART_PIPE.store(writer.as_raw_fd(), SeqCst);
         let thread_restarter = Arc::clone(&restarter);
         urd_base::thread::spawn("urd-restart", move || {
-            let mut is_bus_error = [0];
+            let mut request = [0];
             // Blocks until a byte requests a restart. There is no EOF, since this thread owns the pipe's writing end.
-            reader.read_exact(&mut is_bus_error).ok();
-            // The handler of SIGBUS sends 1: it cannot record the damage itself.
-            if is_bus_error != [0] {
+            reader.read_exact(&mut request).ok();
+            if request == [RestartRequest::BusError as u8] {
                 let reason = "a mapped file was cut short, or the disk cannot read it";
                 thread_restarter.record_damage(RepairCause::Damaged, reason);
             }
@@ -132,19 +143,25 @@ impl Restarter {
     pub fn restart_after_failed_read(&self, damage: &Damage) {
         self.record_damage(RepairCause::Damaged, &damage.to_string());
         if !self.is_restarting.swap(true, SeqCst) {
-            // 0 means that the damage is recorded already.
-            wake_restart_thread(0);
+            wake_restart_thread(RestartRequest::DamageRecorded);
         }
     }
 
-    /// Records damage, and restarts the process without waiting for requests in flight.
-    pub fn restart_now(&self, cause: RepairCause, reason: &str) -> ! {
-        self.record_damage(cause, reason);
-        wake_restart_thread_and_block(0)
+    /// Records that this member's data differ from the majority's, and stops the member. The restart replaces the data.
+    pub fn stop_to_replace_data(&self) {
+        self.record_damage(RepairCause::Differs, DATA_DIFFER);
+        self.stop.request();
+    }
+
+    /// Records that this member's data differ from the majority's, and restarts the process without waiting for requests in
+    /// flight. The restart replaces the data.
+    pub fn restart_to_replace_data(&self) -> ! {
+        self.record_damage(RepairCause::Differs, DATA_DIFFER);
+        wake_restart_thread_and_block(RestartRequest::DamageRecorded)
     }
 
     /// Call it after the member has stopped. Restarts the process if damage was recorded, or if a repair may fix `error`.
-    pub fn restart_if_needed(&self, error: Option<&RunError>) {
+    pub(crate) fn restart_if_needed(&self, error: Option<&RunError>) {
         if let Some(error) = error
             && let Some(cause) = repair_cause(error, self.has_peers())
         {
@@ -192,19 +209,19 @@ fn repair_cause(error: &RunError, has_peers: bool) -> Option<RepairCause> {
     }
 }
 
-/// Wakes the thread that restarts the process. `is_bus_error` is 1 after SIGBUS, else 0. Async-signal-safe.
+/// Wakes the thread that restarts the process. Async-signal-safe.
 #[allow(unsafe_code)]
-fn wake_restart_thread(is_bus_error: u8) {
+fn wake_restart_thread(request: RestartRequest) {
     let pipe: RawFd = RESTART_PIPE.load(SeqCst);
-    // SAFETY: `libc::write` accesses only the one byte of `is_bus_error`, and `pipe` stays open.
-    unsafe { libc::write(pipe, std::ptr::from_ref(&is_bus_error).cast(), 1) };
+    // SAFETY: `libc::write` accesses only the one byte of `request`, and `pipe` stays open.
+    unsafe { libc::write(pipe, std::ptr::from_ref(&request).cast(), 1) };
 }
 
 /// Wakes the thread that restarts the process, and blocks this one until then: the caller must not go on with damaged data, and a
-/// read that has raised SIGBUS would only raise it again. `is_bus_error` is 1 after SIGBUS, else 0. Async-signal-safe.
+/// read that has raised SIGBUS would only raise it again. Async-signal-safe.
 #[allow(unsafe_code)]
-fn wake_restart_thread_and_block(is_bus_error: u8) -> ! {
-    wake_restart_thread(is_bus_error);
+fn wake_restart_thread_and_block(request: RestartRequest) -> ! {
+    wake_restart_thread(request);
     loop {
         // SAFETY: `libc::pause` has no arguments.
         unsafe { libc::pause() };
@@ -215,8 +232,7 @@ fn wake_restart_thread_and_block(is_bus_error: u8) -> ! {
 #[allow(unsafe_code)]
 fn handle_bus_errors() -> io::Result<()> {
     extern "C" fn handler(_: c_int) {
-        // 1 makes that thread record the damage, which a signal handler cannot do.
-        wake_restart_thread_and_block(1);
+        wake_restart_thread_and_block(RestartRequest::BusError);
     }
     // SAFETY: the handler calls only async-signal-safe functions. It never returns, so the faulting memory access is not retried.
     let former_handler =

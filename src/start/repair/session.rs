@@ -14,7 +14,6 @@ use urd_base::limits;
 use urd_base::throttle::Throttle;
 use urd_config::Config;
 use urd_formats::archive;
-use urd_member::MemberEnd;
 use urd_member::peer_request::{PeerRequest, PeerRequestKind};
 use urd_member::repair::marker::Marker;
 use urd_member::repair::{
@@ -43,7 +42,7 @@ use crate::listeners::peer_port;
 use crate::member_list::{self, MemberList};
 
 /// The member's status text during a repair, for responses to health probes and for systemd.
-pub const REPAIR_STATUS: &str = urd_api::http::starting::REPAIRING;
+pub(crate) const REPAIR_STATUS: &str = urd_api::http::starting::REPAIRING;
 /// A file that describes the last repaired damage. Its modification time is that of the repair.
 pub const REPAIRED_FILE: &str = "repaired";
 /// The subdirectory that keeps a member's old files for inspection, after its data differed from the majority's.
@@ -58,8 +57,16 @@ const WARNING_DELAY: Duration = Duration::from_secs(5);
 const LEADER_WAIT_ELECTIONS: u32 = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How a repair has ended without an error.
+pub(crate) enum RepairEnd {
+    /// The files are intact, so the member can start.
+    Repaired,
+    /// The cluster has removed this member.
+    Removed,
+}
+
 /// Whether an earlier process has left a marker file that asks for a repair.
-pub fn is_repair_due(config: &Config) -> bool {
+pub(crate) fn is_repair_due(config: &Config) -> bool {
     let markers = [Marker::Check, Marker::Replace, Marker::Differs];
     markers.iter().any(|marker| config.engine_dir().join(marker.file_name()).exists())
 }
@@ -72,20 +79,19 @@ fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
 
 /// Whether other members exist to repair files from. An empty list of known members counts as having peers, since it means that
 /// this member has joined an existing cluster.
-pub fn has_peers(config: &Config, identity: &StoredIdentity) -> bool {
+pub(crate) fn has_peers(config: &Config, identity: &StoredIdentity) -> bool {
     known_members(config, identity).len() != 1 && !config.force_new_cluster
 }
 
-/// Repairs the member's files. Returns `None` when the member can start, or [`MemberEnd::Removed`] if it was removed from the
-/// cluster.
+/// Repairs the member's files.
 ///
 /// # Errors
 /// The member has no peers and cannot repair its files alone, or a signal has arrived.
-pub fn run(
+pub(crate) fn run(
     config: &Config,
     identity: &StoredIdentity,
     start: StartContext<'_>,
-) -> Result<Option<MemberEnd>, RunError> {
+) -> Result<RepairEnd, RunError> {
     let StartContext { certificates, cpus, stop, manager, .. } = start;
     // Either directory may be lost.
     data_dir::create_private_dir(&config.engine_dir())?;
@@ -134,22 +140,6 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     // `kept_dir` gets the layout of a data directory without `--wal-dir`.
     let kept_dir = state.join(DIFFERING_DIR);
     let kept_state = urd_config::state_dir(&kept_dir);
-    let link_files = |from: &Path, to: PathBuf| -> io::Result<()> {
-        fs::create_dir_all(&to)?;
-        // Leave out the marker, the log's spare segments, which have no entries, and the file that ties a log to its directory.
-        let is_data = |name: &String| {
-            name != Marker::Differs.file_name()
-                && !name.ends_with(".spare")
-                && !urd_wal::is_owner_file(name)
-        };
-        for name in data_dir::names(from).filter(is_data) {
-            let from = from.join(&name);
-            let to = to.join(&name);
-            // Copy a file that cannot be linked: the log may be on another file system.
-            fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
-        }
-        Ok(())
-    };
     fs::remove_dir_all(&kept_dir).ok();
     let linked = link_files(&config.engine_dir(), urd_config::engine_dir(&kept_state))
         .and_then(|()| link_files(&config.log_dir(), urd_config::log_dir(&kept_dir, None)))
@@ -165,6 +155,24 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     Ok(data_dir::sync(&config.engine_dir())?)
 }
 
+/// Gives the directory `to` a hard link to each file of the store or the log in `from`.
+fn link_files(from: &Path, to: PathBuf) -> io::Result<()> {
+    fs::create_dir_all(&to)?;
+    // Leave out the marker, the log's spare segments, which have no entries, and the file that ties a log to its directory.
+    let is_data = |name: &String| {
+        name != Marker::Differs.file_name()
+            && !name.ends_with(".spare")
+            && !urd_wal::is_owner_file(name)
+    };
+    for name in data_dir::names(from).filter(is_data) {
+        let from = from.join(&name);
+        let to = to.join(&name);
+        // Copy a file that cannot be linked: the log may be on another file system.
+        fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
+    }
+    Ok(())
+}
+
 struct Session {
     config: Config,
     options: peer::TransportOptions,
@@ -175,9 +183,9 @@ struct Session {
 }
 
 impl Session {
-    /// Finds the damage in the member's files, and repeats attempts to repair it with the peers' data. Returns `None` once the
-    /// files are whole, or `Removed` if the cluster has removed this member. Without peers, the first failed attempt is an error.
-    async fn run(self, listeners: Vec<Listening>) -> Result<Option<MemberEnd>, RunError> {
+    /// Finds the damage in the member's files, and repeats attempts to repair it with the peers' data. Without peers, the first
+    /// failed attempt is an error.
+    async fn run(self, listeners: Vec<Listening>) -> Result<RepairEnd, RunError> {
         let files = self.open_files().await?;
         let started_at = Instant::now();
         let store_disk = files.store.clone();
@@ -210,7 +218,7 @@ impl Session {
         };
         repair_peers.set_members(&self.members);
         let ended = self.repeat_attempts(&mut repair, &repair_peers, started_at).await;
-        if let (Ok(None), Some(damage)) = (&ended, damage) {
+        if let (Ok(RepairEnd::Repaired), Some(damage)) = (&ended, damage) {
             tracing::info!(took = ?started_at.elapsed(), "repaired the files");
             // The scrubber reports the time of this file as that of the last repair.
             fs::write(repair_peers.state_dir.join(REPAIRED_FILE), damage + "\n").ok();
@@ -219,18 +227,18 @@ impl Session {
         ended
     }
 
-    /// Attempts the `repair` until it succeeds (`None`), or the cluster has removed this member. Without peers, the first failed
+    /// Attempts the `repair` until it succeeds, or the cluster has removed this member. Without peers, the first failed
     /// attempt is an error.
     async fn repeat_attempts(
         &self,
         repair: &mut Repair<runtime::Disk>,
         repair_peers: &RepairPeers,
         started_at: Instant,
-    ) -> Result<Option<MemberEnd>, RunError> {
+    ) -> Result<RepairEnd, RunError> {
         let mut warnings = Throttle::starting_at(started_at + WARNING_DELAY, WARNING_INTERVAL);
         while let Err(setback) = repair.attempt(repair_peers).await {
             if repair_peers.service.is_removed.get() {
-                return Ok(Some(MemberEnd::Removed));
+                return Ok(RepairEnd::Removed);
             }
             if repair_peers.peers().is_empty() {
                 return Err(self.unrepairable_error(setback, repair.damage()));
@@ -241,7 +249,7 @@ impl Session {
             runtime::sleep(repair_peers.retry_pause.get()).await;
             repair_peers.update_members().await;
         }
-        Ok(None)
+        Ok(RepairEnd::Repaired)
     }
 
     /// The ids of the log and of the members' disks, for the handshakes with peers. Empty if the directory has no record of them.
@@ -280,27 +288,28 @@ impl Session {
         let (Setback::Lacks(_), Some(damage)) = (&setback, damage) else {
             return RunError::Repair(setback.to_string());
         };
-        let archive_place =
-            self.config.archive.as_ref().map(|archive| archive.destination.to_string());
-        let newest_span_in =
-            |place| archive::ArchiveSource::open(Path::new(place), None).ok()?.newest_span();
-        let restore_advice = match archive_place
-            .as_ref()
-            .map(|place| (place, newest_span_in(place)))
-        {
-            Some((place, Some(span))) => format!(
-                "restore revision {} of {} with `urdutl restore --archive '{place}'`",
-                span.end().revision,
-                span.end().time
-            ),
-            Some((place, None)) => format!("restore it with `urdutl restore --archive '{place}'`"),
-            None => "restore the newest backup with `urdutl snapshot restore`".to_owned(),
-        };
+        let restore_advice = restore_advice(&self.config);
         let marker_pattern = self.config.engine_dir().join("repair.*");
         RunError::Repair(format!(
             "{damage}. No other member has these data: {restore_advice}. To start and read what is left, remove {}",
             marker_pattern.display()
         ))
+    }
+}
+
+/// Advises an operator how to restore this member's data: from its archive, if it has one, or else from a snapshot.
+fn restore_advice(config: &Config) -> String {
+    let Some(place) = config.archive.as_ref().map(|archive| archive.destination.to_string()) else {
+        return "restore the newest backup with `urdutl snapshot restore`".to_owned();
+    };
+    let source = archive::ArchiveSource::open(Path::new(&place), None).ok();
+    match source.and_then(|source| source.newest_span()) {
+        Some(span) => format!(
+            "restore revision {} of {} with `urdutl restore --archive '{place}'`",
+            span.end().revision,
+            span.end().time
+        ),
+        None => format!("restore it with `urdutl restore --archive '{place}'`"),
     }
 }
 
