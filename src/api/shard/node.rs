@@ -192,7 +192,7 @@ impl<H: ShardHost> LeaderAccess for Shard<H> {
         receiver
     }
 
-    /// A random positive id: 0 stands for no lease.
+    /// A random positive id: 0 means no lease.
     fn random_lease_id(&self) -> LeaseId {
         let id = self.lease_requests.ids.borrow_mut().draw() & i64::MAX as u64;
         LeaseId(id.max(1) as i64)

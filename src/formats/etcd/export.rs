@@ -341,11 +341,16 @@ impl EtcdExport {
 fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) -> Checked<()> {
     let first = decode_change_key(&leaf.first_key);
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
-    urd_store::for_each_kept_change(view, first, leaf.entries, |ChangePlace { main, sub, is_deletion }, value| {
-        key.clear();
-        ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
-        page.push(&key, |out| value.encode(out));
-    })
+    urd_store::for_each_kept_change(
+        view,
+        first,
+        leaf.entries,
+        |ChangePlace { main, sub, is_deletion }, value| {
+            key.clear();
+            ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
+            page.push(&key, |out| value.encode(out));
+        },
+    )
 }
 
 /// Writes the records of the store's `table` that are planned for `leaf` to `page`, in etcd's encoding.

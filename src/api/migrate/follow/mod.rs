@@ -381,7 +381,7 @@ mod tests {
     #[derive(Default)]
     struct NearlyFullLeader {
         applied: Mutex<Vec<Step>>,
-        /// `None` stands for an empty store.
+        /// `None` means an empty store.
         published: Arc<Mutex<Option<View>>>,
     }
 

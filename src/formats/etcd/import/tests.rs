@@ -186,7 +186,12 @@ fn translated_entries_have_the_same_result_as_committed_ones() {
         let view = store.publish();
         assert_eq!(store.check(), []);
         let node = view.v2_get(&V2Path::new("/despite-the-alarm"), false, 0).unwrap().unwrap().node;
-        (view.members().clone(), view.members().removed().to_vec(), view.revision(), node.created_index)
+        (
+            view.members().clone(),
+            view.members().removed().to_vec(),
+            view.revision(),
+            node.created_index,
+        )
     });
     let results: Vec<_> = results.collect();
     assert!(results.iter().all(|result| *result == results[0]), "{results:#?}");
