@@ -63,6 +63,7 @@ impl Control {
     }
 
     /// Sets the task that [`Control::wake`] wakes. Every poll of a connection calls this first.
+    #[inline]
     pub(super) fn register_waker(&self, context: &Context<'_>) {
         let mut waker = self.waker.borrow_mut();
         if !waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {

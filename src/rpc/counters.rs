@@ -144,11 +144,13 @@ impl CallCounters {
     }
 
     /// Counts a message from a client.
+    #[inline]
     pub fn received(&self, method: Method) {
         self.method(method).received.add(1);
     }
 
     /// Counts messages to a client.
+    #[inline]
     pub fn sent(&self, method: Method, messages: u64) {
         self.method(method).sent.add(messages);
     }

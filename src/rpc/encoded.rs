@@ -18,6 +18,7 @@ impl Encoded {
     const COMPRESSED_HEAD: [u8; Self::HEAD_BYTES] = [1, 0, 0, 0, 0];
 
     /// An empty message with space for `payload_bytes` bytes, after the bytes that are reserved for gRPC's frame head.
+    #[inline]
     pub fn with_capacity(payload_bytes: usize) -> Self {
         let mut buffer = BytesMut::with_capacity(Self::HEAD_BYTES + payload_bytes);
         buffer.put_bytes(0, Self::HEAD_BYTES);

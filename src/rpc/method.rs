@@ -115,6 +115,7 @@ impl Method {
         self.path().trim_start_matches('/').split_once('/').expect("invariant: all paths are so")
     }
 
+    #[inline]
     pub fn streams_requests(self) -> bool {
         self.streaming() == Streaming::Both
     }

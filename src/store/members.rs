@@ -127,6 +127,7 @@ impl Members {
         self.list.iter().find(|member| member.id == id.0)
     }
 
+    #[inline]
     pub fn is_learner(&self, id: MemberId) -> bool {
         self.get(id).is_some_and(|member| member.is_learner)
     }

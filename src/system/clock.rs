@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The current time, in nanoseconds of Unix time.
+#[inline]
 pub fn unix_nanoseconds() -> i64 {
     // A clock before 1970 is wrong, and counts as 0.
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

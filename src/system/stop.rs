@@ -60,6 +60,7 @@ impl Stop {
     }
 
     /// Whether the member must stop: after SIGTERM or SIGINT, or after [`Stop::request`].
+    #[inline]
     pub fn must_stop(&self) -> bool {
         self.must_stop.load(Ordering::Relaxed)
     }

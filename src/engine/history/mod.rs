@@ -152,6 +152,7 @@ impl History {
     }
 
     /// The id of the newest change, which may be in the write buffer. `None` if the history is empty.
+    #[inline]
     pub(crate) fn last_change_id(&self) -> Option<ChangeId> {
         if !self.buffer.data.is_empty() {
             return Some(self.buffer.slot_table.last_id);

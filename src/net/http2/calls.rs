@@ -79,6 +79,7 @@ impl Calls {
     }
 
     /// Borrows the HTTP/2 session, and gives it a send buffer from the shard's pool if it has none.
+    #[inline]
     pub(super) fn session(&self) -> RefMut<'_, Session> {
         let mut session = self.session.borrow_mut();
         if session.sender.buffer.capacity() == 0 {
@@ -101,6 +102,7 @@ impl Calls {
 
     /// Whether the connection may pass another request to the service. The number and the bytes of the requests in the service
     /// are limited, and so are the bytes of queued responses.
+    #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         let session = self.session.borrow();
         self.requests_in_service.get() < self.connections.options().streams_max as usize

@@ -201,6 +201,7 @@ impl Session {
     }
 
     /// Whether the bytes of queued responses are within the connection's limit.
+    #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         self.queued_bytes <= self.bounds.allowance.queued_bytes_max
     }

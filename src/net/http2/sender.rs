@@ -130,6 +130,7 @@ impl Sender {
     }
 
     /// Whether the send buffer has fewer unsent bytes than its limit.
+    #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         self.buffer.len() - self.sent_bytes < self.bytes_max
     }

@@ -574,6 +574,7 @@ impl Session {
 
     /// Takes the target (gRPC method or HTTP head) of a new request if it need not wait for the body: the request is refused, or
     /// its body is a stream. Without `has_grpc` every gRPC call is refused.
+    #[inline]
     pub(super) fn take_early_target(
         &mut self,
         slot: usize,
@@ -601,6 +602,7 @@ impl Session {
 
     /// Takes a complete request from its stream: its target (gRPC method or HTTP head), and its body or the status that refuses
     /// the body. `None` if the request was taken before, or `slot` is empty.
+    #[inline]
     pub(super) fn take_request(
         &mut self,
         slot: usize,

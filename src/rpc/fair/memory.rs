@@ -77,6 +77,7 @@ impl MemoryBudget {
 
     /// The memory pressure: `High` from half of the budget on, `Severe` from three quarters on. Connections then lower their
     /// limits.
+    #[inline]
     pub fn pressure(&self) -> MemoryPressure {
         let budget = self.budget();
         match self.used() {
