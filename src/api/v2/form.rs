@@ -97,7 +97,7 @@ fn check_parameters(parameters: &str) -> Result<(), &'static str> {
             return Err(INVALID);
         }
         let after_value = match value.strip_prefix('"') {
-            Some(quoted) => quoted.split_once('"').map(|(_value, rest)| rest).ok_or(INVALID)?,
+            Some(quoted) => after_closing_quote(quoted).ok_or(INVALID)?,
             None if value.starts_with(is_token_char) => value.trim_start_matches(is_token_char),
             None => return Err(INVALID),
         };
@@ -108,6 +108,18 @@ fn check_parameters(parameters: &str) -> Result<(), &'static str> {
         };
     }
     Ok(())
+}
+
+/// The text after the first `"` that no backslash escapes. `None` if there is no such quote.
+fn after_closing_quote(text: &str) -> Option<&str> {
+    let mut characters = text.chars();
+    loop {
+        match characters.next()? {
+            '"' => return Some(characters.as_str()),
+            '\\' => _ = characters.next(),
+            _ => {}
+        }
+    }
 }
 
 /// Whether a character may be part of a token in a media type: printable ASCII other than a separator.
@@ -172,5 +184,11 @@ mod tests {
         for kind in ["", "a", "a/b;", "a/b; c=d", "a/b; c=\"d e\" ; f=g"] {
             assert!(read(Method::POST, "", kind, "").is_ok(), "{kind}");
         }
+    }
+
+    #[test]
+    fn a_quoted_parameter_may_have_escapes() {
+        assert_eq!(check_parameters(r#"a="x\"y"; b="z\\""#), Ok(()));
+        assert!(check_parameters(r#"a="x\""#).is_err());
     }
 }
