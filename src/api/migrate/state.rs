@@ -116,6 +116,8 @@ impl Migration {
         self.is_on() && self.progress().is_incomplete()
     }
 
+    /// Records why an attempt to copy from etcd has failed. It is retried, and `urdctl migrate status` shows `text` while it is
+    /// recent.
     pub fn record_failure(&self, text: String) {
         self.failure.send_replace(Some((Instant::now(), text)));
     }
@@ -138,6 +140,15 @@ impl Migration {
         let mut progress = self.progress.subscribe();
         let matching = progress.wait_for(condition).await.map(|progress| *progress);
         matching.expect("invariant: the sender is borrowed while callers wait")
+    }
+
+    /// Waits until this member has copied etcd's `revision`, or the cluster does not follow etcd, so that it may never arrive.
+    pub async fn wait_for_copy(&self, revision: Revision) -> MigrationProgress {
+        self.wait_for(|progress| {
+            !matches!(progress.phase, Some(Phase::Following | Phase::Switching))
+                || progress.revision >= revision
+        })
+        .await
     }
 
     /// Waits until the migration is aborted.
@@ -166,11 +177,13 @@ impl Migration {
             None if self.client.is_some() && is_empty(view) => Some(Phase::Copying),
             None => None,
         };
+        // The copy is settled once its compactions, leases and users match those of an etcd whose writes are stopped.
         let is_settled = mirror.is_some_and(|mirror| mirror.is_settled);
         let new_progress = MigrationProgress { phase, revision: view.revision(), is_settled };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
             self.has_copied_data.store(true, Relaxed);
         }
+        // etcd's users are copied before its keys, so a complete copy includes them.
         if self.has_copied_data() || mirror.is_some_and(|mirror| mirror.has_users) {
             self.has_users.store(true, Release);
         }
@@ -191,7 +204,19 @@ pub fn is_empty(view: &View) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures_lite::future::{block_on, poll_once};
+
     use super::*;
+
+    #[test]
+    fn a_wait_for_an_uncopied_revision_ends_with_the_migration() {
+        let migration = Migration::new(None);
+        migration.progress.send_modify(|progress| progress.phase = Some(Phase::Following));
+        let mut waiting = std::pin::pin!(migration.wait_for_copy(Revision(9)));
+        assert!(block_on(poll_once(&mut waiting)).is_none());
+        migration.progress.send_modify(|progress| progress.phase = None);
+        assert!(block_on(poll_once(&mut waiting)).is_some());
+    }
 
     #[test]
     fn requests_that_wait_for_etcd_are_bounded() {

@@ -126,7 +126,8 @@ fn check_key_permissions<N: StateAccess>(node: &N, view: &View, call: &Call) -> 
     fail_if_damaged_or_rejected(node, view.permit(caller, &command))
 }
 
-/// Forwards a request to etcd. `None` if the migration has ended before etcd applied it, so that this cluster must serve it.
+/// Forwards a request to etcd, and returns the response once this member has copied its revision, so that the client can read its
+/// write here. `None` if the migration has ended before etcd applied the request: this cluster must serve it.
 async fn forward_to_etcd<N: Tasks>(
     node: &N,
     path: &'static str,
@@ -175,11 +176,7 @@ async fn await_copy_of_response<N: StateAccess>(
     let etcd_header =
         ResponseWithHeader::decode(response.clone()).ok().and_then(|decoded| decoded.header);
     let revision = Revision(etcd_header.map_or(0, |header| header.revision));
-    let is_following = |phase| matches!(phase, Some(Phase::Following | Phase::Switching));
-    let migration = &node.state().migration;
-    let progress = migration
-        .wait_for(|progress| !is_following(progress.phase) || progress.revision >= revision)
-        .await;
+    let progress = node.state().migration.wait_for_copy(revision).await;
     // A failover may have ended the migration meanwhile, which compacts past the last copied revision. The forwarded write may
     // not have been copied from etcd then: report a timeout.
     let has_ended = progress.phase.is_none();
@@ -206,10 +203,8 @@ pub async fn catch_up<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
             Some(Phase::Copying | Phase::Aborted) => return Err(Unavailable::Incomplete),
             Some(Phase::Following | Phase::Switching) => {}
         }
-        let revision = etcd_revision?;
-        let progress = migration
-            .wait_for(|progress| progress.is_incomplete() || progress.revision >= revision)
-            .await;
+        // This wait also ends with the migration, after which only this cluster's writes count.
+        let progress = migration.wait_for_copy(etcd_revision?).await;
         if progress.is_incomplete() { Err(Unavailable::Incomplete) } else { Ok(()) }
     };
     within_request_timeout(&**node, work).await
