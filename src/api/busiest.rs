@@ -52,17 +52,22 @@ struct Period {
 pub struct Busiest(Vec<ArcSwapOption<Period>>);
 
 impl Busiest {
+    /// Creates an empty slot for each shard, in which it will publish its call counts by key prefix and by client.
     #[must_use]
     pub fn new(shards: usize) -> Self {
         Self((0..shards).map(|_| ArcSwapOption::empty()).collect())
     }
 
-    /// Creates the sampler for the shard with the number `shard`. It publishes its counts here, and samples the first call.
+    /// Creates the sampler that counts the calls of shard number `shard` by key prefix and by client, and publishes the counts
+    /// here. At first it samples every call.
     #[must_use]
     pub fn sampler(self: &Arc<Self>, shard: usize) -> Sampler {
-        let calls_until_sample = Cell::new(0);
-        let running_period = RefCell::new(RunningPeriod::new(1));
-        Sampler { busiest: Arc::clone(self), shard, calls_until_sample, running_period }
+        Sampler {
+            busiest: Arc::clone(self),
+            shard,
+            calls_until_sample: Cell::new(0),
+            running_period: RefCell::new(RunningPeriod::new(/* calls_per_sample */ 1)),
+        }
     }
 }
 
@@ -73,8 +78,8 @@ impl Period {
     }
 }
 
-/// The `SHOWN_NAMES_MAX` names with the most calls a second. Each of `tables` has one shard's counts, and the seconds that they
-/// cover.
+/// The `SHOWN_NAMES_MAX` names (key prefixes or client addresses) with the most calls a second. Each of `tables` has the seconds
+/// that one shard has sampled, and its counts.
 fn highest_rates<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
     let mut rates = HashMap::<&[u8], f64>::new();
     for (seconds, counts) in tables {

@@ -35,12 +35,13 @@ impl Conflicts {
         }
     }
 
-    /// Records that a handshake with `peer` has succeeded.
+    /// Removes `peer` from the members whose handshakes this member refuses, because one has succeeded.
     pub fn end(&self, peer: MemberId) {
         self.lock_unexpired().remove(&peer);
     }
 
-    /// The refused members, each with the explanation.
+    /// The peers whose handshakes this member refuses, each with an explanation for operators. Such a peer has data of another
+    /// cluster history, or another disk than the one recorded for it.
     pub fn get(&self) -> Vec<(MemberId, String)> {
         self.lock_unexpired()
             .iter()
@@ -48,7 +49,7 @@ impl Conflicts {
             .collect()
     }
 
-    /// Locks the conflicts, and drops those that no handshake has shown for `FORGET_AFTER`.
+    /// Locks the table of peers whose handshakes were refused, and drops those whose last refusal is older than `FORGET_AFTER`.
     fn lock_unexpired(&self) -> MutexGuard<'_, BTreeMap<MemberId, Conflict>> {
         let mut conflicts = self.0.lock();
         conflicts.retain(|_, conflict| conflict.last_refusal.elapsed() < FORGET_AFTER);

@@ -95,7 +95,7 @@ pub trait Tasks: StateAccess {
     /// Whether the member is stopping, so that streams have to end.
     fn is_draining(&self) -> bool;
     /// Waits until the member begins to stop.
-    fn drained(&self) -> impl Future<Output = ()> + 'static;
+    fn until_draining(&self) -> impl Future<Output = ()> + 'static;
 }
 
 /// Lets the services propose entries to the raft log, and make linearizable reads.
@@ -200,7 +200,8 @@ pub trait HostUpkeep {
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
         Arc::default()
     }
-    /// The members that this one refuses for their history or their disk, each with the explanation.
+    /// The peers whose handshakes this member refuses, each with an explanation for operators. Such a peer has data of another
+    /// cluster history, or another disk than the one recorded for it.
     fn conflicts(&self) -> Vec<(MemberId, String)> {
         Vec::new()
     }
@@ -296,12 +297,12 @@ pub fn ask_leader<N: LeaderAccess>(
 }
 
 /// Runs the `work` of a stream, which returns the stream's final status, or `None` if the client has gone. Ends with `Stopped` as
-/// soon as `drained` is ready. That future signals the member's shutdown.
+/// soon as `stopping` is ready. That future signals the member's shutdown.
 pub fn until_stopped(
-    drained: impl Future<Output = ()>,
+    stopping: impl Future<Output = ()>,
     work: impl Future<Output = Option<Status>>,
 ) -> impl Future<Output = Option<Status>> {
-    or(after(drained, Some(Unavailable::Stopped.into())), work)
+    or(after(stopping, Some(Unavailable::Stopped.into())), work)
 }
 
 /// Makes a closure that owns `state`, so that it can run on another thread. It calls `work`, and returns `state` and the result.

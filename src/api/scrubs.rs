@@ -23,6 +23,7 @@ pub struct ScrubState {
 }
 
 impl ScrubState {
+    /// Whether a scrub (a check of all files for damage) is running. Both fields are sequence numbers of scrubs.
     pub fn is_scrubbing(&self) -> bool {
         self.last_begun > self.ended
     }

@@ -15,28 +15,29 @@ use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use urd_base::error::Unavailable;
 
 /// Most passwords that one shard may queue for hashing or comparison on the bcrypt thread.
-const PERMITS_MAX: usize = 64;
+const BCRYPT_QUEUE_MAX: usize = 64;
 const CACHED_MAX: usize = 1024;
 const CACHED_SECONDS: u64 = 300;
 
 /// A shard's cache of verified passwords, for either v2's or v3's users.
 pub struct Passwords {
     /// Random keys for the two 64-bit halves of a password's digest, so that clients cannot find a collision.
-    keys: [RandomState; 2],
+    digest_keys: [RandomState; 2],
     cache: RefCell<HashMap<String, CachedPassword>>,
     /// The bcrypt comparisons in progress. Concurrent logins with the same user and password share one.
     attempts: RefCell<HashMap<Attempt, Weak<OnceCell<bool>>>>,
     /// The free slots in the bcrypt thread's queue.
-    permits: Semaphore,
+    bcrypt_queue_slots: Semaphore,
 }
 
 impl Default for Passwords {
+    /// An empty cache of verified passwords, with new random keys for their digests.
     fn default() -> Self {
         Self {
-            keys: Default::default(),
+            digest_keys: Default::default(),
             cache: RefCell::default(),
             attempts: RefCell::default(),
-            permits: Semaphore::new(PERMITS_MAX),
+            bcrypt_queue_slots: Semaphore::new(BCRYPT_QUEUE_MAX),
         }
     }
 }
@@ -63,7 +64,7 @@ impl Passwords {
 
     /// A fast hash of `password` with this cache's random keys. The cache stores it instead of the password.
     fn digest(&self, password: &[u8]) -> [u64; 2] {
-        self.keys.each_ref().map(|key| key.hash_one(password))
+        self.digest_keys.each_ref().map(|key| key.hash_one(password))
     }
 
     /// Checks a password against a user's bcrypt hash. `compare` runs bcrypt; it is skipped if the password is cached or is being
@@ -127,7 +128,7 @@ impl Passwords {
 
     /// A slot in the bounded queue for the bcrypt thread, which is freed when the permit is dropped. `None` if the queue is full.
     pub fn try_bcrypt_permit(&self) -> Option<SemaphorePermit<'_>> {
-        self.permits.try_acquire().ok()
+        self.bcrypt_queue_slots.try_acquire().ok()
     }
 }
 
@@ -168,7 +169,7 @@ mod tests {
         };
         futures_lite::future::block_on(async {
             let mut attempts: Vec<_> =
-                (0..PERMITS_MAX * 2).map(|_| Box::pin(attempt("a", b"right"))).collect();
+                (0..BCRYPT_QUEUE_MAX * 2).map(|_| Box::pin(attempt("a", b"right"))).collect();
             poll_fn(|context| {
                 attempts.retain_mut(|attempt| {
                     let answer = attempt.as_mut().poll(context);
@@ -188,7 +189,7 @@ mod tests {
     fn the_queue_is_bounded() {
         let passwords = Passwords::default();
         let places: Vec<_> =
-            (0..PERMITS_MAX).map(|_| passwords.try_bcrypt_permit().unwrap()).collect();
+            (0..BCRYPT_QUEUE_MAX).map(|_| passwords.try_bcrypt_permit().unwrap()).collect();
         assert!(passwords.try_bcrypt_permit().is_none());
         drop(places);
         assert!(passwords.try_bcrypt_permit().is_some());

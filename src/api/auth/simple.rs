@@ -45,7 +45,7 @@ pub struct SimpleToken {
     password_hash: Bytes,
     assigned: Instant,
     /// Milliseconds from `assigned` to the last use.
-    last_use_ms: AtomicU64,
+    age_at_last_use_ms: AtomicU64,
 }
 
 /// Keeps the secret text of the token out of debug output.
@@ -56,14 +56,14 @@ impl fmt::Debug for SimpleToken {
 }
 
 impl SimpleToken {
-    /// Creates a token that is assigned at `now`. `password_hash` is the user's bcrypt hash.
+    /// Creates a token that is assigned at `now`, which counts as its first use. `password_hash` is the user's bcrypt hash.
     pub fn new(text: Redacted<String>, user: Arc<str>, password_hash: Bytes, now: Instant) -> Self {
         Self {
             text: text.0.into(),
             user,
             password_hash,
             assigned: now,
-            last_use_ms: AtomicU64::new(0),
+            age_at_last_use_ms: AtomicU64::new(0),
         }
     }
 
@@ -84,13 +84,13 @@ impl SimpleToken {
     /// The time from the token's last use, or from its assignment, until `now`.
     fn idle_time(&self, now: Instant) -> Duration {
         let age = now.saturating_duration_since(self.assigned);
-        age.saturating_sub(Duration::from_millis(self.last_use_ms.load(Relaxed)))
+        age.saturating_sub(Duration::from_millis(self.age_at_last_use_ms.load(Relaxed)))
     }
 
     /// Records a use of the token at `now`, from which its TTL counts again.
     fn renew(&self, now: Instant) {
         let age_ms = now.saturating_duration_since(self.assigned).as_millis();
-        self.last_use_ms.store(u64::try_from(age_ms).unwrap_or(u64::MAX), Relaxed);
+        self.age_at_last_use_ms.store(u64::try_from(age_ms).unwrap_or(u64::MAX), Relaxed);
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     // The console reports a missing leader separately.
     let migration_obstacle = match node.is_leaderless() {
         true => migration::why_incomplete(&**node),
-        false => migration::find_obstacle(node).await,
+        false => migration::why_reads_blocked(node).await,
     };
     let status = json!({
         "member": node.state().identity.member.to_string(),
@@ -88,7 +88,8 @@ fn conflicts_json<N: MaintenanceAccess>(node: &N) -> Value {
 }
 
 /// One measurement of the cluster's load as a JSON array: time, calls and writes a second, and for each stage of a put its median
-/// and 99th percentile in microseconds. An anonymous caller gets only this member's rate of calls.
+/// and 99th percentile in microseconds. For an anonymous caller, the calls are this member's instead of the whole cluster's. The
+/// other values are public, like `/metrics`.
 fn sample_json(sample: &LoadSample, rank: CallerRank) -> Value {
     let calls = if rank >= CallerRank::User { sample.calls } else { sample.own_calls };
     let rounded = |value: f32| (f64::from(value) * 10.0).round() / 10.0;
@@ -144,8 +145,9 @@ fn report_json(report: &MemberReport) -> Value {
     })
 }
 
-/// The state of a member's background work, as JSON for the console: scrubs (checks of its files for damage), repairs, the backup
-/// archive, and the time up to which a migration has `caught_up` with etcd.
+/// The state of a member's background work, as JSON for the console. Three fields are Unix times in seconds, or 0 for never:
+/// `scrubbed` (the last check of its files that found no damage), `repaired` (the last repair), and `caught_up` (up to when a
+/// migration has copied etcd's changes). `archive_age` is the age of the newest backup, in seconds.
 fn upkeep_json(report: &UpkeepReport) -> Value {
     json!({
         "scrubbing": report.is_scrubbing,

@@ -35,7 +35,7 @@ pub(super) fn warn_if_raft_stream(request: &Request<Bytes>) {
 }
 
 /// A suffix for this member's "not ready" message, saying that a peer still runs etcd. Empty if none has connected lately.
-pub(super) fn not_ready_suffix() -> String {
+pub(super) fn hint_if_peer_runs_etcd() -> String {
     match *LAST_RAFT_REQUEST.lock() {
         Some(last_request) if last_request.elapsed() < REPORTED_FOR => format!(": {REASON}"),
         _ => String::new(),

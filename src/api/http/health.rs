@@ -88,14 +88,14 @@ impl Check {
             }
             Self::SerializableRead => fail_if_some(migration::why_incomplete(&**node)),
             Self::LinearizableRead if node.is_starting() => {
-                Err(format!("{}{}", self::STARTING, super::etcd_peers::not_ready_suffix()))
+                Err(format!("{}{}", self::STARTING, super::etcd_peers::hint_if_peer_runs_etcd()))
             }
             Self::LinearizableRead if node.published().sheds_clients => fail(SHEDS_CLIENTS),
             // Without a leader or a quorum, this check fails when its linearizable read times out.
             Self::LinearizableRead => {
                 fail_if_some(migration::why_incomplete(&**node))?;
                 linearizable(node).await.map_err(|error| format!("etcdserver: {error}"))?;
-                fail_if_some(migration::find_obstacle(node).await)
+                fail_if_some(migration::why_reads_blocked(node).await)
             }
         }
     }

@@ -27,7 +27,7 @@ pub trait ShardHost: HostUpkeep + 'static {
     fn pause(&self) -> impl Future<Output = ()>;
     /// Waits until the next check for timeouts is due, and returns the time.
     fn tick(&self) -> impl Future<Output = Instant>;
-    /// Runs a read on another thread if [`Publication::reads_aside`], else at once.
+    /// Runs a read on another thread if [`Publication::reads_may_block`], else at once.
     fn aside<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,

@@ -32,13 +32,17 @@ pub(super) struct LeaseRequests {
     /// The callers that wait for a response, whether or not their request has been sent to the log shard yet.
     waiters: RefCell<Slab<LeaseWaiter>>,
     /// Chooses ids for new leases.
-    pub(super) ids: RefCell<SplitMix64>,
+    pub(super) new_lease_ids: RefCell<SplitMix64>,
 }
 
 impl LeaseRequests {
+    /// Creates an empty queue of requests. `seed` chooses the ids of new leases.
     pub(super) fn new(seed: u64) -> Self {
-        let ids = RefCell::new(SplitMix64::new(seed));
-        Self { unsent: RefCell::default(), waiters: RefCell::default(), ids }
+        Self {
+            unsent: RefCell::default(),
+            waiters: RefCell::default(),
+            new_lease_ids: RefCell::new(SplitMix64::new(seed)),
+        }
     }
 
     pub(super) fn len(&self) -> usize {

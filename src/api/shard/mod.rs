@@ -74,6 +74,7 @@ impl<H: ShardHost> Shard<H> {
             host,
             state,
             batches: RefCell::default(),
+            // During a migration etcd takes the writes, so linearizable reads wait for its newest revision.
             reads_awaiting_etcd: RefCell::default(),
             lease_requests: LeaseRequests::new(seed),
             leadership_transfers: RefCell::default(),
@@ -122,14 +123,15 @@ impl<H: ShardHost> Shard<H> {
         }
     }
 
-    /// Sends the requests that the services have queued, at the end of each pass of the executor. Never returns.
+    /// At the end of each pass of the executor, sends the queued requests to the log shard. During a migration it also starts the
+    /// queued linearizable reads that need etcd's newest revision. Never returns.
     async fn run_request_sending(self: Rc<Self>) {
         loop {
             self.send_signal.wait().await;
             // Yield first, so that all runnable tasks can add their requests to the batch.
             futures_lite::future::yield_now().await;
             self.send_requests();
-            self.catch_up_with_etcd();
+            self.start_migration_reads();
         }
     }
 
@@ -149,6 +151,7 @@ impl<H: ShardHost> Shard<H> {
     /// Admits a call, and passes it to its service. The response goes to `call.reply`, now or later.
     pub fn call(self: &Rc<Self>, call: Call) {
         let Some(call) = v3::cost::admit(&**self, call) else { return };
+        // `observe` wraps the call's reply handle, so that the audit log and traces see the outcome.
         v3::dispatch(self, self.host.observe(call));
     }
 
@@ -182,7 +185,7 @@ impl<H: ShardHost> Shard<H> {
     }
 
     /// During a migration, resumes the waiting linearizable reads once this member has applied all that etcd has.
-    fn catch_up_with_etcd(self: &Rc<Self>) {
+    fn start_migration_reads(self: &Rc<Self>) {
         let reads = self.reads_awaiting_etcd.take();
         if reads.is_empty() {
             return;
@@ -293,13 +296,14 @@ impl<H: ShardHost> Shard<H> {
     pub fn end_overdue(self: &Rc<Self>, now: Instant) {
         let is_overdue =
             |timeout| move |requested_at: Instant| now.duration_since(requested_at) > timeout;
-        // The clients of a member that cannot keep up should try another one soon. Renewals of leases need no disk here.
+        // The clients of a member that cannot keep up should try another one soon.
         let timeout = match self.host.publication().load().sheds_clients {
             true => self.state.limits.election_timeout / 2,
             false => self.host.request_timeout(),
         };
         let (waiters, reads) = self.batches.borrow_mut().take_overdue(is_overdue(timeout));
-        let lease_error = timeout_error(!self.is_leaderless());
+        let lease_error = timeout_error(/* has_leader */ !self.is_leaderless());
+        // Lease requests always get the full timeout: they do not wait for this member's disk.
         self.lease_requests.end_overdue(is_overdue(self.host.request_timeout()), Err(lease_error));
         for waiter in waiters {
             waiter.fail(Unavailable::TimedOut);

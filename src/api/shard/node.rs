@@ -60,6 +60,7 @@ impl<H: ShardHost> StateAccess for Shard<H> {
         self.host.publication().bytes_in_use()
     }
 
+    /// Whether requests that add data to the store are refused, because the disks of too many voters are full.
     fn refuses_growth(&self) -> bool {
         self.host.publication().refuses_growth()
     }
@@ -78,8 +79,10 @@ impl<H: ShardHost> Tasks for Shard<H> {
         self.host.unix_nanoseconds()
     }
 
+    /// Whether a read of the store risks blocking on the disk, and so must run on another thread: under memory pressure, and
+    /// while the disk stalls.
     fn reads_may_block(&self) -> bool {
-        self.host.publication().reads_aside()
+        self.host.publication().reads_may_block()
     }
 
     /// Runs a read of the store: on another thread if it may wait for the disk, else at once.
@@ -102,7 +105,8 @@ impl<H: ShardHost> Tasks for Shard<H> {
         *self.draining.borrow()
     }
 
-    fn drained(&self) -> impl Future<Output = ()> + 'static {
+    /// Waits until the member begins to stop.
+    fn until_draining(&self) -> impl Future<Output = ()> + 'static {
         wait_until_true(&self.draining)
     }
 }
@@ -131,11 +135,11 @@ impl<H: ShardHost> Shard<H> {
 
 impl<H: ShardHost> LogAccess for Shard<H> {
     fn propose(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Respond>) {
-        self.append_call(kind, message, WriteWaiter::Call(reply));
+        self.append_call(kind, message, WriteWaiter::OtherV3(reply));
     }
 
     fn propose_write(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Reply>) {
-        self.append_call(kind, message, WriteWaiter::Write(reply));
+        self.append_call(kind, message, WriteWaiter::KeyWrite(reply));
     }
 
     /// Proposes a change of v2's keys. The request carries `--v2-history`, the number of events that the store keeps.
@@ -158,7 +162,7 @@ impl<H: ShardHost> LogAccess for Shard<H> {
         if self.batches.borrow().is_full() {
             return reply.fail(Unavailable::TooManyRequests.into());
         }
-        let waiter = WriteWaiter::Call(reply);
+        let waiter = WriteWaiter::OtherV3(reply);
         let request = self.batches.borrow_mut().change_members(self.host.now(), change, waiter);
         self.host.post(request);
     }
@@ -194,7 +198,7 @@ impl<H: ShardHost> LeaderAccess for Shard<H> {
 
     /// A random positive id: 0 means no lease.
     fn random_lease_id(&self) -> LeaseId {
-        let id = self.lease_requests.ids.borrow_mut().draw() & i64::MAX as u64;
+        let id = self.lease_requests.new_lease_ids.borrow_mut().draw() & i64::MAX as u64;
         LeaseId(id.max(1) as i64)
     }
 
@@ -210,6 +214,8 @@ impl<H: ShardHost> LeaderAccess for Shard<H> {
         wait_until_true(&self.leader.is_lost)
     }
 
+    /// The leader and since when this shard knows it, for the uptime in v2's statistics. A leader that is new since the last tick
+    /// is recorded now. `None` without a leader.
     fn known_leader(&self) -> Option<KnownLeader> {
         self.leader.update_leader_since(self.host.publication().load().leader, || {
             self.host.unix_nanoseconds()
@@ -231,11 +237,15 @@ impl<H: ShardHost> WatchAccess for Shard<H> {
         self.events_signal.set();
     }
 
+    /// Sets whether this shard has v2 watchers. While it has, the log shard notifies it of changes.
     fn set_v2_watching(&self, watching: bool) {
         self.host.watching().has_v2_watchers.store(watching, SeqCst);
+        // Wake the task that delivers watch events: it may have missed changes while the flag was false.
         self.events_signal.set();
     }
 
+    /// Publishes `next`, the first revision whose events this shard has not read for its watchers yet. The log shard delays a
+    /// compaction until each shard with watchers has reached its revision.
     fn allow_compaction_before(&self, next: Revision) {
         self.host.watching().next.store(next.0, SeqCst);
     }

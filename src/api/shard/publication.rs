@@ -14,7 +14,7 @@ pub struct Publication {
     is_auth_enabled: AtomicBool,
     bytes_in_use: AtomicU64,
     refuses_growth: AtomicBool,
-    reads_aside: AtomicBool,
+    reads_may_block: AtomicBool,
 }
 
 impl Default for Publication {
@@ -30,9 +30,10 @@ impl Publication {
         Self {
             is_auth_enabled: AtomicBool::new(published.view.auth().is_enabled()),
             bytes_in_use: AtomicU64::new(published.sizes.bytes_in_use),
+            // Requests that add data are refused while the disks of too many voters are full.
             refuses_growth: AtomicBool::new(published.refuses_growth),
             // While the disk stalls, reads run on another thread, so that they do not block a shard.
-            reads_aside: AtomicBool::new(published.is_disk_stalled),
+            reads_may_block: AtomicBool::new(published.is_disk_stalled),
             newest: ArcSwap::from_pointee(published),
         }
     }
@@ -48,7 +49,7 @@ impl Publication {
         self.bytes_in_use.store(published.sizes.bytes_in_use, Relaxed);
         self.refuses_growth.store(published.refuses_growth, Relaxed);
         // In both cases a read may wait for the disk, so it runs on another thread.
-        self.reads_aside.store(published.is_disk_stalled || is_under_memory_pressure, Relaxed);
+        self.reads_may_block.store(published.is_disk_stalled || is_under_memory_pressure, Relaxed);
         self.newest.store(Arc::new(published));
         self.is_auth_enabled.store(is_auth_enabled, Relaxed);
     }
@@ -77,15 +78,16 @@ impl Publication {
         self.bytes_in_use.load(Relaxed)
     }
 
-    /// A copy of [`Published::refuses_growth`].
+    /// Whether requests that add data to the store are refused, because the disks of too many voters are full.
     #[inline]
     pub fn refuses_growth(&self) -> bool {
         self.refuses_growth.load(Relaxed)
     }
 
-    /// Whether a read of the store may wait for the disk: under memory pressure, and while the disk stalls.
+    /// Whether a read of the store risks blocking on the disk, and so must run on another thread: under memory pressure, and
+    /// while the disk stalls.
     #[inline]
-    pub fn reads_aside(&self) -> bool {
-        self.reads_aside.load(Relaxed)
+    pub fn reads_may_block(&self) -> bool {
+        self.reads_may_block.load(Relaxed)
     }
 }

@@ -17,15 +17,17 @@ use crate::v3;
 
 /// A caller that waits for the outcome of a proposed request.
 pub(super) enum WriteWaiter {
-    Call(Box<dyn Respond>),
+    /// The caller of a v3 request whose response has no key-values, such as a lease grant.
+    OtherV3(Box<dyn Respond>),
     /// The caller of a put, a deletion or a transaction of the v3 API.
-    Write(Box<dyn Reply>),
+    KeyWrite(Box<dyn Reply>),
     /// The caller of a write through the v2 API.
     V2(oneshot::Sender<V2Response>),
 }
 
 impl WriteWaiter {
-    /// Sends the outcome of a write to the client. `view` is the first published state that includes the write.
+    /// Sends the outcome of a write to the client. `published` is the member's newest state, for the response's header. `view` is
+    /// the first state that includes the write, from which the response's key-values are read.
     pub(super) fn answer<N: Tasks>(
         self,
         shard: &Rc<N>,
@@ -34,10 +36,10 @@ impl WriteWaiter {
         outcome: CommandOutcome,
     ) {
         match (self, outcome) {
-            (Self::Call(reply), outcome) => {
+            (Self::OtherV3(reply), outcome) => {
                 v3::answers::answer(&**shard, published, reply, outcome)
             }
-            (Self::Write(reply), outcome) => {
+            (Self::KeyWrite(reply), outcome) => {
                 v3::txn::answer_write(shard, published, view, reply, outcome)
             }
             // The outcome is dropped if the client has disconnected.
@@ -50,8 +52,8 @@ impl WriteWaiter {
     /// Adds the durations of a write's stages to its call's trace. `published` is when readers first saw the write.
     pub(super) fn trace_stages(&mut self, stages: &WriteStages, published: Instant) {
         match self {
-            Self::Call(reply) => reply.record(CallEvent::Written(stages, published)),
-            Self::Write(reply) => reply.record(CallEvent::Written(stages, published)),
+            Self::OtherV3(reply) => reply.record(CallEvent::Written(stages, published)),
+            Self::KeyWrite(reply) => reply.record(CallEvent::Written(stages, published)),
             Self::V2(_) => {}
         }
     }
@@ -59,8 +61,8 @@ impl WriteWaiter {
     /// The authenticated user of a v3 call.
     pub(super) fn caller(&self) -> Option<&Caller> {
         match self {
-            Self::Call(reply) => reply.caller(),
-            Self::Write(reply) => reply.caller(),
+            Self::OtherV3(reply) => reply.caller(),
+            Self::KeyWrite(reply) => reply.caller(),
             Self::V2(_) => None,
         }
     }
@@ -68,8 +70,8 @@ impl WriteWaiter {
     /// The number of requests in progress on this waiter's connection. 0 for the v2 API.
     pub(super) fn connection_requests(&self) -> usize {
         match self {
-            Self::Call(reply) => reply.under_way(),
-            Self::Write(reply) => reply.under_way(),
+            Self::OtherV3(reply) => reply.unanswered_on_connection(),
+            Self::KeyWrite(reply) => reply.unanswered_on_connection(),
             Self::V2(_) => 0,
         }
     }
@@ -77,8 +79,8 @@ impl WriteWaiter {
     /// Sends the error to the caller. For v2 it is dropped if the client has disconnected.
     pub(super) fn fail(self, unavailable: Unavailable) {
         match self {
-            Self::Call(reply) => reply.fail(unavailable.into()),
-            Self::Write(reply) => reply.fail(unavailable.into()),
+            Self::OtherV3(reply) => reply.fail(unavailable.into()),
+            Self::KeyWrite(reply) => reply.fail(unavailable.into()),
             Self::V2(sender) => drop(sender.send(Err(unavailable.into()))),
         }
     }

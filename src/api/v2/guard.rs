@@ -58,18 +58,19 @@ impl Admission {
     }
 }
 
-fn has_only_v3_users(view: &View) -> bool {
+fn is_only_v3_auth_enabled(view: &View) -> bool {
     view.auth().is_enabled() && !view.v2_auth_enabled()
 }
 
 /// Whether v2 requests must authenticate as a v3 user with the role `root`.
 pub(super) fn is_guarded(limits: &ServiceLimits, view: &View) -> bool {
-    !limits.is_v2_open && has_only_v3_users(view)
+    !limits.is_v2_open && is_only_v3_auth_enabled(view)
 }
 
-/// Whether `--enable-v2=true` lets guests use the v2 API although v3's authentication is enabled.
+/// Whether clients without credentials can use the v2 API although v3's authentication is enabled. An explicit `--enable-v2=true`
+/// sets `is_v2_open`, which turns off the check for a v3 user, as in etcd 3.4.
 pub fn is_open_to_guests(limits: &ServiceLimits, view: &View) -> bool {
-    limits.is_v2_open && has_only_v3_users(view)
+    limits.is_v2_open && is_only_v3_auth_enabled(view)
 }
 
 /// The group of v2 endpoints that a request is for: keys, users and roles, or the rest.

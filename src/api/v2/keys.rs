@@ -33,7 +33,8 @@ const V2_NODES_PER_SLICE: usize = 256;
 const NANOSECONDS: i64 = 1_000_000_000;
 
 /// Answers a request to `/v2/keys`. Permissions are checked against `url_key`: the key as in the URL, with any trailing slash.
-/// `admitted` is the result of checking the request's v3 user, which v2 needs while only v3 has authentication.
+/// `admitted` is the result of checking the request's v3 user, which v2 needs while only v3 has authentication. `connection` is
+/// the id of the client's connection, to which the fair scheduler charges long reads.
 pub(super) async fn serve<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
     connection: u64,
@@ -52,7 +53,8 @@ pub(super) async fn serve<N: LogAccess + WatchAccess>(
 }
 
 /// Checks a request's parameters and permissions, and then waits, reads or writes. `url_key` is the key as in the URL. `admitted`
-/// is the result of checking the request's v3 user, which v2 needs while only v3 has authentication.
+/// is the result of checking the request's v3 user, which v2 needs while only v3 has authentication. `connection` is the id of
+/// the client's connection, to which the fair scheduler charges long reads.
 async fn respond<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
     connection: u64,

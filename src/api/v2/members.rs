@@ -93,7 +93,10 @@ async fn add<N: LogAccess>(
     let peer_urls = peer_urls(request)?;
     check_permission(&**node, admission)?;
     let change = Command::MemberAdd(member_changes::new_voter(&**node, peer_urls));
-    let added = reconfigure(node, change).await.map_err(|status| change_error(&status, ""))?;
+    // The request names no member id that an error could quote.
+    let added = reconfigure(node, change)
+        .await
+        .map_err(|status| change_error(&status, /* id_text */ ""))?;
     let added = MemberAddResponse::decode(added).ok().and_then(|added| added.member);
     let added = added.expect("invariant: the response has the new member");
     Ok(responses::json(StatusCode::CREATED, member_json(&added) + "\n"))
@@ -128,7 +131,8 @@ async fn update<N: LogAccess>(
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
-/// While v3's authentication is enabled, rejects membership changes as etcd does, except from a v3 user with the role `root`.
+/// While v3's authentication is enabled, rejects membership changes except from a v3 user with the role `root`. The status is
+/// 500, because etcd's v2 API reports this denial as an internal error.
 fn check_permission<N: StateAccess>(node: &N, admission: &Admission) -> Result<(), V2Refusal> {
     let published = node.published();
     if published.view.auth().is_enabled() && !admission.is_root(&published.view) {

@@ -57,6 +57,8 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         let store_index = node.published().view.v2_index();
         let mut watch = Self {
             node: Rc::clone(node),
+            // As in etcd, hidden nodes (names that begin with `_`) match among past events. `register` excludes them from new
+            // ones.
             interest: Interest { path, recursive: parameters.recursive, hidden: true },
             is_stream: parameters.stream,
             next_index: match parameters.wait_index {
@@ -73,7 +75,11 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
             // Read one event only to learn whether the history reaches back that far, while an error can still be the response.
             v2_fail_if_damaged(
                 &**node,
-                node.published().view.v2_event_since(&watch.interest, watch.next_index, 1),
+                node.published().view.v2_event_since(
+                    &watch.interest,
+                    watch.next_index,
+                    /* events_max */ 1,
+                ),
             )??;
         }
         Ok(watch)

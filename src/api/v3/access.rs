@@ -36,13 +36,13 @@ const LOGGED_NAME_BYTES: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     /// The method needs no user, and the credentials are not read.
-    Nobody,
+    NoCheck,
     /// For lock and election methods: credentials are checked only in the calls that these make on the caller's behalf.
-    CheckedLater,
+    CheckInInnerCalls,
     /// The method admits anonymous callers, but rejects invalid credentials. Its service checks the permissions.
-    Anybody,
+    ValidOrAnonymous,
     /// The stream admits any caller. Its service checks credentials and permissions for each request on the stream.
-    AnybodyEachTime,
+    CheckPerRequest,
     /// The method needs an authenticated user, with any roles.
     User,
     /// The method needs a user with the role `root`.
@@ -57,15 +57,16 @@ fn required_credentials(method: Method, message: &Bytes) -> Need {
         | Method::HealthList
         | Method::HealthWatch
         | Method::Reflection
-        | Method::ReflectionAlpha => Need::Nobody,
+        | Method::ReflectionAlpha => Need::NoCheck,
+        // Locks and elections call the KV, Lease and Watch services with the client's credentials.
         Method::Lock
         | Method::Unlock
         | Method::Campaign
         | Method::Proclaim
         | Method::Leader
         | Method::Observe
-        | Method::Resign => Need::CheckedLater,
-        // KV and Auth calls are admitted with any user or none: their services and the store check the permissions.
+        | Method::Resign => Need::CheckInInnerCalls,
+        // Only invalid credentials are rejected at once. The services and the store check the permissions.
         Method::Range
         | Method::RangeStream
         | Method::Put
@@ -87,8 +88,8 @@ fn required_credentials(method: Method, message: &Bytes) -> Need {
         | Method::AuthRoleList
         | Method::AuthRoleDelete
         | Method::AuthRoleGrantPermission
-        | Method::AuthRoleRevokePermission => Need::Anybody,
-        Method::Watch | Method::LeaseKeepAlive => Need::AnybodyEachTime,
+        | Method::AuthRoleRevokePermission => Need::ValidOrAnonymous,
+        Method::Watch | Method::LeaseKeepAlive => Need::CheckPerRequest,
         Method::LeaseGrant
         | Method::LeaseRevoke
         | Method::LeaseTimeToLive
@@ -121,7 +122,7 @@ fn required_credentials(method: Method, message: &Bytes) -> Need {
 /// Passes a call to `serve` while authentication is enabled, if its credentials are valid and sufficient for the method.
 pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let needed = required_credentials(call.method, &call.message);
-    if needed == Need::Nobody {
+    if needed == Need::NoCheck {
         return serve(node, call);
     }
     let proof = check_credentials(&**node, node.published().view.auth(), &call.credentials);
@@ -148,7 +149,7 @@ fn serve_if_sufficient<N: ApiNode>(
     serve: impl Serve<N>,
 ) {
     // A stream's service checks the credentials again for each request.
-    if needed == Need::AnybodyEachTime {
+    if needed == Need::CheckPerRequest {
         return serve(node, call);
     }
     let published = node.published();
@@ -160,7 +161,7 @@ fn serve_if_sufficient<N: ApiNode>(
         call.reply.record(CallEvent::Identified(caller));
     }
     // A lock or an election is checked in the calls that it makes for the client.
-    if needed == Need::CheckedLater {
+    if needed == Need::CheckInInnerCalls {
         return serve(node, call);
     }
     let user = caller
@@ -188,7 +189,10 @@ fn check_caller<N: Tasks>(
 ) -> Result<(), Status> {
     let verdict = caller.and_then(|caller| match needed {
         Need::User if caller.is_none() => Err(Rejected::UserNameEmpty),
-        Need::Anybody if caller.is_none() && is_costly_write(call) => Err(Rejected::UserNameEmpty),
+        // The store would reject an anonymous write, so do not decode or replicate a large one first.
+        Need::ValidOrAnonymous if caller.is_none() && is_costly_write(call) => {
+            Err(Rejected::UserNameEmpty)
+        }
         Need::Root => auth.check_root(caller.as_ref()),
         _ => Ok(()),
     });
@@ -265,7 +269,7 @@ impl<N: Tasks> Layer for ReplyWithUser<N> {
         }
     }
 
-    fn proven<'a>(&'a self, _: &'a dyn Reply) -> Option<&'a Proven> {
+    fn authenticated_user<'a>(&'a self, _: &'a dyn Reply) -> Option<&'a Proven> {
         self.user.as_ref()
     }
 }

@@ -37,9 +37,9 @@ const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 /// The functions through which the lock and election services call the KV, Lease and Watch services.
 pub(super) struct Routes<N> {
     /// Starts a call with all checks of a client's call.
-    pub(super) with_checks: fn(&Rc<N>, Call),
+    pub(super) authenticating: fn(&Rc<N>, Call),
     /// Starts a call without checking credentials, so that a lock or election can remove its key or lease with an expired token.
-    pub(super) without_checks: fn(&Rc<N>, Call),
+    pub(super) already_authenticated: fn(&Rc<N>, Call),
 }
 
 /// Calls the KV, Lease and Watch services on behalf of the client of a lock or an election.
@@ -56,13 +56,15 @@ impl<N: ApiNode> QueueAgent<N> {
         Self { node: Rc::clone(node), credentials, routes, user: RefCell::default() }
     }
 
-    /// Makes a unary call for the client of a lock or an election. If the future is dropped, the request may still be applied.
+    /// Makes a unary call with the credentials of a lock's or an election's client. As in etcd, its errors get the code
+    /// `Unknown`. If the future is dropped, the request may still be applied.
     pub(super) async fn call<A: Message + Default>(
         &self,
         method: Method,
         request: &impl Message,
     ) -> Result<A, Status> {
-        let mut responses = self.start_call(self.routes.with_checks, method, request, None);
+        let mut responses =
+            self.start_call(self.routes.authenticating, method, request, /* caller */ None);
         let response = responses.next().await.map_err(with_code_unknown)?;
         // Remember the user while its token is valid, so that `remove_leftover` can clean up after the token has expired.
         if self.node.is_auth_enabled() && self.user.borrow().is_none() {
@@ -73,9 +75,15 @@ impl<N: ApiNode> QueueAgent<N> {
         decode(&response)
     }
 
+    /// Starts a watch with the credentials of a lock's or an election's client. Dropping the result ends it.
     pub(super) fn watch(&self, request: WatchCreateRequest) -> AgentWatch {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
-        AgentWatch(self.start_call(self.routes.with_checks, Method::Watch, &request, None))
+        AgentWatch(self.start_call(
+            self.routes.authenticating,
+            Method::Watch,
+            &request,
+            /* caller */ None,
+        ))
     }
 
     /// Removes a key or a lease that a lock or election call has left, even if the client's token has expired. Retries while the
@@ -89,7 +97,8 @@ impl<N: ApiNode> QueueAgent<N> {
             let auth_revision = self.node.published().view.auth().revision();
             let user =
                 self.user.borrow().clone().map(|user| Caller { revision: auth_revision, ..user });
-            let mut responses = self.start_call(self.routes.without_checks, method, request, user);
+            let mut responses =
+                self.start_call(self.routes.already_authenticated, method, request, user);
             match responses.next().await {
                 // Retry the removal of the leftover key or lease after a temporary error, unless the member is stopping.
                 Err(status) if is_temporary(&status) && !self.node.is_draining() => {
@@ -107,8 +116,7 @@ impl<N: ApiNode> QueueAgent<N> {
         reply: &dyn Reply,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let drained = self.node.drained();
-        let stopped = after(drained, Err(Unavailable::Stopped.into()));
+        let stopped = after(self.node.until_draining(), Err(Unavailable::Stopped.into()));
         unless_cancelled(reply, or(stopped, work)).await
     }
 
@@ -125,6 +133,7 @@ impl<N: ApiNode> QueueAgent<N> {
         let pipe = Rc::new(RefCell::new(Pipe::default()));
         let reply = Box::new(ResponseWriter {
             pipe: Rc::clone(&pipe),
+            // `is_at_revision`: the call fails if users or roles have changed since the auth revision in `caller`.
             user: caller.map(|caller| Proven { caller, is_at_revision: true }),
             connection: self.credentials.client.connection,
             // A streaming method reads its request from the stream, not from `Call::message`.
@@ -137,6 +146,7 @@ impl<N: ApiNode> QueueAgent<N> {
             announced_bytes: 0,
         });
         let credentials = self.credentials.clone();
+        // The inner call has no `parent` span for tracing.
         let call = Call { method, needs_leader: false, credentials, parent: None, message, reply };
         route(&self.node, call);
         ResponseReader(pipe)
@@ -242,7 +252,7 @@ impl Drop for ResponseWriter {
 
 impl Respond for ResponseWriter {
     /// The number of requests in progress on the caller's connection, by which a busy shard refuses writes.
-    fn under_way(&self) -> usize {
+    fn unanswered_on_connection(&self) -> usize {
         // Report one call in flight: a lock or election makes one at a time. With a higher number, the call that deletes the
         // lock's or candidate's key could be refused for overload.
         1
@@ -256,7 +266,8 @@ impl Respond for ResponseWriter {
         self.pipe.borrow_mut().end(status);
     }
 
-    fn proven(&self) -> Option<&Proven> {
+    /// The user that was authenticated before this inner call began. `None` if the call's credentials are still to be checked.
+    fn authenticated_user(&self) -> Option<&Proven> {
         self.user.as_ref()
     }
 
@@ -264,6 +275,7 @@ impl Respond for ResponseWriter {
 }
 
 impl Reply for ResponseWriter {
+    /// The id, within this member, of the client connection on which the lock or election call arrived.
     fn connection(&self) -> u64 {
         self.connection
     }
@@ -285,6 +297,7 @@ impl Reply for ResponseWriter {
         Poll::Pending
     }
 
+    /// Whether a response must wait for a client's full connection. Never: these responses stay within the process.
     fn congested(&self) -> bool {
         false
     }

@@ -66,6 +66,8 @@ pub fn admit<N: StateAccess>(node: &N, mut call: Call) -> Option<Call> {
 fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
     let census = Census::of_request(message);
     let census = census.ok_or_else(|| malformed("a field of the transaction is malformed"))?;
+    // As in etcd, the limit is not on the total (`items`), but on `ops`: the longest list of compares or operations, plus the
+    // highest `ops` of a nested transaction.
     if census.ops > ops_max {
         return Err(Rejected::TooManyOps.into());
     }

@@ -34,7 +34,7 @@ use super::queue::{
     prefix_of,
 };
 use super::requests::decode;
-use super::waits::until_leaderless_or_aborted;
+use super::waits::until_leaderless_or_migration_aborted;
 use crate::node::{ApiNode, until_stopped};
 
 /// Serves the methods of locks, and those of elections except [`observe`].
@@ -154,7 +154,8 @@ async fn leader<N: ApiNode>(
     Ok(Encoded::new(&LeaderResponse { header: oldest.header, kv: Some(kv) }))
 }
 
-/// `Observe`: each new leader, and each of its proclamations.
+/// `Observe`: streams each new leader of an election, and each of its proclamations. With `needs_leader`, the stream ends when
+/// the raft leader is lost.
 pub(super) fn observe<N: ApiNode>(
     agent: QueueAgent<N>,
     needs_leader: bool,
@@ -168,16 +169,18 @@ pub(super) fn observe<N: ApiNode>(
     };
     let stream = RefCell::new(reply.stream());
     node.spawn_with(|node| async move {
+        // The first of these futures to finish gives the stream's final status. `None` means that the client has gone, so no
+        // status is sent. `after` awaits a future, and then returns its second argument.
         let client_gone =
             after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);
-        let must_end = until_leaderless_or_aborted(&*node, needs_leader);
+        let must_end = until_leaderless_or_migration_aborted(&*node, needs_leader);
         let reporting = async {
             // As in etcd, a failed inner read or watch ends the `Observe` stream with OK, without the reason.
             let Err(final_status) = report_leaders(&agent, &prefix_of(&name), &stream).await;
             final_status.and(Some(Status::OK))
         };
         let final_status =
-            or(or(client_gone, must_end), until_stopped(node.drained(), reporting)).await;
+            or(or(client_gone, must_end), until_stopped(node.until_draining(), reporting)).await;
         if let Some(status) = final_status {
             stream.into_inner().finish(status);
         }

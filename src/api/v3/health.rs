@@ -73,7 +73,7 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
                 stream.send(Encoded::new(&HealthCheckResponse { status: status.into() }));
             }
         };
-        if let Some(status) = until_stopped(node.drained(), reporting).await {
+        if let Some(status) = until_stopped(node.until_draining(), reporting).await {
             stream.finish(status);
         }
     });
@@ -87,7 +87,8 @@ async fn next_status<N: Tasks>(node: &N, reported: ServingStatus) -> ServingStat
         _ => return pending().await,
     };
     if node.state().limits.requires_auth {
-        // Nothing signals a change of authentication, so poll for it.
+        // With `--initial-root-password-file`, the member also refuses reads while authentication is disabled. Nothing signals a
+        // change of that, so poll for it.
         while refuses_reads(node) == was_refusing {
             node.sleep(AUTH_POLL_INTERVAL).await;
         }

@@ -23,7 +23,7 @@ pub(super) async fn lock<N: ApiNode>(
         QueueKey::create(agent, &request.name, LeaseId(request.lease), Bytes::new()).await?;
     let expired = || Status::new(Code::Unknown, "mutex: session is expired");
     let holder = queue_key.wait_until_first(agent, reply).await?.ok_or_else(expired)?;
-    Ok(Encoded::new(&LockResponse { header: holder.header, key: holder.key }))
+    Ok(Encoded::new(&LockResponse { header: holder.latest_header, key: holder.key }))
 }
 
 /// `Unlock`. It is no error if the key does not exist.

@@ -146,7 +146,10 @@ async fn defragment<N: MaintenanceAccess>(
     Err(CANCELLED)
 }
 
-/// `Scrub`: responds after a whole check of the member's files, or once damage is known. Waiting calls share the next check.
+/// `Scrub`: responds after a whole check of the member's files, or once damage is known. Waiting calls share the next check. The
+/// response also shows whether the members' data belong together: it has the random ids of the cluster's first start (`origin`)
+/// and of its current branch, which a restore changes (`timeline`), and the reasons for which this member refuses peers
+/// (`conflicts`).
 async fn scrub<N: Tasks + MaintenanceAccess>(
     node: &N,
     _: ScrubRequest,

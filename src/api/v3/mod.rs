@@ -96,7 +96,11 @@ fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
 fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
     let Call { method, needs_leader, credentials, message, reply, .. } = call;
     let agent = |credentials| {
-        QueueAgent::new(node, credentials, Routes { with_checks: dispatch, without_checks: serve })
+        QueueAgent::new(
+            node,
+            credentials,
+            Routes { authenticating: dispatch, already_authenticated: serve },
+        )
     };
     match method {
         Method::Range => kv::range(node, &message, reply),
@@ -161,7 +165,7 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         Method::HealthList => reply.respond(health::list(&**node, &message)),
         Method::HealthWatch => health::watch(node, &message, reply),
         Method::Reflection | Method::ReflectionAlpha => {
-            node.spawn(reflection::serve(reply.stream(), node.drained()));
+            node.spawn(reflection::serve(reply.stream(), node.until_draining()));
         }
     }
 }

@@ -70,7 +70,7 @@ pub(super) struct QueueKey {
     /// Response header of the transaction that created the caller's key for the lock or election, or found that it exists.
     pub(super) entry_header: Option<ResponseHeader>,
     /// The header of the last response that showed the caller's lock or election key to exist.
-    pub(super) header: Option<ResponseHeader>,
+    pub(super) latest_header: Option<ResponseHeader>,
     /// The value of the caller's key before this lock or election call. `None` if the call has created the key.
     pub(super) previous_value: Option<Bytes>,
     /// Whether the caller's key was already the oldest of the lock's or election's queue when this call entered it.
@@ -102,7 +102,7 @@ impl QueueKey {
         if !self.was_first_at_entry {
             match agent.unless_cancelled_or_stopped(reply, self.wait_for_predecessors(agent)).await
             {
-                Ok(Some(header)) => self.header = Some(header),
+                Ok(Some(header)) => self.latest_header = Some(header),
                 deleted_or_failed => {
                     self.leave(agent).await;
                     return deleted_or_failed.map(|_| None);
@@ -155,8 +155,9 @@ impl QueueKey {
             key,
             lease,
             create_revision,
+            // `Campaign` responds with the first header, and `Lock` with the latest, which a wait in the queue replaces.
             entry_header: txn_response.header,
-            header: txn_response.header,
+            latest_header: txn_response.header,
             previous_value: existing_key.map(|existing_key| existing_key.value),
             was_first_at_entry: oldest_key
                 .is_none_or(|oldest_key| oldest_key.create_revision == create_revision.0),
@@ -225,6 +226,7 @@ async fn wait_for_deletion<N: ApiNode>(
     Ok(())
 }
 
+/// The prefix of the keys with which clients queue for the lock or election `name`.
 pub(super) fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }

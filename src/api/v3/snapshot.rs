@@ -127,7 +127,7 @@ async fn wait_for_capacity<N: Tasks>(
     stream: &mut dyn ReplyStream,
 ) -> Result<(), Option<Status>> {
     let client_ready = poll_fn(|context| stream.poll_ready(context).map_err(|Cancelled| None));
-    let member_stopping = after(node.drained(), Err(Some(Unavailable::Stopped.into())));
+    let member_stopping = after(node.until_draining(), Err(Some(Unavailable::Stopped.into())));
     let waited =
         unless_stalled(node, "snapshot", SNAPSHOT_STALL_MAX, client_ready.or(member_stopping));
     waited.await.unwrap_or_else(|| {

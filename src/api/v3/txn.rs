@@ -25,7 +25,8 @@ use crate::node::{
 };
 use crate::operations::Operations;
 
-/// Sends the outcome of a put, a deletion or a transaction. `view` is the view in which the write was published.
+/// Sends the outcome of a put, a deletion or a transaction. `view` is the first state that includes the write. `published` is the
+/// member's newest state, which gives the header its raft term.
 pub fn answer_write<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
@@ -45,6 +46,7 @@ pub fn answer_write<N: Tasks>(
                 SlowCallDetails::default,
             );
         }
+        // Any other outcome is complete, and needs no read of the store.
         outcome => answers::answer(&**node, published, reply, outcome),
     }
 }

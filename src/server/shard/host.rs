@@ -38,7 +38,7 @@ pub struct ServerHost {
     uplink: Uplink,
     answers: Answers,
     /// Served `Range` requests that have not been added to the metrics yet.
-    uncounted_ranges: Cell<u64>,
+    ranges_since_metrics_update: Cell<u64>,
     /// The thread for work that takes much CPU time.
     compute_pool: Pool,
     /// The threads for reads of the store that may wait for the disk.
@@ -57,7 +57,7 @@ impl ServerHost {
             id,
             uplink,
             answers: Answers::default(),
-            uncounted_ranges: Cell::new(0),
+            ranges_since_metrics_update: Cell::new(0),
             compute_pool: Pool::in_background("urd-compute", 1, shared.shards.cpus.clone()),
             read_pool: Rc::new(Pool::new("urd-read", READ_THREADS, shared.shards.cpus.clone())),
             shared,
@@ -66,11 +66,11 @@ impl ServerHost {
 
     /// Updates the metrics with the `Range` requests that this shard has served, and with its current watchers.
     pub fn update_metrics(&self, state: &ShardState) {
-        self.shared.metrics.count_ranges(self.uncounted_ranges.take());
+        self.shared.metrics.count_ranges(self.ranges_since_metrics_update.take());
         self.shared.metrics.set_watch_counts(self.id, state.watchers.borrow().watched());
     }
 
-    /// A task that measures the last stage of writes.
+    /// A task that measures the time from when readers first see a write until this shard has sent its response.
     pub(super) async fn measure_answers(&self) {
         self.answers.measure(&self.shared.metrics).await;
     }
@@ -97,6 +97,7 @@ impl ShardHost for ServerHost {
         runtime::sleep(duration)
     }
 
+    /// Yields until the shard's other runnable tasks have run, and the executor has polled for new packets.
     fn pause(&self) -> impl Future<Output = ()> {
         slices::pause()
     }
@@ -116,7 +117,7 @@ impl ShardHost for ServerHost {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        let may_wait_for_disk = self.shared.publication.reads_aside();
+        let may_wait_for_disk = self.shared.publication.reads_may_block();
         let pool = if may_wait_for_disk { Some(Rc::clone(&self.read_pool)) } else { None };
         async move {
             match pool {
@@ -152,6 +153,7 @@ impl ShardHost for ServerHost {
 }
 
 impl HostUpkeep for ServerHost {
+    /// Returns `call` with a wrapped reply, so that the tracer and the audit log record the call and its response.
     fn observe(&self, call: Call) -> Call {
         self.shared.monitors.observe(call)
     }
@@ -160,6 +162,8 @@ impl HostUpkeep for ServerHost {
         self.shared.monitors.tracer.is_some()
     }
 
+    /// Records for the latency metrics that the `responses` to a raft entry are in the send buffers. Readers first saw the
+    /// entry's changes at the time `published`.
     fn record_responses(&self, published: Instant, responses: usize) {
         self.answers.push(published, responses);
     }
@@ -168,14 +172,17 @@ impl HostUpkeep for ServerHost {
         !self.shared.startup.is_complete()
     }
 
+    /// The time since the least recently active shard last ran. A long time means that this shard hangs.
     fn longest_stop(&self) -> Duration {
         self.shared.shards.progress.longest_stop(Instant::now())
     }
 
+    /// Requests a defragmentation of the store. Returns the request's number, for `defragmentation_status`.
     fn add_defragmentation(&self) -> u64 {
         self.shared.defragmentations.ask()
     }
 
+    /// The progress of the request for which `add_defragmentation` has returned `number`.
     fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {
         self.shared.defragmentations.status(number)
     }
@@ -184,6 +191,7 @@ impl HostUpkeep for ServerHost {
         self.shared.compaction_hashes.get(revision)
     }
 
+    /// The peers that this member refuses because their data conflict with its own, each with an explanation for the operator.
     fn conflicts(&self) -> Vec<(MemberId, String)> {
         self.shared.metrics.conflicts.get()
     }
@@ -192,18 +200,21 @@ impl HostUpkeep for ServerHost {
         self.shared.metrics.peers.load_full()
     }
 
+    /// Counts a served `Range` request in this shard's own counter, which `update_metrics` moves to the shared metrics.
     fn count_range(&self) {
-        self.uncounted_ranges.set(self.uncounted_ranges.get() + 1);
+        self.ranges_since_metrics_update.set(self.ranges_since_metrics_update.get() + 1);
     }
 
     fn measure(&self, read: MeasuredRead, took: Duration) {
         self.shared.metrics.record_read_duration(self.id, read, took);
     }
 
+    /// Records that a client has begun to download a snapshot. Returns the download's id, for `snapshot_ended`.
     fn snapshot_begun(&self) -> u64 {
         self.shared.metrics.snapshot_begun()
     }
 
+    /// Records the duration of a client's snapshot download, complete or not. `number` is its id from `snapshot_begun`.
     fn snapshot_ended(&self, number: u64) {
         self.shared.metrics.snapshot_ended(number);
     }
@@ -216,6 +227,7 @@ impl HostUpkeep for ServerHost {
         self.shared.console.member_reports.get()
     }
 
+    /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds), the oldest first.
     fn samples(&self, after: i64) -> Vec<LoadSample> {
         self.shared.console.samples.after(after)
     }

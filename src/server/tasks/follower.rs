@@ -83,6 +83,7 @@ impl MigratingMember for MemberAccess {
         self.shared.metrics.migration.caught_up.store(unix_seconds(time), Relaxed);
     }
 
+    /// Sets the gauge of the migrated leases that must not expire here yet, since clients can still renew them at etcd.
     fn record_held(&self, leases: usize) {
         self.shared.metrics.migration.held_leases.store(leases as u64, Relaxed);
     }
@@ -110,7 +111,7 @@ pub async fn run(shard: Rc<ServerShard>, client: Client, snapshot_dir: PathBuf) 
     if let Err(error) = thread {
         tracing::error!(%error, "cannot follow etcd: start a thread");
     }
-    let mut stopping = pin!(shard.drained());
+    let mut stopping = pin!(shard.until_draining());
     // Propose until the member stops. Queued changes are dropped at the stop: the next leader reads them from etcd again.
     while let Some(Proposal { message, outcome }) =
         or(proposal_receiver.recv(), after(stopping.as_mut(), None)).await

@@ -150,8 +150,8 @@ impl<M: MigratingMember> Follower<M> {
         let mut proposals = Proposals::new(&self.member);
         let mut next_revision = Revision(1);
         while next_revision <= view.revision() {
-            // Walk over about `CLEARED_PER_ENTRY` changes, only to find the revision `up_to` of the next entry. Members of
-            // earlier releases need it: they clear the data in several steps.
+            // Members of earlier releases clear the data up to the revision `up_to` of each entry. To find it, walk over about
+            // `CLEARED_PER_ENTRY` changes. Each costs `CHANGE_COST_BYTES` of the budget, and the visitor adds 0 bytes to that.
             let budget_bytes = CLEARED_PER_ENTRY * CHANGE_COST_BYTES;
             next_revision = self.fail_if_damaged(for_each_change(
                 &view,
@@ -162,6 +162,7 @@ impl<M: MigratingMember> Follower<M> {
             let clear = Clear { up_to: next_revision.0 - 1, is_last: false };
             proposals.add(Step::Clear(clear)).await?;
         }
+        // The last entry removes all that is left, including the leases. Its `up_to` is ignored.
         proposals.add(Step::Clear(Clear { up_to: 0, is_last: true })).await?;
         proposals.wait_for_all().await
     }
@@ -173,6 +174,7 @@ fn decode_change(key: &[u8], value: &[u8]) -> Result<Option<Change>, EtcdFileErr
     let Revision(revision) = change.revision;
     let sub = u32::try_from(change.sub)
         .map_err(|_| refused(buckets::KEY, key, "too many changes in a revision"))?;
+    // A change with `version` 0, the default, is a deletion.
     let deletion = Change { revision, sub, key: change.key.to_vec().into(), ..Change::default() };
     Ok(Some(match change.put {
         None => deletion,

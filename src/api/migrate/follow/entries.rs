@@ -22,24 +22,25 @@ const LEASES_PER_ENTRY: usize = 10_000;
 #[derive(Debug, Default)]
 pub struct ChangeEntries {
     /// The last revision that the finished entries have completely.
-    finished_revision: Revision,
+    last_finished_revision: Revision,
     /// etcd's revision of the newest key change that was added for copying.
-    last_revision: Revision,
+    last_added_revision: Revision,
     /// The newest revision that etcd has reported.
     source_revision: Revision,
     changes: Vec<Change>,
     buffered_bytes: usize,
     /// Number of raft entries made so far for a revision that is being split.
-    split_entries: u32,
+    parts_of_split_revision: u32,
     finished_entries: VecDeque<Changes>,
 }
 
 impl ChangeEntries {
-    /// Creates an empty buffer that groups etcd's key changes after revision `after` into raft entries.
+    /// Creates an empty buffer that groups etcd's key changes after revision `after` into raft entries. So far, `after` is the
+    /// last revision in finished entries, the last one added, and the newest that the source etcd has reported.
     pub fn new(after: Revision) -> Self {
         Self {
-            finished_revision: after,
-            last_revision: after,
+            last_finished_revision: after,
+            last_added_revision: after,
             source_revision: after,
             ..Self::default()
         }
@@ -50,13 +51,15 @@ impl ChangeEntries {
         self.source_revision = self.source_revision.max(revision);
     }
 
-    /// Buffers a key change copied from etcd, and finishes raft entries as they fill up. Changes must come in revision order.
+    /// Buffers a key change copied from etcd, and finishes raft entries as they fill up. Changes must come in revision order. An
+    /// entry has whole revisions up to `ENTRY_BYTES`. A larger revision is alone in its entry, and is split into parts of
+    /// `SPLIT_ENTRY_BYTES`. A single change above `CHANGE_BYTES_MAX` fits no entry, so its bytes are cut into pieces.
     pub fn add(&mut self, change: Change) {
         let change_bytes = encoded_bytes_max(&change);
         let revision = Revision(change.revision);
         // A revision that is split must not share an entry with another revision.
-        if self.last_revision != revision
-            && (self.split_entries > 0 || change_bytes > CHANGE_BYTES_MAX)
+        if self.last_added_revision != revision
+            && (self.parts_of_split_revision > 0 || change_bytes > CHANGE_BYTES_MAX)
         {
             self.flush();
         }
@@ -71,9 +74,10 @@ impl ChangeEntries {
         }
         // A revision that is too large by itself continues in another entry.
         if self.buffered_bytes + change_bytes > SPLIT_ENTRY_BYTES && !self.changes.is_empty() {
+            // This part has whole changes, and no piece of one.
             self.finish_continued_entry(/* piece */ Bytes::new());
         }
-        self.last_revision = revision;
+        self.last_added_revision = revision;
         if change_bytes > CHANGE_BYTES_MAX {
             return self.add_pieces(change);
         }
@@ -94,7 +98,7 @@ impl ChangeEntries {
     /// Flushes the buffered key changes into a raft entry, which also closes a revision that is being split. Call it only between
     /// two revisions.
     pub fn flush(&mut self) {
-        if !self.changes.is_empty() || self.split_entries > 0 {
+        if !self.changes.is_empty() || self.parts_of_split_revision > 0 {
             self.finish_whole_entry();
         }
     }
@@ -102,9 +106,12 @@ impl ChangeEntries {
     /// Moves the buffered changes into a finished raft entry that completes its last revision.
     fn finish_whole_entry(&mut self) {
         let entry = self.take_entry();
-        self.finished_revision =
-            entry.changes.last().map_or(self.last_revision, |change| Revision(change.revision));
-        self.split_entries = 0;
+        // The entry has no changes if it only closes a split revision whose earlier parts had them all.
+        self.last_finished_revision = entry
+            .changes
+            .last()
+            .map_or(self.last_added_revision, |change| Revision(change.revision));
+        self.parts_of_split_revision = 0;
         self.finished_entries.push_back(entry);
     }
 
@@ -112,18 +119,19 @@ impl ChangeEntries {
     /// part of a change that is too large for one entry.
     fn finish_continued_entry(&mut self, piece: Bytes) {
         let entry = Changes { has_more: true, piece, ..self.take_entry() };
-        self.split_entries += 1;
+        self.parts_of_split_revision += 1;
         self.finished_entries.push_back(entry);
     }
 
-    /// Takes the buffered changes, as the raft entry that follows the finished ones.
+    /// Takes the buffered changes, as the raft entry that follows the finished ones. A large revision is split over several
+    /// entries, which `part` numbers from 0.
     fn take_entry(&mut self) -> Changes {
         self.buffered_bytes = 0;
         Changes {
-            after: self.finished_revision.0,
+            after: self.last_finished_revision.0,
             changes: std::mem::take(&mut self.changes),
             source_revision: self.source_revision.0,
-            part: self.split_entries,
+            part: self.parts_of_split_revision,
             ..Changes::default()
         }
     }

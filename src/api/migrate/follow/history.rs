@@ -19,7 +19,8 @@ impl<M: MigratingMember> Follower<M> {
             return Ok(());
         }
         let status = self.source_status().await?;
-        // A source that is a standby changes its history when it takes over, although its data go on.
+        // Skip a source that itself still follows another cluster: it gets a new history when it stops following, although it
+        // keeps its data.
         if status.urd_is_standby {
             return Ok(());
         }
@@ -34,6 +35,7 @@ impl<M: MigratingMember> Follower<M> {
             self.fail_if_damaged(Source::read(view.snapshot()))?.unwrap_or_default();
         drop(view);
         let recorded_history = source_record.history();
+        // Revision 1 is that of an empty store, which any history continues.
         if let Some(recorded_history) = &recorded_history
             && copied_revision > Revision(1)
             && !continues(&source_history, recorded_history, copied_revision)

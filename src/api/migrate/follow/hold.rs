@@ -117,6 +117,7 @@ impl<M: MigratingMember> Follower<M> {
         if expired_ids.is_empty() || self.term_of_etcd().await? != term {
             return Ok(());
         }
+        // Release only these leases. `ends_hold` would let all leases that came from etcd expire.
         self.propose_all([Step::Release(Release { leases: expired_ids, ends_hold: false })]).await
     }
 

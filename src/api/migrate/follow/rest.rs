@@ -124,8 +124,9 @@ impl<M: MigratingMember> Follower<M> {
         self.propose_all([Step::Compaction(MirroredCompaction { revision: readable.0 })]).await
     }
 
-    /// Compares this cluster's leases with etcd's, and copies the differences. `is_last_comparison`: etcd's writes are stopped
-    /// for the switch. False if a lease that etcd lacks is still here, since the store keeps a lease while it has keys.
+    /// Compares this cluster's leases with etcd's, and copies the differences. The last comparison before this cluster takes over
+    /// the writes checks more TTLs. False if a lease that etcd lacks is still here, since the store keeps a lease while it has
+    /// keys.
     async fn update_leases(&self, is_last_comparison: bool) -> Result<bool, Interruption> {
         let local_ttls = self.fail_if_damaged(granted_ttls(&self.member.view()))?;
         let etcd_leases: pb::LeaseLeasesResponse =
@@ -140,6 +141,7 @@ impl<M: MigratingMember> Follower<M> {
             // A lease exists at etcd if it has a granted TTL, even with no time left: with writes stopped, etcd cannot revoke it.
             let ttl = times.granted_ttl;
             if ttl > 0 && local_ttls.get(&id) != Some(&ttl) {
+                // `remaining: 0` gives the lease its whole TTL.
                 updated.push(MirroredLease { id: id.0, ttl, remaining: 0 });
             } else if ttl <= 0 && local_ttls.contains_key(&id) {
                 removed_ids.push(id.0);

@@ -58,7 +58,7 @@ impl<M: MigratingMember> Follower<M> {
                     continue;
                 }
                 response = responses.next() => Some(response.ok_or(Interruption::Closed)?),
-                // End an idle watch, too, if this member has lost leadership or the migration has left these phases.
+                // End an idle watch, too, if this member has lost leadership or the cluster no longer follows etcd.
                 _ = leader_check.tick() => {
                     self.progress_while_following()?;
                     continue;
@@ -78,6 +78,7 @@ impl<M: MigratingMember> Follower<M> {
             if collector.may_lack_changes {
                 self.check_readable(collector.proposed_revision).await?;
             }
+            // If etcd has just enabled authentication, its users must be copied first: anybody could read these changes here.
             self.wait_for_users().await?;
             proposals.add_all(collector.take_entries().map(Step::Changes)).await?;
         }
@@ -229,7 +230,7 @@ impl ChangeCollector {
             return Err(Interruption::Compacted);
         }
         self.collected_bytes += kv.key.len() + kv.value.len();
-        let deletion = Change {
+        let change = Change {
             revision: kv.mod_revision,
             sub: self.last_sub,
             key: kv.key,
@@ -237,12 +238,13 @@ impl ChangeCollector {
             ..Change::default()
         };
         self.entries.add(match event_type {
-            EventType::Delete => deletion,
+            // `version` stays 0, which marks a deletion. Its event has an empty value.
+            EventType::Delete => change,
             EventType::Put => Change {
                 create_revision: kv.create_revision,
                 version: kv.version,
                 lease: kv.lease,
-                ..deletion
+                ..change
             },
         });
         Ok(())

@@ -254,6 +254,7 @@ async fn put_user<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Resu
             Err(refusal(StatusCode::BAD_REQUEST, text))
         }
         (true, false) => update_user(node, request).await,
+        // etcd responds with 201 only if the body has no roles.
         (false, true) => create_user(node, request, StatusCode::OK).await,
         (false, false) => match find(node, records::user, name).await? {
             Some(_) => update_user(node, request).await,

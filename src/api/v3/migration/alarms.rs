@@ -38,7 +38,8 @@ pub(super) fn age<N: Tasks>(node: &N, member_id: u64) -> Duration {
     Duration::from_millis(u64::try_from(age_ms).unwrap_or(0))
 }
 
-/// The lower 32 bits of the Unix time in milliseconds: the timestamp in the made-up member ids of Urd's alarms at etcd.
+/// The lower 32 bits of the Unix time in milliseconds. A migration stops etcd's writes with alarms, and stores this time in their
+/// member id, so that any leader can tell when they are overdue and disarm them.
 fn timestamp_ms<N: Tasks>(node: &N) -> u32 {
     (node.unix_nanoseconds() / 1_000_000) as u32
 }
@@ -65,8 +66,9 @@ pub(super) async fn switch_member_ids(client: &Client) -> Result<Vec<u64>, Statu
     Ok(member_ids)
 }
 
-/// Stops writes at etcd by raising its `CORRUPT` alarm. `with_nospace` raises `NOSPACE` first. Set it only if this cluster has
-/// `Feature::MigrationHold`: older releases of Urd would not disarm `NOSPACE`.
+/// Stops writes at etcd by raising its `CORRUPT` alarm. `member_id` is made up, and identifies this attempt. etcd 3.4 and 3.5
+/// forget `CORRUPT` when their first `NOSPACE` is raised later, so `with_nospace` raises one before. Set it only if this cluster
+/// has `Feature::MigrationHold`: older releases of Urd would not disarm `NOSPACE`.
 pub(super) async fn raise(
     client: &Client,
     member_id: u64,

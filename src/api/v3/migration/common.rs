@@ -13,7 +13,7 @@ use crate::node::{StateAccess, Tasks, with_timeout};
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Extra time after [`ASK_TIMEOUT`], so that the etcd client can still report why each endpoint has failed.
-const REASONS_TIMEOUT: Duration = Duration::from_millis(500);
+const ERROR_GRACE: Duration = Duration::from_millis(500);
 
 /// The error text for reads while a migration's copy of etcd is incomplete or aborted. `None` in any other state.
 pub(crate) fn why_incomplete<N: StateAccess>(node: &N) -> Option<&'static str> {
@@ -26,7 +26,8 @@ pub(crate) fn why_incomplete<N: StateAccess>(node: &N) -> Option<&'static str> {
     }
 }
 
-/// Awaits `requests` to the migration's source etcd. Fails with `Unavailable` shortly after [`ASK_TIMEOUT`].
+/// Awaits `requests` to the migration's source etcd, or fails with `Unavailable`. It waits `ERROR_GRACE` longer than
+/// [`ASK_TIMEOUT`], so that a request with that timeout can return its more detailed error first.
 pub(super) async fn within_ask_timeout<N: Tasks, T>(
     node: &N,
     requests: impl Future<Output = Result<T, Status>>,
@@ -35,7 +36,7 @@ pub(super) async fn within_ask_timeout<N: Tasks, T>(
         let endpoints = node.state().migration.client().map_or("", |client| client.endpoints());
         Err(Status::new(Code::Unavailable, format!("etcd at {endpoints}: no response in time")))
     };
-    with_timeout(node, ASK_TIMEOUT + REASONS_TIMEOUT, requests, on_timeout).await
+    with_timeout(node, ASK_TIMEOUT + ERROR_GRACE, requests, on_timeout).await
 }
 
 /// The error of a member without `--migrate-from`.

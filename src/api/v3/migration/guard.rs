@@ -16,8 +16,9 @@ const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Time after which the leader undoes an unfinished switch from etcd. The member that runs the switch times out earlier.
 const ABANDONED_AFTER: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
 
-/// Undoes abandoned switches from etcd, and keeps etcd read-only after a finished one. Runs on each member until the migration
-/// has ended and etcd's leases are released. Only the leader acts.
+/// Supervises the switch (`urdctl migrate finish`), which stops etcd's writes with alarms and then lets this cluster take them.
+/// Undoes a switch that is not finished in time, and keeps etcd read-only after a finished one. Runs on each member until the
+/// migration has ended and etcd's leases are released. Only the leader acts.
 pub async fn guard<N: LogAccess>(node: Rc<N>) {
     let Some(client) = node.state().migration.client().cloned() else { return };
     let mut has_warned = false;
@@ -34,6 +35,7 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
         // Failed calls to etcd are ignored here: `migrate::follow` already reports an unreachable etcd.
         match phase {
             None => {
+                // `Ok(false)`: all alarms are disarmed, which is how an operator goes back to etcd. That is only logged.
                 let is_disarmed = keep_etcd_read_only(&client).await == Ok(false);
                 if is_disarmed && !std::mem::replace(&mut has_warned, true) {
                     tracing::error!(
@@ -59,10 +61,12 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
 /// Undoes a switch from etcd whose member has not finished it in time, so that etcd takes writes again. If etcd does not respond,
 /// the next call tries again.
 async fn undo_abandoned<N: LogAccess>(node: &Rc<N>, client: &Client, phase: Phase) {
+    // Each attempt to switch raises its alarms at etcd under one made-up member id, which contains the time.
     let Ok(mut overdue_ids) = alarms::switch_member_ids(client).await else { return };
     let attempt_count = overdue_ids.len();
     overdue_ids.retain(|id| alarms::age(&**node, *id) > ABANDONED_AFTER);
-    // A switch from etcd is abandoned if all alarms that it raised there to block writes are older than `ABANDONED_AFTER`.
+    // A switch is abandoned if no attempt is recent. That includes having no alarms: they are raised before the phase is set, so
+    // they were disarmed, and the switch cannot succeed.
     let is_abandoned = phase == Phase::Switching && overdue_ids.len() == attempt_count;
     // Also disarm the overdue alarms that an earlier attempt has left at etcd.
     if is_abandoned || !overdue_ids.is_empty() {

@@ -36,13 +36,15 @@ pub(in crate::v3) fn admit_guest<N: ApiNode>(node: &Rc<N>, call: Call, serve: im
         _ => return serve(node, call),
     };
     node.spawn_with(|node| async move {
+        // The call keeps its message in memory while etcd is asked, so it counts against the same limit as forwarded calls.
         let Some(reservation) = node.state().migration.reserve_forwarding(call.message.len())
         else {
             return call.reply.fail(Unavailable::TooManyRequests.into());
         };
-        let needs_etcd = is_for_etcd(call.method, &call.message);
+        // If etcd is unreachable, the wait fails only a call that would be forwarded to it.
+        let is_forwarded = is_for_etcd(call.method, &call.message);
         let outcome =
-            within_request_timeout(&*node, wait_for_users(&*node, &client, needs_etcd)).await;
+            within_request_timeout(&*node, wait_for_users(&*node, &client, is_forwarded)).await;
         drop(reservation);
         match outcome {
             Err(status) => call.reply.fail(status),
@@ -70,16 +72,16 @@ fn may_see_stale_data(call: &Call) -> bool {
 }
 
 /// Waits while authentication is enabled at the source etcd but not yet in this cluster. An unreachable etcd is an error only for
-/// calls that are forwarded to it (`needs_etcd`), so that operators can still manage this cluster.
+/// calls that are forwarded to it (`is_forwarded`), so that operators can still manage this cluster.
 async fn wait_for_users<N: ApiNode>(
     node: &N,
     client: &Client,
-    needs_etcd: bool,
+    is_forwarded: bool,
 ) -> Result<(), Status> {
     let mut is_enabled_at_etcd = false;
     while node.state().migration.is_on() && !node.is_auth_enabled() {
         let request = async { client.is_auth_enabled().await.map_err(Status::from) };
-        let response = if needs_etcd {
+        let response = if is_forwarded {
             request.await
         } else {
             with_timeout(node, AUTH_QUERY_TIMEOUT, request, || Err(Unavailable::TimedOut.into()))
@@ -88,7 +90,7 @@ async fn wait_for_users<N: ApiNode>(
         match response {
             Ok(true) => is_enabled_at_etcd = true,
             Ok(false) => break,
-            Err(status) if needs_etcd => return Err(status),
+            Err(status) if is_forwarded => return Err(status),
             // Without a response, go on waiting only if etcd has reported before that authentication is enabled.
             Err(_) if !is_enabled_at_etcd => break,
             Err(_) => {}

@@ -37,6 +37,8 @@ pub(in crate::v3) fn revoke<N: LeaderAccess>(
 ) {
     plan_in_task(node, reply, async move |node, _| {
         let local_ttl = ask_leader(&**node, LeaseRequest::Remaining(id)).await?;
+        // `remaining_ttl` is the longer of the times left here and at etcd. Each lease got its whole TTL here when the migration
+        // ended, so more time at etcd shows a later renewal there.
         if remaining_ttl(&**node, id, local_ttl).await? > local_ttl {
             return Err(precondition_error(&format!(
                 "lease {:016x} may be in use at etcd, whose clients would not learn that it was revoked: renew it in this \
@@ -75,7 +77,7 @@ pub(super) async fn count_held_leases<N: Tasks>(node: &N) -> Result<i64, Status>
 
 /// Adds to `remains` the leases that clients still renew at etcd, and those that live at etcd but not in this cluster. If the
 /// future is dropped, `remains` has those found so far.
-pub(super) async fn compare_leases<N: LeaderAccess>(
+pub(super) async fn find_leases_alive_at_etcd<N: LeaderAccess>(
     node: &N,
     client: &Client,
     remains: &mut Remains,

@@ -52,6 +52,7 @@ use crate::node::{ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, StateAcce
 pub(super) fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
     let migration = &node.state().migration;
     match method {
+        // Reads fail during each copy of etcd's snapshot, including a repeated one, and after an abort.
         Method::Range
         | Method::RangeStream
         | Method::Txn
@@ -60,14 +61,15 @@ pub(super) fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
         | Method::Hash
         | Method::HashKv
         | Method::RepairHashKv => migration.is_incomplete(),
-        // Keep-alives fail until the first copy of etcd's data is complete: their permission check needs the lease's keys.
+        // Keep-alives go to etcd, so they fail only until the first copy is complete: their permission check needs the lease's
+        // keys.
         Method::LeaseKeepAlive => !migration.has_copied_data(),
         _ => false,
     }
 }
 
 /// For health checks: why a migration blocks linearizable reads on this member, if it does. Never reveals etcd's address.
-pub(crate) async fn find_obstacle<N: LogAccess>(node: &Rc<N>) -> Option<&'static str> {
+pub(crate) async fn why_reads_blocked<N: LogAccess>(node: &Rc<N>) -> Option<&'static str> {
     let migration = &node.state().migration;
     if !migration.is_on() || migration.is_incomplete() {
         return why_incomplete(&**node);

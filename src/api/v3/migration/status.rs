@@ -55,10 +55,14 @@ pub(super) fn local_status<N: StateAccess>(node: &N) -> StatusResponse {
         Some(Phase::Aborted) => urdpb::Phase::Aborted,
     };
     let view = &node.published().view;
+    // During a migration, report the last copied revision. Unlike the store's revision, it goes back if the copy starts over.
     let revision = view.migration_record().map_or(view.revision().0, |mirror| mirror.revision);
-    let header = Some(node.header(&node.published()));
-    let phase = phase.into();
-    StatusResponse { header, phase, revision, ..StatusResponse::default() }
+    StatusResponse {
+        header: Some(node.header(&node.published())),
+        phase: phase.into(),
+        revision,
+        ..StatusResponse::default()
+    }
 }
 
 /// etcd's newest revision and its version.
@@ -69,7 +73,9 @@ async fn etcd_revision_and_version(client: &Client) -> Result<(Revision, String)
     Ok((revision, version))
 }
 
-/// Finds the clients that remain at etcd after the switch, by their leases and watchers, and whether etcd takes writes again.
+/// Finds the clients that remain at etcd after a migration, and whether etcd takes writes again. The result has etcd's watchers,
+/// the leases that are still renewed or only exist there, and the number of held leases: those that this cluster does not expire
+/// while etcd may renew them.
 async fn find_remaining_clients<N: LeaderAccess>(
     node: &N,
     client: &Client,
@@ -78,7 +84,7 @@ async fn find_remaining_clients<N: LeaderAccess>(
     // Ignore errors from etcd here: the status response reports an unreachable etcd, and unchecked leases, in other fields.
     let leases = zip(
         hold::count_held_leases(node),
-        within_ask_timeout(node, hold::compare_leases(node, client, &mut remains)),
+        within_ask_timeout(node, hold::find_leases_alive_at_etcd(node, client, &mut remains)),
     );
     let watchers_and_writes =
         zip(watchers::count(client), within_ask_timeout(node, alarms::takes_writes(client)));

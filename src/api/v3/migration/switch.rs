@@ -82,13 +82,14 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     if let Some(Check { name, text, .. }) = checks.iter().find(|check| !check.passed) {
         return Err(precondition_error(&format!("{name}: {text}; etcd was not stopped")));
     }
-    let alarm_member_id = alarms::new_member_id(&**node);
+    // The alarms that stop etcd's writes carry this made-up member id, so that only this attempt's are disarmed on failure.
+    let attempt_id = alarms::new_member_id(&**node);
     let on_timeout =
         || Err(precondition_error(&format!("it was not over within {SWITCH_TIMEOUT:?}")));
     let begun = Instant::now();
     // Writes are blocked during the switch, so a slow comparison of the hashes is left until after it.
     let compares_in_switch = hash_time <= HASH_PAUSE_MAX;
-    let switching = switch(node, &client, alarm_member_id, compares_in_switch);
+    let switching = switch(node, &client, attempt_id, compares_in_switch);
     let switched = with_timeout(&**node, SWITCH_TIMEOUT, switching, on_timeout).await;
     match switched {
         Ok(mut response) => {
@@ -103,8 +104,9 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
             Ok(FinishResponse { checks, ..response })
         }
         Err(status) => {
-            let Revision(revision) =
-                give_up(node, &client, alarm_member_id, &status.message).await?;
+            // `give_up` returns `Ok` only if the migration has ended after all, as when its last entry was applied after a
+            // timeout.
+            let Revision(revision) = give_up(node, &client, attempt_id, &status.message).await?;
             Ok(FinishResponse {
                 checks,
                 revision,
@@ -115,18 +117,20 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-/// Undoes a switch from etcd that has failed for `reason`, and returns the error for the operator. If the migration has ended in
-/// spite of the failure, returns the last copied revision instead.
+/// Undoes a switch from etcd that has failed for `reason`: disarms the alarms of `attempt_id`, which stop etcd's writes, and
+/// returns the error for the operator. If the migration has ended in spite of the failure, returns the last copied revision
+/// instead, or 0 if that is unknown.
 async fn give_up<N: LogAccess>(
     node: &Rc<N>,
     client: &Client,
-    alarm_member_id: u64,
+    attempt_id: u64,
     reason: &str,
 ) -> Result<Revision, Status> {
     tracing::warn!(%reason, "giving the switch up");
     let reason = reason.trim_start_matches("urd: ");
-    match undo_switch(node, client, &[alarm_member_id]).await {
-        // etcd stays read-only, so its newest revision is the last copied one.
+    match undo_switch(node, client, &[attempt_id]).await {
+        // etcd stays read-only, so its newest revision is the last copied one. It is only displayed, so an unreachable etcd must
+        // not make the finished migration look failed.
         Ok(UndoOutcome::MigrationEnded) => {
             Ok(newest_etcd_revision(client, CALL_TIMEOUT).await.unwrap_or_default())
         }
@@ -158,19 +162,20 @@ async fn compare_hashes_after_switch<N: MaintenanceAccess>(
     }
 }
 
-/// Stops etcd's writes, waits until the copy is complete, and ends the migration. `alarm_member_id` is the made-up member id of
+/// Stops etcd's writes, waits until the copy is complete, and ends the migration. `attempt_id` is the made-up member id of
 /// the alarms that stop etcd. With `compares_hashes`, `HashKV` must agree first. After an error the caller has to undo the
 /// switch.
 async fn switch<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     client: &Client,
-    alarm_member_id: u64,
+    attempt_id: u64,
     compares_hashes: bool,
 ) -> Result<FinishResponse, Status> {
     let begun = Instant::now();
-    // To hold etcd's leases is to keep them from expiring here while etcd may still renew them.
+    // To hold etcd's leases is to keep them from expiring here while etcd may still renew them. Older releases cannot, so they
+    // may only switch without leases. They also cannot disarm `NOSPACE`, the second alarm at etcd.
     let holds_leases = can_hold_leases(&**node);
-    alarms::raise(client, alarm_member_id, holds_leases).await?;
+    alarms::raise(client, attempt_id, /* with_nospace */ holds_leases).await?;
     let (phase_change, etcd_revision) =
         zip(set_phase(node, Phase::Switching), newest_etcd_revision(client, CALL_TIMEOUT)).await;
     phase_change?;
@@ -192,7 +197,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
         return Err(precondition_error("somebody else has ended it"));
     }
     let hash = compared?;
-    check_writes_stopped(client, alarm_member_id, holds_leases).await?;
+    check_writes_stopped(client, attempt_id, /* with_nospace */ holds_leases).await?;
     if !holds_leases && has_leases(&**node)? {
         return Err(precondition_error(&needs_upgrade("etcd has granted a lease")));
     }
@@ -202,21 +207,22 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     Ok(FinishResponse { revision: revision.0, hash, pause_ms, ..FinishResponse::default() })
 }
 
-/// Checks that the alarms of `alarm_member_id` still block etcd's writes: a write after the last copied revision would be missing
-/// in this cluster.
+/// Checks that etcd's writes are still blocked by the alarms that this switch has raised under the made-up member id
+/// `attempt_id`. A write after the last copied revision would be missing in this cluster.
 async fn check_writes_stopped(
     client: &Client,
-    alarm_member_id: u64,
+    attempt_id: u64,
     with_nospace: bool,
 ) -> Result<(), Status> {
     let (raised, takes_writes) =
         zip(alarms::raised_by_switch(client), alarms::takes_writes(client)).await;
-    let alarm_count = raised?.iter().filter(|alarm| alarm.member_id == alarm_member_id).count();
+    let alarm_count = raised?.iter().filter(|alarm| alarm.member_id == attempt_id).count();
     // `raise` has raised `CORRUPT`, and with `with_nospace` also `NOSPACE`.
     let expected_alarms = if with_nospace { 2 } else { 1 };
     if alarm_count != expected_alarms {
         return Err(precondition_error("somebody has disarmed the alarm that stops etcd"));
     }
+    // etcd 3.4 and 3.5 obey only the last change of their alarms, so a change of `NOSPACE` can make them ignore `CORRUPT`.
     if takes_writes? {
         return Err(precondition_error(
             "etcd takes writes in spite of the alarm, because another one was raised or disarmed",
@@ -237,7 +243,7 @@ pub(super) enum UndoOutcome {
     MigrationEnded,
 }
 
-/// Undoes a switch from etcd: returns to [`Phase::Following`], and then disarms the alarms of `alarm_member_ids`, which block
+/// Undoes a switch from etcd: returns to [`Phase::Following`], and then disarms the alarms of `attempt_ids`, which block
 /// etcd's writes.
 ///
 /// # Errors
@@ -245,7 +251,7 @@ pub(super) enum UndoOutcome {
 pub(super) async fn undo_switch<N: LogAccess>(
     node: &Rc<N>,
     client: &Client,
-    alarm_member_ids: &[u64],
+    attempt_ids: &[u64],
 ) -> Result<UndoOutcome, Status> {
     while let Err(status) = set_phase(node, Phase::Following).await {
         match node.published().view.migration_record().map(|mirror| mirror.phase()) {
@@ -256,7 +262,7 @@ pub(super) async fn undo_switch<N: LogAccess>(
         node.sleep(RETRY_PAUSE).await;
     }
     let begun = Instant::now();
-    while let Err(status) = alarms::disarm(client, alarm_member_ids).await {
+    while let Err(status) = alarms::disarm(client, attempt_ids).await {
         tracing::warn!(reason = %status.message, "cannot let etcd take writes again yet");
         if begun.elapsed() > SWITCH_TIMEOUT {
             return Err(status);
@@ -266,12 +272,14 @@ pub(super) async fn undo_switch<N: LogAccess>(
     Ok(UndoOutcome::Undone)
 }
 
+/// Changes the phase of the migration from etcd through the raft log, and waits until this member has applied that.
 pub(super) async fn set_phase<N: LogAccess>(node: &Rc<N>, phase: Phase) -> Result<(), Status> {
     propose_step(node, Step::SetPhase(SetPhase { phase: phase.into() })).await
 }
 
 /// Ends the migration, so that this cluster takes writes. If the cluster version allows it, the same entry begins a new timeline:
-/// a random id that tells this cluster's later entries from those of its source.
+/// a random id that tells this cluster's later entries from those of its source. `end` has the last copied revision, and says
+/// whether this is a planned switch or a failover from a lost source.
 pub(super) async fn take_over<N: LogAccess>(node: &Rc<N>, end: End) -> Result<(), Status> {
     if !node.published().view.members().version().has(Feature::Histories) {
         return propose_step(node, end.into()).await;
@@ -283,6 +291,8 @@ pub(super) async fn take_over<N: LogAccess>(node: &Rc<N>, end: End) -> Result<()
     propose_step(node, Step::TakeOver(TakeOver { timeline, end: Some(end) })).await
 }
 
+/// Proposes one change of the migration's replicated state, which the store calls its mirror. `Ok` once this member has applied
+/// it.
 pub(super) async fn propose_step<N: LogAccess>(node: &Rc<N>, step: Step) -> Result<(), Status> {
     let message = Bytes::from(MirrorRequest { step: Some(step) }.encode_to_vec());
     response_to(|reply| node.propose(CommandKind::Mirror, &message, reply)).await.map(drop)
@@ -380,7 +390,7 @@ async fn run_checks<N: MaintenanceAccess>(node: &Rc<N>, client: &Client) -> (Vec
     }
     let mut checks = vec![
         etcd_members,
-        named_check("alarms of etcd", check_etcd_alarms(client, can_hold_leases(&**node)).await),
+        named_check("alarms of etcd", check_etcd_alarms(&**node, client).await),
         named_check("clients of etcd", check_etcd_clients(&**node, client).await),
         named_check("members of this cluster", check_own_members(&**node)),
         named_check("quota", check_quota(node)),
@@ -447,14 +457,15 @@ fn needs_upgrade(finding: &str) -> String {
     format!("{finding}, which is only safe with cluster version {version}: upgrade all members")
 }
 
-/// The check of etcd's alarms before a switch. `NOSPACE` passes only if this cluster raises its own, too (`can_hold`): etcd 3.4
-/// and 3.5 forget `CORRUPT`, which stops their writes, when the last `NOSPACE` is disarmed.
-async fn check_etcd_alarms(client: &Client, can_hold: bool) -> Result<String, String> {
+/// Checks the alarms that etcd has before a switch, which will stop etcd's writes by raising `CORRUPT` there.
+async fn check_etcd_alarms<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
     let alarms = alarms::all(client).await.map_err(|status| status.message.into_owned())?;
     if alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
         return Err("CORRUPT is raised: find out why, then run `etcdctl alarm disarm`".to_owned());
     }
-    match (alarms.is_empty(), can_hold) {
+    // etcd 3.4 and 3.5 would forget the switch's `CORRUPT` if an operator disarmed their last `NOSPACE`. From the cluster version
+    // that `can_hold_leases` checks, the switch prevents that by raising a second `NOSPACE`.
+    match (alarms.is_empty(), can_hold_leases(node)) {
         (true, _) => Ok("none".to_owned()),
         (false, true) => Ok("NOSPACE is raised".to_owned()),
         (false, false) => Err(needs_upgrade("NOSPACE is raised")),

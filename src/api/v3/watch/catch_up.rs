@@ -44,6 +44,7 @@ fn read_whole_revisions(
                 );
                 current_revision = change.revision();
                 whole_events = events.end_offsets.len();
+                // The usual end of a read: between two revisions, after `scan_bytes` of work.
                 if work_bytes >= sizes.scan_bytes {
                     return Ok(ControlFlow::Break(()));
                 }
@@ -54,6 +55,8 @@ fn read_whole_revisions(
             } else {
                 Some(0)
             };
+            // Give up within a revision if the events would exceed their buffer of `lagging_bytes` (`None`), or the work has
+            // reached the hard limit `STEP_BYTES`.
             match bytes {
                 Some(bytes) if work_bytes < STEP_BYTES => work_bytes += bytes + CHANGE_COST_BYTES,
                 _ => return Ok(ControlFlow::Break(())),
@@ -187,7 +190,7 @@ impl WatchHub {
                 watcher.progress_notification = ProgressNotification::Busy;
             }
             let events = events.freeze(&self.memory);
-            for part in events.parts(/* skipped */ 0, fragment_bytes) {
+            for part in events.parts(/* skipped_events */ 0, fragment_bytes) {
                 self.streams[stream].outbox.push_events(
                     part,
                     Revision(resume_revision.0 - 1),

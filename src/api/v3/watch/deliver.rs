@@ -112,6 +112,7 @@ impl EventScan {
                 Box::default()
             });
             if events.has_overflowed {
+                // Nothing is encoded for this group any more. A nominal cost still bounds a step that visits many such groups.
                 work_bytes += 1;
                 continue;
             }
@@ -141,7 +142,7 @@ impl WatchHub {
         }
         self.advance(view).inspect_err(|_| {
             self.has_met_damage = true;
-            self.is_current = false;
+            self.has_queued_all_events = false;
             self.wake_all();
         })
     }
@@ -153,16 +154,18 @@ impl WatchHub {
         if self.delivery.is_none() {
             self.read_new_events(view)?;
         }
-        self.is_current = self.queue_pending_events()? && self.next_revision > view.revision();
-        if self.is_current {
+        self.has_queued_all_events =
+            self.queue_pending_events()? && self.next_revision > view.revision();
+        if self.has_queued_all_events {
             for stream in std::mem::take(&mut self.progress_requests) {
                 self.request_progress(stream);
             }
         }
-        Ok(self.is_current)
+        Ok(self.has_queued_all_events)
     }
 
-    /// Reads the next revisions from `view`, and encodes their events for delivery to the synced watchers.
+    /// Reads the next revisions from `view`, and encodes their events for delivery to the synced watchers. Each time
+    /// `next_revision` advances, the watchers whose future start revision it has reached are started.
     fn read_new_events(&mut self, view: &View) -> Checked<()> {
         if self.watcher_count == 0 {
             self.next_revision = view.revision().next();
@@ -170,12 +173,13 @@ impl WatchHub {
         // A compaction waits for the hub, so unread events are missing only after the member has installed a snapshot.
         if self.next_revision < view.started_compaction() {
             self.skip_to(view.started_compaction());
-            self.start_waiting_watchers();
+            self.start_future_watchers();
         }
         if self.next_revision > view.revision() {
             return Ok(());
         }
         let first_revision = self.next_revision;
+        // `synced_bytes` limits the memory of the encoded events, and `scan_bytes` the work before the scan ends.
         let sizes = self.sizes();
         let mut scan = EventScan {
             free_bytes: sizes.synced_bytes,
@@ -207,7 +211,7 @@ impl WatchHub {
             "invariant: the hub reads each revision once, in order"
         );
         self.delivery = Some(delivery);
-        self.start_waiting_watchers();
+        self.start_future_watchers();
         Ok(())
     }
 
@@ -223,7 +227,8 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Takes the events that `scan` has encoded out of their watcher groups.
+    /// Takes the events that `scan` has encoded out of their watcher groups. A group whose events have overflowed its buffer gets
+    /// `None`: its watchers then read them from the history.
     fn take_events(&mut self, scan: EventScan) -> VecDeque<GroupEvents> {
         let take_from_group = |group_id: u32| {
             let events = self.groups.get_mut(group_id)?.events.take()?;
@@ -236,12 +241,13 @@ impl WatchHub {
     }
 
     /// Starts the watchers that asked for a future revision, once the shard's reading of events has reached that revision.
-    fn start_waiting_watchers(&mut self) {
+    fn start_future_watchers(&mut self) {
         while let Some(&(start_revision, watcher_id)) = self.waiting_watchers.first()
             && start_revision <= self.next_revision
         {
             self.waiting_watchers.pop_first();
-            self.insert_into_set(watcher_id);
+            // The watcher becomes synced, or lagging if the hub is past its start. Its stream's task must then read the history.
+            self.classify_watcher(watcher_id);
             self.streams[watcher_id.stream].outbox.waker.wake();
         }
     }
@@ -309,7 +315,7 @@ impl WatchHub {
                 "invariant: only synced watchers get new events"
             );
             if watcher.next_revision > first_revision {
-                // Skip a watcher that became synced after these events were read: it expects only later revisions.
+                // This watcher became synced after the whole batch was read, so it expects only revisions after `last_revision`.
                 continue;
             }
             // A watcher that gets events needs no progress notification in this interval.
@@ -332,7 +338,7 @@ impl WatchHub {
             stream.outbox.push_events(events.as_one_response(), last_revision, unfragmented_ids);
         }
         if !fragmented_ids.is_empty() {
-            for part in events.parts(/* skipped */ 0, self.fragment_bytes) {
+            for part in events.parts(/* skipped_events */ 0, self.fragment_bytes) {
                 stream.outbox.push_events(part, last_revision, fragmented_ids.clone());
             }
         }

@@ -92,12 +92,12 @@ impl EncodedEvents {
         }
     }
 
-    /// Splits the events after the first `skipped` into fragments of less than `bytes_max` each, unless a single event is larger.
-    /// `self.ends` has the offset at which each event ends.
-    pub fn parts(&self, skipped: usize, bytes_max: usize) -> Vec<ResponseEvents> {
+    /// Splits the events after the first `skipped_events` into fragments of less than `bytes_max` each, unless a single event is
+    /// larger. `self.ends` has the offset at which each event ends.
+    pub fn parts(&self, skipped_events: usize, bytes_max: usize) -> Vec<ResponseEvents> {
         let mut parts = Vec::new();
-        let mut start_offset = self.ends[..skipped].last().copied().unwrap_or(0);
-        let mut end_offsets = &self.ends[skipped..];
+        let mut start_offset = self.ends[..skipped_events].last().copied().unwrap_or(0);
+        let mut end_offsets = &self.ends[skipped_events..];
         while !end_offsets.is_empty() {
             let count = end_offsets
                 .partition_point(|end_offset| end_offset - start_offset < bytes_max)

@@ -51,7 +51,7 @@ impl<T: Copy + Ord> Few<T> {
         match self {
             Self::None => {}
             Self::One(only) => {
-                if Some(*only) > last {
+                if count_max > 0 && Some(*only) > last {
                     found.push(*only);
                 }
             }
@@ -65,7 +65,7 @@ impl<T: Copy + Ord> Few<T> {
     /// The set's values, ascending.
     pub(super) fn to_vec(&self) -> Vec<T> {
         let mut all = Vec::new();
-        self.append_after(None, usize::MAX, &mut all);
+        self.append_after(/* last */ None, /* count_max */ usize::MAX, &mut all);
         all
     }
 }
@@ -93,6 +93,7 @@ mod tests {
                 (all.iter().copied().collect(), all.is_empty())
             );
             let mut found = Vec::new();
+            few.append_after(None, 0, &mut found);
             few.append_after(Some(value), 2, &mut found);
             assert!(found.iter().eq(all.range(value + 1..).take(2)));
         }

@@ -202,7 +202,8 @@ impl WatcherGroups {
             let common_len = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
             longest = &key[..common_len];
             if common_len == prefix.len() {
-                groups.append_after(None, usize::MAX, found);
+                // Append all groups that watch this prefix.
+                groups.append_after(/* last */ None, /* count_max */ usize::MAX, found);
                 let Some((_, shorter)) = longest.split_last() else { return };
                 longest = shorter;
             }

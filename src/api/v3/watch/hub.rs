@@ -61,7 +61,7 @@ pub struct WatchHub {
     /// Events that were read and are not queued for all synced watchers yet.
     pub(super) delivery: Option<Delivery>,
     /// Whether all events up to the newest revision that the hub has seen are queued for the synced watchers.
-    pub(super) is_current: bool,
+    pub(super) has_queued_all_events: bool,
     /// Whether the reading of new events has met damage.
     pub(super) has_met_damage: bool,
     /// Streams with a progress request, which is answered once all current events are queued.
@@ -76,7 +76,7 @@ pub struct WatchHub {
     pub(super) header: ResponseHeader,
     events_sent: u64,
     /// The state of authentication at the last check of the watchers' permissions. A change triggers another check.
-    checked_auth: AuthStamp,
+    auth_at_last_permission_check: AuthStamp,
 }
 
 /// A state of the users and roles.
@@ -96,7 +96,7 @@ impl WatchHub {
             watcher_count: 0,
             waiting_watchers: BTreeSet::new(),
             delivery: None,
-            is_current: true,
+            has_queued_all_events: true,
             has_met_damage: false,
             progress_requests: BTreeSet::new(),
             fragment_bytes,
@@ -104,7 +104,7 @@ impl WatchHub {
             memory: Arc::default(),
             header: ResponseHeader::default(),
             events_sent: 0,
-            checked_auth: AuthStamp::default(),
+            auth_at_last_permission_check: AuthStamp::default(),
         }
     }
 
@@ -257,7 +257,7 @@ impl WatchHub {
             next_revision,
             owner: hub_stream.shared_owner(user.unwrap_or_default()),
             group: group_id,
-            // `insert_into_set` below sets the real state.
+            // `classify_watcher` below sets the real state.
             state: WatcherState::Waiting,
             // `Busy` means no notification at the end of the interval that is running.
             progress_notification: if request.progress_notify {
@@ -272,7 +272,7 @@ impl WatchHub {
         assert!(replaced.is_none(), "invariant: a watch id is unique in its stream");
         hub_stream.outbox.push(&created);
         self.watcher_count += 1;
-        self.insert_into_set(WatcherId { stream, id });
+        self.classify_watcher(WatcherId { stream, id });
     }
 
     /// Ends a watcher at the client's request, or frees the id of one that a compaction has ended. As in etcd, an unknown id gets
@@ -293,7 +293,7 @@ impl WatchHub {
     /// Answers a progress request, if the stream has watchers and none of them lags or starts at a future revision. If some
     /// events are not queued yet, the response is sent after them.
     pub fn request_progress(&mut self, stream: usize) {
-        if !self.is_current {
+        if !self.has_queued_all_events {
             self.progress_requests.insert(stream);
             return;
         }
@@ -356,8 +356,8 @@ impl WatchHub {
     pub(super) fn end_forbidden_watchers(&mut self, view: &View) {
         let auth = view.auth();
         let stamp = AuthStamp { is_enabled: auth.is_enabled(), revision: auth.revision() };
-        let has_changed = stamp != self.checked_auth;
-        self.checked_auth = stamp;
+        let has_changed = stamp != self.auth_at_last_permission_check;
+        self.auth_at_last_permission_check = stamp;
         if !has_changed || !stamp.is_enabled {
             return;
         }
@@ -389,7 +389,7 @@ impl WatchHub {
     }
 
     /// Registers a watcher as lagging, synced, or waiting for a future revision. It must not be registered as any of them yet.
-    pub(super) fn insert_into_set(&mut self, watcher_id: WatcherId) {
+    pub(super) fn classify_watcher(&mut self, watcher_id: WatcherId) {
         let stream = &mut self.streams[watcher_id.stream];
         let Some(watcher) = stream.watchers.get_mut(&watcher_id.id) else { return };
         match watcher.next_revision.cmp(&self.next_revision) {
@@ -409,15 +409,15 @@ impl WatchHub {
         }
     }
 
-    /// Sets a watcher's next revision, and moves the watcher to the matching set: lagging, synced or waiting.
+    /// Sets the next revision of a watcher that has started, and registers it anew as lagging or synced.
     pub(super) fn set_next_revision(&mut self, watcher_id: WatcherId, next_revision: Revision) {
         self.remove_from_set(watcher_id);
         if let Some(watcher) = self.streams[watcher_id.stream].watchers.get_mut(&watcher_id.id) {
             watcher.next_revision = next_revision;
-            // The watcher's start revision is no longer in the future, so it may get progress notifications.
+            // Only watchers whose start revision the hub has reached get here. They may get progress notifications.
             watcher.starts_in_future = false;
         }
-        self.insert_into_set(watcher_id);
+        self.classify_watcher(watcher_id);
     }
 
     /// Removes a watcher from the set of lagging, synced or waiting watchers.

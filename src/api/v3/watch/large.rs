@@ -45,7 +45,7 @@ pub struct LargeRevision {
     /// The first change whose event is not completely encoded.
     next_to_encode: WatchPosition,
     /// The bytes of the event at `next_to_encode` that earlier parts had.
-    bytes_to_skip: usize,
+    sent_bytes_of_cut_event: usize,
     /// The rest of an encoded event that did not fit into the previous part of the response.
     event_rest: Bytes,
 }
@@ -73,7 +73,7 @@ impl LargeRevision {
             unsent_bytes: 0,
             event_count: 0,
             next_to_encode: first_change,
-            bytes_to_skip: 0,
+            sent_bytes_of_cut_event: 0,
             event_rest: Bytes::new(),
         }
     }
@@ -113,7 +113,7 @@ impl LargeRevision {
             // The encoding of the response will begin at its first event.
             if self.unsent_bytes == 0 {
                 self.next_to_encode = change.position();
-                self.bytes_to_skip = 0;
+                self.sent_bytes_of_cut_event = 0;
             }
             self.unsent_bytes += event_bytes;
             self.event_count += 1;
@@ -124,6 +124,7 @@ impl LargeRevision {
 
     /// Encodes the fields of the current `WatchResponse` that precede its events, such as the header and the watch id.
     fn head(&self) -> Bytes {
+        // If measuring this response's length stopped before the end of the revision, another response follows.
         let fragment = self.next_to_measure.is_some();
         WatchResponse { fragment, ..self.head.clone() }.encode_to_vec().into()
     }
@@ -137,7 +138,8 @@ impl LargeRevision {
             _ => self.event_rest.split_to(bytes_max),
         };
         self.unsent_bytes -= part.len();
-        let is_within_event = !self.event_rest.is_empty() || self.bytes_to_skip > 0;
+        // A part may end within an event. Its rest is kept in `event_rest`, or under memory pressure only the offset is.
+        let is_within_event = !self.event_rest.is_empty() || self.sent_bytes_of_cut_event > 0;
         debug_assert!(
             self.unsent_bytes > 0 || !is_within_event,
             "invariant: the measured length ends with an event"
@@ -163,7 +165,7 @@ impl LargeRevision {
                 }
                 EventField::with(&view, change, self.options.prev_kv, |event| {
                     let free_bytes = bytes_max - part.len();
-                    let skipped_bytes = std::mem::take(&mut self.bytes_to_skip);
+                    let skipped_bytes = std::mem::take(&mut self.sent_bytes_of_cut_event);
                     if skipped_bytes == 0 && event.bytes() <= free_bytes {
                         event.encode(&mut part);
                         return ControlFlow::Continue(());
@@ -178,7 +180,7 @@ impl LargeRevision {
                         return ControlFlow::Continue(());
                     }
                     if memory.pressure() > MemoryPressure::Low {
-                        self.bytes_to_skip = skipped_bytes + taken_bytes;
+                        self.sent_bytes_of_cut_event = skipped_bytes + taken_bytes;
                         return ControlFlow::Break(());
                     }
                     // The kept event counts against the memory budget until its last part is dropped.

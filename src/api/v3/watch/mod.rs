@@ -42,10 +42,10 @@ use self::large::LargeRevision;
 pub use self::outbox::NO_WATCH_ID;
 use self::outbox::WatchOutput;
 pub use self::range::{EventOptions, WatchedRange};
-use self::stream::WatchStreamEnd;
+use self::stream::{CLIENT_GONE, WatchStreamEnd};
 use super::access;
 use super::requests::decode;
-use super::waits::until_leaderless_or_aborted;
+use super::waits::until_leaderless_or_migration_aborted;
 use crate::node::{DAMAGED, LeaderAccess, Tasks, WatchAccess, fail_if_damaged};
 
 /// Requests that a stream takes before other tasks run.
@@ -65,6 +65,7 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
     let mut task = StreamTask {
         node: Rc::clone(node),
         stream_id,
+        // Lagging watchers read the history in turns, which a fair scheduler charges to this user and connection.
         share: reply.scheduler_share(),
         stream: reply.stream(),
         credentials,
@@ -73,13 +74,15 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
         prefetch: None,
     };
     node.spawn_with(|node| async move {
-        let must_end = async { Err(until_leaderless_or_aborted(&*node, needs_leader).await) };
+        let must_end =
+            async { Err(until_leaderless_or_migration_aborted(&*node, needs_leader).await) };
         let Err(end) = or(must_end, task.run()).await;
         let hub = &node.state().watchers;
         hub.borrow_mut().close(stream_id);
         if hub.borrow().is_empty() {
             node.set_watching(false);
         }
+        // There is no status if the client has gone.
         if let Some(status) = end {
             task.stream.finish(status);
         }
@@ -130,17 +133,18 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         }
         let has_more_requests = self.take_requests(context)?;
         if self.is_input_closed && self.stream.poll_cancelled(context).is_ready() {
-            return Poll::Ready(Err(None));
+            return Poll::Ready(Err(CLIENT_GONE));
         }
         let is_lagging = self.catch_up(context)?;
         let hub = &self.node.state().watchers;
         while hub.borrow().has_output(self.stream_id) {
-            ready!(self.stream.poll_ready(context)).map_err(|_| None)?;
+            ready!(self.stream.poll_ready(context)).map_err(|_| CLIENT_GONE)?;
             let output = hub.borrow_mut().pop(self.stream_id);
+            // Short responses were copied into one buffer. Long events are shared between watchers, and sent without a copy.
             match output {
                 Some(WatchOutput::Short(messages)) => self.stream.send_all(messages),
                 Some(WatchOutput::Long(message)) => send(&mut *self.stream, message)?,
-                Some(WatchOutput::Large(large)) => return Poll::Ready(Ok(large)),
+                Some(WatchOutput::LargeRevision(large)) => return Poll::Ready(Ok(large)),
                 None => {}
             }
         }
@@ -234,10 +238,12 @@ pub fn deliver_events<N: WatchAccess>(node: &N) -> bool {
     // All watch responses take their ids and their term from this header.
     hub.header = node.header(&published);
     // Damage in the store is reported, and the member then repairs itself.
-    let Ok(is_current) = fail_if_damaged(node, hub.step(&published.view)) else { return false };
+    let Ok(has_queued_all_events) = fail_if_damaged(node, hub.step(&published.view)) else {
+        return false;
+    };
     // The events before `hub.next_revision` may now be compacted.
     node.allow_compaction_before(hub.next_revision);
-    !is_current
+    !has_queued_all_events
 }
 
 /// Sends a watch response. Long events follow its head as a separate part, so that watchers share them without a copy. An error

@@ -33,7 +33,7 @@ pub enum WatchOutput {
     Short(Frames),
     Long(Outgoing),
     /// The events of a large revision, which are read while they are sent.
-    Large(Box<LargeRevision>),
+    LargeRevision(Box<LargeRevision>),
 }
 
 #[derive(Debug)]
@@ -88,7 +88,10 @@ impl Batch {
 
     /// Advances to the next watcher that gets these shared events, and returns its `WatchResponse` without the events.
     fn next_head(&mut self, header: ResponseHeader) -> WatchResponse {
-        let watch_id = self.watch_ids.get(self.served_watchers).copied().unwrap_or(NO_WATCH_ID);
+        let watch_id = *self
+            .watch_ids
+            .get(self.served_watchers)
+            .expect("invariant: a queued batch has a watcher left");
         self.served_watchers += 1;
         WatchResponse {
             header: Some(ResponseHeader { revision: self.revision.0, ..header }),
@@ -172,6 +175,8 @@ impl Outbox {
         self.add(Queued::Events(Batch { part, revision, watch_ids, served_watchers: 0 }));
     }
 
+    /// Queues a revision that is too large to be encoded at once. `large` pins a view of the store, with its memory and files, so
+    /// it must not wait after other responses.
     pub(super) fn push_large(&mut self, large: LargeRevision) {
         assert!(self.queue.is_empty(), "invariant: a view is pinned only in an empty outbox");
         self.add(Queued::Large(Box::new(large)));
@@ -203,18 +208,20 @@ impl Outbox {
     }
 
     /// Dequeues the next responses, with their number of events; `None` if empty. Events get `header` with their own revision.
+    /// Short responses are taken together, one with long encoded events alone, and a large revision is not encoded yet. A batch
+    /// of events stays queued until the response of each of its watchers is taken.
     pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(WatchOutput, usize)> {
         match self.queue.front_mut()? {
             Queued::Large(_) => {
                 let Some(Queued::Large(large)) = self.queue.pop_front() else { return None };
                 self.bytes -= LARGE_COST_BYTES;
                 // Its events are counted while they are sent.
-                Some((WatchOutput::Large(large), 0))
+                Some((WatchOutput::LargeRevision(large), 0))
             }
             Queued::Events(batch) if batch.is_long() => {
                 let message = Outgoing::new(&batch.next_head(header), batch.part.events.clone());
                 let event_count = batch.part.event_count;
-                self.drop_front_if_served();
+                self.drop_front_if_all_taken();
                 Some((WatchOutput::Long(message), event_count))
             }
             Queued::Events(_) | Queued::Response { .. } => Some(self.take_short(header)),
@@ -235,13 +242,13 @@ impl Outbox {
                 }
                 _ => break,
             }
-            self.drop_front_if_served();
+            self.drop_front_if_all_taken();
         }
         (WatchOutput::Short(frames), event_count)
     }
 
     /// Removes the outbox's first item, unless it is a batch of events that some of its watchers have not been sent yet.
-    fn drop_front_if_served(&mut self) {
+    fn drop_front_if_all_taken(&mut self) {
         if let Some(Queued::Events(batch)) = self.queue.front()
             && batch.unserved_watchers() > 0
         {

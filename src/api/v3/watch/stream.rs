@@ -120,3 +120,6 @@ impl HubStream {
 
 /// The end of a stream: its status, or `None` if the client has gone.
 pub(super) type WatchStreamEnd = Option<Status>;
+
+/// The end of a watch stream whose client has gone, so that no status is sent.
+pub(super) const CLIENT_GONE: WatchStreamEnd = None;

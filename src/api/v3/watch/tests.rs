@@ -149,7 +149,7 @@ fn decoded(output: WatchOutput) -> Vec<WatchResponse> {
         WatchOutput::Long(message) => {
             vec![[message.head.payload(), &message.events].concat().into()]
         }
-        WatchOutput::Large(large) => large.into_messages(),
+        WatchOutput::LargeRevision(large) => large.into_messages(),
     };
     messages.into_iter().map(|message| WatchResponse::decode(message).unwrap()).collect()
 }

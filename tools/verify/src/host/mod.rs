@@ -195,7 +195,7 @@ impl ShardHost for SteppedHost {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        let is_aside = self.publication.reads_aside();
+        let is_aside = self.publication.reads_may_block();
         async move {
             if is_aside {
                 yield_now().await;

@@ -13,7 +13,7 @@ use super::{LargeRevision, PART_BYTES_MIN};
 use crate::node::{Tasks, run_read_step};
 use crate::v3::waits::unless_stalled;
 use crate::v3::watch::groups::WatcherId;
-use crate::v3::watch::stream::WatchStreamEnd;
+use crate::v3::watch::stream::{CLIENT_GONE, WatchStreamEnd};
 
 /// Sends the events of one large revision to a watcher. Cancels the watcher if a response is larger than clients accept.
 pub(in crate::v3::watch) async fn send<N: Tasks>(
@@ -83,7 +83,7 @@ async fn wait_for_capacity<N: Tasks>(
     }
     let capacity = poll_fn(|context| stream.poll_capacity(context));
     match unless_stalled(node, "watch", limits::RESPONSE_STALL_MAX, capacity).await {
-        Some(capacity) => capacity.map_err(|Cancelled| None),
+        Some(capacity) => capacity.map_err(|Cancelled| CLIENT_GONE),
         None => Err(Some(Status::new(Code::Unavailable, "etcdserver: the client takes no events"))),
     }
 }
