@@ -10,7 +10,7 @@ use urd_base::coverage::RarePath;
 use urd_base::ids::Revision;
 
 use super::segment::{SLOT_BYTES, bytes_in_history_and_index};
-use super::{DeadRecords, History, HistoryCursor, HistoryPart, RecordLocation};
+use super::{DeadRecords, History, HistoryPart, RecordLocation};
 use crate::change::ChangeId;
 use crate::cpu::yield_cpu;
 use crate::damage::Checked;
@@ -81,26 +81,33 @@ impl Compaction {
             ..CompactionResult::default()
         };
         // Begin at the previously compacted revision: its deletions were kept for watchers that start there, and can go now.
-        let mut changes =
-            history.changes(ChangeId::first_of(history.compacted().unwrap_or_default()))?;
+        let first = history.changes(ChangeId::first_of(history.compacted().unwrap_or_default()))?;
         let mut replaced = Vec::new();
-        while changes.peek()?.is_some_and(|id| id.revision <= end_revision) {
-            let HistoryCursor { segment_number, record_index, .. } = changes;
-            yield_at_intervals(record_index);
-            let change = changes.try_next()?.expect("invariant: it was peeked");
-            if !change.is_live && change.id.revision < end_revision {
-                result.mark_dead(history, segment_number, record_index, change.key.len())?;
-            }
-            // Changes at the previously compacted revision have had their replaced versions removed already.
-            if let Some(previous) = change.previous
-                && change.id.revision >= history.compacted_before
-            {
-                replaced.push((previous, change.key.len()));
-            }
-            // Bound the memory of the list.
-            if replaced.len() == self.changes_max {
-                RarePath::CompactionInParts.mark();
-                result.mark_all_dead(history, &mut replaced)?;
+        'changes: for (segment_number, part) in
+            history.frozen.iter().enumerate().skip(first.segment_number)
+        {
+            let records = part.records();
+            let begin = if segment_number == first.segment_number { first.record_index } else { 0 };
+            for record_index in (begin..records.len()).filter(|index| !records.is_dead(*index)) {
+                if records.id(record_index)?.revision > end_revision {
+                    break 'changes;
+                }
+                yield_at_intervals(record_index);
+                let change = records.read_sequentially(record_index)?;
+                if !change.is_live && change.id.revision < end_revision {
+                    result.mark_dead(history, segment_number, record_index, change.key.len())?;
+                }
+                // Changes at the previously compacted revision have had their replaced versions removed already.
+                if let Some(previous) = change.previous
+                    && change.id.revision >= history.compacted_before
+                {
+                    replaced.push((previous, change.key.len()));
+                }
+                // Bound the memory of the list.
+                if replaced.len() == self.changes_max {
+                    RarePath::CompactionInParts.mark();
+                    result.mark_all_dead(history, &mut replaced)?;
+                }
             }
         }
         result.mark_all_dead(history, &mut replaced)?;
