@@ -61,13 +61,15 @@ impl MappedFile {
         self.direct_file.get_or_init(open).as_ref()
     }
 
-    /// Whether the page at `offset` is in the page cache. True if the kernel does not say.
+    /// Whether the page that contains `offset` is in the page cache. True if the kernel does not say.
     #[allow(unsafe_code)]
     pub(crate) fn is_cached(&self, offset: usize) -> bool {
-        let page = &self.bytes()[offset..][..1];
+        // SAFETY: `sysconf` has no preconditions.
+        let kernel_page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+        // `mincore` needs the start of a page of the kernel, which may be larger than the file's pages of 4 KiB.
+        let page = &self.bytes()[offset - offset % kernel_page_bytes..][..1];
         let mut residency = 1_u8;
-        // SAFETY: `page` is mapped. `mincore` is asked about one page, so it writes one byte, to `residency`. It fails if the
-        // address is not page-aligned.
+        // SAFETY: `page` is mapped. `mincore` is asked about one page, so it writes one byte, to `residency`.
         unsafe { libc::mincore(page.as_ptr().cast_mut().cast(), 1, &raw mut residency) };
         residency & 1 != 0
     }
@@ -123,6 +125,7 @@ mod tests {
         file.as_file().set_len(4096).unwrap();
         let map = MappedFile::open(file.path()).unwrap();
         assert!(!map.is_cached(0));
+        assert!(!map.is_cached(100), "an offset within the kernel's page");
         assert_eq!(map.bytes()[0], 0);
         assert!(map.is_cached(0));
     }
