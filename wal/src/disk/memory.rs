@@ -229,7 +229,7 @@ impl MemoryDisk {
         self.state.borrow_mut().lies_about_durability = lies;
     }
 
-    /// Sets the source of [`ReadDisk::file_path`], until the next kill or power cut.
+    /// Lets `hook` supply real copies of simulated files, for readers that use `mmap`. It lasts until a kill or power cut.
     pub fn set_mapping_hook(&self, hook: MappingHook) {
         self.mapping_hook.replace(Some(hook));
     }
@@ -376,6 +376,7 @@ async fn simulate_latency(state: &Rc<RefCell<State>>, mut polls: u64) {
 }
 
 impl State {
+    /// An empty disk. It has no killed process's writes in flight (orphans), so their chance to arrive is a placeholder.
     fn new(block_bytes: u32) -> State {
         State { block_bytes, orphan_arrives_one_in: 1, ..State::default() }
     }
@@ -559,6 +560,7 @@ impl ReadDisk for MemoryDisk {
         Ok(state.names.iter().map(listed).collect())
     }
 
+    /// The path of a real copy of the simulated file, for `mmap`. `None` unless a test has set a hook that supplies one.
     fn file_path(&self, name: &str) -> Option<PathBuf> {
         let hook = self.mapping_hook.borrow().clone()?;
         hook(self, name)
@@ -731,7 +733,7 @@ impl File for MemoryFile {
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
-        _: usize,
+        _bytes_per_sync: usize,
     ) -> io::Result<()> {
         for (offset, bytes) in pieces {
             let length = bytes.len();
@@ -771,12 +773,15 @@ impl File for MemoryFile {
         Ok(())
     }
 
-    /// Shortens the file to `bytes`, durably at once. Drops the unsynced writes that end beyond that length.
+    /// Shortens the file to `bytes`, durably at once. Unsynced writes lose their parts beyond that length.
     async fn truncate(&self, bytes: u64) -> io::Result<()> {
         self.state.borrow_mut().begin_operation_or_fail()?;
         self.content().visible.truncate(bytes as usize);
         self.content().durable.truncate(bytes as usize);
-        self.content().unsynced.retain(|write| write.offset + write.data.len() <= bytes as usize);
+        self.content().unsynced.retain_mut(|write| {
+            write.data.truncate((bytes as usize).saturating_sub(write.offset));
+            !write.data.is_empty()
+        });
         hang_if_power_is_cut(&self.state).await;
         Ok(())
     }

@@ -200,6 +200,17 @@ fn an_entry_larger_than_any_segment_is_refused() {
 }
 
 #[test]
+fn a_truncation_keeps_the_first_part_of_an_unsynced_write() {
+    let disk = MemoryDisk::new(BLOCK);
+    let file = block_on(disk.open_cached("file")).expect("opens");
+    block_on(disk.sync_directory()).expect("syncs");
+    block_on(file.write(0, vec![1; 1024])).expect("writes");
+    block_on(file.truncate(512)).expect("truncates");
+    block_on(file.sync()).expect("syncs");
+    assert_eq!(disk.after_crash(Survival::None, 0).bytes("file"), [1; 512]);
+}
+
+#[test]
 fn pieces_are_written_up_to_the_first_short_write() {
     let disk = MemoryDisk::new(BLOCK);
     let file = block_on(disk.open_cached("file")).expect("opens");
