@@ -101,7 +101,8 @@ pub struct ClusterHistory {
 }
 
 impl ClusterHistory {
-    /// A history without a parent.
+    /// The ancestry of a new cluster's data. Both ids are random: `origin` stays with the data and all their copies, and
+    /// `timeline` changes when they may diverge, as after a restore. No such branch has happened yet.
     #[must_use]
     pub fn new(origin: Origin, timeline: Timeline) -> Self {
         Self { origin, timeline, branches: Vec::new() }
@@ -112,13 +113,13 @@ impl ClusterHistory {
     #[must_use]
     pub fn branch(&self, timeline: Timeline, index: Index, revision: Revision) -> Self {
         let oldest_to_drop = (self.branches.len() + 1).saturating_sub(BRANCHES_MAX);
-        let mut branches: Vec<Branch> =
-            self.branches.iter().skip(oldest_to_drop).copied().collect();
+        let mut branches = self.branches[oldest_to_drop..].to_vec();
         branches.push(Branch { parent: self.timeline, index, revision });
         Self { origin: self.origin, timeline, branches }
     }
 
-    /// Where this timeline left its parent. `None` for the first timeline of an origin.
+    /// The last point at which the data branched off an earlier line of raft entries (timeline), as at a restore or by
+    /// `--force-new-cluster`. `None` if they never have.
     #[must_use]
     pub fn parent(&self) -> Option<&Branch> {
         self.branches.last()
@@ -136,8 +137,9 @@ impl ClusterHistory {
         bytes
     }
 
-    /// Decodes the ids of the origin and the timeline, and then the points at which timelines branched off their parents. The
-    /// bytes are untrusted: `None` if they are not exactly one history.
+    /// Decodes the data's origin (an id that all copies and restores keep), their timeline (an id that changes when they may
+    /// diverge, as after a restore), and the points of those changes. The bytes are untrusted: `None` if any are missing or left
+    /// over.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader { unread: bytes };
@@ -182,8 +184,8 @@ pub struct LogId {
 impl LogId {
     pub const BYTES: usize = 17;
 
-    /// Encodes the id of a raft log: origin and timeline with 8 bytes each, little-endian, and one byte for `is_late`, which
-    /// means that the log is older than its id.
+    /// Encodes the id of a raft log: the random ids of the cluster's data (origin) and of their line of entries (timeline), with
+    /// 8 bytes each, little-endian. The last byte is 1 if the log began without an id and got it later, as after an upgrade.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(Self::BYTES);
@@ -198,7 +200,7 @@ impl LogId {
         let mut reader = ByteReader { unread: bytes };
         let origin = Origin::unless_zero(reader.u64()?)?;
         let timeline = Timeline::unless_zero(reader.u64()?)?;
-        // Exactly one unread byte must be left: whether the log is older than its id, as after an upgrade.
+        // Exactly one unread byte must be left: whether the log got its id only later, as after an upgrade.
         let is_late = match reader.unread {
             [0] => false,
             [1] => true,

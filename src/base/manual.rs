@@ -34,7 +34,8 @@ impl ManualCommand {
     /// Adds the commands `completion` and `manual` to `program`.
     #[must_use]
     pub fn add_to(program: Command) -> Command {
-        let parent_command = Self::augment_subcommands(Command::new("requests"));
+        // `augment_subcommands` also sets its argument's description to this enum's comment, so it must not get `program`.
+        let parent_command = Self::augment_subcommands(Command::default());
         program.subcommands(parent_command.get_subcommands().cloned())
     }
 

@@ -30,7 +30,7 @@ impl MemberProgram {
         }
     }
 
-    /// The program that a value of the key `urd-takeover/CLUSTER/order` names. `None` for any other value.
+    /// Parses the value of the key by which all members are ordered to switch to a program. `None` unless it is `etcd` or `urd`.
     pub fn of_order(value: &[u8]) -> Option<Self> {
         [Self::Etcd, Self::Urd].into_iter().find(|program| program.order().as_bytes() == value)
     }
@@ -58,6 +58,8 @@ pub struct TakeoverReport {
 }
 
 impl TakeoverReport {
+    /// The report of a member that has read no order to switch programs (`is_prepared`), and no request of `urdctl` for a sign of
+    /// life (`roll_call`, the revision at which that request was put).
     pub fn new(runs: MemberProgram, version: String, checks: Vec<TakeoverCheck>) -> Self {
         Self { runs, version, checks, is_prepared: false, roll_call: Revision(0) }
     }
@@ -78,8 +80,11 @@ pub struct TakeoverCheck {
 impl TakeoverCheck {
     /// A check that has passed if `outcome` is `Ok`. Either text becomes its finding.
     pub fn new(name: &str, outcome: Result<String, String>) -> Self {
-        let has_passed = outcome.is_ok();
-        Self { name: name.to_owned(), has_passed, text: outcome.unwrap_or_else(|text| text) }
+        Self {
+            name: name.to_owned(),
+            has_passed: outcome.is_ok(),
+            text: outcome.unwrap_or_else(|text| text),
+        }
     }
 }
 
@@ -93,14 +98,18 @@ impl TakeoverKeys {
         ['/', '0'].map(|last| format!("urd-takeover/{}{last}", self.0))
     }
 
+    /// The key whose value orders all members of the cluster `self.0` to run etcd or Urd.
     pub fn order(self) -> String {
         format!("urd-takeover/{}/order", self.0)
     }
 
+    /// The key that `urdctl` puts to learn which members of the cluster `self.0` are running. Each answers with the put's
+    /// revision in its report.
     pub fn roll_call(self) -> String {
         format!("urd-takeover/{}/roll-call", self.0)
     }
 
+    /// The key in which `member` of the cluster `self.0` reports whether it runs etcd or Urd, and whether it can switch.
     pub fn report(self, member: MemberId) -> String {
         format!("urd-takeover/{}/members/{member}", self.0)
     }

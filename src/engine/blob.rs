@@ -27,6 +27,8 @@ pub fn allow_rechecks(pages: u32) {
     RECHECKS.store(pages.into(), Relaxed);
 }
 
+/// Whether a read may verify the checksum of an already verified page again. Takes one from the budget that [`allow_rechecks`]
+/// refills. The budget is signed, so it does no harm if racing threads take it below 0.
 #[inline]
 fn may_recheck() -> bool {
     RECHECKS.load(Relaxed) > 0 && RECHECKS.fetch_sub(1, Relaxed) > 0
@@ -94,6 +96,11 @@ impl Blob {
         let file =
             BlobFile { id, name, verified_pages: bitmap_words.collect(), skips_page_checks: false };
         Ok(Self { storage, body_bytes, file: Some(Box::new(file)) })
+    }
+
+    /// A blob over the contents of a manifest. Only data files have numbers, so its number is 0, and is not used.
+    pub(crate) fn of_manifest(name: String, storage: BlobStorage) -> Checked<Self> {
+        Self::of_file(name, 0, storage)
     }
 
     /// Turns off the page checksums, so that a reader with its own checksums can read the intact parts of a damaged page.

@@ -25,6 +25,8 @@ fn hash_change(entry: &IndexEntry<'_>, previous: Option<ChangeId>) -> u64 {
     hasher.finish()
 }
 
+/// The error for files that are intact, but disagree with each other or with the manifest's counters. No single byte is at fault,
+/// so it names offset 0 of the manifest, the file `checkpoint`.
 fn mismatch(what: &str) -> Box<Damage> {
     Damage::at("checkpoint", 0, what)
 }
@@ -59,6 +61,7 @@ impl EngineReader {
 
     /// Checks all files, and that the index agrees with the history. Returns the first damage. All changes must be published.
     pub fn check(&self) -> Result<(), Box<Damage>> {
+        // One damaged page is enough to report.
         if let Some(damage) = self.damaged_pages(1).pop() {
             return Err(Box::new(damage));
         }
@@ -69,7 +72,8 @@ impl EngineReader {
         self.check_index_against_history()
     }
 
-    /// Checks that the entries of each table record follow each other, and that the live records have the counted size.
+    /// Checks the index of the unversioned records, such as leases and users. Each entry must agree with its key's previous one
+    /// on whether the key existed between them, and the sizes of the existing records must add up to `table_bytes`.
     fn check_tables(&self) -> Checked<()> {
         let mut table_bytes = 0;
         check_key_chains(&self.tables, |entry, newer_id, _| {
@@ -100,6 +104,7 @@ impl EngineReader {
                 // Of a key's compacted changes, the history keeps only the newest, and only if it is a put.
                 hash_sum = hash_sum.wrapping_add(hash_change(&entry, None));
             }
+            // The check fails unless each change has a higher id than the previous change of its key.
             older.is_none_or(|older| older.id < entry.id)
         })?;
         if self.keys.runs.iter().any(|run| run.footer.compacted_before > compacted_before) {

@@ -45,10 +45,12 @@ pub(crate) enum NextJob {
     /// No job is allowed, or can begin, now.
     Wait,
     /// No file is worth a merge or a rewrite. That holds until a job finishes.
-    Idle,
+    NothingWorthCopying,
 }
 
-/// The job to begin now. Checkpoints and compactions go before merges, and merges before rewrites.
+/// The job to begin now. Checkpoints and compactions go first, then merges of the index's sorted files (runs), then rewrites of
+/// history files without their compacted records. `Wait` and `NothingWorthCopying` both begin no job, but the caller remembers
+/// the latter in `found_no_merge_or_rewrite`, so that the files are not searched again.
 pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) -> NextJob {
     // Ignore a compaction up to a revision that is compacted already.
     let compact_until =
@@ -77,7 +79,7 @@ pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) 
         Some(Defragmentation::Copy { .. }) if plan.running.is_empty() => {
             NextJob::CommitDefragmentation
         }
-        _ => NextJob::Idle,
+        _ => NextJob::NothingWorthCopying,
     }
 }
 

@@ -98,11 +98,12 @@ pub(crate) async fn open_manifest_and_files<D: ReadDisk>(
     };
     let Some(manifest_file) = open_unless_empty(name).await? else { return Ok(None) };
     let newer_format = manifest::format(manifest_file.bytes()).filter(|found| *found > FORMAT);
-    let manifest_file = Blob::of_file(disk.path(name), 0, manifest_file);
-    // A higher format number means a later release, unless the checksum of the manifest's first page is wrong: then it is damage.
-    // This relies on later formats keeping the page checksums as long as this release can parse the file's trailer.
+    let manifest_file = Blob::of_manifest(disk.path(name), manifest_file);
+    let is_first_page_damaged = |blob: &Blob| blob.read_reverified(0..1).is_err();
+    // A higher format number comes from a later release, or from damage to the first page. An unknown trailer proves no damage: a
+    // later release may have changed it.
     if let Some(found) = newer_format
-        && !manifest_file.as_ref().is_ok_and(|it| it.read_reverified(0..1).is_err())
+        && !manifest_file.as_ref().is_ok_and(is_first_page_damaged)
     {
         return Err(EngineError::Newer { file: disk.path(name), found });
     }
@@ -203,7 +204,7 @@ async fn write_contents<D: Disk>(
         file.allocate(reserved_bytes).await.map_err(&io_error)?;
     }
     let shared_output: Arc<Mutex<Checked<OutputFile>>> = Arc::new(Mutex::new(Ok(output)));
-    while shared_output.lock().as_ref().is_ok_and(|output| output.file_id().is_none()) {
+    while shared_output.lock().as_ref().is_ok_and(|output| !output.is_complete) {
         if is_canceled.load(Relaxed) {
             RarePath::CanceledJob.mark();
             return Err(EngineError::Canceled);
@@ -221,7 +222,8 @@ async fn write_contents<D: Disk>(
             }
         });
         let pieces = pieces.take(steps_per_cancel_check).filter(|(_, piece)| !piece.is_empty());
-        // Sync after each piece of full size, so that a write to the raft log never queues behind more than that at the disk.
+        // Sync whenever half of `write_bytes` is unsynced. Only the last piece can be shorter than that, so a write to the raft
+        // log never queues behind much more than one piece at the disk.
         file.write_pieces(pieces, write_bytes / 2).await.map_err(&io_error)?;
     }
     let output = Arc::into_inner(shared_output).expect("invariant: a write drops its pieces");

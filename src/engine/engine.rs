@@ -118,19 +118,24 @@ impl Engine {
         metadata: &[u8],
         value: &[u8],
     ) {
-        let previous = point.previous;
         self.append_change(
             point,
-            &HistoryChange { id, key, is_live: true, previous, metadata, value },
+            &HistoryChange { id, key, is_live: true, previous: point.previous, metadata, value },
         );
     }
 
     /// Adds a deletion of `key`, which need not exist. `point` comes from [`Engine::look_up_for_write`].
     pub fn delete(&mut self, point: InsertionPoint, id: ChangeId, key: &[u8]) {
-        let previous = point.previous;
         self.append_change(
             point,
-            &HistoryChange { id, key, is_live: false, previous, metadata: &[], value: &[] },
+            &HistoryChange {
+                id,
+                key,
+                is_live: false,
+                previous: point.previous,
+                metadata: &[],
+                value: &[],
+            },
         );
     }
 
@@ -214,6 +219,7 @@ impl Engine {
 
     /// Adds a record of the unversioned tables, or (`None`) its removal, to their write buffer, and updates the byte counters.
     /// `old_value_bytes` is the length of the previous value, if there was one. A full buffer becomes a sorted run.
+    /// `buffer_position` is the place of `key` in that sorted buffer, from [`Index::find`] or [`Index::buffer_position_of`].
     fn write_table_record(
         &mut self,
         buffer_position: usize,
@@ -241,14 +247,17 @@ impl Engine {
         };
         tables.insert(buffer_position, &entry);
         if tables.is_buffer_full(sizes) {
+            // All changes of tables count as compacted, so merges keep only the newest entry of each key.
             tables.seal_buffer(&mut self.table_merges, ALL_COMPACTED, sizes);
         }
     }
 
-    /// Moves all buffered changes into immutable index runs and history segments, in memory.
+    /// Moves all buffered changes into immutable index runs and history segments, in memory. An index that gets a new run also
+    /// takes a step in its unfinished merges of runs.
     pub(crate) fn seal_buffers(&mut self) {
         let EngineReader { keys, tables, history, sizes, .. } = &mut self.data;
         keys.seal_buffer(&mut self.key_merges, history.compacted_before, sizes);
+        // The tables (leases, users and so on) keep no old versions, so all their changes count as compacted.
         tables.seal_buffer(&mut self.table_merges, ALL_COMPACTED, sizes);
         history.seal_buffer(sizes);
     }
@@ -277,8 +286,7 @@ impl Engine {
     /// The engine's sizes, for the status, the metrics and the quota.
     pub fn statistics(&self) -> EngineStatistics {
         // The job plan counts the files, and the changes that are not in a file yet.
-        let plan = &self.plan;
-        let data = &self.data;
+        let Self { data, plan, .. } = self;
         let obsolete_bytes = plan.obsolete_bytes();
         let memory_bytes = plan.unwritten_bytes + plan.flushing_bytes;
         EngineStatistics {

@@ -42,7 +42,8 @@ pub(crate) fn format(beginning: &[u8]) -> Option<u32> {
 }
 
 impl Manifest {
-    /// A manifest that has the counters of `data` and lists its files. Runs and segments in memory are left out.
+    /// A manifest that has the counters of `data` and lists its files. Runs and segments in memory are left out. Only a history
+    /// segment can have `dead`, the bitmap of its records that compactions have removed.
     pub(crate) fn of(data: &EngineReader) -> Self {
         let segments =
             data.history.parts().map(|it| (FileRole::History, &it.segment.blob, &it.dead));
@@ -51,13 +52,12 @@ impl Manifest {
         let files = segments.chain(keys).chain(tables).filter_map(|(role, blob, dead)| {
             Some(ListedFile { role, id: blob.file_id()?, dead: dead.clone() })
         });
-        let History { compacted_before, kept_bytes, .. } = data.history;
         // A checkpoint sets its own number afterwards. An exported snapshot keeps the number 1.
         Self {
             files: files.collect(),
             checkpoint_number: 1,
-            compacted_before,
-            kept_bytes,
+            compacted_before: data.history.compacted_before,
+            kept_bytes: data.history.kept_bytes,
             table_bytes: data.table_bytes,
         }
     }
@@ -85,11 +85,17 @@ impl Manifest {
         );
         for ListedFile { role, id, dead } in &self.files {
             let dead = dead.clone().unwrap_or_default();
-            let fingerprint = id.fingerprint.into();
             let bitmap_words = dead.bits.len() as u64;
             put_numbers(
                 &mut body,
-                &[*role as u64, id.number, id.bytes, fingerprint, dead.bytes, bitmap_words],
+                &[
+                    *role as u64,
+                    id.number,
+                    id.bytes,
+                    id.fingerprint.into(),
+                    dead.bytes,
+                    bitmap_words,
+                ],
             );
             put_numbers(&mut body, &dead.bits);
         }

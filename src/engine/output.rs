@@ -62,7 +62,8 @@ pub(crate) struct OutputFile {
     pub(crate) estimated_bytes: u64,
     body: Vec<u8>,
     checksummer: FileChecksummer,
-    is_complete: bool,
+    /// Whether the file's last piece is made.
+    pub(crate) is_complete: bool,
 }
 
 impl OutputFile {
@@ -101,10 +102,11 @@ impl OutputFile {
         if self.is_complete {
             return Ok(None);
         }
-        // Fill the buffer only slightly beyond `unit_bytes`: whole units are returned, and the excess must be copied.
+        // Fill the buffer only a sixteenth of a step beyond `unit_bytes`: whole units are returned, and the excess must be
+        // copied.
         let missing_bytes = unit_bytes - self.body.len() + unit_bytes.min(STEP_BYTES) / 16;
-        // A step ends with a whole record, so it may exceed `missing_bytes`. Reserve enough for most records: a longer one
-        // reallocates the buffer.
+        // A step ends with a whole record, so it may exceed `missing_bytes`. The margin is a guess that fits most records: a
+        // longer one only reallocates the buffer.
         self.body.reserve(missing_bytes + 2 * PAGE_BYTES + unit_bytes / 8);
         let step_bytes = missing_bytes.min(STEP_BYTES);
         // Let a shard that shares this CPU run between the steps.
@@ -117,6 +119,7 @@ impl OutputFile {
                 let begin = *offset;
                 *offset = blob.len().min(begin + step_bytes);
                 blob.read_ahead(begin, *offset);
+                // Verify even the pages that were read before: the copy gets new checksums, which would hide damage.
                 self.body.extend_from_slice(blob.read_reverified(begin..*offset)?);
                 *offset == blob.len()
             }

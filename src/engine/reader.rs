@@ -204,7 +204,8 @@ impl EngineReader {
         self.history.kept_record_bytes + self.table_bytes.saturating_sub(self.history.key_bytes())
     }
 
-    /// About the size of the files without any garbage. Unlike [`EngineReader::bytes_in_use`], it counts each copy of a key.
+    /// About the size of the files without compacted or replaced data. Unlike [`EngineReader::bytes_in_use`], it counts a key's
+    /// bytes wherever they are stored: in the history, in the index, and in the tables if the key has a lease.
     pub(crate) fn bytes_without_garbage(&self) -> u64 {
         self.history.kept_bytes + self.table_bytes
     }

@@ -78,7 +78,8 @@ impl EngineReader {
         OutputFile::new(role, file_number, FileSource::Merge(Box::new(merge)), estimated_bytes)
     }
 
-    /// The number of entries that the index of `role` would have after a merge of all its runs.
+    /// The number of entries that the index of `role` would have after a merge of all its runs. The key index has one for each
+    /// change that the history keeps. The other index, of the tables (leases, users and so on), keeps no old versions.
     fn entries_after_full_merge(&self, role: FileRole) -> u64 {
         if role == FileRole::Keys { self.history.kept_records } else { self.tables.live_keys }
     }
@@ -112,14 +113,16 @@ impl Engine {
             }
             NextJob::CommitDefragmentation => {
                 RarePath::DefragmentationCommit.mark();
-                // All old files are copied. The checkpoint that begins here deletes them, which ends the defragmentation.
+                // All old files are copied, so there is nothing to merge or rewrite. The checkpoint that begins here deletes
+                // them, which ends the defragmentation.
                 self.plan.found_no_merge_or_rewrite = true;
                 self.plan.defragmentation =
                     Some(Defragmentation::Commit { after_job: self.plan.last_job_number });
                 Some(self.begin_checkpoint())
             }
             NextJob::Wait => None,
-            NextJob::Idle => {
+            NextJob::NothingWorthCopying => {
+                // Spare `choose` the search for a merge or a rewrite until a job finishes.
                 self.plan.found_no_merge_or_rewrite = true;
                 None
             }
@@ -235,8 +238,7 @@ impl Engine {
     /// Puts `blob`, the file that a job has written for `output`, in the place of the segments or runs that it was made from.
     /// Schedules their files for deletion by the next checkpoint, and the new one too if it is an empty run.
     fn install_file(&mut self, output: &OutputFile, blob: Blob) -> Checked<()> {
-        let data = &mut self.data;
-        let plan = &mut self.plan;
+        let Self { data, plan, .. } = self;
         let role = output.role;
         if data.expects_scattered_reads() {
             blob.expect_scattered_reads(true);

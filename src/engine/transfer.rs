@@ -52,7 +52,8 @@ struct ChunkPosition {
 }
 
 impl ChunkPosition {
-    /// Reads the rest of a chunk's header after its format. `None` if it is cut short.
+    /// Reads the rest of a chunk's header after its format. `None` if it is cut short. `role` is the number of the file's kind
+    /// (history, keys, tables or manifest), which the caller must validate.
     fn decode(input: &mut ByteReader<'_>) -> Option<Self> {
         Some(Self { role: input.u32()?, file_number: input.u64()?, offset: input.u64()? })
     }
@@ -275,7 +276,7 @@ impl<D: Disk> EngineImport<D> {
             return Err(EngineError::Refused("they are incomplete".to_owned()));
         };
         let bytes = BlobStorage::Heap(std::mem::take(&mut self.received_manifest));
-        let mut manifest = Manifest::decode(&Blob::of_file("manifest".to_owned(), 0, bytes)?)?;
+        let mut manifest = Manifest::decode(&Blob::of_manifest("manifest".to_owned(), bytes)?)?;
         if !manifest.files.iter().map(|file| file.id.number).eq(0..data_file_count) {
             return Err(EngineError::Refused("the manifest lists other files".to_owned()));
         }

@@ -42,6 +42,8 @@ pub(crate) const HEADER_AREA_BYTES: u32 = 4096;
 /// The smallest supported block size, that is, alignment of `O_DIRECT` writes. `BLOCK_BYTES_MAX` is the largest.
 pub(crate) const BLOCK_BYTES_MIN: u32 = 512;
 pub(crate) const BLOCK_BYTES_MAX: u32 = 65536;
+/// The block size for writes without `O_DIRECT`: the usual size of a page.
+pub(crate) const PAGE_CACHE_BLOCK_BYTES: u32 = 4096;
 
 /// Bytes of the header before every frame's payload.
 pub(crate) const FRAME_HEADER_BYTES: usize = 32;

@@ -12,6 +12,7 @@ pub struct KnownEnd {
 }
 
 impl From<LogPosition> for KnownEnd {
+    /// The known end of a log whose files were not copied while a process was appending to them.
     fn from(position: LogPosition) -> Self {
         Self { position, is_of_live_copy: false }
     }

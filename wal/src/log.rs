@@ -208,8 +208,10 @@ impl<D: Disk> Log<D> {
             options,
             segments: scan.log_segments.iter().map(Segment::from_scan).collect(),
             last_frame_crc: tail.map_or(0, SegmentScan::last_crc),
+            // A placeholder: the opening write follows, and sets it.
             ends_with_marker: true,
             last_written_index: tail.map_or(0, SegmentScan::last_index),
+            // No `Log::restart`, which drops all entries after a snapshot, is waiting to become durable.
             restart_pending: false,
             restart_write: WriteNumber(0),
             writes: WriteWindow::new(scan.end()),
@@ -229,9 +231,10 @@ impl<D: Disk> Log<D> {
         self.roll();
         let file = self.disk.path(&segment::segment_name(self.tail().header.id));
         let write = self.encode_write(None, &[]);
-        let completed = write.done.await.map_err(|error| {
-            let source = error.into_source();
-            LogFileError { action: "write the opening", file, source }
+        let completed = write.done.await.map_err(|error| LogFileError {
+            action: "write the opening",
+            file,
+            source: error.into_source(),
         })?;
         self.writes.complete(completed.number);
         // Reset the numbering of writes, so that the log's own initial write counts as number 0.
@@ -353,8 +356,8 @@ impl<D: Disk> Log<D> {
         if bytes > bytes_max {
             return Err(AppendError::TooLarge { bytes, bytes_max });
         }
-        let restart = self.pending_restart();
-        let batch = WriteBatch { start: None, hard_state, restart, entries };
+        let batch =
+            WriteBatch { start: None, hard_state, restart: self.pending_restart(), entries };
         // A tiny append may use the reserve at the segment's end, so that a member with a full disk can still vote and lead.
         let is_tiny = bytes <= format::frame_bytes(TINY_ENTRY_BYTES);
         let reserve = if is_tiny { Reserve::MayUse } else { Reserve::Leave };
@@ -406,8 +409,7 @@ impl<D: Disk> Log<D> {
         // After `restart` has dropped all entries, recycle no segment until that is durable. Otherwise a crash would leave the
         // end of the old log, which recovery could mistake for the new log.
         let is_restarting = self.restart_pending || self.writes.last_durable() < self.restart_write;
-        while let Some(next) = self.segments.get(1) {
-            let oldest = &self.segments[0];
+        while let Some((oldest, next)) = self.segments.front().zip(self.segments.get(1)) {
             let is_needed = is_restarting || oldest.highest_index >= index;
             // A segment stays while its file is open, and until the next one's first write, with the hard state, is durable.
             let is_in_use = self.writes.last_durable() < next.first_write || oldest.file.is_some();
@@ -523,22 +525,24 @@ impl<D: Disk> Log<D> {
         for file in ready.into_iter().chain(files).chain(self.files.to_close.drain(..)) {
             segment::close(&self.disk, file).await?;
         }
+        // A next segment that is only partly filled with zeros is of no use, so remove its file.
         if let Some(filling) = self.files.filling.take() {
             filling.discard(&self.disk).await?;
         }
         Ok(())
     }
 
-    /// Writes `hard_state` and a final sync marker, as far as they fit. Without the marker, recovery takes damage to the last
-    /// write for a torn tail.
+    /// Writes `hard_state` and then an empty write as a sync marker, if they fit, even in the space reserved for a full disk.
+    /// Without the marker, recovery takes damage to the last write for a torn tail. Like any write, they also record a pending
+    /// [`Log::restart`], which has dropped all entries.
     async fn write_closing(&mut self, hard_state: Option<&[u8]>) -> Result<(), WriteError> {
         if hard_state.is_some()
             && let Ok(write) = self.append(hard_state, &[])
         {
             self.finish_write(write.done.await?);
         }
-        let marker = WriteBatch { restart: self.pending_restart(), ..WriteBatch::default() };
-        if self.pick_segment(marker.bytes(), Reserve::MayUse) == Ok(Target::Tail) {
+        let bytes = WriteBatch { restart: self.pending_restart(), ..WriteBatch::default() }.bytes();
+        if self.pick_segment(bytes, Reserve::MayUse) == Ok(Target::Tail) {
             let completed = self.encode_write(None, &[]).done.await?;
             self.writes.complete(completed.number);
         }
@@ -570,9 +574,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn assert_appendable(&self, entries: &[NewEntry<'_>]) {
-        let Some(first) = entries.first() else {
-            return;
-        };
+        let Some(first) = entries.first() else { return };
         assert!(
             (self.locations.first()..=self.locations.last() + 1).contains(&first.index),
             "invariant: an append at {} to a log of entries {}..={} must continue or replace them",
@@ -647,7 +649,9 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Encodes a write for the current segment, and records where its entries are. The caller has checked that it fits.
+    /// Encodes a write for the current segment, and records where its entries are. The caller has checked that it fits. If
+    /// [`Log::restart`] has just dropped all entries for a snapshot, the write records the snapshot's index. It then becomes
+    /// `restart_write`, which must be durable before any segment is recycled.
     fn encode_write(
         &mut self,
         hard_state: Option<&[u8]>,
@@ -717,6 +721,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// The future that writes `buffer` to the current segment. If it fails or is dropped early, the log accepts no more writes.
+    /// If `may_wait` is set, a full disk is no failure: the write joins `waiters` until [`Log::repeat_writes`] retries it.
     fn write_future(
         &self,
         number: WriteNumber,
@@ -786,6 +791,7 @@ impl FailGuard {
 }
 
 impl Drop for FailGuard {
+    /// Marks the log as failed, unless the guarded write has succeeded: then `disarm` has left `None`.
     fn drop(&mut self) {
         if let Some(log_has_failed) = &self.0 {
             log_has_failed.set(true);

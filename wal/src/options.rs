@@ -22,7 +22,8 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    /// Options with segments of the default size, 64 MiB: at 40 MB/s a new segment every second and a half.
+    /// Options with segments of the default size, 64 MiB: at 40 MB/s a new segment every second and a half. `salt` seeds the
+    /// checksums, so that no client can craft a value that looks like a log record. It must be random, and new at each start.
     pub fn new(salt: u64) -> LogOptions {
         LogOptions { segment_bytes: urd_base::limits::SEGMENT_BYTES, salt }
     }

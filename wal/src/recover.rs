@@ -37,7 +37,7 @@ pub(crate) struct DirectoryScan {
     /// The segments that form the valid log, oldest first. Each continues the one before it.
     pub(crate) log_segments: Vec<SegmentScan>,
     /// Segments with writes that come after a gap or damage in the log, sorted by id.
-    pub(crate) later_segments: Vec<SegmentScan>,
+    pub(crate) segments_after_gap: Vec<SegmentScan>,
     pub(crate) next_link: NextSegmentLink,
     pub(crate) locations: EntryLocations,
     pub(crate) hard_state: Option<Vec<u8>>,
@@ -54,6 +54,7 @@ impl DirectoryScan {
         self.log_segments.last().map_or(LogPosition::default(), SegmentScan::end_position)
     }
 
+    /// The kind of bytes after the log's last valid write, such as a torn write. Without segments it is `Blank`, as for zeros.
     fn trailing(&self) -> TrailingBytes {
         self.log_segments.last().map_or(TrailingBytes::Blank, |tail| tail.trailing.kind)
     }
@@ -61,23 +62,24 @@ impl DirectoryScan {
     /// Whether the log's last segment ends with a whole write, and a later segment continues from a later place in it. A copy has
     /// that form if it read the first of the two before the writer had filled it.
     fn was_copied_before_segment_switch(&self) -> bool {
-        let link = self.later_segments.first().and_then(|next| next.link);
+        let link = self.segments_after_gap.first().and_then(|next| next.link);
         let Some((tail, link)) = self.log_segments.last().zip(link) else { return false };
         matches!(tail.trailing.kind, TrailingBytes::Blank | TrailingBytes::Leftover)
+            // A sync marker after the valid writes would show a hole in the segment, not just a missing end.
             && tail.marker_after_end.is_none()
             && link.previous_end.segment == tail.id()
             && link.previous_end.offset > tail.end()
     }
 
     fn has_file(&self, id: SegmentId) -> bool {
-        self.log_segments.iter().chain(&self.later_segments).any(|segment| segment.id() == id)
+        self.log_segments.iter().chain(&self.segments_after_gap).any(|segment| segment.id() == id)
             || self.unused_files.contains(&segment::segment_name(id))
     }
 
     /// Classifies the next scanned segment for good: it continues the log, comes after a gap or damage, or is unused. A segment
     /// names the write that it continues from; any later writes in the previous segment are dropped from the scan.
     fn add_segment(&mut self, mut segment: SegmentScan) {
-        let next_link = self.link_to_log(&segment);
+        let next_link = self.link_and_cut_predecessor(&segment);
         // Whether the log continues here does not depend on later writes, so any value of them will do.
         let findings = TailFindings {
             trailing: self.trailing(),
@@ -86,28 +88,29 @@ impl DirectoryScan {
         };
         if next_link == NextSegmentLink::Absent {
             self.unused_files.push(segment::segment_name(segment.id()));
-        } else if self.later_segments.is_empty()
-            && findings.decision_row().verdict == RecoveryVerdict::Continue
+        } else if self.segments_after_gap.is_empty()
+            && findings.recovery_rule().verdict == RecoveryVerdict::Continue
         {
             self.replay_last_segment();
             self.log_segments.push(segment);
         } else {
-            if self.later_segments.is_empty() {
+            if self.segments_after_gap.is_empty() {
                 self.next_link = next_link;
             }
             // A segment after a gap is never replayed. Only its link and its sync markers are needed.
             segment.events = Vec::new();
-            self.later_segments.push(segment);
+            self.segments_after_gap.push(segment);
         }
     }
 
     /// Whether `segment` continues the log read so far. The oldest segment is not compared with a predecessor, which was trimmed.
     /// A segment without any write was never used, and counts as absent. Segment ids need not be consecutive. If `segment` links
     /// to an earlier write of its predecessor, the predecessor's later writes are dropped from the scan.
-    fn link_to_log(&mut self, segment: &SegmentScan) -> NextSegmentLink {
+    fn link_and_cut_predecessor(&mut self, segment: &SegmentScan) -> NextSegmentLink {
         let Some(link) = segment.link else {
+            // The first write, which has the link, is not valid. The sync marker of any write shows that the segment was used.
             return if segment.marker_after_end.is_some() {
-                NextSegmentLink::Headless
+                NextSegmentLink::FirstWriteLost
             } else {
                 NextSegmentLink::Absent
             };
@@ -148,7 +151,7 @@ pub(crate) enum NextSegmentLink {
     #[default]
     Absent,
     /// The segment has writes, but its first write is missing or damaged.
-    Headless,
+    FirstWriteLost,
     /// The segment's first write links exactly to the end of the last valid write before the segment.
     Follows,
     /// The segment's first write does not link to the last valid write before the segment.
@@ -161,9 +164,9 @@ pub(crate) enum LaterWrites {
     /// No write follows the end of the valid log.
     Nothing,
     /// Writes follow the end of the valid log, but none records that the log was durable beyond that end.
-    Within,
+    NoProofOfLoss,
     /// A later write records that the log was durable beyond the end of its valid part.
-    Beyond,
+    ProofOfLoss,
 }
 
 /// Recovery's decision about the place where a segment's valid writes end.
@@ -204,25 +207,29 @@ pub(crate) const DECISION_TABLE: &[DecisionRow] = &[
         trailing: &[TrailingBytes::Contradiction],
         next_link: &[
             NextSegmentLink::Absent,
-            NextSegmentLink::Headless,
+            NextSegmentLink::FirstWriteLost,
             NextSegmentLink::Follows,
             NextSegmentLink::Astray,
         ],
-        later_writes: &[LaterWrites::Nothing, LaterWrites::Within, LaterWrites::Beyond],
+        later_writes: &[LaterWrites::Nothing, LaterWrites::NoProofOfLoss, LaterWrites::ProofOfLoss],
         verdict: RecoveryVerdict::Contradiction,
         why: "no crash leaves a sound write in the wrong place or one with impossible contents",
     },
     DecisionRow {
         trailing: LEFT_BY_A_CRASH,
         next_link: &[NextSegmentLink::Follows],
-        later_writes: &[LaterWrites::Nothing, LaterWrites::Within, LaterWrites::Beyond],
+        later_writes: &[LaterWrites::Nothing, LaterWrites::NoProofOfLoss, LaterWrites::ProofOfLoss],
         verdict: RecoveryVerdict::Continue,
         why: "the next segment names this place and checksum as its predecessor",
     },
     DecisionRow {
         trailing: LEFT_BY_A_CRASH,
-        next_link: &[NextSegmentLink::Absent, NextSegmentLink::Headless, NextSegmentLink::Astray],
-        later_writes: &[LaterWrites::Beyond],
+        next_link: &[
+            NextSegmentLink::Absent,
+            NextSegmentLink::FirstWriteLost,
+            NextSegmentLink::Astray,
+        ],
+        later_writes: &[LaterWrites::ProofOfLoss],
         verdict: RecoveryVerdict::Damaged,
         why: "the log was durable here when a later write was made",
     },
@@ -236,27 +243,27 @@ pub(crate) const DECISION_TABLE: &[DecisionRow] = &[
     DecisionRow {
         trailing: &[TrailingBytes::Blank, TrailingBytes::Leftover],
         next_link: &[NextSegmentLink::Absent],
-        later_writes: &[LaterWrites::Within],
+        later_writes: &[LaterWrites::NoProofOfLoss],
         verdict: RecoveryVerdict::Cut,
         why: "a write in flight was lost and a later one was not; neither was acknowledged",
     },
     DecisionRow {
         trailing: &[TrailingBytes::Torn],
         next_link: &[NextSegmentLink::Absent],
-        later_writes: &[LaterWrites::Nothing, LaterWrites::Within],
+        later_writes: &[LaterWrites::Nothing, LaterWrites::NoProofOfLoss],
         verdict: RecoveryVerdict::Cut,
         why: "a write in flight was torn; neither it nor any later one was acknowledged",
     },
     DecisionRow {
         trailing: LEFT_BY_A_CRASH,
-        next_link: &[NextSegmentLink::Headless, NextSegmentLink::Astray],
-        later_writes: &[LaterWrites::Within],
+        next_link: &[NextSegmentLink::FirstWriteLost, NextSegmentLink::Astray],
+        later_writes: &[LaterWrites::NoProofOfLoss],
         verdict: RecoveryVerdict::Cut,
         why: "the next segment was begun while a write before it was in flight, which was lost",
     },
     DecisionRow {
         trailing: LEFT_BY_A_CRASH,
-        next_link: &[NextSegmentLink::Headless, NextSegmentLink::Astray],
+        next_link: &[NextSegmentLink::FirstWriteLost, NextSegmentLink::Astray],
         later_writes: &[LaterWrites::Nothing],
         verdict: RecoveryVerdict::Impossible,
         why: "the next segment's own writes are later writes",
@@ -281,30 +288,32 @@ impl DecisionRow {
 }
 
 impl TailFindings {
-    pub(crate) fn decision_row(self) -> &'static DecisionRow {
-        let row = DECISION_TABLE.iter().find(|row| row.covers(self));
-        row.expect("invariant: the table covers every case, as its test has enumerated")
+    /// The rule that decides from these findings whether the log continues, ends, is cut or is damaged after a valid write.
+    pub(crate) fn recovery_rule(self) -> &'static DecisionRow {
+        DECISION_TABLE
+            .iter()
+            .find(|row| row.covers(self))
+            .expect("invariant: the table covers every case, as its test has enumerated")
     }
 }
 
 /// Collects the findings after the log's last valid write, from which `DECISION_TABLE` tells a torn tail from damage. Also
 /// returns the furthest sync marker there: a later write's record of how far the log was durable.
 pub(crate) fn findings_at_end(scan: &DirectoryScan) -> (TailFindings, Option<SyncMarker>) {
-    let end = scan.end();
-    let tail = scan.log_segments.last();
-    let marker_in_tail = tail.and_then(|tail| tail.marker_after_end);
-    let markers_in_later_segments = scan
-        .later_segments
+    let marker_in_tail = scan.log_segments.last().and_then(|tail| tail.marker_after_end);
+    let markers_after_gap = scan
+        .segments_after_gap
         .iter()
         .flat_map(|segment| [segment.marker_in_valid_writes, segment.marker_after_end]);
-    let marker = markers_in_later_segments.flatten().chain(marker_in_tail).max();
+    let marker = markers_after_gap.flatten().chain(marker_in_tail).max();
     let findings = TailFindings {
+        // The kind of bytes after that write, and whether the next segment links to it.
         trailing: scan.trailing(),
         next_link: scan.next_link,
         later_writes: match marker {
             None => LaterWrites::Nothing,
-            Some(marker) if marker.durable_end > end => LaterWrites::Beyond,
-            Some(_) => LaterWrites::Within,
+            Some(marker) if marker.durable_end > scan.end() => LaterWrites::ProofOfLoss,
+            Some(_) => LaterWrites::NoProofOfLoss,
         },
     };
     (findings, marker)
@@ -373,15 +382,17 @@ pub(crate) async fn examine<D: ReadDisk>(
     known_end: KnownEnd,
 ) -> Result<(DirectoryScan, Vec<String>), OpenError> {
     let scan = scan(disk).await?;
+    // `marker` is the furthest position that a write after the end of the valid log records as durable.
     let (findings, marker) = findings_at_end(&scan);
     let mut warnings = Vec::new();
-    match findings.decision_row().verdict {
+    match findings.recovery_rule().verdict {
         RecoveryVerdict::Continue | RecoveryVerdict::End => {}
         RecoveryVerdict::Cut => {
             let LogDamage { file, offset, found, .. } = damage_at_end(disk, &scan, None);
             RarePath::TornTail.mark_if(findings.trailing == TrailingBytes::Torn);
-            RarePath::WriteAfterLostWrite.mark_if(findings.later_writes == LaterWrites::Within);
-            let why = findings.decision_row().why;
+            RarePath::WriteAfterLostWrite
+                .mark_if(findings.later_writes == LaterWrites::NoProofOfLoss);
+            let why = findings.recovery_rule().why;
             warnings.push(format!("{file}: cut at offset {offset}: found {found}: {why}"));
         }
         // A copy of a running member may lack the end of a segment that was still being written. That is no damage.
@@ -390,10 +401,12 @@ pub(crate) async fn examine<D: ReadDisk>(
         {
             warnings.push(live_copy_warning(disk, &scan));
         }
+        // A write that was durable is lost, as `marker` proves.
         RecoveryVerdict::Damaged => {
             RarePath::DamagedLog.mark();
             return Err(damage_at_end(disk, &scan, marker).into());
         }
+        // A write has valid checksums but cannot belong here, or (`Impossible`) recovery has a bug.
         RecoveryVerdict::Contradiction | RecoveryVerdict::Impossible => {
             return Err(damage_at_end(disk, &scan, None).into());
         }
@@ -452,9 +465,10 @@ pub(crate) fn check_end<D: ReadDisk>(
 /// Describes the bytes after the last valid write of `tail`, and the link of the next segment that does not continue it.
 fn describe_end(scan: &DirectoryScan, tail: &SegmentScan) -> String {
     let mut found = format!("{} ({})", tail.trailing.kind, tail.trailing.description);
+    // If no segment is part of the valid log, there is no end to compare a link with.
     if !scan.log_segments.is_empty()
         && let Some((id, link)) =
-            scan.later_segments.iter().find_map(|other| Some((other.id(), other.link?)))
+            scan.segments_after_gap.iter().find_map(|other| Some((other.id(), other.link?)))
     {
         found += &format!(
             ", and segment {id} which follows checksum {:08x} at {} instead of {:08x} at {}",
@@ -482,11 +496,10 @@ fn damage_at_end<D: ReadDisk>(
     };
     // Name the segment in which the valid log ends, or the next one if that has lost its first write.
     let segment = match scan.next_link {
-        NextSegmentLink::Headless => scan.later_segments.first(),
-        _ => scan.log_segments.last().or(scan.later_segments.first()),
+        NextSegmentLink::FirstWriteLost => scan.segments_after_gap.first(),
+        _ => scan.log_segments.last().or(scan.segments_after_gap.first()),
     };
-    let segment =
-        segment.expect("invariant: by the table, a directory without writes is a sound log");
+    let segment = segment.expect("invariant: a log without segments is neither cut nor damaged");
     let file = disk.path(&segment::segment_name(segment.id()));
     LogDamage { file, offset: segment.end().into(), found: describe_end(scan, segment), expected }
 }
@@ -514,7 +527,7 @@ pub(crate) async fn repair<D: Disk>(
     for segment in scan.log_segments.iter().filter(|segment| segment.id() >= first_to_sync) {
         sync_file(disk, &segment::segment_name(segment.id())).await?;
     }
-    for segment in &scan.later_segments {
+    for segment in &scan.segments_after_gap {
         segment::retire(disk, segment.id(), Disposal::Remove).await?;
     }
     for name in &scan.unused_files {

@@ -25,10 +25,12 @@ pub struct Fragment {
 }
 
 impl Fragment {
+    /// The index of the last entry. Without entries it is `base`, the index before the first one.
     pub fn last(&self) -> u64 {
         self.base + self.entries.len() as u64
     }
 
+    /// The payload of the entry `index`, if the fragment has it. Its first entry has the index `base + 1`.
     pub fn get(&self, index: u64) -> Option<&[u8]> {
         self.entries.get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?).map(|it| &it[..])
     }
@@ -129,6 +131,7 @@ impl SalvageScan {
     /// Replays a frame of a valid write. A write that does not continue the last fragment begins a new one.
     fn add_frame(&mut self, frame: &Frame<'_>) {
         let last_index = self.fragments.last().map(Fragment::last);
+        // A write's first frame, of the kind `Write`, has the index of the log's last entry before that write.
         let continues_fragment =
             frame.previous_crc == self.last_crc && last_index == Some(frame.index);
         if frame.kind == FrameKind::Write && !continues_fragment {

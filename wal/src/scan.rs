@@ -94,6 +94,7 @@ pub(crate) struct SegmentScan {
     pub(crate) trailing: SegmentFlaw,
     /// The highest sync marker (the position up to which the WAL was durable) before the segment's first invalid write.
     pub(crate) marker_in_valid_writes: Option<SyncMarker>,
+    /// The highest sync marker that was found after the segment's last valid write.
     pub(crate) marker_after_end: Option<SyncMarker>,
     /// The highest index of any entry in the segment, replaced later or not. Set when recovery replays the segment.
     pub(crate) highest_index: u64,
@@ -245,10 +246,13 @@ impl SegmentFlaw {
 
 type ScanResult<T> = Result<T, SegmentFlaw>;
 
+/// The flaw of a write that is incomplete or fails verification, as a crash can leave it.
 fn torn(fault: FrameFault) -> SegmentFlaw {
     SegmentFlaw::new(TrailingBytes::Torn, fault)
 }
 
+/// The flaw of a write that has valid checksums, but does not continue the earlier writes or has impossible contents. No crash
+/// explains that, so recovery refuses the log.
 fn contradiction(fault: FrameFault) -> SegmentFlaw {
     SegmentFlaw::new(TrailingBytes::Contradiction, fault)
 }
@@ -273,6 +277,7 @@ fn next_write(rest: &[u8], scanned: &SegmentScan) -> ScanResult<DecodedWrite> {
         .get(..head.bytes as usize)
         .ok_or_else(|| torn(FrameFault::Short { need: head.bytes as usize, have: rest.len() }))?;
     let frames = decode_frames(encoded_write, header).map_err(torn)?;
+    // Each write records how far the log was durable when it was encoded (its sync marker). That cannot be after its own start.
     if head.durable_end > scanned.end_position() {
         return Err(contradiction(FrameFault::Structure("a write whose sync marker is after it")));
     }

@@ -231,6 +231,7 @@ async fn make_segment_of<D: Disk>(
     let (record, rest) = header_area.as_mut().split_at_mut(format::SEGMENT_HEADER_BYTES);
     record.copy_from_slice(&header.encode());
     rest.fill(0);
+    // No sync is needed: writes to a file from `Disk::open` are durable when they return.
     write_all(disk, name, &file, 0, header_area).await?;
     disk.rename(name, final_name).await.map_err(file_error(disk, "rename", name))?;
     disk.sync_directory().await.map_err(file_error(disk, "sync the directory of", final_name))?;

@@ -110,7 +110,7 @@ async fn exercise(path: &Path) -> Recovered {
     log.check().await.expect("sound");
     log.close().await.expect("closes");
     let disk = RealDisk::open(path, Calls).await.expect("opens the directory");
-    let LogSummary { last, .. } = Offline::open(disk).await.expect("sound").checked();
+    let LogSummary { last, .. } = Offline::open(disk).await.expect("sound").summary();
     assert_eq!(last, 599);
 
     let (mut log, again) = open(path).await;

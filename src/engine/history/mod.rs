@@ -116,7 +116,8 @@ impl History {
         }
     }
 
-    /// The lengths of the keys of all records that no compaction has removed.
+    /// The total length of the keys of all records that no compaction has removed. `kept_bytes` counts these records
+    /// (`kept_record_bytes`) plus their index entries, each of which is a key and a fixed overhead.
     pub(crate) fn key_bytes(&self) -> u64 {
         self.kept_bytes
             .saturating_sub(self.kept_record_bytes + self.kept_records * INDEX_ENTRY_OVERHEAD_BYTES)
@@ -142,6 +143,8 @@ impl History {
         );
     }
 
+    /// All segments, the oldest first: those that writes no longer change (`frozen`), then those that may still be joined with
+    /// new records (`recent`). The write buffer is not included.
     pub(crate) fn parts(&self) -> impl DoubleEndedIterator<Item = &HistoryPart> {
         self.frozen.iter().chain(&self.recent)
     }
@@ -257,8 +260,8 @@ impl History {
         );
     }
 
-    /// The records of segment `number`. The numbers count the frozen segments, the recent ones, and then the write buffer unless
-    /// it is empty. `None` after these.
+    /// The records of segment `number`, counted from the oldest: the segments that writes no longer change (`frozen`), those that
+    /// may still be joined with new records (`recent`), and the write buffer unless it is empty. `None` after these.
     #[inline(always)]
     fn segment_at(&self, number: usize) -> Option<Records<'_>> {
         let buffer_number = self.frozen.len() + self.recent.len();

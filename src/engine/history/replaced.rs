@@ -9,12 +9,12 @@ use crate::damage::Checked;
 /// Number of old key versions that are looked up in the history together, so that their CPU cache misses overlap.
 const VERSIONS_PER_BATCH: usize = 32;
 
-/// The set of key versions up to revision `versions_until` that were overwritten or deleted up to revision `changes_until`. It
-/// takes a bit for each record of the history, and is valid for one snapshot only.
+/// The set of key versions that were written up to revision `written_until`, and overwritten or deleted up to revision
+/// `replaced_until`. It takes a bit for each record of the history, and is valid for one snapshot only.
 #[derive(Debug)]
 pub struct ReplacedVersions {
-    versions_until: Revision,
-    changes_until: Revision,
+    written_until: Revision,
+    replaced_until: Revision,
     /// The change at which `collect` resumes its scan of the history. `None` once the scan is complete.
     resume_at: Option<ChangeId>,
     /// For each history segment, a bitmap of the records that later changes have replaced. Empty until one of its bits is set.
@@ -22,14 +22,20 @@ pub struct ReplacedVersions {
 }
 
 impl ReplacedVersions {
-    /// An empty set of replaced key versions, which `collect` fills. `changes_until` must not be before the compacted revision.
-    pub fn new(versions_until: Revision, changes_until: Revision) -> Self {
-        let resume_at = Some(ChangeId::default());
-        Self { versions_until, changes_until, resume_at, bitmaps: Vec::new() }
+    /// An empty set. `collect` fills it with the key versions that were written at or before `written_until`, and overwritten or
+    /// deleted at or before `replaced_until`. The latter must not be before the compacted revision.
+    pub fn new(written_until: Revision, replaced_until: Revision) -> Self {
+        Self {
+            written_until,
+            replaced_until,
+            resume_at: Some(ChangeId::default()),
+            bitmaps: Vec::new(),
+        }
     }
 
-    /// Scans `history` for overwritten or deleted key versions until `budget_bytes` are spent. Returns true at the scan's end.
-    /// `visit` gets each scanned change, and returns what it takes from the budget.
+    /// Scans `history` for the key versions that were written up to `written_until`, and overwritten or deleted up to
+    /// `replaced_until`. Pauses when `budget_bytes` are spent, and returns true at the scan's end. `visit` gets each scanned
+    /// change, and returns what it takes from the budget.
     pub(crate) fn collect(
         &mut self,
         history: &History,
@@ -42,14 +48,14 @@ impl ReplacedVersions {
             history.changes(resume_at.max(ChangeId::first_of(history.compacted_before)))?;
         let mut paused_at = None;
         let mut batch = Vec::with_capacity(VERSIONS_PER_BATCH);
-        while let Some(id) = changes.peek()?.filter(|id| id.revision <= self.changes_until) {
+        while let Some(id) = changes.peek()?.filter(|id| id.revision <= self.replaced_until) {
             if *budget_bytes == 0 {
                 paused_at = Some(id);
                 break;
             }
             let change = changes.try_next()?.expect("invariant: it was peeked");
             *budget_bytes = budget_bytes.saturating_sub(visit(&change));
-            if let Some(id) = change.previous.filter(|id| id.revision <= self.versions_until) {
+            if let Some(id) = change.previous.filter(|id| id.revision <= self.written_until) {
                 // The replaced versions are looked up in batches, after this prefetch, so that their CPU cache misses overlap.
                 history.prefetch_slot(id);
                 batch.push(id);

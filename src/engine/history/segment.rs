@@ -193,6 +193,7 @@ impl<'a> Records<'a> {
         })
     }
 
+    /// The change id of record `index`. Only a damaged file has a revision that saturates.
     #[inline(always)]
     pub(crate) fn id(&self, index: usize) -> Checked<ChangeId> {
         let RecordSlot { revision_distance, sub, .. } = self.slot(index)?;
@@ -330,6 +331,7 @@ impl Segment {
         let first = ChangeId::first_of(first_revision);
         let mut segment =
             Self { blob, record_count: count as usize, first_id: first, last_id: first };
+        // Pass no bitmap of compacted records: the first and the last id count even if they are compacted.
         let records = segment.records(None);
         let first = records.id(0)?;
         let last = records.id(records.len() - 1)?;
@@ -356,13 +358,12 @@ impl Segment {
         let body =
             self.blob.read_unverified(0..footer_offset).expect("invariant: it is within the body");
         let (data, slots) = body.split_at(footer_offset - self.record_count * SLOT_BYTES);
-        let file = self.blob.file_id().map(|_| &self.blob);
         Records {
             first_revision: self.first_id.revision,
             last_id: self.last_id,
             data,
             slots: slots.as_chunks().0,
-            file,
+            file: self.blob.file_id().map(|_| &self.blob),
             dead,
         }
     }

@@ -12,11 +12,14 @@ use crate::damage::Checked;
 use crate::run::filter::KeyHash;
 use crate::run::{IndexEntry, Residence, Run, descend, newest_entries};
 
+/// Space that is reserved for the payload of each looked-up entry.
+const ESTIMATED_PAYLOAD_BYTES: usize = 16;
+
 /// The newest index entries of some keys, looked up in advance. A later write of such a key searches only the changes since then.
 pub struct CachedLookUps {
     pub(super) index_identity: Arc<()>,
     /// These cached look-ups may lack the changes from this revision on, so the index must still be searched for those.
-    pub(super) since_revision: Revision,
+    pub(super) stale_from: Revision,
     hashes: Vec<KeyHash>,
     keys: Vec<CachedKey>,
     /// The looked-up keys, concatenated, each followed by the payload of its index entry.
@@ -34,19 +37,20 @@ struct CachedKey {
 #[derive(Default)]
 pub(super) struct CachedEntry<'a> {
     /// Runs with changes from this revision on may have a newer entry.
-    pub(super) since_revision: Revision,
+    pub(super) stale_from: Revision,
     /// The key's newest entry at the look-up. `None` if it had no entry.
     pub(super) entry: Option<IndexEntry<'a>>,
 }
 
 impl fmt::Debug for CachedLookUps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Found").field("since", &self.since_revision).finish_non_exhaustive()
+        f.debug_struct("Found").field("since", &self.stale_from).finish_non_exhaustive()
     }
 }
 
 impl CachedLookUps {
-    /// The cached result of looking up `key`. `None` if it was not looked up.
+    /// The cached result of looking up `key`. `None` if it was not looked up. The result may lack the changes from the revision
+    /// `stale_from` on.
     #[inline]
     pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Option<CachedEntry<'_>> {
         let cached = &self.keys[self.hashes.iter().position(|other| *other == hash)?];
@@ -57,7 +61,7 @@ impl CachedLookUps {
         }
         let payload = &self.keys_and_payloads[cached.key_range.end..cached.payload_end];
         let entry = cached.entry.map(|entry| IndexEntry { key: cached_key, payload, ..entry });
-        Some(CachedEntry { since_revision: self.since_revision, entry })
+        Some(CachedEntry { stale_from: self.stale_from, entry })
     }
 
     /// Looks up a few dozen keys in an index's `runs`, to speed up later writes of them. `index_identity` identifies that index.
@@ -68,9 +72,12 @@ impl CachedLookUps {
         keys: impl Iterator<Item = &'a [u8]>,
         residence: Residence,
     ) -> Checked<Self> {
+        // Each descent has a key, its hash, and the B-tree leaf in which the search for it begins.
         let descents = descend(runs, keys, residence)?;
-        let mut keys_and_payloads =
-            Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());
+        // The result outlives `runs`, so it copies each key and its entry's payload, the metadata of the key's version.
+        let mut keys_and_payloads = Vec::with_capacity(
+            descents.iter().map(|it| it.key.len() + ESTIMATED_PAYLOAD_BYTES).sum(),
+        );
         let mut keys = Vec::with_capacity(descents.len());
         newest_entries(&descents, residence, |key, entry| {
             let begin = keys_and_payloads.len();
@@ -89,7 +96,7 @@ impl CachedLookUps {
         Ok(Self {
             index_identity: Arc::clone(index_identity),
             // A later write still searches the runs that have changes from this revision on.
-            since_revision: runs.last().map_or(Revision(0), |run| run.footer.newest_revision),
+            stale_from: runs.last().map_or(Revision(0), |run| run.footer.newest_revision),
             hashes: descents.iter().map(|it| it.hash).collect(),
             keys,
             keys_and_payloads,

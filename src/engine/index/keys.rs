@@ -87,6 +87,7 @@ impl<'a> KeyCursor<'a> {
     #[inline]
     pub fn try_next(&mut self) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
         let Some((key, mut cursor_index)) = self.queue.sorted.pop() else { return Ok(None) };
+        // `next_live` searches this run for the end of a long stretch of deleted keys.
         self.last_run = self.queue.cursors[cursor_index].run;
         // Several runs may have the key, and come newest first. Take the first entry up to `until`, and move all past the key.
         let mut visible_entry = None;

@@ -42,7 +42,7 @@ impl Index {
     /// revision `compacted_before`: a key may have been deleted since, and a merge may have dropped its tombstone.
     pub(crate) fn cache_look_ups(&mut self, look_ups: CachedLookUps, compacted_before: Revision) {
         let is_valid = Arc::ptr_eq(&look_ups.index_identity, &self.identity)
-            && compacted_before <= look_ups.since_revision;
+            && compacted_before <= look_ups.stale_from;
         self.cached_look_ups = if is_valid { Some(look_ups) } else { None };
     }
 
@@ -77,6 +77,7 @@ impl Index {
         );
     }
 
+    /// The write buffer, whose entries are in no run yet, as a B-tree leaf. So the same code searches and merges both.
     fn buffer_as_leaf(&self) -> RunNode<'_> {
         RunNode::leaf_over(&self.buffer_slots, &self.buffer_cells)
     }
@@ -114,7 +115,9 @@ impl Index {
         Ok((entry, position))
     }
 
-    /// The newest entry of `key` in the runs, at or before the change `until`. A cached look-up spares the search of older runs.
+    /// The newest entry of `key` in the runs, at or before the change `until`. A cached look-up has only the key's newest entry,
+    /// so it serves no read of the past. With one, only the runs that have changes from its revision `stale_from` on are
+    /// searched.
     #[inline]
     fn find_in_runs(&self, key: &[u8], until: ChangeId) -> Checked<Option<IndexEntry<'_>>> {
         let hash = KeyHash::of(key);
@@ -122,12 +125,12 @@ impl Index {
             Some(look_ups) if until == ChangeId::MAX => look_ups.get(key, hash).unwrap_or_default(),
             _ => CachedEntry::default(),
         };
-        // Without a cached look-up, `since_revision` is 0, and all runs are searched.
+        // Without a cached look-up, `stale_from` is 0, and all runs are searched.
         let runs = self
             .runs
             .iter()
             .rev()
-            .take_while(|run| run.footer.newest_revision >= cached.since_revision);
+            .take_while(|run| run.footer.newest_revision >= cached.stale_from);
         Ok(find_newest(runs, key, hash, until)?.or(cached.entry))
     }
 

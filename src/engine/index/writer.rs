@@ -19,6 +19,8 @@ use crate::sizes::EngineSizes;
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Bytes that each incremental merge of index runs reads per byte added to the index.
 const MERGE_BYTES_PER_NEW_BYTE: usize = 4;
+/// Approximate size of a small run without its entries and their offsets.
+const RUN_OVERHEAD_BYTES: usize = 128;
 /// Minimum number of sorted runs of the index that are merged into one.
 const MERGED_RUNS_MIN: usize = 4;
 
@@ -53,6 +55,7 @@ impl MemoryMerges {
         *self = Self { unfinished: Vec::new(), last_frozen_run: index.runs.last().cloned() };
     }
 
+    /// Lets merges in memory take the runs again that were reserved (frozen) for a checkpoint. Call it when that has ended.
     pub(crate) fn unfreeze(&mut self) {
         self.last_frozen_run = None;
     }
@@ -95,8 +98,10 @@ impl Index {
         }
         self.advance_merges(merges, sizes);
         // Estimate the size of the buffer as a run, and let it count as the newest run in the choice of the runs to merge.
-        let buffer_run_bytes = (self.buffer_cells.len() + 4 * self.buffer_slots.len() + 128) as u64;
-        let run_bytes = self.unclaimed_runs(merges).iter().map(|run| run.blob.stored_bytes());
+        let buffer_run_bytes = (self.buffer_cells.len()
+            + self.buffer_slots.as_flattened().len()
+            + RUN_OVERHEAD_BYTES) as u64;
+        let run_bytes = self.runs_free_to_merge(merges).iter().map(|run| run.blob.stored_bytes());
         let first_to_merge = self.runs.len()
             - run_count_to_merge(run_bytes.chain([buffer_run_bytes])).saturating_sub(1);
         let bytes_to_merge = total_bytes(&self.runs[first_to_merge..]);
@@ -142,7 +147,7 @@ impl Index {
     }
 
     /// The newest runs, which a merge in memory may take. Earlier ones are in files, or are taken by a merge or a checkpoint.
-    fn unclaimed_runs(&self, merges: &MemoryMerges) -> &[Arc<Run>] {
+    fn runs_free_to_merge(&self, merges: &MemoryMerges) -> &[Arc<Run>] {
         let last_merged = merges.unfinished.last().and_then(|(merge, _)| merge.inputs.last());
         let last_claimed = last_merged
             .or(merges.last_frozen_run.as_ref())

@@ -13,8 +13,11 @@ use crate::map::prefetch_lines;
 
 /// A leaf is ended early and padded if at most this many bytes of its page are left.
 const PADDING_BYTES_MAX: usize = 256;
+/// A leaf's next entry is expected to be at most this much larger than the previous one.
+const ENTRY_MARGIN_BYTES: usize = 16;
 
-/// Where a leaf that begins at `offset` should end. Most leaves are one page, so a look-up reads one page from the disk.
+/// Where a leaf that begins at `offset` should end: at the first page boundary that gives it at least half a page. Most leaves
+/// are one page, so a look-up reads one page from the disk.
 #[inline]
 pub(super) fn leaf_end(offset: usize) -> usize {
     (offset + PAGE_BYTES / 2).next_multiple_of(PAGE_BYTES)
@@ -26,6 +29,7 @@ fn shortest_separator<'a>(previous_key: Option<&[u8]>, first: IndexEntry<'a>) ->
     let key_bytes =
         previous_key.map_or(0, |previous| common_prefix_length(previous, first.key) + 1);
     match first.key.get(..key_bytes) {
+        // A key's entries are sorted newest first, so the highest id sorts before all of them.
         Some(key) => IndexEntry { key, id: ChangeId::MAX, ..first },
         None => first,
     }
@@ -101,8 +105,10 @@ impl RunBuilder {
             self.pending_hashes.push(hash);
         }
         let leaf_target_bytes = leaf_end(footer.nodes_end as usize) - footer.nodes_end as usize;
-        // Estimate the next entry's size from the entry just added, to end the leaf before it overflows its page.
-        let next_entry_bytes = (node.bytes() - node_bytes_before + 16).min(PADDING_BYTES_MAX);
+        // Estimate the next entry's size from the entry just added, to end the leaf before it overflows its page. The rest of the
+        // page becomes padding, so the cap bounds the wasted space.
+        let next_entry_bytes =
+            (node.bytes() - node_bytes_before + ENTRY_MARGIN_BYTES).min(PADDING_BYTES_MAX);
         if node.bytes() + next_entry_bytes > leaf_target_bytes {
             node.pad(leaf_target_bytes.max(node.bytes()));
             self.end_node(0, out);
@@ -131,13 +137,15 @@ impl RunBuilder {
         parent_totals.prefix_sum += totals.prefix_sum;
         parent_totals.oldest_revision = parent_totals.oldest_revision.min(totals.oldest_revision);
         parent_totals.newest_revision = parent_totals.newest_revision.max(totals.newest_revision);
-        let mut payload = Vec::with_capacity(32);
-        let prefix_sum = parent_totals.prefix_sum.cast_unsigned();
+        // The cell has the keys created minus the keys deleted in this node and its earlier siblings (`prefix_sum`), so one
+        // subtraction counts a range of siblings. Its revisions are those of this node alone: they tell whether a count at an old
+        // revision must read the node.
+        let mut payload = Vec::with_capacity(size_of::<ChildPointer>());
         put_numbers(
             &mut payload,
             &[
                 self.footer.nodes_end,
-                prefix_sum,
+                parent_totals.prefix_sum.cast_unsigned(),
                 encode_revision(totals.oldest_revision),
                 encode_revision(totals.newest_revision),
             ],

@@ -164,7 +164,7 @@ impl<'a> RunCursor<'a> {
                 return Ok(());
             }
         }
-        // `key` followed by a zero byte is the smallest key after it.
+        // `key` followed by a zero byte is the smallest key after it. Within a key, the highest change id sorts first.
         self.seek(&[key, &[0]].concat(), ChangeId::MAX)
     }
 }

@@ -31,14 +31,17 @@ impl KeyHash {
         (((self.0 >> 32) * (bytes / BLOCK_BYTES) as u64) >> 32) as usize * BLOCK_BYTES
     }
 
+    /// The key's mask for each of the eight 32-bit words of a Bloom filter block. A mask has one bit set, whose position is the
+    /// top 5 bits of a product of the hash.
     #[inline]
-    fn bits(self) -> [u32; 8] {
+    fn word_masks(self) -> [u32; 8] {
         MULTIPLIERS.map(|multiplier| 1 << ((self.0 as u32).wrapping_mul(multiplier) >> 27))
     }
 
+    /// Whether the Bloom filter's `block` has the key's bit set in each of its words. If not, the key was never added.
     #[inline]
-    pub(super) fn is_in(self, block: &[u8]) -> bool {
-        let words = block.as_chunks().0.iter().zip(self.bits());
+    pub(super) fn may_be_in(self, block: &[u8]) -> bool {
+        let words = block.as_chunks().0.iter().zip(self.word_masks());
         words.fold(0, |missing, (word, bit)| missing | bit & !u32::from_le_bytes(*word)) == 0
     }
 
@@ -47,7 +50,7 @@ impl KeyHash {
     pub(super) fn add_to(self, filter: &mut [u8]) {
         let block_offset = self.block_offset(filter.len());
         let words = filter[block_offset..block_offset + BLOCK_BYTES].as_chunks_mut().0;
-        for (word, bit) in words.iter_mut().zip(self.bits()) {
+        for (word, bit) in words.iter_mut().zip(self.word_masks()) {
             *word = (u32::from_le_bytes(*word) | bit).to_le_bytes();
         }
     }
@@ -70,7 +73,7 @@ mod tests {
         for number in 0..keys {
             hash(number).add_to(&mut filter);
         }
-        let passes = |hash: KeyHash| hash.is_in(&filter[hash.block_offset(filter.len())..]);
+        let passes = |hash: KeyHash| hash.may_be_in(&filter[hash.block_offset(filter.len())..]);
         assert!((0..keys).map(hash).all(passes));
         let false_positives = (keys..2 * keys).filter(|number| passes(hash(*number))).count();
         assert!(false_positives < 100, "{false_positives}");

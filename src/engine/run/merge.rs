@@ -116,10 +116,11 @@ impl Run {
         while let Some(entry) = cursor.entry {
             let is_in_order =
                 previous.is_none_or(|previous| previous.compare_with(entry.key, entry.id).is_lt());
-            // Also refuse a revision so high that adding to it could overflow.
+            // A stored revision that is out of range is decoded as `Revision::MAX`, which no change has.
             if !is_in_order || entry.id.revision == Revision::MAX {
                 return Err(self.blob.damage(cursor.leaf_offset, "an entry is out of order"));
             }
+            // Pass no encoded bytes, so that the builder encodes the entry anew.
             builder.push(&entry, None, &mut rebuilt);
             if !rebuilt.is_empty() {
                 compared_bytes = self.expect_bytes(compared_bytes, &rebuilt)?;

@@ -232,7 +232,7 @@ impl Run {
     pub(crate) fn may_have(&self, hash: KeyHash) -> Checked<bool> {
         let block_offset = self.filter_block_offset(hash);
         Ok(self.footer.filter_bytes == 0
-            || hash.is_in(self.blob.read(block_offset..block_offset + filter::BLOCK_BYTES)?))
+            || hash.may_be_in(self.blob.read(block_offset..block_offset + filter::BLOCK_BYTES)?))
     }
 
     /// The run's last entry before a search bound. `count_before_bound` returns how many of a B-tree node's cells are before that

@@ -14,6 +14,8 @@ use crate::map::prefetch_lines;
 pub(super) const BRANCH_BYTES: usize = 4096;
 pub(super) const HEADER_BYTES: usize = 8;
 const SLOT_BYTES: usize = 4;
+/// Cache lines to prefetch where a search probably ends. They hold a few typical cells.
+const PREFETCHED_CELL_LINES: usize = 4;
 
 const IS_BRANCH: u8 = 1;
 /// Node flag: each slot is a 32-bit offset, instead of a 16-bit offset and two bytes of the key.
@@ -113,8 +115,7 @@ impl<'a> RunNode<'a> {
             return None;
         }
         let (slots, cells) = rest.split_at_checked(count * SLOT_BYTES)?;
-        let slots = slots.as_chunks().0;
-        Some(Self { slots, cells, flags, prefix_bytes, blob })
+        Some(Self { slots: slots.as_chunks().0, cells, flags, prefix_bytes, blob })
     }
 
     /// A leaf over the encoded entries in `cells`. `slots` has their 32-bit offsets in sorted order.
@@ -131,8 +132,10 @@ impl<'a> RunNode<'a> {
         self.slots.len()
     }
 
+    /// The offset of the encoded entry `index` in `cells`. Unless the slots are wide, their upper 16 bits have two bytes of the
+    /// key, which speed up searches.
     #[inline(always)]
-    fn offset(&self, index: usize) -> usize {
+    fn cell_offset(&self, index: usize) -> usize {
         let slot = u32::from_le_bytes(self.slots[index]);
         (if self.flags & IS_WIDE == 0 { slot & 0xffff } else { slot }) as usize
     }
@@ -140,7 +143,7 @@ impl<'a> RunNode<'a> {
     /// Decodes the node's entry `index`, and returns it with its encoded bytes.
     #[inline(always)]
     pub(super) fn cell(&self, index: usize) -> Checked<(IndexEntry<'a>, &'a [u8])> {
-        let bytes = self.cells.get(self.offset(index)..).unwrap_or_default();
+        let bytes = self.cells.get(self.cell_offset(index)..).unwrap_or_default();
         let mut input = ByteReader { unread: bytes };
         match IndexEntry::decode(&mut input) {
             // The bytes that were read are the entry.
@@ -174,7 +177,7 @@ impl<'a> RunNode<'a> {
     /// 1 if entry `index` creates a key, -1 if it deletes one, else 0. Reads only the entry's first byte.
     #[inline]
     pub(super) fn live_key_delta(&self, index: usize) -> Checked<i64> {
-        let tag = u64::from(*self.cells.get(self.offset(index)).ok_or_else(|| self.damage())?);
+        let tag = u64::from(*self.cells.get(self.cell_offset(index)).ok_or_else(|| self.damage())?);
         Ok(i64::from(tag & IS_LIVE != 0) - i64::from(tag & WAS_LIVE != 0))
     }
 
@@ -190,11 +193,13 @@ impl<'a> RunNode<'a> {
         Ok(self.search(key, id, Ordering::is_le)?.saturating_sub(1))
     }
 
-    /// Prefetches the cells at which a search for `key` probably ends. Reads only the slot array, to avoid cache misses.
+    /// Prefetches the encoded entries (cells) at which a search for `key` probably ends. To avoid cache misses, it compares only
+    /// the two bytes of each key (hint) that the slot array has.
     #[inline]
     pub(super) fn prefetch_near(&self, key: &[u8]) {
-        let offset = self.offset(self.positions_with_hint_of(key).start.saturating_sub(1));
-        prefetch_lines(self.cells.get(offset..).unwrap_or_default(), 4);
+        // Begin one entry earlier: in a branch, a search follows the last entry that is not after `key`.
+        let offset = self.cell_offset(self.positions_with_hint_of(key).start.saturating_sub(1));
+        prefetch_lines(self.cells.get(offset..).unwrap_or_default(), PREFETCHED_CELL_LINES);
     }
 
     /// Narrows a search to the positions whose hint matches that of `key`. A hint is the two bytes of a key after the node's

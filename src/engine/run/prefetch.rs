@@ -54,10 +54,16 @@ pub(crate) struct Descent<'r, 'k> {
 }
 
 impl<'r> Descent<'r, '_> {
+    /// The run that `node_offset` points into: the newest one whose Bloom filter matches the key. `None` if no filter does.
+    #[inline]
+    fn current_run(&self) -> Option<&'r Arc<Run>> {
+        self.candidate_runs.last()
+    }
+
     /// Prefetches into the CPU's cache the entries of the current B-tree node at which the search for the key probably ends.
     #[inline]
     fn prefetch_cells(&self) -> Checked<()> {
-        if let Some(run) = self.candidate_runs.last() {
+        if let Some(run) = self.current_run() {
             let (node, _) = run.node(self.node_offset)?;
             node.prefetch_near(self.key);
         }
@@ -67,8 +73,7 @@ impl<'r> Descent<'r, '_> {
     /// Moves the look-up one level down the B-tree, and prefetches the child from memory or from the disk, as `residence` says.
     #[inline]
     fn step_down(&mut self, residence: Residence) -> Checked<()> {
-        let run =
-            self.candidate_runs.last().expect("invariant: a descent with levels left is in a run");
+        let run = self.current_run().expect("invariant: a descent with levels left is in a run");
         let offset = run.child_offset(self.node_offset, self.key, ChangeId::MAX)?;
         self.node_offset = offset;
         self.levels_left -= 1;
@@ -91,7 +96,7 @@ impl<'r> Descent<'r, '_> {
     /// `CACHE_ONE_LEAF_IN` uncached leaves, which is read into the page cache instead, so that frequently used leaves become
     /// cached.
     fn direct_read_if_uncached(&self) -> Option<DirectRead<'r>> {
-        let blob = &self.candidate_runs.last()?.blob;
+        let blob = &self.current_run()?.blob;
         let leaf_range = self.node_offset..leaf_end(self.node_offset);
         let read = blob.direct_read_if_uncached(&leaf_range)?;
         UNCACHED_LEAF_COUNT.set((UNCACHED_LEAF_COUNT.get() + 1) % CACHE_ONE_LEAF_IN);
@@ -104,14 +109,15 @@ impl<'r> Descent<'r, '_> {
 
     /// Parses an index leaf from a copy of its pages. `None` if that is short or damaged: then the mapped file is read.
     fn parse_leaf_copy<'c>(&self, copy: &'c [u8]) -> Option<RunNode<'c>> {
-        let blob = &self.candidate_runs.last()?.blob;
+        let blob = &self.current_run()?.blob;
         let offset_in_page = self.node_offset % PAGE_BYTES;
         let mut pages =
             (self.node_offset - offset_in_page..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
         if !pages.all(|(page_offset, page)| blob.is_page_intact(page_offset, page)) {
             return None;
         }
-        let leaf = &copy[offset_in_page..];
+        let leaf = copy.get(offset_in_page..)?;
+        // A verified copy cannot change, so the node needs no file to name in a report of damage.
         RunNode::parse(None, leaf.get(..RunNode::length(leaf))?)
     }
 
@@ -121,8 +127,8 @@ impl<'r> Descent<'r, '_> {
     where
         'r: 'c,
     {
-        // The last candidate is the newest run whose Bloom filter matches the key. The descent has reached a leaf of it.
-        let Some(run) = self.candidate_runs.last() else { return Ok(None) };
+        // The current run is the last candidate: the newest whose Bloom filter matches the key.
+        let Some(run) = self.current_run() else { return Ok(None) };
         let leaf = match copy.and_then(|it| self.parse_leaf_copy(it)) {
             Some(leaf) => leaf,
             None => run.node(self.node_offset)?.0,

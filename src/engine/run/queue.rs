@@ -34,6 +34,7 @@ impl<'a> RunQueue<'a> {
     pub(crate) fn seek(&mut self, from: &[u8]) -> Checked<()> {
         self.sorted.clear();
         for cursor_index in 0..self.cursors.len() {
+            // A key's entries are sorted newest first, so the highest id leads to the first of them.
             self.cursors[cursor_index].seek(from, ChangeId::MAX)?;
             self.enqueue(cursor_index, Direction::Ascending);
         }

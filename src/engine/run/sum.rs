@@ -43,9 +43,9 @@ impl LiveKeyCounter<'_> {
     /// Adds to `live_keys` the keys that `leaf` creates within `bounds` up to the change `until`, minus those that it deletes.
     /// Charges all of the leaf's entries to `budget_entries`.
     pub(crate) fn add_leaf(&mut self, leaf: &RunNode<'_>, bounds: KeyBounds<'_>) -> Checked<()> {
-        let KeyBounds { from, to } = bounds;
-        let first = from.map_or(Ok(0), |from| leaf.count_before(from, ChangeId::MAX))?;
-        let end = to.map_or(Ok(leaf.len()), |to| leaf.count_before(to, ChangeId::MAX))?;
+        // A key's entries are sorted newest first, so the highest id gives the position before all of them.
+        let first = bounds.from.map_or(Ok(0), |from| leaf.count_before(from, ChangeId::MAX))?;
+        let end = bounds.to.map_or(Ok(leaf.len()), |to| leaf.count_before(to, ChangeId::MAX))?;
         for index in first..end {
             let delta = leaf.live_key_delta(index)?;
             // If all changes count, the entry need not be decoded for its id.

@@ -11,7 +11,7 @@ use self::Given::{
     MergingKeys, Runs,
 };
 use super::small_engine;
-use crate::choice::NextJob::{self, Checkpoint, CommitDefragmentation, Idle, Wait};
+use crate::choice::NextJob::{self, Checkpoint, CommitDefragmentation, NothingWorthCopying, Wait};
 use crate::choice::choose;
 use crate::output::FileRole;
 use crate::plan::{Defragmentation, JobPlan, RunningJob};
@@ -117,13 +117,13 @@ fn checkpoints_and_compactions_alternate_and_exclude_each_other() {
 #[test]
 fn a_defragmentation_begins_and_ends_with_a_checkpoint() {
     let table: &[(&[Given], NextJob)] = &[
-        (&[MergesAllowed], Idle),
+        (&[MergesAllowed], NothingWorthCopying),
         (&[FLUSH], Checkpoint),
         (&[FLUSH, CompactUntil(1)], compact(1)),
         (&[FLUSH, CompactUntil(1), Runs(JobKind::Rewrite)], Wait),
         (&[COPY], Wait),
         (&[COPY, MergesAllowed], CommitDefragmentation),
-        (&[COPY, MergesAllowed, Runs(JobKind::Merge)], Idle),
+        (&[COPY, MergesAllowed, Runs(JobKind::Merge)], NothingWorthCopying),
         (&[COPY, MergesAllowed, Runs(JobKind::Compaction)], Wait),
         (&[COMMIT], Checkpoint),
     ];
@@ -140,7 +140,7 @@ fn four_similar_files_are_merged_and_then_rewritten() {
         (&[MergesAllowed, Runs(JobKind::Checkpoint)], merge_keys(0..4)),
         (&[MergesAllowed, Runs(JobKind::Compaction)], merge_keys(0..4)),
         (&[MergesAllowed, MergingKeys(1)], NextJob::Rewrite { segments: 0..4 }),
-        (&[MergesAllowed, MergingKeys(4), Runs(JobKind::Rewrite)], Idle),
+        (&[MergesAllowed, MergingKeys(4), Runs(JobKind::Rewrite)], NothingWorthCopying),
         (&[MergesAllowed, MergingKeys(4), Runs(JobKind::Compaction)], Wait),
     ];
     check(&engine_with(&["a", "b", "c", "d"], None), table);
@@ -161,7 +161,7 @@ fn much_garbage_is_freed_once_the_compaction_is_complete() {
 fn little_garbage_is_freed_only_by_a_defragmentation() {
     let old_files_are_copied = Defragmenting(Defragmentation::Copy { first_new_file: 0 });
     let table: &[(&[Given], NextJob)] = &[
-        (&[MergesAllowed], Idle),
+        (&[MergesAllowed], NothingWorthCopying),
         (&[MergesAllowed, COPY], merge_keys(0..2)),
         (&[MergesAllowed, COPY, MergingKeys(2)], NextJob::Rewrite { segments: 0..1 }),
         (&[MergesAllowed, old_files_are_copied], CommitDefragmentation),

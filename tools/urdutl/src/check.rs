@@ -85,7 +85,7 @@ impl Faults {
 }
 
 fn describe_log(log: &OfflineLog, out: &mut impl Write) -> Result<(), Failure> {
-    let LogSummary { first, last, writes, segments } = log.checked();
+    let LogSummary { first, last, writes, segments } = log.summary();
     Ok(writeln!(out, "log: entries {first} to {last}, {writes} writes, {segments} segments")?)
 }
 

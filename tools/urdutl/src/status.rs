@@ -149,7 +149,7 @@ fn checkpoint_json(view: &View, statistics: &EngineStatistics) -> Value {
 
 /// The log's range of indexes, its size, and raft's hard state.
 fn log_json(log: &OfflineLog) -> Result<Value, Failure> {
-    let summary = log.checked();
+    let summary = log.summary();
     let hard_state =
         log.hard_state().map(decode_hard_state).transpose().map_err(Failure::damaged)?;
     Ok(json!({

@@ -44,7 +44,7 @@ impl Disk for PlainDisk {
     type Buffer = Vec<u8>;
 
     fn block_bytes(&self) -> u32 {
-        format::HEADER_AREA_BYTES
+        format::PAGE_CACHE_BLOCK_BYTES
     }
 
     fn buffer(&self, bytes: usize) -> Vec<u8> {
@@ -91,7 +91,7 @@ impl File for PlainFile {
     async fn write_pieces(
         &self,
         mut pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
-        _: usize,
+        _bytes_per_sync: usize,
     ) -> io::Result<()> {
         pieces.try_for_each(|(offset, bytes)| self.0.write_all_at(&bytes, offset))
     }

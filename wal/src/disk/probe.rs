@@ -35,9 +35,10 @@ pub(super) struct Capabilities {
 }
 
 impl Capabilities {
-    fn cached(directory: &Path, warning: &str) -> Self {
+    /// The fallback to writes through the page cache. `warning` tells the operator why `directory` needs it.
+    fn without_direct_io(directory: &Path, warning: &str) -> Self {
         let warning = Some(format!("{}: {warning}", directory.display()));
-        Self { is_direct: false, block_bytes: format::HEADER_AREA_BYTES, warning }
+        Self { is_direct: false, block_bytes: format::PAGE_CACHE_BLOCK_BYTES, warning }
     }
 }
 
@@ -47,7 +48,7 @@ pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
     if file_system_type == TMPFS_MAGIC || file_system_type == RAMFS_MAGIC {
         let warning =
             "a file system in memory: nothing written here survives a restart of the machine";
-        return Ok(Capabilities::cached(directory, warning));
+        return Ok(Capabilities::without_direct_io(directory, warning));
     }
     let path = directory.join(PROBE_FILE);
     let file =
@@ -58,7 +59,7 @@ pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
     fs::remove_file(&path)?;
     Ok(match direct_block_bytes(alignment?) {
         Ok(block_bytes) => Capabilities { is_direct: true, block_bytes, warning: None },
-        Err(reason) => Capabilities::cached(
+        Err(reason) => Capabilities::without_direct_io(
             directory,
             &format!(
                 "{reason}: the log is written through the page cache, which is as durable but slower"

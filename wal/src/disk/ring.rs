@@ -67,7 +67,7 @@ impl Ring {
     }
 
     /// Submits the pushed requests, and waits until the completion queue has `completions` entries.
-    fn enter(&mut self, completions: usize) {
+    fn submit_and_wait_for(&mut self, completions: usize) {
         while !self.uring.submission().is_empty() || self.uring.completion().len() < completions {
             match self
                 .uring
@@ -84,8 +84,9 @@ impl Ring {
 
     /// Waits for a completion. Returns the request's `user_data` and its result.
     fn next_completion(&mut self) -> (u64, io::Result<usize>) {
-        self.enter(1);
-        let completion = self.uring.completion().next().expect("invariant: `enter` has waited");
+        self.submit_and_wait_for(1);
+        let completion =
+            self.uring.completion().next().expect("invariant: a completion was awaited");
         let result = usize::try_from(completion.result());
         (
             completion.user_data(),
@@ -118,7 +119,7 @@ pub fn read_all<T>(
             unsafe { ring.push(&read.offset(range.start as u64).build().user_data(number as u64)) };
             submitted += 1;
         }
-        ring.enter(submitted);
+        ring.submit_and_wait_for(submitted);
         let completions: Vec<_> = (0..submitted).map(|_| ring.next_completion()).collect();
         let mut copies = vec![None; reads.len()];
         for (number, result) in completions {
@@ -216,6 +217,7 @@ impl Writer<'_> {
         // A request's `user_data` is twice its piece's number, plus 1 for a flush.
         let piece_number = self.first_piece_number + self.in_flight.len() as u64;
         let file = Fd(self.file.as_raw_fd());
+        // A longer piece becomes a short write, whose rest `Piece::complete` writes.
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let write = opcode::Write::new(file, bytes.as_ptr(), length).offset(offset).build();
         let link = if flushes { squeue::Flags::IO_LINK } else { squeue::Flags::empty() };
@@ -233,7 +235,7 @@ impl Writer<'_> {
             // SAFETY: `self` borrows the file until the piece is complete.
             unsafe { self.ring.push(&flush.user_data(2 * piece_number + 1)) };
         }
-        self.ring.enter(0);
+        self.ring.submit_and_wait_for(0);
     }
 
     /// Waits for the oldest pieces until at most `in_flight_max` are in flight. Returns the first error among them.

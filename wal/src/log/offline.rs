@@ -22,7 +22,8 @@ impl<D: ReadDisk> Offline<D> {
         Offline::open_reaching(disk, KnownEnd::default()).await
     }
 
-    /// Opens a closed log that must reach `known_end`, as [`Log::open_reaching`](crate::Log::open_reaching) does.
+    /// Opens a closed log for reading, and checks its files. Fails if it has lost writes before `known_end`, a position that the
+    /// log once reported as durable, and that the caller has stored elsewhere.
     pub async fn open_reaching(disk: D, known_end: KnownEnd) -> Result<Offline<D>, OpenError> {
         let (scan, warnings) = recover::examine(&disk, known_end).await?;
         Ok(Offline { disk, scan, warnings })
@@ -33,7 +34,8 @@ impl<D: ReadDisk> Offline<D> {
         recover::check_end(&self.disk, &self.scan, known_end)
     }
 
-    pub fn checked(&self) -> LogSummary {
+    /// The numbers of the log's segments and writes, and its first and last index.
+    pub fn summary(&self) -> LogSummary {
         summarize(&self.scan)
     }
 
@@ -53,11 +55,10 @@ impl<D: ReadDisk> Offline<D> {
 
     /// A reader of the closed log's entries, up to the end of its valid writes.
     pub fn entries(&self) -> LogEntries<'_, D> {
-        let segments = self.scan.log_segments.iter().map(|segment| segment.header).collect();
         LogEntries {
             disk: &self.disk,
             locations: &self.scan.locations,
-            segments,
+            segments: self.scan.log_segments.iter().map(|segment| segment.header).collect(),
             durable_end: self.scan.end(),
         }
     }

@@ -420,7 +420,7 @@ fn nothing_acknowledged_is_lost_many_seeds() {
 fn a_run_without_an_interruption_is_sound() {
     for seed in 10..20 {
         let (disk, model) = first_run(seed, 400, None);
-        let checked = block_on(crate::Offline::open(disk)).expect("sound").checked();
+        let checked = block_on(crate::Offline::open(disk)).expect("sound").summary();
         assert_eq!(checked.last, model.last().last, "seed {seed}");
     }
 }

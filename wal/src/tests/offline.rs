@@ -30,7 +30,7 @@ fn reading_offline_equals_the_next_opening() {
     assert_eq!(files(&disk), before, "nothing is changed");
     let entries = offline.entries();
     let read = entries.read(entries.first(), entries.last() + 1, usize::MAX).expect("reads");
-    let checked = offline.checked();
+    let checked = offline.summary();
     assert!(checked.segments > 1 && offline.bytes() > u64::from(SEGMENT_BYTES));
     assert_eq!((checked.first, checked.last), (entries.first(), 59));
 

@@ -23,11 +23,12 @@ const PLACES: [TrailingBytes; 4] = [
 ];
 const NEXTS: [NextSegmentLink; 4] = [
     NextSegmentLink::Absent,
-    NextSegmentLink::Headless,
+    NextSegmentLink::FirstWriteLost,
     NextSegmentLink::Follows,
     NextSegmentLink::Astray,
 ];
-const LATERS: [LaterWrites; 3] = [LaterWrites::Nothing, LaterWrites::Within, LaterWrites::Beyond];
+const LATERS: [LaterWrites; 3] =
+    [LaterWrites::Nothing, LaterWrites::NoProofOfLoss, LaterWrites::ProofOfLoss];
 
 #[test]
 fn every_case_has_exactly_one_row() {
@@ -37,7 +38,7 @@ fn every_case_has_exactly_one_row() {
                 let case = TailFindings { trailing: place, next_link: next, later_writes: later };
                 let rows: Vec<_> = DECISION_TABLE.iter().filter(|row| row.covers(case)).collect();
                 assert_eq!(rows.len(), 1, "{case:?}");
-                assert_eq!(rows[0].why, case.decision_row().why);
+                assert_eq!(rows[0].why, case.recovery_rule().why);
             }
         }
     }
@@ -48,7 +49,7 @@ fn every_case_has_exactly_one_row() {
 fn no_verdict_cuts_before_a_later_marker() {
     for row in DECISION_TABLE {
         let loses = matches!(row.verdict, RecoveryVerdict::End | RecoveryVerdict::Cut);
-        assert!(!loses || !row.later_writes.contains(&LaterWrites::Beyond), "{}", row.why);
+        assert!(!loses || !row.later_writes.contains(&LaterWrites::ProofOfLoss), "{}", row.why);
         let silent = row.verdict == RecoveryVerdict::End;
         assert!(!silent || row.later_writes == [LaterWrites::Nothing], "{}", row.why);
         let continues = row.verdict == RecoveryVerdict::Continue;
@@ -151,7 +152,7 @@ fn scenarios() -> Vec<Scenario> {
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[300, 300], &[0]);
-    let case = (place, next, LaterWrites::Within);
+    let case = (place, next, LaterWrites::NoProofOfLoss);
     add("the first of two in flight was lost", &disk, case, RecoveryVerdict::Cut, 5);
 
     let (disk, mut log) = begun();
@@ -159,7 +160,7 @@ fn scenarios() -> Vec<Scenario> {
     let mut bytes = disk.bytes(FIRST);
     bytes[END + 512..END + 1024].fill(0);
     disk.put(FIRST, bytes.clone());
-    let case = (TrailingBytes::Torn, next, LaterWrites::Within);
+    let case = (TrailingBytes::Torn, next, LaterWrites::NoProofOfLoss);
     add("the first of two in flight was torn", &disk, case, RecoveryVerdict::Cut, 5);
     bytes[END..END + 512].copy_from_slice(&[0; 512]);
     bytes[END + 16] = 1;
@@ -176,7 +177,7 @@ fn scenarios() -> Vec<Scenario> {
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[300, 4000], &[0]);
-    let case = (place, NextSegmentLink::Astray, LaterWrites::Within);
+    let case = (place, NextSegmentLink::Astray, LaterWrites::NoProofOfLoss);
     add(
         "the last of a segment was lost, not the first of the next",
         &disk,
@@ -187,7 +188,7 @@ fn scenarios() -> Vec<Scenario> {
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[4000, 300], &[0]);
-    let case = (place, NextSegmentLink::Headless, LaterWrites::Within);
+    let case = (place, NextSegmentLink::FirstWriteLost, LaterWrites::NoProofOfLoss);
     add("the first of a segment was lost, not the second", &disk, case, RecoveryVerdict::Cut, 5);
 
     let (disk, mut log) = begun();
@@ -200,11 +201,11 @@ fn scenarios() -> Vec<Scenario> {
     add("and the first one was trimmed", &copy, case, RecoveryVerdict::End, 7);
     let copy = disk.copy();
     copy.corrupt(FIRST, END - 2000, 1);
-    let case = (TrailingBytes::Torn, NextSegmentLink::Astray, LaterWrites::Beyond);
+    let case = (TrailingBytes::Torn, NextSegmentLink::Astray, LaterWrites::ProofOfLoss);
     add("a bit flipped in an earlier segment", &copy, case, RecoveryVerdict::Damaged, 0);
     let copy = disk.copy();
     copy.corrupt(SECOND, 4096 + 60, 1);
-    let case = (place, NextSegmentLink::Headless, LaterWrites::Beyond);
+    let case = (place, NextSegmentLink::FirstWriteLost, LaterWrites::ProofOfLoss);
     add(
         "a bit flipped in the first write of a later segment",
         &copy,
@@ -225,7 +226,7 @@ fn each_scenario_reaches_its_row() {
             TailFindings { trailing: place, next_link: next, later_writes: later },
             "{name}"
         );
-        assert_eq!(case.decision_row().verdict, verdict, "{name}");
+        assert_eq!(case.recovery_rule().verdict, verdict, "{name}");
         match (verdict, block_on(Log::open(disk.clone(), options()))) {
             (RecoveryVerdict::End | RecoveryVerdict::Cut, Ok((mut log, recovered))) => {
                 assert_eq!(recovered.last, last, "{name}");
@@ -279,7 +280,7 @@ fn contradictions_are_refused() {
         disk.put(FIRST, bytes);
         let scan = block_on(recover::scan(&disk)).expect("reads");
         let (case, _) = recover::findings_at_end(&scan);
-        assert_eq!(case.decision_row().verdict, RecoveryVerdict::Contradiction, "{expected}");
+        assert_eq!(case.recovery_rule().verdict, RecoveryVerdict::Contradiction, "{expected}");
         match block_on(Log::open(disk, options())) {
             Err(OpenError::Damaged(damage)) => {
                 assert_eq!((damage.file.as_str(), damage.offset), (FIRST, END as u64));
