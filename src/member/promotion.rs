@@ -8,6 +8,7 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{Member as MemberRecord, MemberPromoteRequest};
 use urd_store::command::{BatchBuilder, Command};
@@ -49,17 +50,14 @@ impl Promotion {
             member.is_learner
                 && (settings.promotes_learners || member.urd_auto_promote)
                 && is_healthy_learner(world, driver, member)
+// This check also refuses a learner that has not caught up.
+&& check_change(world, settings, driver, &promotion_batch(member.id)).is_ok()
         };
         let learner_id = driver.members().iter().find(is_promotable).map(|member| member.id);
         let Some(id) = learner_id else { return };
-        let command = Command::MemberPromote(MemberPromoteRequest { id });
-        let batch = BatchBuilder::of_command(&command).finish();
-        // This check also refuses a learner that has not caught up.
-        if check_change(world, settings, driver, &batch).is_err() {
-            return;
-        }
         self.retry_at = Some(now + RETRY_DELAY);
-        let context = driver.register_change(&batch, Proposal::of_change(BatchOwner::Promotion));
+        let context = driver
+            .register_change(&promotion_batch(id), Proposal::of_change(BatchOwner::Promotion));
         match driver.propose_change(context.clone()) {
             Ok(()) => {
                 tracing::info!(member = %MemberId(id), "a learner has caught up: making it a voter");
@@ -68,6 +66,11 @@ impl Promotion {
             Err(_) => _ = driver.unregister_change(&context),
         }
     }
+}
+
+/// The encoded membership change that makes the learner `id` a voter.
+fn promotion_batch(id: u64) -> Bytes {
+    BatchBuilder::of_command(&Command::MemberPromote(MemberPromoteRequest { id })).finish()
 }
 
 /// Whether a learner has started, is connected, responds to the leader, and has no slow disk.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, Message, MessageType};
 use urd_base::ids::{MemberId, Revision};
-use urd_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use urd_proto::etcdserverpb::{self, LeaseGrantRequest, PutRequest};
 use urd_store::View;
 use urd_store::command::{BatchBuilder, Command, MemberAdd};
 
@@ -234,4 +234,34 @@ fn compressed_puts_of_one_entry_share_a_prefetch_job() {
     }
     assert_eq!(revision(&node), Revision(3));
     assert_eq!(jobs, 1);
+}
+
+#[test]
+fn a_lagging_learner_does_not_delay_the_promotion_of_another() {
+    let mut leader = sole_leader();
+    leader.member.settings.promotes_learners = true;
+    for id in [2, 3] {
+        let add = Command::MemberAdd(MemberAdd {
+            id,
+            peer_urls: vec![format!("http://127.0.0.1:{id}")],
+            is_learner: true,
+            learners_max: 2,
+            ..MemberAdd::default()
+        });
+        let change = BatchBuilder::of_command(&add).finish();
+        let request = ShardRequest::ChangeMembers { key: 0, change };
+        leader.receive(MemberEvent::Request { shard: 0, request });
+        let started = etcdserverpb::Member { id, name: format!("m{id}"), ..Default::default() };
+        leader.propose(&Command::MemberPublish(started));
+    }
+    let term = leader.member.driver.node().term().0;
+    for (from, index) in [(2, 1), (3, leader.member.driver.node().last_index().0)] {
+        let msg_type = MessageType::MsgAppendResponse;
+        let response = Message { msg_type, from, to: 1, term, index, ..Message::default() };
+        leader.receive(MemberEvent::Peer(PeerEvent::Message(response)));
+    }
+    leader.member.tick();
+    leader.work();
+    let voters: Vec<_> = leader.member.driver.members().voter_ids().collect();
+    assert_eq!(voters, [MemberId(1), MemberId(3)]);
 }
