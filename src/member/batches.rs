@@ -161,8 +161,10 @@ impl<W, R> Batches<W, R> {
         waiters
     }
 
+    /// Takes the reads that have waited for the read index request `key`, once its result has arrived. The caller serves or fails
+    /// them. Reads that have timed out meanwhile are not included, and an unknown key has none.
     pub fn settle_reads(&mut self, key: RequestKey) -> Vec<R> {
-        self.sent_reads.try_remove(key).map_or_else(Vec::new, |(_, reads)| reads)
+        self.sent_reads.try_remove(key).map_or_else(Vec::new, |(_sent_at, reads)| reads)
     }
 
     /// Takes the writes and reads that have timed out since they were sent to the log shard. The writes may still be applied.

@@ -26,7 +26,7 @@ pub(super) struct CommitNotices {
     /// Since when the oldest held commit notice waits to be sent.
     held_since: Option<Instant>,
     /// When notices were last released because no entry had followed. `None` once an entry has come within [`NOTICE_DELAY`].
-    last_timed_out_at: Option<Instant>,
+    delay_off_since: Option<Instant>,
     /// Index of the newest entry that a follower forwarded. Commit notices go out without delay until one has covered this index.
     last_forwarded_index: Index,
     /// The highest commit index that was sent to any follower.
@@ -50,9 +50,8 @@ impl CommitNotices {
                     // Drop the follower's held commit notice: an append with entries carries the commit index itself.
                     self.held_by_follower.remove(&message.to);
                     self.highest_sent_commit = self.highest_sent_commit.max(Index(message.commit));
-                    // An entry soon after a notice that timed out shows enough load for delaying notices again.
-                    self.last_timed_out_at
-                        .take_if(|timed_out_at| now < *timed_out_at + NOTICE_DELAY);
+                    // A delay would have let this entry replace the last notice. So `due_at` delays held notices again.
+                    self.delay_off_since.take_if(|off_since| now < *off_since + NOTICE_DELAY);
                 }
                 // The commit of every forwarded proposal was sent, so no follower waits for this notice.
                 MessageType::MsgAppend if self.highest_sent_commit >= self.last_forwarded_index => {
@@ -75,22 +74,25 @@ impl CommitNotices {
         to_send
     }
 
-    /// When the held commit notices (appends that only carry the commit index) must be sent. `None` if none is held.
+    /// When the held commit notices (appends that only carry the commit index) must be sent, unless an append with entries
+    /// replaces them first. `None` if none is held.
     pub(super) fn due_at(&self) -> Option<Instant> {
         if self.held_by_follower.is_empty() {
             return None;
         }
-        // No entry followed the last notice in time, so the load is light, and a delay would only cost a wake-up.
-        let delay = if self.last_timed_out_at.is_some() { Duration::ZERO } else { NOTICE_DELAY };
+        // The delay is off from a notice that no entry has replaced, until an entry closely follows one. Under such a light load
+        // it would only cost a wake-up.
+        let delay = if self.delay_off_since.is_some() { Duration::ZERO } else { NOTICE_DELAY };
         Some(self.held_since? + delay)
     }
 
-    /// Takes the held commit notices for sending, if their delay has passed.
+    /// Takes the held commit notices (appends that only carry the commit index) for sending, if no entry has replaced them in
+    /// time. That shows a light load, so later notices are not delayed until an entry closely follows one.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<Message> {
         if self.due_at().is_none_or(|at| now < at) {
             return Vec::new();
         }
-        self.last_timed_out_at = Some(now);
+        self.delay_off_since = Some(now);
         self.take_all()
     }
 

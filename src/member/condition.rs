@@ -54,8 +54,9 @@ impl Condition {
         out.put_u32_le(self.reached_voters);
     }
 
-    /// Decodes a peer's report of its disk, its space and the number of voters that it reaches. `None` if the untrusted bytes are
-    /// too few. Unknown flags and further bytes are ignored, so that a later release can add some.
+    /// Decodes a peer's report of its health. `lacks_space` means that its log or its memory is full now, and `lacks_reserve`
+    /// that its disk has no space for the next checkpoint. `None` if the untrusted bytes are too few. Unknown flags and further
+    /// bytes are ignored, so that a later release can add some.
     #[must_use]
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let flags = bytes.try_get_u8().ok()?;

@@ -60,6 +60,8 @@ impl DiskSpace {
         self.log_write_waits_for_space
     }
 
+    /// Whether the disk lacks space for the raft log to grow, or for the reserve: a file that holds space for the next
+    /// checkpoint.
     pub(super) fn is_full(&self) -> bool {
         self.is_log_full() || self.lacks_reserve()
     }

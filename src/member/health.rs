@@ -37,6 +37,8 @@ pub(super) struct Health {
 }
 
 impl Health {
+    /// Whether this member sends its clients to others, by failing its readiness check and timing requests out early. It does so
+    /// once its own fault has delayed them for several ticks in a row, while another member could serve.
     pub(super) fn sheds_clients(&self) -> bool {
         self.should_shed_ticks >= TICKS_TO_SHED
     }

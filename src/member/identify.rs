@@ -21,7 +21,8 @@ pub(super) struct Identifier {
 }
 
 impl Identifier {
-    /// `seed` must be unpredictable: an origin is drawn from it.
+    /// Creates the proposer of entries that record the ids of the raft log and of the members' data directories. `seed` must be
+    /// unpredictable: a log without an id gets one that is drawn from it.
     pub(super) fn new(seed: u64) -> Self {
         Self { random: SplitMix64::new(seed), ..Self::default() }
     }
@@ -63,10 +64,10 @@ impl Identifier {
             }
             return Some(Identify::default().with_disks(new_disks));
         }
+        // The log has no id yet. The store may still have a history, if its data were restored from a backup.
         let timeline = Timeline::from_random(self.random.draw());
         let new_history = match members.history() {
-            // Restored data keep their origin. They lack a timeline if their directory lost its record before the founders chose
-            // one.
+            // Restored data keep their origin, which identifies the data, and get a new timeline, which identifies this cluster.
             Some(restored) => ClusterHistory { timeline, ..restored.clone() },
             None => ClusterHistory::new(Origin::from_random(self.random.draw()), timeline),
         };

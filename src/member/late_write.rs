@@ -20,13 +20,13 @@ pub(super) struct LateWrite {
     oldest_write: Option<WriteNumber>,
     late_at: Option<Instant>,
     is_late: bool,
-    runs_ahead_of_disk: bool,
+    may_run_ahead_of_disk: bool,
 }
 
 impl LateWrite {
     /// Whether the member applies and proposes entries without waiting for its disk.
-    pub(super) fn runs_ahead_of_disk(&self) -> bool {
-        self.runs_ahead_of_disk
+    pub(super) fn may_run_ahead_of_disk(&self) -> bool {
+        self.may_run_ahead_of_disk
     }
 
     /// The time at which the oldest write will be late. `None` if there is none, or it is late already.
@@ -49,11 +49,13 @@ impl LateWrite {
         }
     }
 
-    /// Begins to run ahead of the disk, which means to apply committed entries before they are durable here, if the oldest log
-    /// write is late. The disk must have caught up since the last time: the engine's jobs can only begin in between.
+    /// Allows the member to apply committed entries before they are durable here, if the oldest log write is overdue. The
+    /// permission lasts until that write completes.
     pub(super) fn decide_running_ahead(&mut self, now: Instant, driver: &MemberDriver<impl Disk>) {
         self.track_oldest_write(now, driver);
         self.is_late = self.late_at.is_some_and(|at| now >= at);
-        self.runs_ahead_of_disk |= self.is_late && !driver.is_ahead_of_disk();
+        // Give no new permission while entries from the last one are not durable. Checkpoints and merges begin only when all
+        // applied entries are, so on a disk that is always slow they would never run.
+        self.may_run_ahead_of_disk |= self.is_late && !driver.is_ahead_of_disk();
     }
 }

@@ -118,6 +118,8 @@ impl LeaseService {
     ) -> Checked<bool> {
         let now = world.now();
         let has_more_timers = self.lessor.fire_due_timers(now);
+        // While another thread prefetches the expired leases' pages, nothing is queued. Its end wakes the member, which calls
+        // this again.
         if self.lessor.wants_to_propose(now)
             && prefetch.ensure_leases_prefetched(
                 world,
@@ -141,12 +143,13 @@ impl LeaseService {
         if !driver.node().leads() {
             return Ok(());
         }
-        // While this cluster mirrors an etcd cluster, etcd decides when the leases expire. So the lessor does not start then.
         if self.lessor.leads() {
             for change in changes {
                 self.lessor.apply_change(now, *change);
             }
         } else if driver.published().migration_record().is_none() {
+            // While this cluster mirrors an etcd cluster, etcd decides when the leases expire. So the lessor starts only
+            // afterwards.
             self.lessor.promote(now, driver.node().term(), driver.published())?;
         }
         Ok(())

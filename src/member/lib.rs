@@ -200,6 +200,7 @@ impl<W: World> Member<W> {
             MemberEvent::JobDone(done) => self.upkeep.finish_job(world, driver, *done)?,
             MemberEvent::CheckpointDone { done, has_reserve } => {
                 self.upkeep.finish_job(world, driver, *done)?;
+                // The reserve is a file that holds disk space for the next checkpoint.
                 self.upkeep.space.record_reserve(has_reserve);
             }
             MemberEvent::SnapshotArrived(arrived) => self.snapshots.queue_arrived(arrived),
@@ -307,6 +308,8 @@ impl<W: World> Member<W> {
         membership.suspicion.tick(world, settings, driver.node().leader());
     }
 
+    /// Updates this member's health report (its disk's speed, its free space, the voters that it reaches), and sends it to the
+    /// peers.
     fn update_condition(&mut self) {
         self.health.update_condition(&self.world, &self.settings, &mut self.driver, &self.upkeep);
     }

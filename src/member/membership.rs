@@ -84,11 +84,14 @@ impl ClientChange {
 }
 
 impl Membership {
+    /// A state without queued membership changes. `connected` is the table of members for which peer connections are set up.
     pub(super) fn new(settings: &MemberSettings, connected: Arc<Members>) -> Self {
         let upgrade = Upgrade::new(settings.upgrade_after);
+        // On a leader, the `Identifier` proposes the ids of the raft log and of the members' data directories.
         Self { connected, upgrade, identifier: Identifier::new(settings.random), ..Self::default() }
     }
 
+    /// Whether this member was removed from the cluster.
     pub(super) fn is_removed(&self) -> bool {
         self.is_removed
     }
@@ -124,7 +127,8 @@ impl Membership {
         });
     }
 
-    /// Queues a membership change that another member has forwarded to this one as its leader.
+    /// Queues a membership change that a follower has forwarded to this leader. `ticket` identifies the request, for the
+    /// response. `context`, the follower's proposal id and the encoded change, becomes the `context` of the raft entry.
     pub(super) fn queue_for_peer(&mut self, now: Instant, ticket: Ticket, context: Bytes) {
         self.follower_changes.push_back(FollowerChange { queued_at: now, ticket, context });
     }
@@ -174,6 +178,8 @@ impl Membership {
         while !driver.node().has_pending_change()
             && let Some(FollowerChange { ticket, context, .. }) = self.follower_changes.pop_front()
         {
+            // `context` has the follower's proposal id, and then the change as a batch. The protocol has no error for a malformed
+            // one, so that gets `NoLeader`.
             let outcome = pending::batch_in_context(&context)
                 .ok_or(Unavailable::NoLeader)
                 .and_then(|batch| check_change(world, settings, driver, &batch))
@@ -219,6 +225,8 @@ impl Membership {
         let Some(leader) = driver.node().leader() else {
             return respond_with_failure(world, &change, Unavailable::NoLeader);
         };
+        // `context` has the proposal's id and the encoded change, which is all that the leader needs for the raft entry. The
+        // copy serves to unregister the proposal if the leader refuses it.
         let context = change.register(driver);
         let call_key = self.forwarded_to_leader.insert((change, context.clone()));
         let id = RequestId::ChangeMembers(call_key);

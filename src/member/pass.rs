@@ -74,7 +74,8 @@ impl<W: World> Member<W> {
         next_pass: &mut NextPass,
     ) -> Result<(), MemberFailure> {
         self.peers.begin_pass();
-        // Appends that must wait for a later pass may take as much memory as the changes that trigger a checkpoint.
+        // A leader's appends are deferred while this member has no space for their entries, or lags in applying. They may take as
+        // much memory as the changes that trigger a checkpoint.
         let deferred_bytes_max =
             usize::try_from(self.settings.bounds.heap_bytes).unwrap_or(usize::MAX);
         while let Some(event) =
@@ -92,6 +93,7 @@ impl<W: World> Member<W> {
         next_pass.is_now |= self.peers.needs_another_pass();
         self.prefetch.limit_apply(&self.world, &mut self.driver);
         let now = self.world.now();
+        // If a log write is overdue, allow committed entries to be applied before they are durable here.
         self.timings.late_write.decide_running_ahead(now, &self.driver);
         self.timings.apply_deadline = now + APPLY_TIME_PER_PASS;
         self.driver.apply_queue().set_pass_budget(self.settings.bounds.apply_work);
@@ -141,7 +143,8 @@ impl<W: World> Member<W> {
                 break;
             }
         }
-        // Another pass follows at once if an entry can be applied, or was held back for a prefetch that needs no job.
+        // Entries wait for their prefetch, whose end wakes the member. `start_jobs` returns true if a waiting entry has nothing
+        // to prefetch: no wake-up will come, so the next pass must follow at once.
         next_pass.is_now |= self.prefetch.start_jobs(&self.world, &self.settings, &self.driver);
         next_pass.is_now |= self.driver.has_entry_to_apply();
         Ok(())
@@ -307,7 +310,7 @@ impl<W: World> Member<W> {
             }
             if !self.driver.advance(output)? {
                 // While this member's log write is late, it applies committed entries without waiting: a quorum has them.
-                if self.timings.late_write.runs_ahead_of_disk()
+                if self.timings.late_write.may_run_ahead_of_disk()
                     && self.driver.queue_committed_undurable()
                 {
                     continue;
@@ -351,12 +354,14 @@ impl<W: World> Member<W> {
         self.world.publish(published);
     }
 
-    /// Measures the time from the commit of the applied entries to their publication, which is `now`, and returns it.
+    /// Returns how long committed entries have waited until `now` to be applied and published, and updates the metrics.
     fn measure_apply_time(&mut self, now: Instant, results: &PassResults) -> Duration {
+        // If no entry was published, but one is being prefetched or is partly applied, the timer keeps running.
         let may_still_be_applying =
             self.prefetch.may_hold_back_entries() || self.driver.store().is_applying();
         let wait = self.timings.apply_timer.end(now, self.driver.applied(), may_still_be_applying);
-        if wait.is_published {
+        // `Commit` feeds etcd's histogram of backend commits. `Applied` counts and times the requests in `results`.
+        if wait.has_published_entries {
             self.world.measure(Measurement::Commit(wait.duration));
         }
         self.world.measure(Measurement::Applied { applied: results, took: wait.duration });
@@ -427,8 +432,9 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// When the oldest log write in flight will count as late, if a request or a committed entry waits for it. The member needs a
-    /// pass then, to go on without waiting for its disk.
+    /// When the member must wake up because its oldest log write has taken too long. It then proposes and applies entries without
+    /// waiting for that write, since a quorum of other disks can commit them. `None` if no request or committed entry waits for
+    /// it.
     fn late_write_at(&mut self) -> Option<Instant> {
         self.timings.late_write.track_oldest_write(self.world.now(), &self.driver);
         let node = self.driver.node();

@@ -85,7 +85,8 @@ impl PeerRequest {
         match self {
             Self::Leases(requests) => (PeerRequestKind::Leases, encode_lease_requests(&requests)),
             Self::ChangeMembers(context) => (PeerRequestKind::ChangeMembers, context),
-            Self::Repair(from, wanted) => (PeerRequestKind::Repair, wanted.encode(from)),
+            // A member with damaged files asks for a record, a log entry or a snapshot.
+            Self::Repair(requester, piece) => (PeerRequestKind::Repair, piece.encode(requester)),
         }
     }
 
@@ -315,8 +316,8 @@ mod tests {
         let pieces = [
             WantedPiece::Change(ChangeId { revision: Revision(7), sub: 2 }),
             WantedPiece::EntryBefore { index: Index(7), term: Term(2) },
-            WantedPiece::Snapshot { floor: Index(7), of_leader: false },
-            WantedPiece::Snapshot { floor: Index(7), of_leader: true },
+            WantedPiece::Snapshot { min_index: Index(7), only_from_leader: false },
+            WantedPiece::Snapshot { min_index: Index(7), only_from_leader: true },
             WantedPiece::FreshSnapshot,
         ];
         for wanted in pieces {

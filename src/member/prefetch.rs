@@ -51,7 +51,7 @@ enum LeasePrefetch {
 #[derive(Debug, Default)]
 pub(super) struct Prefetch {
     /// Whether the member prefetches the store's pages that each raft entry needs.
-    reads_pages: bool,
+    prefetches_every_entry: bool,
     entries: PrefetchedEntries,
     lease_prefetch: LeasePrefetch,
 }
@@ -62,15 +62,16 @@ impl Prefetch {
         self.lease_prefetch == LeasePrefetch::UnderWay
     }
 
-    /// Whether committed entries may be held back from being applied until their prefetch is done.
+    /// Whether committed entries may have to wait for a prefetch before they are applied: one is running, or every entry needs
+    /// one, as under memory pressure or while the disk stalls.
     pub(super) fn may_hold_back_entries(&self) -> bool {
-        self.reads_pages || self.entries.first_unfinished().is_some()
+        self.prefetches_every_entry || self.entries.first_unfinished().is_some()
     }
 
     /// Keeps the driver from applying entries whose prefetch is not done. Decides first whether the store's pages must be read
     /// for each entry, because a page fault would block this thread for long.
     pub(super) fn limit_apply(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
-        self.reads_pages =
+        self.prefetches_every_entry =
             world.is_under_memory_pressure(driver.published()) || driver.disks().is_stalled();
         self.forget_applied_or_replaced_entries(driver);
         debug_assert!(
@@ -79,7 +80,9 @@ impl Prefetch {
         );
         let first_held_back = match self.entries.first_unfinished() {
             // An entry whose prefetch has not begun must wait too.
-            None if self.reads_pages => Some(self.entries.next_to_prefetch(driver.applied())),
+            None if self.prefetches_every_entry => {
+                Some(self.entries.next_to_prefetch(driver.applied()))
+            }
             unfinished => unfinished,
         };
         driver
@@ -98,12 +101,12 @@ impl Prefetch {
         let mut has_entry_without_job = false;
         self.forget_applied_or_replaced_entries(driver);
         // Even if all pages are in memory, other threads decode large entries if the member's thread is the bottleneck.
-        while (self.reads_pages || limits::is_log_shard_dedicated(settings.shards))
+        while (self.prefetches_every_entry || limits::is_log_shard_dedicated(settings.shards))
             && self.entries.begun.len() < ENTRIES_MAX
             && let index = self.entries.next_to_prefetch(driver.applied())
             && let Some(entry) = driver.unapplied_entry(index)
         {
-            let running_jobs = if self.reads_pages {
+            let running_jobs = if self.prefetches_every_entry {
                 start_page_reads(world, driver.published(), entry)
             } else {
                 start_look_ups(world, settings, driver.published(), entry)
@@ -113,7 +116,7 @@ impl Prefetch {
                 term: Term(entry.term),
                 running_jobs,
             });
-            has_entry_without_job |= self.reads_pages && running_jobs == 0;
+            has_entry_without_job |= self.prefetches_every_entry && running_jobs == 0;
         }
         has_entry_without_job
     }
@@ -147,7 +150,7 @@ impl Prefetch {
         expired: Vec<LeaseId>,
     ) -> bool {
         match self.lease_prefetch {
-            _ if expired.is_empty() || !self.reads_pages => true,
+            _ if expired.is_empty() || !self.prefetches_every_entry => true,
             LeasePrefetch::UnderWay => false,
             LeasePrefetch::Done => {
                 self.lease_prefetch = LeasePrefetch::Idle;
@@ -157,7 +160,7 @@ impl Prefetch {
                 self.lease_prefetch = LeasePrefetch::UnderWay;
                 let view = view.clone();
                 world.prefetch(move || {
-                    store::prefetch_leases(&view, &expired, limits::LEASE_KEYS_PER_EXPIRY + 1);
+                    store::prefetch_leases(&view, &expired, limits::LEASE_KEYS_PER_EXPIRY);
                     Prefetched::Leases
                 });
                 false
@@ -241,7 +244,8 @@ fn start_look_ups(
     world.prefetch(move || {
         let index = Index(entry.index);
         let term = Term(entry.term);
-        // An invalid entry is not prepared. It fails when it is applied.
+        // An invalid entry is not prepared. It fails when it is applied. `Residence::Memory` makes the look-ups assume that the
+        // key index is cached, so they prefetch nothing from the disk.
         let prepared = decode_batch(entry).ok().map(|batch| PreparedEntry {
             look_ups: store::look_up_puts(&view, &batch, 0..batch.len(), Residence::Memory),
             batch: Arc::new(batch),

@@ -143,9 +143,10 @@ impl Proposals {
         if self.queue.is_empty() || !driver.node().can_propose() {
             return ProposalAttempt::Postponed;
         }
-        // While this member's log write is late, the other members' disks set the pace: the next entry follows when the last one
-        // has its outcome.
-        let may_skip_disk_wait = late_write.runs_ahead_of_disk() && driver.pending_proposals() == 0;
+        // While a write to this member's log is overdue, entries are committed by the other members' disks alone. The next entry
+        // then follows when the last one has its outcome.
+        let may_skip_disk_wait =
+            late_write.may_run_ahead_of_disk() && driver.pending_proposals() == 0;
         let is_due = may_skip_disk_wait
             || self.is_worth_a_write(driver.writer().writes_in_flight(), driver.disks().is_stuck());
         // While log writes wait for disk space, batches are not delayed, but fail at once with `DiskFull`.
@@ -155,6 +156,7 @@ impl Proposals {
         }
         // While memory is full, batches wait for a checkpoint to free it. They fail if the disk has no space for that.
         let is_memory_full = upkeep.is_memory_full(driver);
+        // `RarePath` only records for tests that a rare case was reached.
         RarePath::MemoryFull.mark_if(is_memory_full);
         if is_memory_full && !upkeep.space.is_full() {
             return ProposalAttempt::Postponed;

@@ -43,10 +43,12 @@ impl Published {
             committed: store.applied(),
             sizes: store.statistics(),
             is_disk_full: false,
+            // Requests that add data are refused only once too many voters report full disks.
             refuses_growth: false,
             is_disk_stalled: false,
             slow_disks: Arc::default(),
             sheds_clients: false,
+            // These are the random numbers that begin the terms in the unapplied log, which is not read yet.
             unapplied_marks: Arc::default(),
         }
     }

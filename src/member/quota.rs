@@ -42,6 +42,7 @@ enum QuotaWarning {
 }
 
 impl Quota {
+    /// The quota in bytes. `None` if the store's size has no limit, which is any value that is not positive.
     fn bytes(self) -> Option<u64> {
         u64::try_from(self.bytes).ok().filter(|bytes| *bytes > 0)
     }

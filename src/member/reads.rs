@@ -38,8 +38,10 @@ impl Reads {
         self.waiting.extend(readers);
     }
 
-    /// Takes the requests that are older than `timeout`, and lets the other failed ones try again. Called at each tick.
+    /// Takes the waiting reads and lease requests that are older than `timeout`. They share a queue, since both need a confirmed
+    /// leader. Called at each tick.
     pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<ReadWaiter> {
+        // Lease requests that the leader has failed to serve are forwarded again, unless they are overdue too.
         self.waiting.append(&mut self.leases_to_retry);
         self.waiting
             .extract_if(.., |reader| now.duration_since(reader.arrived_at) > timeout)

@@ -44,6 +44,7 @@ impl SlowEntry {
         if took <= slow_threshold / 2 {
             return None;
         }
+        // Positions count the entry's requests. This value covers all of them; `starting_at` makes the copy for one shard's part.
         Some(Self { batch_bytes: origin.batch_bytes, first_position: 0, stages })
     }
 }

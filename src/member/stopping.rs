@@ -128,6 +128,7 @@ impl Stopping {
             tracing::info!(log_bytes, "writing a checkpoint for the next start");
             upkeep.wants_checkpoint = true;
             self.has_requested_checkpoint = true;
+            // Only an iteration (pass) of the member's loop starts the checkpoint, so one must run even without an event.
             self.needs_pass = true;
         }
         false

@@ -58,17 +58,18 @@ struct LeaderSearch {
     /// The time for which another candidate's election is left alone. It doubles with each term that has no winner.
     election_wait: Duration,
     /// The voters that campaign before this member.
-    earlier_voters: Vec<MemberId>,
+    better_voters: Vec<MemberId>,
 }
 
 impl LeaderSearch {
-    /// Plans the election after the loss of the leader `suspect`. The voters campaign one after another (in turns), the best
-    /// suited first, so that they do not split the votes. `own_condition` is the state of this member's disk and space.
+    /// Plans the election after the loss of the leader `suspect`, or the first election after a start if that is `None`. The
+    /// voters campaign one after another (in turns), the best suited first, so that they do not split the votes. `own_condition`
+    /// is the state of this member's disk and space.
     fn new(
         world: &impl World,
         settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
-        suspect: MemberId,
+        suspect: Option<MemberId>,
         own_condition: Condition,
     ) -> Self {
         // Ignore how many voters each member reaches: they notice the loss of the leader at different times, and so would compute
@@ -77,13 +78,15 @@ impl LeaderSearch {
             (Rank::new(Condition { reached_voters: 0, ..condition }, priority), id)
         };
         let own_key = order_key(own_condition, settings.failover.priority, settings.member);
-        let mut earlier_voters = Vec::new();
+        let mut better_voters = Vec::new();
         let mut longest_round_trip = Duration::ZERO;
-        for id in driver.members().voter_ids().filter(|id| *id != suspect) {
+        for id in
+            driver.members().voter_ids().filter(|id| *id != settings.member && Some(*id) != suspect)
+        {
             let Some(peer) = responsive_connection(world, settings, id) else { continue };
             longest_round_trip = longest_round_trip.max(peer.round_trip);
             if order_key(peer.condition.unwrap_or_default(), peer.priority, id) > own_key {
-                earlier_voters.push(id);
+                better_voters.push(id);
             }
         }
         let now = world.now();
@@ -94,15 +97,17 @@ impl LeaderSearch {
             campaign_at: now,
             turn_length,
             election_wait: turn_length * TURNS_OF_AN_ELECTION,
-            earlier_voters,
+            better_voters,
         };
-        search.schedule_campaign_after_earlier_voters(now);
+        search.schedule_campaign_after_better_voters(now);
         search
     }
 
-    fn schedule_campaign_after_earlier_voters(&mut self, first_turn_at: Instant) {
+    /// Sets when this member campaigns. So that votes are not split, voters campaign `turn_length` apart from `first_turn_at` on,
+    /// the best suited leader first: by disk health, free space, priority, and then id.
+    fn schedule_campaign_after_better_voters(&mut self, first_turn_at: Instant) {
         let turns =
-            u32::try_from(self.earlier_voters.len()).expect("invariant: a cluster has few voters");
+            u32::try_from(self.better_voters.len()).expect("invariant: a cluster has few voters");
         self.campaign_at = first_turn_at + self.turn_length * turns;
     }
 }
@@ -120,8 +125,9 @@ fn reaches_majority(
 }
 
 impl Suspicion {
-    /// Replaces a lost leader before the election timeout: forgets a leader that is gone or silent, and asks for pre-votes when
-    /// the better suited voters have had their turn. Returns when to call again, if a search for a leader is under way.
+    /// Replaces a lost leader before the election timeout: forgets a leader that is gone or silent, and asks for pre-votes after
+    /// the better suited voters have had time to. `own_condition`, the state of this member's disk and space, decides how suited
+    /// it is. Returns when to call again, if a search for a leader is under way.
     pub(super) fn campaign_if_leader_lost(
         &mut self,
         world: &impl World,
@@ -140,8 +146,7 @@ impl Suspicion {
             && reaches_majority(world, settings, driver)
         {
             self.has_known_or_sought_leader = true;
-            self.search =
-                Some(LeaderSearch::new(world, settings, driver, settings.member, own_condition));
+            self.search = Some(LeaderSearch::new(world, settings, driver, None, own_condition));
         }
         if let Some(leader) = driver.node().leader() {
             if !self.suspects(world, settings, driver, leader) {
@@ -156,14 +161,14 @@ impl Suspicion {
                     if world.is_gone(leader) { "accepts no connections" } else { "is silent" };
                 tracing::info!(%leader, "the leader {cause}: looking for another one");
                 self.search =
-                    Some(LeaderSearch::new(world, settings, driver, leader, own_condition));
+                    Some(LeaderSearch::new(world, settings, driver, Some(leader), own_condition));
             }
         }
         self.continue_search(world, settings, driver, own_condition)
     }
 
-    /// Asks for pre-votes if it is this member's turn in the search for a leader. Returns when to ask next, or `None` if no
-    /// search is under way any more.
+    /// Asks for pre-votes once `campaign_at` has come. That time is later for each voter that would lead better, by disk, space
+    /// and priority. Returns when to ask next, or `None` if no search for a leader is under way any more.
     fn continue_search(
         &mut self,
         world: &impl World,
@@ -181,7 +186,7 @@ impl Suspicion {
         // An election has begun in a new term. It gets time to end, and twice as much after each term without a winner.
         if search.term != driver.node().term() {
             search.term = driver.node().term();
-            search.schedule_campaign_after_earlier_voters(now + search.election_wait);
+            search.schedule_campaign_after_better_voters(now + search.election_wait);
             search.election_wait = (2 * search.election_wait).min(settings.election_timeout);
         }
         if now >= search.campaign_at {
@@ -204,11 +209,11 @@ impl Suspicion {
         if request.term <= driver.node().term().0 || requester_log == Ordering::Less {
             return;
         }
-        search.schedule_campaign_after_earlier_voters(now + search.election_wait);
-        // If two members ask at once, each grants the other's request. The one with the shorter log, or else the later turn,
-        // withdraws.
+        search.schedule_campaign_after_better_voters(now + search.election_wait);
+        // If two members ask at once, each grants the other's request. The one with the older log withdraws. With equal logs, the
+        // one that would lead worse does: all voters rank each other alike, by disk, space, priority and id.
         if requester_log == Ordering::Greater
-            || search.earlier_voters.contains(&MemberId(request.from))
+            || search.better_voters.contains(&MemberId(request.from))
         {
             RarePath::WithdrawnCampaign.mark();
             driver.withdraw_pre_vote_request();

@@ -43,7 +43,7 @@ pub(super) struct ApplyTimer {
 pub(super) struct ApplyWait {
     pub(super) duration: Duration,
     /// Whether the committed entries were published, so that their wait counts for `etcd_disk_backend_commit_duration_seconds`.
-    pub(super) is_published: bool,
+    pub(super) has_published_entries: bool,
 }
 
 impl ApplyTimer {
@@ -61,14 +61,14 @@ impl ApplyTimer {
         may_still_be_applying: bool,
     ) -> ApplyWait {
         let Some(waiting_since) = self.waiting_since else {
-            return ApplyWait { duration: Duration::ZERO, is_published: false };
+            return ApplyWait { duration: Duration::ZERO, has_published_entries: false };
         };
         let duration = now.duration_since(waiting_since);
-        let is_published = std::mem::replace(&mut self.last_published, applied) != applied;
-        if is_published || !may_still_be_applying {
+        let has_published_entries = std::mem::replace(&mut self.last_published, applied) != applied;
+        if has_published_entries || !may_still_be_applying {
             self.waiting_since = None;
         }
-        ApplyWait { duration, is_published }
+        ApplyWait { duration, has_published_entries }
     }
 }
 
@@ -84,8 +84,14 @@ mod tests {
         commit.begin(at(0));
         commit.begin(at(5));
         let took = commit.end(at(10)(), Index(7), false);
-        assert_eq!(took, ApplyWait { duration: Duration::from_millis(10), is_published: true });
-        assert!(!commit.end(at(20)(), Index(7), false).is_published, "nothing was committed");
+        assert_eq!(
+            took,
+            ApplyWait { duration: Duration::from_millis(10), has_published_entries: true }
+        );
+        assert!(
+            !commit.end(at(20)(), Index(7), false).has_published_entries,
+            "nothing was committed"
+        );
     }
 
     #[test]
@@ -94,8 +100,11 @@ mod tests {
         let at = |millis| move || start + Duration::from_millis(millis);
         let mut commit = ApplyTimer::default();
         commit.begin(at(0));
-        assert!(!commit.end(at(5)(), Index(0), true).is_published);
+        assert!(!commit.end(at(5)(), Index(0), true).has_published_entries);
         let took = commit.end(at(20)(), Index(1), true);
-        assert_eq!(took, ApplyWait { duration: Duration::from_millis(20), is_published: true });
+        assert_eq!(
+            took,
+            ApplyWait { duration: Duration::from_millis(20), has_published_entries: true }
+        );
     }
 }

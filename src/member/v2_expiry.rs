@@ -44,8 +44,9 @@ impl V2Expiry {
     /// Refreshes the cached earliest expiration time of any v2 node from `view`.
     pub(crate) fn update_earliest_expiration(&mut self, view: &View) -> Checked<()> {
         // Skip the look-up while the v2 index is unchanged: every change of an expiration time raises that index.
-        if self.cached_at_v2_index.replace(view.v2_index()) != Some(view.v2_index()) {
+        if self.cached_at_v2_index != Some(view.v2_index()) {
             self.earliest_expiration = view.v2_first_expiration()?;
+            self.cached_at_v2_index = Some(view.v2_index());
         }
         Ok(())
     }

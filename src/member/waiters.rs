@@ -55,7 +55,8 @@ pub(super) struct ProposalOrigin {
 }
 
 impl Proposal {
-    /// Creates the proposal for a membership change, whose outcome goes to `owner`.
+    /// Creates the proposal for a membership change, whose outcome goes to `owner`. It keeps no `origin` (the entry's bytes and
+    /// submission times), so it is neither proposed again after a change of leader nor timed for the metrics.
     pub(super) fn of_change(owner: BatchOwner) -> Self {
         Self { parts: vec![ProposalPart { owner, request_count: 1 }], origin: None }
     }

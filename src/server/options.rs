@@ -83,7 +83,7 @@ pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOpt
         election_ticks: usize::try_from(config.election_ticks()).unwrap_or(usize::MAX).max(2),
         pre_vote: config.pre_vote,
         // A reluctant member draws longer election timeouts, so that others campaign first.
-        is_reluctant: config.leader_priority == 0,
+        has_priority_zero: config.leader_priority == 0,
         force_new_cluster: config.force_new_cluster,
         start_id: random::unpredictable().map_err(RunError::Random)?,
         request_ticks: u64::try_from(

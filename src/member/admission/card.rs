@@ -46,9 +46,9 @@ impl Card {
     /// Most bytes of an encoded card.
     pub const BYTES_MAX: usize = 1 + LogId::BYTES + 4 + 16 * DISKS_MAX + 20 + 24 * MARKS_MAX;
 
-    /// Decides in a handshake whether the member `own_id` and `peer_id` may exchange messages. Their cards, `self` and
-    /// `peer_card`, must agree in the raft log's id, in its entries, and in the disk of each member that both know. Both get the
-    /// same verdict.
+    /// Decides in a handshake whether the members `own_id` and `peer_id` may exchange messages. Their cards, `self` and
+    /// `peer_card`, must have the same id of the raft log, and the same disk id (the random id of a data directory) for each
+    /// member that both know. Both get the same verdict.
     ///
     /// # Errors
     /// The members must not exchange messages.
@@ -61,6 +61,7 @@ impl Card {
         if !may_be_same_log(self.log, peer_card.log) {
             return Err(CardMismatch::History { own: self.log, other: peer_card.log });
         }
+        // A mark is a random number in a term's first entry. Different marks show that the logs have forked.
         if let Some(index) = self.marks.fork(&peer_card.marks) {
             return Err(CardMismatch::Fork { index });
         }

@@ -50,6 +50,13 @@ pub struct Founder {
     pub vote: Vote,
 }
 
+impl Founder {
+    /// The member id that this process will have in the new cluster.
+    pub(super) fn id(&self) -> MemberId {
+        self.vote.identity.member
+    }
+}
+
 /// A member that takes part in a raft log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunningMember {
@@ -67,12 +74,18 @@ pub struct RunningMember {
 }
 
 impl RunningMember {
+    /// The index of the last entry that the member has applied.
+    pub(super) fn applied_index(&self) -> u64 {
+        self.card.marks.applied
+    }
+
     /// Whether the running `members` include a majority of the voters of `log`. Then that cluster is not lost, and
     /// `--force-new-cluster` must not replace it.
     #[must_use]
     pub fn have_majority(members: &[Self], log: LogId) -> bool {
+        // `card.log` is the id of the raft log in which a member takes part.
         let members_of_log = || members.iter().filter(|member| member.card.log == Some(log));
-        let Some(most_advanced) = members_of_log().max_by_key(|member| member.card.marks.applied)
+        let Some(most_advanced) = members_of_log().max_by_key(|member| member.applied_index())
         else {
             return false;
         };
@@ -82,8 +95,9 @@ impl RunningMember {
         2 * running_voters.count() > voters().count()
     }
 
-    /// The response of a running member to a newcomer, a process that has yet to be admitted to a raft log. Its card has the id
-    /// of its log, the disks that it knows, and the marks by which forked logs are noticed.
+    /// The status that a running member reports to a process that wants to join. It has the cluster version, the `founding` (the
+    /// log id and initial data on which the first members agreed), and a `card`, by which peers check that they share one raft
+    /// log.
     #[must_use]
     pub fn new(identity: MemberIdentity, record: &DiskRecord, published: &Published) -> Self {
         let view = &published.view;

@@ -83,7 +83,7 @@ pub enum NewcomerStep {
 pub struct Admitted {
     pub identity: MemberIdentity,
     /// The members of the running cluster, from which this one needs a snapshot. `None` if it has the cluster's first state.
-    pub running: Option<Vec<Member>>,
+    pub snapshot_sources: Option<Vec<Member>>,
 }
 
 /// The request that an attempt has sent last.
@@ -116,14 +116,15 @@ pub struct Newcomer {
 }
 
 impl Newcomer {
-    /// A process that seeks admission to a raft log. Of its stored `record`, it keeps the id of its disk, the description of its
-    /// restored data (`seed`), and its Paxos vote on founding this cluster. `random` must be unpredictable: the id of a new log
-    /// is drawn from it.
+    /// A process that seeks admission to a raft log. It first asks its peers for their status. `random` must be unpredictable:
+    /// the id of a new log is drawn from it.
     #[must_use]
     pub fn new(plan: NewcomerPlan, mut record: DiskRecord, random: u64) -> Self {
         let is_own = |vote: &Vote| vote.identity == plan.identity;
         let vote = record.vote.take().filter(is_own).unwrap_or_else(|| Vote::new(plan.identity));
-        // An interrupted start may have been admitted. It has not run, so it asks again.
+        // Keep the data directory's id (`disk`), the fingerprint of a restored backup (`seed`), and the Paxos vote on founding
+        // this cluster. Drop the log id and the peers' disk ids from an interrupted start: it never ran raft, so this one asks
+        // for admission again.
         let record =
             DiskRecord { seed: record.seed, vote: Some(vote), ..DiskRecord::new(record.disk) };
         Self {
@@ -137,6 +138,8 @@ impl Newcomer {
         }
     }
 
+    /// The data directory's ids, and its Paxos vote on founding the cluster. The caller must store a changed record durably
+    /// before it sends anything.
     pub fn record(&self) -> &DiskRecord {
         &self.record
     }
@@ -197,7 +200,8 @@ impl Newcomer {
         self.plan.founders.len() / 2 + 1
     }
 
-    /// The number of founders that must take part. With `--auto-rejoin` these are all: a silent one may have the data.
+    /// How many members of `--initial-cluster` must respond before they create a new cluster. With `--auto-rejoin` all must: the
+    /// cluster may exist already, with its only data on a member that is down.
     fn founders_needed(&self) -> usize {
         if self.plan.rejoins { self.plan.founders.len() } else { self.majority() }
     }
@@ -220,7 +224,8 @@ impl Newcomer {
         }
     }
 
-    /// This founder's vote, disk and restored data, as it reports them to the other founders.
+    /// The status that this process reports to the other founders of a new cluster: its state as a Paxos acceptor in their
+    /// agreement on the log's id (`vote`), its data directory's id (`disk`), and the fingerprint of its restored backup (`seed`).
     fn own_state(&self) -> Founder {
         let vote = self.record.vote.clone().expect("invariant: a newcomer's record has a vote");
         Founder { vote, disk: self.record.disk, seed: self.record.seed }
@@ -304,13 +309,14 @@ impl Newcomer {
         }
     }
 
-    /// Begins the first phase of Paxos, by which the founders agree on the id of the new log: asks `responders` for a promise,
-    /// with a ballot above all that they have promised.
+    /// Begins the first phase of Paxos, by which the founders agree on the id of the new log. Asks `responders`, the founders
+    /// that have responded to the `Status` request, for a promise, with a ballot above all that they have promised.
     fn begin_prepare(&mut self, responders: Vec<Founder>) -> NewcomerStep {
         let own_state = self.own_state();
         let promised =
             responders.iter().chain([&own_state]).filter_map(|founder| founder.vote.promised);
         let round = promised.map(|ballot| ballot.round).max().unwrap_or(0).saturating_add(1);
+        // The data directory's random id makes the ballot unique among the proposers.
         let ballot = Ballot { round, proposer: self.record.disk };
         let request = AdmissionRequest::Prepare { cluster: self.plan.identity.cluster, ballot };
         // This founder is an acceptor too.
@@ -329,8 +335,8 @@ impl Newcomer {
         replies: Vec<AdmissionReply>,
     ) -> NewcomerStep {
         let mut promised = distinct_founders(replies);
-        // A founder counts only if it has shown the same disk twice. So all these disks were unused at one moment, between the
-        // two requests, and none has replaced a disk that ran meanwhile.
+        // A founder counts only if it has shown the same disk id in response to `Status` (`responders`) and to `Prepare`
+        // (`replies`). So all these disks were unused at one moment in between, and none has replaced a disk that ran meanwhile.
         promised
             .retain(|founder| responders.iter().any(|responder| responder.disk == founder.disk));
         promised.retain(|founder| founder.vote.promised == Some(ballot));
@@ -345,7 +351,7 @@ impl Newcomer {
             Some((_, founding)) => founding.clone(),
             None => match self.draw_founding(&promised) {
                 Some(founding) => founding,
-                None => return NewcomerStep::Wait(Wait::OtherBackups),
+                None => return NewcomerStep::Wait(Wait::DifferentBackups),
             },
         };
         let cluster = self.plan.identity.cluster;
@@ -356,18 +362,20 @@ impl Newcomer {
         NewcomerStep::Ask { peers, request }
     }
 
-    /// Draws the id of a new log, and lists the disks of its founders. The log begins with restored data (a `seed`) if any
-    /// founder has some, and then keeps their origin. `None` if two founders have different restored data.
+    /// Draws the id of a new raft log, and lists the disk id of each founder. The log begins with a restored backup if any
+    /// founder has one; `seed` is its fingerprint. `None` if two founders have different backups.
     fn draw_founding(&mut self, founders: &[Founder]) -> Option<Founding> {
         let mut fingerprints = founders.iter().filter_map(|founder| founder.seed);
         let fingerprint = fingerprints.next();
         if fingerprints.any(|other| Some(other) != fingerprint) {
             return None;
         }
+        // The origin identifies the data, and survives a restore. The timeline is new for each cluster that is formed.
         let random_origin = Origin::from_random(self.random.draw());
         let origin = fingerprint.and_then(|it| it.origin).unwrap_or(random_origin);
         let timeline = Timeline::from_random(self.random.draw());
-        let disks = founders.iter().map(|founder| (founder.vote.identity.member, founder.disk));
+        let disks = founders.iter().map(|founder| (founder.id(), founder.disk));
+        // `is_late` is for the log of an earlier release or of etcd, which has entries before it gets an id.
         let log = LogId { origin, timeline, is_late: false };
         Some(Founding { log, seed: fingerprint, disks: disks.collect() })
     }
@@ -394,21 +402,19 @@ impl Newcomer {
             // An empty founder of a restored cluster needs a snapshot, so it joins once the others run.
             let is_restored = self.record.seed.is_some();
             return NewcomerStep::Wait(if is_restored {
-                Wait::OtherBackups
+                Wait::DifferentBackups
             } else {
                 Wait::Briefly
             });
         }
         self.record.admit(Some(founding.log), founding.disks.clone(), Some(founding));
-        // `running: None` means that this member has the log's first state, and needs no snapshot.
-        NewcomerStep::Admitted(Admitted { identity: own_identity, running: None })
+        NewcomerStep::Admitted(Admitted { identity: own_identity, snapshot_sources: None })
     }
 
     /// The peer URLs of each of `founders` but this one, from `--initial-cluster`.
     fn peer_urls_of(&self, founders: &[Founder]) -> Vec<Vec<String>> {
-        let is_among = |other: &&InitialMember| {
-            founders.iter().any(|founder| founder.vote.identity.member.0 == other.id)
-        };
+        let is_among =
+            |other: &&InitialMember| founders.iter().any(|founder| founder.id().0 == other.id);
         self.other_founders().filter(is_among).map(|other| other.peer_urls.clone()).collect()
     }
 }

@@ -30,13 +30,16 @@ pub struct DiskRecord {
 }
 
 impl DiskRecord {
-    /// The record of an empty directory, or of one that an earlier release has used.
+    /// The identity file of a data directory that knows only its own id, `disk`. It has no raft log id, no ids of peers'
+    /// directories (`disks`), and no restored backup (`seed`). It has neither voted on founding a cluster (`vote`) nor learned
+    /// the result (`founding`).
     #[must_use]
     pub fn new(disk: DiskId) -> Self {
         Self { disk, log: None, disks: BTreeMap::new(), seed: None, founding: None, vote: None }
     }
 
-    /// The record of a directory whose store was restored from a backup. Reads the whole store.
+    /// The identity of the data directory `disk`, whose store was restored from a backup. Reads the whole store for its
+    /// fingerprint (`seed`), by which the founders of the new cluster check that they have restored the same data.
     pub fn of_restored(disk: DiskId, store: &Store) -> Checked<Self> {
         Ok(Self { seed: Some(DataFingerprint::of(&store.view())?), ..Self::new(disk) })
     }
@@ -54,12 +57,13 @@ impl DiskRecord {
         }
     }
 
-    /// The record of ids with which the data directory of the member `own_id` runs: the `stored` one, updated by the ids of log
-    /// and disks that its store has `recorded`. The vote on founding the cluster is no longer needed.
+    /// The identity with which the data directory of the member `own_id` runs: its own id (`disk`), and the ids of its raft log
+    /// and its peers' directories. It is the `stored` identity, updated by the ids that the store has `recorded`. The vote on
+    /// founding the cluster is no longer needed.
     #[must_use]
     pub fn of_running(stored: Option<Self>, own_id: MemberId, recorded: &Recorded) -> Self {
-        // A directory that has lost only its record finds its disk in its store. One of an earlier release or of etcd takes the
-        // member's id, so that each copy of it is the same disk, as after an upgrade that was rolled back and repeated.
+        // Without a stored identity, the id comes from the store. A directory of an earlier release or of etcd has none there,
+        // and takes the member's id. With a random one, peers would refuse it after an upgrade that was rolled back and repeated.
         let disk = recorded.disks.get(&own_id).copied().unwrap_or(DiskId(own_id.0));
         let mut record = stored.unwrap_or_else(|| Self::new(disk));
         record.vote = None;
@@ -67,8 +71,9 @@ impl DiskRecord {
         record
     }
 
-    /// Binds the data directory to the raft log `log`, whose members have `disks`. The description of restored data (`seed`) is
-    /// no longer needed. The Paxos vote on founding the cluster stays, in case this start is interrupted.
+    /// Binds the data directory to the raft log with the id `log`, whose members have the directory ids `disks`. `founding` is
+    /// the result of the first members' Paxos agreement on that log. A log of an earlier release has none, and may have no id
+    /// yet. This process's own Paxos vote stays, in case this start is interrupted.
     pub(super) fn admit(
         &mut self,
         log: Option<LogId>,
@@ -78,6 +83,7 @@ impl DiskRecord {
         self.log = log;
         self.disks = disks;
         self.founding = founding;
+        // The fingerprint of a restored backup is needed only until the admission.
         self.seed = None;
     }
 
@@ -90,8 +96,8 @@ impl DiskRecord {
         Card { log: self.log, disks, marks }
     }
 
-    /// Records the id of the disk (data directory) that `peer` has shown in its handshake, unless one is known. The caller must
-    /// have checked that `card` agrees with this member's.
+    /// Records the id of the data directory of `peer`, unless one is known. `card` has the ids that the peer has sent in its
+    /// handshake. It must have passed [`Card::check`], which refuses a peer with another raft log or conflicting directory ids.
     pub fn record_peer_disk(&mut self, peer: MemberId, card: &Card) {
         if let Some(disk) = card.disks.get(&peer) {
             self.disks.entry(peer).or_insert(*disk);
@@ -101,6 +107,7 @@ impl DiskRecord {
     /// Copies the id of the log and the members' disks from the store. The store wins, since a majority has its entries.
     pub fn update_from_store(&mut self, recorded: &Recorded) {
         let Some(log) = recorded.log else { return };
+        // `seed` is set while a restored backup waits to found a log with its peers, so a log id in its store is not from them.
         let store_has_other_log =
             self.log.is_some_and(|own_log| own_log != log) || self.seed.is_some();
         if store_has_other_log {
@@ -111,8 +118,9 @@ impl DiskRecord {
         self.disks.extend(&recorded.disks);
     }
 
-    /// Writes the log's id, on which the founders have agreed, into the initial store of a new cluster. A store that has an id,
-    /// or has no members because it waits for a snapshot, stays as it is.
+    /// Writes the raft log's random id, on which a new cluster's first members have agreed (`founding`), into their initial
+    /// store. Does nothing if there was no such agreement, as in a cluster of an earlier release, if the store has a log id, or
+    /// if it has no members because it waits for a snapshot.
     pub fn write_founding_to(&self, store: &mut Store) -> Checked<()> {
         let is_initial_store = !store.members().is_empty() && store.members().log().is_none();
         if let Some(founding) = &self.founding

@@ -72,14 +72,15 @@ impl RejoinLeader<'_> {
             return Err("it does not lead".to_owned());
         }
         let Some(former) = find_by_peer_urls(self.members.iter(), &request.peer_urls) else {
-            // No member has these peer URLs, so there is none to replace.
+            // No member has these peer URLs. If an earlier request has removed it, the caller now adds its replacement.
             return Ok(RejoinChange::Vacant);
         };
         let id = MemberId(former.id);
         if request.member != 0 && request.member != former.id {
             return Err(format!("member {id} has these peer URLs now"));
         }
-        // The process asks for an id that seems unused. Its disk is only recorded, and no member is replaced.
+        // No member that the process has reached knows a data directory (disk) of this id. So it asks to keep the id, and only to
+        // have its disk recorded.
         if request.is_first_disk {
             return self.record_first_disk(id, request.disk);
         }
@@ -87,7 +88,8 @@ impl RejoinLeader<'_> {
             return Err("it runs without --auto-rejoin".to_owned());
         }
         // A request without a member comes from a newcomer that found none with its URLs, or from an earlier release (disk 0),
-        // which replaces only a started member. So `former` is an added member that waits for this newcomer.
+        // which replaces only a started member. So `former` is an added member that waits for this newcomer, and the
+        // caller has nothing to propose.
         if request.member == 0 && (request.disk != 0 || !is_started(former)) {
             return Ok(RejoinChange::Nothing);
         }
@@ -114,7 +116,8 @@ impl RejoinLeader<'_> {
         Ok(RejoinChange::Replace(MemberAdd { replaces: former.id, disk: request.disk, ..add }))
     }
 
-    /// The change that writes `disk`, the id of a data directory, to the log as the first disk of the member `id`.
+    /// The change that writes `disk`, the id of a data directory, to the log as the first disk of the member `id`. Fails if this
+    /// leader's `card`, which lists the disk ids that it knows, has one for that member. In the error, "it" is this leader.
     fn record_first_disk(&self, id: MemberId, disk: u64) -> Result<RejoinChange, String> {
         let disk = DiskId::unless_zero(disk).ok_or("the request names no disk")?;
         if self.card.disks.contains_key(&id) {

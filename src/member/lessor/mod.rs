@@ -82,13 +82,14 @@ struct TimedLease {
     /// migrated from an etcd that may still renew it.
     timer_at: Option<Instant>,
     /// Whether the lease was migrated from an etcd that may still renew it. Such a lease does not expire.
-    is_held_for_etcd: bool,
+    etcd_may_renew: bool,
 }
 
 impl TimedLease {
-    /// Whether the lease's time is over, so that it will be revoked, and cannot be renewed.
+    /// Whether the lease's time is over, so that it will be revoked, and cannot be renewed. A migrated lease does not expire
+    /// while its client may still renew it at the former etcd cluster.
     fn has_expired(&self, now: Instant) -> bool {
-        self.expires_at <= now && !self.is_held_for_etcd
+        self.expires_at <= now && !self.etcd_may_renew
     }
 }
 
@@ -112,7 +113,7 @@ pub(crate) struct Lessor<A> {
     /// Expired leases, to be revoked.
     to_revoke: VecDeque<LeaseId>,
     /// Renewed leases that still have a stored remaining TTL. It must be cleared, so that a new leader gives the whole TTL.
-    to_clear: VecDeque<LeaseId>,
+    checkpoints_to_clear: VecDeque<LeaseId>,
     /// Leases that are due to have their remaining TTL written to the log.
     to_checkpoint: VecDeque<LeaseId>,
     /// For each lease, the senders of requests that wait until its TTL checkpoint is cleared, or until it is revoked.
@@ -133,7 +134,7 @@ impl<A> Lessor<A> {
             timers: BTreeSet::new(),
             leases: BTreeMap::new(),
             to_revoke: VecDeque::new(),
-            to_clear: VecDeque::new(),
+            checkpoints_to_clear: VecDeque::new(),
             to_checkpoint: VecDeque::new(),
             waiting_renewals: BTreeMap::new(),
             in_flight: None,
@@ -169,7 +170,7 @@ impl<A> Lessor<A> {
                 if lease.remaining == 0 { StoredTtl::Full } else { StoredTtl::Partial };
             let ttl = seconds(lease.ttl);
             // A lease that was migrated from etcd is held, and does not expire, while etcd may still renew it.
-            let is_held_for_etcd = view.lease_hold().is_some_and(|hold| hold.covers(lease.granted));
+            let etcd_may_renew = view.lease_hold().is_some_and(|hold| hold.covers(lease.granted));
             self.leases.insert(
                 id,
                 TimedLease {
@@ -177,7 +178,7 @@ impl<A> Lessor<A> {
                     expires_at: now + time_left,
                     stored_ttl,
                     timer_at: None,
-                    is_held_for_etcd,
+                    etcd_may_renew,
                 },
             );
         })?;
@@ -206,7 +207,7 @@ impl<A> Lessor<A> {
                     expires_at: now + ttl,
                     stored_ttl: StoredTtl::Full,
                     timer_at: None,
-                    is_held_for_etcd: false,
+                    etcd_may_renew: false,
                 };
                 self.leases.insert(id, lease);
                 self.set_timer(id, now);
@@ -226,8 +227,7 @@ impl<A> Lessor<A> {
             // Migrated leases may expire from now on. Their TTLs start over, since etcd may have just renewed them.
             LeaseChange::HoldEnded => {
                 let mut held_ids = Vec::new();
-                for (id, lease) in
-                    self.leases.iter_mut().filter(|(_, lease)| lease.is_held_for_etcd)
+                for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.etcd_may_renew)
                 {
                     lease.expires_at = now + lease.ttl;
                     held_ids.push(*id);
@@ -242,7 +242,7 @@ impl<A> Lessor<A> {
     /// Lets a lease that was migrated from etcd expire from now on. It had no timer while etcd could still renew it.
     fn end_hold(&mut self, id: LeaseId, now: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
-            lease.is_held_for_etcd = false;
+            lease.etcd_may_renew = false;
             self.set_timer(id, now);
         }
     }
@@ -287,7 +287,7 @@ impl<A> Lessor<A> {
         let waiting = self.waiting_renewals.entry(id).or_default();
         // Only the first waiting renewal queues the lease for clearing.
         if waiting.is_empty() && stored_ttl == StoredTtl::Partial {
-            self.to_clear.push_back(id);
+            self.checkpoints_to_clear.push_back(id);
         }
         waiting.push(sender);
     }
@@ -313,7 +313,7 @@ impl<A> Lessor<A> {
         // With many leases the interval grows, to limit the number of remaining TTLs that are written in a second.
         let rate_limit_interval =
             Duration::from_secs((self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND) as u64);
-        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_held_for_etcd) else {
+        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.etcd_may_renew) else {
             return;
         };
         let checkpoint_interval =
@@ -338,7 +338,7 @@ impl<A> Lessor<A> {
             };
             self.timers.pop_first();
             let lease = self.leases.get_mut(&id).expect("invariant: a timer goes with its lease");
-            debug_assert!(!lease.is_held_for_etcd, "invariant: a held lease has no timer");
+            debug_assert!(!lease.etcd_may_renew, "invariant: a held lease has no timer");
             lease.timer_at = None;
             if lease.expires_at <= now {
                 self.to_revoke.push_back(id);
@@ -365,11 +365,12 @@ impl<A> Lessor<A> {
         self.to_revoke.iter().copied().take(limits::LEASES_PER_EXPIRY).collect()
     }
 
-    /// Whether lease expiries or checkpoints are queued, and neither an entry in flight nor a retry delay holds them back.
+    /// Whether leases wait to be revoked, or to have a checkpoint of their remaining TTL written or cleared, and neither an entry
+    /// in flight nor a retry delay holds them back.
     pub(crate) fn wants_to_propose(&self, now: Instant) -> bool {
         let waits_for_retry = self.retry_at.is_some_and(|retry_at| now < retry_at);
         let has_work = !(self.to_revoke.is_empty()
-            && self.to_clear.is_empty()
+            && self.checkpoints_to_clear.is_empty()
             && self.to_checkpoint.is_empty());
         has_work && !waits_for_retry && self.in_flight.is_none()
     }
@@ -387,6 +388,8 @@ impl<A> Lessor<A> {
         // The commands carry this index, so that they do not affect a lease that is revoked and granted again after it.
         let applied_index = view.applied().0;
         let mut batch = BatchBuilder::default();
+        // `cleared` are the renewed leases whose stored remaining TTL this batch clears. They are kept with the proposal, because
+        // their renewals wait for its outcome. Nothing waits for the other checkpoints.
         let (cleared, checkpoints) = self.take_checkpoints(now);
         if !checkpoints.is_empty() {
             let command = LeaseCheckpoints { as_of: applied_index, checkpoints };
@@ -413,7 +416,7 @@ impl<A> Lessor<A> {
         let mut cleared = Vec::new();
         let mut checkpoints = Vec::new();
         while checkpoints.len() < limits::LEASE_CHECKPOINTS_PER_ENTRY {
-            if let Some(id) = self.to_clear.pop_front() {
+            if let Some(id) = self.checkpoints_to_clear.pop_front() {
                 if let Some(lease) = self.leases.get_mut(&id)
                     && lease.stored_ttl == StoredTtl::Partial
                 {
@@ -431,9 +434,8 @@ impl<A> Lessor<A> {
             let remaining_ttl = whole_seconds(time_left + Duration::from_nanos(999_999_999));
             let is_worth_storing =
                 time_left > Duration::ZERO && remaining_ttl < whole_seconds(lease.ttl);
-            if is_worth_storing
-                && lease.stored_ttl != StoredTtl::Clearing
-                && !lease.is_held_for_etcd
+            // A migrated lease that the former etcd cluster may still renew has no known remaining TTL.
+            if is_worth_storing && lease.stored_ttl != StoredTtl::Clearing && !lease.etcd_may_renew
             {
                 lease.stored_ttl = StoredTtl::Partial;
                 checkpoints.push(LeaseCheckpoint { id: id.0, remaining_ttl });
@@ -458,14 +460,15 @@ impl<A> Lessor<A> {
         Ok(expired)
     }
 
-    /// Records that the batch from `Lessor::take_next_batch` was applied, and responds to the lease renewals that waited for it.
+    /// Records that the batch from `Lessor::take_next_batch` was applied. It has removed the stored remaining TTLs of the renewed
+    /// leases `cleared`. Their renewals get a response only now: before, a new leader would have expired them early.
     pub(crate) fn proposal_applied(&mut self, now: Instant) {
         let Some(ProposalInFlight { cleared, .. }) = self.in_flight.take() else { return };
         self.end_clearing(now, cleared, Ok(()));
     }
 
-    /// Records that the batch from `Lessor::take_next_batch` was refused or lost. Renewals that waited for it fail; expiries are
-    /// retried.
+    /// Records that the batch from `Lessor::take_next_batch` was refused or lost. Its expiries are retried. The renewals of the
+    /// leases `cleared` fail: the batch was to remove their stored remaining TTLs, by which a new leader would expire them early.
     pub(crate) fn proposal_failed(&mut self, now: Instant, unavailable: Unavailable) {
         let Some(ProposalInFlight { cleared, expired }) = self.in_flight.take() else { return };
         self.retry_at = Some(now + RETRY_DELAY);
@@ -475,8 +478,9 @@ impl<A> Lessor<A> {
         self.end_clearing(now, cleared, Err(unavailable));
     }
 
-    /// Records the `outcome` of the entry that clears the stored TTLs of the leases `cleared`, and responds to their renewals.
-    /// After a failure, the store may still have the partial TTL.
+    /// Records the `outcome` of the entry that clears the checkpoints of the renewed leases `cleared`, and responds to their
+    /// renewals. Without a checkpoint, a new leader gives a lease its whole TTL (`Full`). After a failure, it may still give only
+    /// the checkpoint's remaining TTL (`Partial`).
     fn end_clearing(
         &mut self,
         now: Instant,

@@ -58,6 +58,8 @@ impl ClusterChanges {
         }
     }
 
+    /// The marks in the unapplied entries. A mark is the random number in a term's first entry, by which peers notice forked
+    /// logs.
     pub(super) fn marks(&self) -> Arc<[Mark]> {
         Arc::clone(&self.unapplied_marks)
     }

@@ -81,7 +81,8 @@ pub struct Driver<D: Disk, P, R> {
     clock: Clock,
 }
 
-/// Loads the unapplied log entries into memory (`window`), and applies the committed ones. Returns the bytes loaded.
+/// Loads the unapplied log entries into memory (`window`), and applies the committed ones. Returns the bytes loaded. `observer`
+/// archives applied entries. It first gets those that `store` has already and the archive lacks, and then the replayed ones.
 fn replay_log<D: Disk>(
     entries: &LogEntries<'_, D>,
     committed: Index,
@@ -177,11 +178,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             apply_queue,
             since_checkpoint: LogSinceCheckpoint::new(checkpoint_index.next(), log_size),
             retention: Retention::new(options.window_entries),
+            // `start_id` differs at each start of the process, so that ids of proposals and reads are never used twice.
             pending_proposals: PendingProposals::new(options.member, options.start_id),
             reads: ReadIndex::new(options.member, options.start_id, committed),
             cluster_changes,
             removal: Removal::default(),
             election_timeout: ElectionTimeout::new(options),
+            // Draws the random number that a leader puts into its term's first entry, by which peers notice forked logs.
             marking: Marking::new(options),
             leadership: Leadership::default(),
             clock: Clock::new(options),
@@ -190,8 +193,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(driver)
     }
 
-    /// Implements `--force-new-cluster` at a start: makes `own`, this member, the only member, with its stored peer URLs. The ids
-    /// of the new history are drawn from `random`. See [`Store::force_new_cluster`].
+    /// Implements `--force-new-cluster` at a start: makes `own`, this member, the only member, with its stored peer URLs. The
+    /// raft log gets a new id, drawn from `random`, so that former members cannot take it for theirs. See
+    /// [`Store::force_new_cluster`].
     pub fn force_new_cluster(&mut self, own: &Member, random: u64) -> Result<(), Fatal> {
         let stored = self.members().get(MemberId(own.id)).unwrap_or(own);
         let own = Member { peer_ur_ls: stored.peer_ur_ls.clone(), ..own.clone() };
@@ -204,15 +208,18 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Advances all timeouts by a tick. Returns the proposals that have timed out with an unknown outcome, and the reads whose
     /// read index request has timed out and must be repeated.
     pub fn tick(&mut self) -> (Vec<UnknownOutcome<P>>, Vec<R>) {
+        // A tick may start a campaign, in which raft-rs panics if a snapshot, or a sole voter's entries, are not durable yet.
         if !self.node.has_stopped() && !self.node.would_campaign_panic() {
-            // This ticks raft-rs, unless the disk stalls.
+            // This ticks raft-rs, unless the disk stalls. It also times the followers' disks, except for those of `unreached`
+            // peers, which do not respond to pings.
             self.disks.tick(
                 &mut self.node,
                 &self.writer,
                 &self.clock,
                 &self.leadership.survey.unreached,
             );
-            // The tick may have won an election. A new leader puts a random number, its mark, into its term's first entry.
+            // The tick may have won an election. A new leader puts a random number, its mark, into its term's first entry, so
+            // that peers can notice forked logs.
             self.write_term_mark();
             let members = self.state.store().members();
             // A leader transfers leadership if another voter is better suited.
@@ -249,9 +256,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.raw.raft.prs().conf().voters().contains(message.from) {
             self.removal.record_commit(Index(message.commit));
         }
+        // A heartbeat reports which entries all members have. Fewer of those are kept in memory.
         self.retention.record_heartbeat(&message);
-        // Step raft-rs. If the message wins an election, the new leader puts a random number, its mark, into its first entry.
+        // Step raft-rs, and drop the acknowledgement of an append for which the leader wants none.
         let stepped = unanswered::step(&mut self.node, message);
+        // If the message has won an election, put a random number into the term's first entry, by which peers notice forked logs.
         self.write_term_mark();
         self.update_election_timeout();
         match stepped {
@@ -461,6 +470,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Publishes the applied changes for readers, and returns the newest view, an immutable snapshot of the store.
     pub fn publish(&mut self) -> View {
         let has_changed = self.state.publish();
+        // A mark is the random number in a term's first entry. Readers find the applied ones in the view from now on.
         self.cluster_changes.forget_applied_marks(self.published().applied());
         // A follower that lags too far gets the newest view as its snapshot.
         if has_changed && !self.node.is_alone() {
@@ -470,7 +480,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.published().clone()
     }
 
-    /// The marks of the log's entries after the published view.
+    /// The marks in the entries that readers do not see yet. A mark is the random number that a leader puts into its term's first
+    /// entry. Peers compare them to notice forked logs.
     pub fn unapplied_marks(&self) -> Arc<[Mark]> {
         self.cluster_changes.marks()
     }
@@ -512,6 +523,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         &self.writer
     }
 
+    /// Measurements of whether this member's disk and, on a leader, its followers' disks are slow or stuck.
     pub fn disks(&self) -> &Disks {
         &self.disks
     }

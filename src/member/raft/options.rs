@@ -17,7 +17,7 @@ pub struct DriverOptions {
     /// Whether a member asks for pre-votes before it increases its term.
     pub pre_vote: bool,
     /// Whether this member draws longer election timeouts, so that others campaign first (`--leader-priority` 0).
-    pub is_reluctant: bool,
+    pub has_priority_zero: bool,
     /// Whether the member starts with `--force-new-cluster`. The start then applies all durable entries, so that no entry can
     /// change the members after [`Driver::force_new_cluster`](super::Driver::force_new_cluster).
     pub force_new_cluster: bool,

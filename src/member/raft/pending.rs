@@ -71,8 +71,8 @@ struct Waiting<P> {
     /// The tick at which the proposal was made.
     proposed_tick: u64,
     term: Term,
-    /// Whether only the leader of `term` may append the proposal. If that leader did not, it is safe to propose it again.
-    is_bound_to_term: bool,
+    /// Whether it is safe to propose this again if `term` ends without its entry being applied here.
+    may_repeat_if_lost: bool,
     proposal: P,
 }
 
@@ -96,14 +96,14 @@ impl<P> PendingProposals<P> {
         self.last_id
     }
 
-    /// Adds a proposal, made at `tick` in `term`. `id` must be the newest. `is_bound_to_term`: only that term's leader
-    /// may append it.
+    /// Adds a proposal, made at `tick` in `term`. `id` must be the newest. Set `may_repeat_if_lost` only if no leader of a later
+    /// term can append it.
     pub(super) fn insert(
         &mut self,
         id: ProposalId,
         tick: u64,
         term: Term,
-        is_bound_to_term: bool,
+        may_repeat_if_lost: bool,
         proposal: P,
     ) {
         assert_eq!(
@@ -116,8 +116,10 @@ impl<P> PendingProposals<P> {
                 .is_none_or(|(_, it)| it.proposed_tick <= tick && it.term <= term),
             "invariant: ticks and terms of proposals never decrease"
         );
-        self.waiting
-            .insert(id.sequence, Waiting { proposed_tick: tick, term, is_bound_to_term, proposal });
+        self.waiting.insert(
+            id.sequence,
+            Waiting { proposed_tick: tick, term, may_repeat_if_lost, proposal },
+        );
     }
 
     /// Removes and returns the proposal whose id is in `context`, if this member waits for it.
@@ -151,9 +153,9 @@ impl<P> PendingProposals<P> {
         while let Some(oldest) = self.waiting.first_entry()
             && oldest.get().term < term
         {
-            let Waiting { is_bound_to_term, proposal, .. } = oldest.remove();
-            RarePath::UnknownOutcome.mark_if(!is_bound_to_term);
-            match is_bound_to_term {
+            let Waiting { may_repeat_if_lost, proposal, .. } = oldest.remove();
+            RarePath::UnknownOutcome.mark_if(!may_repeat_if_lost);
+            match may_repeat_if_lost {
                 true => former.not_applied.push(proposal),
                 false => former.unknown.push((Unavailable::LeaderFailed, proposal)),
             }
@@ -164,7 +166,7 @@ impl<P> PendingProposals<P> {
     /// Keeps all waiting proposals from being proposed again: an installed snapshot may contain their entries.
     pub(super) fn forbid_repeating_all(&mut self) {
         for waiting in self.waiting.values_mut() {
-            waiting.is_bound_to_term = false;
+            waiting.may_repeat_if_lost = false;
         }
     }
 
@@ -248,9 +250,9 @@ mod tests {
     #[test]
     fn bound_proposals_of_former_terms_were_not_applied_unless_a_snapshot_may_have_them() {
         let mut pending = PendingProposals::new(MemberId(7), 3);
-        for (proposal, is_bound_to_term) in [("a", true), ("b", false), ("c", true)] {
+        for (proposal, may_repeat_if_lost) in [("a", true), ("b", false), ("c", true)] {
             let id = pending.next_id();
-            pending.insert(id, 1, Term(1), is_bound_to_term, proposal);
+            pending.insert(id, 1, Term(1), may_repeat_if_lost, proposal);
         }
         let former = pending.end_former_terms(Term(2));
         assert_eq!((former.not_applied, former.unknown.len()), (vec!["a", "c"], 1));

@@ -18,7 +18,7 @@ use super::window::EntryWindow;
 const CHECKED_VERSION: &str = "0.7.0";
 
 /// Index and term of the log's first entry, which all members have.
-const FIRST: (u64, u64) = (1, 1);
+const FIRST_ENTRY: (u64, u64) = (1, 1);
 const ELECTION_TICKS: usize = 10;
 
 /// A test member with the id 1, which runs raft-rs without Urd's driver.
@@ -26,8 +26,8 @@ struct RawMember {
     node: RawNode<EntryWindow>,
 }
 
-/// A `Ready` whose entries raft-rs can read from its storage, but which is not yet reported to raft-rs as durable.
-struct Unsaved {
+/// The parts of a `Ready` that the tests examine.
+struct TakenReady {
     number: u64,
     /// Messages that may be sent before the `Ready` is durable.
     messages: Vec<Message>,
@@ -37,14 +37,15 @@ struct Unsaved {
 
 impl RawMember {
     fn new(voters: &[u64], learners: &[u64]) -> Self {
-        let hard_state = HardState { term: FIRST.1, commit: FIRST.0, ..HardState::default() };
-        let mut window = EntryWindow::new(Index(FIRST.0), Term(FIRST.1));
+        let hard_state =
+            HardState { term: FIRST_ENTRY.1, commit: FIRST_ENTRY.0, ..HardState::default() };
+        let mut window = EntryWindow::new(Index(FIRST_ENTRY.0), Term(FIRST_ENTRY.1));
         window.set_initial_state(hard_state, conf(voters, learners));
         let config = raft::Config {
             id: 1,
             election_tick: ELECTION_TICKS,
             heartbeat_tick: 1,
-            applied: FIRST.0,
+            applied: FIRST_ENTRY.0,
             check_quorum: true,
             ..raft::Config::default()
         };
@@ -55,10 +56,10 @@ impl RawMember {
     /// The leader of voters 1 to 3, after it has committed an entry of its term with voter 2.
     fn leader() -> Self {
         let mut leader = Self::elected();
-        leader.save();
+        leader.persist_ready();
         let last = leader.node.raft.raft_log.last_index();
-        leader.step(Message { index: last, ..response(MessageType::MsgAppendResponse) });
-        leader.save();
+        leader.step(Message { index: last, ..message_from_2(MessageType::MsgAppendResponse) });
+        leader.persist_ready();
         leader
     }
 
@@ -66,8 +67,8 @@ impl RawMember {
     fn elected() -> Self {
         let mut member = Self::new(&[1, 2, 3], &[]);
         member.node.campaign().unwrap();
-        member.save();
-        member.step(response(MessageType::MsgRequestVoteResponse));
+        member.persist_ready();
+        member.step(message_from_2(MessageType::MsgRequestVoteResponse));
         assert_eq!(member.node.raft.state, StateRole::Leader);
         member
     }
@@ -78,24 +79,25 @@ impl RawMember {
         self.node.step(Message { term, ..message }).unwrap();
     }
 
-    fn next(&mut self) -> Unsaved {
+    /// Takes the next `Ready`, and appends its entries to raft-rs' storage in memory. Does not report it as durable.
+    fn take_ready_without_persisting(&mut self) -> TakenReady {
         let mut ready = self.node.ready();
         self.node.mut_store().append(ready.entries());
-        let unsaved = Unsaved {
+        let taken = TakenReady {
             number: ready.number(),
             messages: ready.take_messages(),
             committed: ready.take_committed_entries(),
             read_states: ready.take_read_states(),
         };
         self.node.advance_append_async(ready);
-        unsaved
+        taken
     }
 
-    /// Takes the next `Ready`, and reports it to raft-rs as durable.
-    fn save(&mut self) -> Unsaved {
-        let unsaved = self.next();
-        self.node.on_persist_ready(unsaved.number);
-        unsaved
+    /// Takes the next `Ready`, and reports it to raft-rs as durable. Returns its messages, committed entries and read states.
+    fn persist_ready(&mut self) -> TakenReady {
+        let taken = self.take_ready_without_persisting();
+        self.node.on_persist_ready(taken.number);
+        taken
     }
 
     fn progress(&mut self, member: u64) -> &mut Progress {
@@ -112,7 +114,8 @@ fn conf(voters: &[u64], learners: &[u64]) -> ConfState {
     ConfState { voters: voters.to_vec(), learners: learners.to_vec(), ..ConfState::default() }
 }
 
-fn response(message_type: MessageType) -> Message {
+/// A test message from the peer with the id 2 to the member under test, which has the id 1.
+fn message_from_2(message_type: MessageType) -> Message {
     let mut message = Message { from: 2, to: 1, ..Message::default() };
     message.set_msg_type(message_type);
     message
@@ -138,15 +141,19 @@ fn the_version_was_checked() {
 fn committed_entries_come_only_once_they_are_durable_here() {
     let mut leader = RawMember::leader();
     leader.node.propose(Vec::new(), b"data".to_vec()).unwrap();
-    let unsaved = leader.next();
+    let taken = leader.take_ready_without_persisting();
     let last = leader.node.raft.raft_log.last_index();
     for from in [2, 3] {
-        leader.step(Message { from, index: last, ..response(MessageType::MsgAppendResponse) });
+        leader.step(Message {
+            from,
+            index: last,
+            ..message_from_2(MessageType::MsgAppendResponse)
+        });
     }
     assert_eq!(leader.node.raft.raft_log.committed, last);
-    assert!(leader.next().committed.is_empty());
-    leader.node.on_persist_ready(unsaved.number);
-    assert_eq!(leader.next().committed.last().unwrap().index, last);
+    assert!(leader.take_ready_without_persisting().committed.is_empty());
+    leader.node.on_persist_ready(taken.number);
+    assert_eq!(leader.take_ready_without_persisting().committed.last().unwrap().index, last);
 }
 
 /// Urd's driver overwrites raft-rs' random election timeout after each step and tick, so that a seed reproduces a simulation.
@@ -171,7 +178,7 @@ fn messages_of_an_earlier_leadership_stay_queued() {
     let appends = leader.queued(MessageType::MsgAppend);
     let term = leader.node.raft.term + 1;
     assert!(appends > 0);
-    leader.node.step(Message { term, ..response(MessageType::MsgHeartbeat) }).unwrap();
+    leader.node.step(Message { term, ..message_from_2(MessageType::MsgHeartbeat) }).unwrap();
     assert_eq!(leader.node.raft.state, StateRole::Follower);
     assert_eq!(leader.queued(MessageType::MsgAppend), appends);
 }
@@ -180,40 +187,43 @@ fn messages_of_an_earlier_leadership_stay_queued() {
 #[test]
 fn a_follower_without_a_leader_grants_pre_votes_and_keeps_its_term() {
     let mut member = RawMember::new(&[1, 2, 3], &[]);
-    member.step(response(MessageType::MsgHeartbeat));
-    member.save();
-    let (index, term) = FIRST;
-    let request = response(MessageType::MsgRequestPreVote);
+    member.step(message_from_2(MessageType::MsgHeartbeat));
+    member.persist_ready();
+    let (index, term) = FIRST_ENTRY;
+    let request = message_from_2(MessageType::MsgRequestPreVote);
     let request = Message { from: 3, term: term + 1, index, log_term: term, ..request };
     member.node.step(request.clone()).unwrap();
     assert_eq!(member.queued(MessageType::MsgRequestPreVoteResponse), 0);
     member.node.raft.leader_id = raft::INVALID_ID;
     member.node.step(request).unwrap();
     assert!(member.node.raft.msgs.iter().map(|it| it.reject).eq([false]));
-    member.step(response(MessageType::MsgHeartbeat));
+    member.step(message_from_2(MessageType::MsgHeartbeat));
     assert_eq!((member.node.raft.term, member.node.raft.leader_id), (term, 2));
 }
 
-/// The driver writes a term's mark into the new leader's empty entry, and into the queued appends (`marking`).
+/// Urd's driver writes a random number, by which peers notice forked logs, into a new leader's empty entry and into the queued
+/// appends (`marking`).
 #[test]
 fn the_first_entry_of_a_term_can_be_changed_until_the_next_ready() {
     let raft = &RawMember::elected().node.raft;
-    let first = Entry { index: FIRST.0 + 1, term: raft.term, ..Entry::default() };
+    let first = Entry { index: FIRST_ENTRY.0 + 1, term: raft.term, ..Entry::default() };
     assert_eq!(raft.raft_log.unstable.entries, std::slice::from_ref(&first));
     assert!(raft.msgs.iter().all(|append| append.entries.last() == Some(&first)));
+    // The driver then adds the data's length to `entries_size`. That must match raft-rs' own measure of the changed entry.
     let full = Entry { data: vec![0; 10].into(), ..first };
     let size = raft::util::entry_approximate_size(&full);
     assert_eq!(raft.raft_log.unstable.entries_size + 10, size);
 }
 
-/// The driver holds a sole voter's appends back until its vote is durable.
+/// raft-rs alone would send these appends too early. So Urd's driver holds them back until the vote is durable.
 #[test]
 fn a_sole_voter_sends_appends_before_its_vote_is_durable() {
+    // Member 1 is the only voter, and member 2 is a learner.
     let mut member = RawMember::new(&[1], &[2]);
     member.node.campaign().unwrap();
     assert_eq!(member.node.raft.state, StateRole::Leader);
-    let unsaved = member.next();
-    assert!(unsaved.messages.iter().any(|it| it.get_msg_type() == MessageType::MsgAppend));
+    let taken = member.take_ready_without_persisting();
+    assert!(taken.messages.iter().any(|it| it.get_msg_type() == MessageType::MsgAppend));
 }
 
 /// The driver keeps a sole voter from campaigning until all of its entries are durable.
@@ -222,9 +232,9 @@ fn a_sole_voter_sends_appends_before_its_vote_is_durable() {
 fn a_sole_voter_that_campaigns_with_entries_that_are_not_durable_panics() {
     let mut leader = RawMember::new(&[1], &[]);
     leader.node.campaign().unwrap();
-    leader.next();
+    leader.take_ready_without_persisting();
     let term = leader.node.raft.term + 1;
-    leader.node.step(Message { term, ..response(MessageType::MsgTimeoutNow) }).ok();
+    leader.node.step(Message { term, ..message_from_2(MessageType::MsgTimeoutNow) }).ok();
 }
 
 /// The driver keeps a member from campaigning until raft-rs knows that an installed snapshot is durable.
@@ -234,7 +244,7 @@ fn a_campaign_after_a_snapshot_that_is_not_durable_panics() {
     let mut member = RawMember::new(&[1, 2], &[]);
     member.node.step(snapshot(9, 2, conf(&[1, 2], &[]))).unwrap();
     member.node.mut_store().restart(Index(9), Term(2));
-    member.next();
+    member.take_ready_without_persisting();
     member.node.campaign().ok();
 }
 
@@ -251,19 +261,21 @@ fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_con
         ((9, 2), conf(&[2], &[]), false),
     ] {
         let mut member = RawMember::new(&[1, 2], &[]);
-        let mut append = Message { term: 2, ..response(MessageType::MsgAppend) };
-        (append.index, append.log_term) = FIRST;
+        let mut append = Message { term: 2, ..message_from_2(MessageType::MsgAppend) };
+        (append.index, append.log_term) = FIRST_ENTRY;
         append.set_entries((2..=5).map(|index| entry(index, 2)).collect());
         member.node.step(append).unwrap();
-        member.save();
+        member.persist_ready();
         let (index, term) = at;
         member.node.step(snapshot(index, term, conf)).unwrap();
         assert_eq!(member.node.snap().is_some(), is_installed, "{at:?}");
     }
 }
 
+/// A test message with a snapshot whose last entry has `index` and `term`. Its sender leads in term 3, which no test's entries
+/// exceed.
 fn snapshot(index: u64, term: u64, conf: ConfState) -> Message {
-    let mut message = Message { term: 3, ..response(MessageType::MsgSnapshot) };
+    let mut message = Message { term: 3, ..message_from_2(MessageType::MsgSnapshot) };
     let metadata = message.mut_snapshot().mut_metadata();
     metadata.index = index;
     metadata.term = term;
@@ -278,13 +290,13 @@ fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     let mut leader = RawMember::leader();
     let last = leader.node.raft.raft_log.last_index();
     let term = leader.node.raft.term;
-    leader.node.mut_store().shrink(Index(last), 0, 0);
+    leader.node.mut_store().remove_up_to(Index(last));
     let metadata = snapshot(last, term, conf(&[1, 2, 3], &[])).take_snapshot().take_metadata();
     leader.node.mut_store().set_snapshot(metadata);
     leader.progress(3).resume();
     leader.node.raft.send_append(3);
     assert_eq!(leader.queued(MessageType::MsgSnapshot), 0);
-    leader.step(Message { from: 3, ..response(MessageType::MsgHeartbeatResponse) });
+    leader.step(Message { from: 3, ..message_from_2(MessageType::MsgHeartbeatResponse) });
     assert_eq!(leader.queued(MessageType::MsgSnapshot), 1);
 }
 
@@ -296,7 +308,7 @@ fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_t
     follower.node.read_index(b"context".to_vec());
     assert!(!follower.node.has_ready());
     let mut leader = RawMember::elected();
-    leader.save();
+    leader.persist_ready();
     leader.node.read_index(b"context".to_vec());
     assert!(!leader.node.has_ready());
 }
@@ -309,8 +321,8 @@ fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
     for _ in 0..2 {
         leader.node.read_index(context.to_vec());
         let context = context.clone();
-        leader.step(Message { context, ..response(MessageType::MsgHeartbeatResponse) });
-        assert_eq!(leader.save().read_states.len(), 1);
+        leader.step(Message { context, ..message_from_2(MessageType::MsgHeartbeatResponse) });
+        assert_eq!(leader.persist_ready().read_states.len(), 1);
     }
 }
 
@@ -318,11 +330,14 @@ fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
 #[test]
 fn a_response_tells_the_leader_what_its_sender_knows_to_be_committed() {
     let mut follower = RawMember::new(&[1, 2], &[]);
-    let commit = FIRST.0;
-    follower.node.step(Message { term: 1, commit, ..response(MessageType::MsgHeartbeat) }).unwrap();
+    let (commit, _term) = FIRST_ENTRY;
+    follower
+        .node
+        .step(Message { term: 1, commit, ..message_from_2(MessageType::MsgHeartbeat) })
+        .unwrap();
     assert_eq!(follower.node.raft.msgs.last().unwrap().commit, commit);
     let mut leader = RawMember::leader();
-    leader.step(Message { commit: 2, ..response(MessageType::MsgHeartbeatResponse) });
+    leader.step(Message { commit: 2, ..message_from_2(MessageType::MsgHeartbeatResponse) });
     assert_eq!(leader.progress(2).committed_index, 2);
 }
 
@@ -372,7 +387,7 @@ fn a_proposal_that_is_stepped_is_not_copied() {
 #[test]
 fn messages_of_term_0_and_missing_entries_pass_for_good_ones() {
     let mut member = RawMember::new(&[1, 2], &[]);
-    member.node.step(response(MessageType::MsgHeartbeat)).unwrap();
+    member.node.step(message_from_2(MessageType::MsgHeartbeat)).unwrap();
     assert_eq!(member.node.raft.leader_id, 2);
-    assert!(member.node.raft.raft_log.match_term(FIRST.0 + 5, 0));
+    assert!(member.node.raft.raft_log.match_term(FIRST_ENTRY.0 + 5, 0));
 }

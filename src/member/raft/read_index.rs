@@ -36,6 +36,7 @@ struct Unconfirmed<R> {
 
 impl<R> ReadIndex<R> {
     /// An empty queue of reads. `start_id` must differ at each start of this member, so that no request's context is used twice.
+    /// `commit_at_start` is its commit index at that start: a lower read index reveals a leader that lacks committed entries.
     pub(super) fn new(member: MemberId, start_id: u64, commit_at_start: Index) -> Self {
         Self {
             member,
@@ -60,7 +61,9 @@ impl<R> ReadIndex<R> {
         context
     }
 
-    /// Whether the read index `index` shows that the leader lacks committed entries, as in a new cluster with the same ids.
+    /// Whether the read index `index` is below the commit index with which this process started. Then the leader lacks committed
+    /// entries, as in a new cluster with the same ids. Only the `context` of a pending request counts: a delayed response to an
+    /// earlier process may rightly have a lower index.
     pub(super) fn is_below_commit_at_start(&self, context: &[u8], index: Index) -> bool {
         index < self.commit_at_start
             && self.unconfirmed.iter().any(|request| request.context == context)

@@ -97,6 +97,7 @@ pub fn replay_all<D: ReadDisk>(
     own: MemberId,
     store: &mut Store,
 ) -> Result<(), Fatal> {
+    // A log that does not continue the store is left from a crash just after a snapshot was installed, which supersedes it.
     if follows(entries, store)? {
         let last = Index(entries.last());
         replay(entries, commit.min(last), store, apply)?;
@@ -111,7 +112,8 @@ pub fn replay_all<D: ReadDisk>(
 /// Calls `handle_entry` for each log entry that `store` has not applied yet, up to `last_index`.
 ///
 /// While `handle_entry` gets one group of entries, another thread prefetches the store's pages for the next group. The kernel's
-/// readahead is off meanwhile: if the store is larger than the memory, it would evict the prefetched pages.
+/// readahead is off meanwhile: if the store is larger than the memory, it would evict the prefetched pages. After an error it
+/// stays off, since a partly replayed store never serves.
 pub(super) fn replay<D: ReadDisk>(
     entries: &LogEntries<'_, D>,
     last_index: Index,
@@ -255,10 +257,11 @@ pub fn decode_batch(entry: Entry) -> Result<Batch, Fatal> {
     Ok(batch)
 }
 
-/// Checks whether [`decode_batch`] will accept an entry that is to be proposed.
+/// Checks whether [`decode_batch`] will accept an entry that is to be proposed: its requests are well-formed, and a membership
+/// change is alone in a conf change entry.
 pub(super) fn check_entry(entry: &Entry) -> Result<(), InvalidEntry> {
-    let (requests, changes) = Batch::check(batch_bytes(entry))?;
-    check_kind(is_conf_change(entry), requests, changes)
+    let (request_count, conf_change_count) = Batch::check(batch_bytes(entry))?;
+    check_kind(is_conf_change(entry), request_count, conf_change_count)
 }
 
 pub(super) fn is_conf_change(entry: &Entry) -> bool {
@@ -275,8 +278,18 @@ fn batch_bytes(entry: &Entry) -> Bytes {
     }
 }
 
-fn check_kind(is_conf_change: bool, requests: usize, changes: usize) -> Result<(), InvalidEntry> {
-    let is_valid = if is_conf_change { (requests, changes) == (1, 1) } else { changes == 0 };
+/// Checks that a raft entry's type fits its requests: a conf change entry has one membership change and nothing else, and a
+/// normal entry has no membership change.
+fn check_kind(
+    is_conf_change: bool,
+    request_count: usize,
+    conf_change_count: usize,
+) -> Result<(), InvalidEntry> {
+    let is_valid = if is_conf_change {
+        request_count == 1 && conf_change_count == 1
+    } else {
+        conf_change_count == 0
+    };
     if is_valid { Ok(()) } else { Err(InvalidEntry::Misplaced) }
 }
 

@@ -76,6 +76,13 @@ impl EntryWindow {
         self.assert_consecutive();
     }
 
+    /// Removes all entries up to `last` from memory.
+    #[cfg(test)]
+    pub(super) fn remove_up_to(&mut self, last: Index) {
+        // No entries and no bytes may stay.
+        self.shrink(last, 0, 0);
+    }
+
     /// The entries after `index`. Panics if one of them has already been dropped from memory.
     pub(super) fn entries_after(&self, index: Index) -> Vec<Entry> {
         let skipped_entries =

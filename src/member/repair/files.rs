@@ -23,7 +23,7 @@ pub enum Setback {
     /// No other member has provided the data that the repair needs; a retry may get them. The text names the damage and the data.
     #[error("{0}")]
     Lacks(String),
-    /// The disk is full, or refuses an operation.
+    /// The disk is full, refuses an operation, or has the data of a newer release.
     #[error("{0}")]
     Disk(String),
 }

@@ -47,9 +47,11 @@ impl LogState {
     /// Whether the log has all entries that the member needs after `store_end`, the index and term of the store's last entry.
     pub(super) fn continues(&self, store_end: Stamp) -> bool {
         match self {
+            // `base` is the index before the log's first entry.
             Self::Sound { base } => *base <= store_end.index,
             Self::Partial { tail, .. } => tail.continues(store_end),
             Self::Lost { .. } => false,
+            // A snapshot has replaced the store, and the repair will write an empty log that begins right after it.
             Self::RestartAfterSnapshot => true,
         }
     }
@@ -58,9 +60,9 @@ impl LogState {
     /// retains the entries that this member needs after the snapshot.
     pub(super) fn snapshots_to_request(&self) -> Vec<WantedPiece> {
         let mut snapshots = Vec::new();
-        if let Some(floor) = self.min_snapshot_index() {
-            snapshots.push(WantedPiece::Snapshot { floor, of_leader: true });
-            snapshots.push(WantedPiece::Snapshot { floor, of_leader: false });
+        if let Some(min_index) = self.min_snapshot_index() {
+            snapshots.push(WantedPiece::Snapshot { min_index, only_from_leader: true });
+            snapshots.push(WantedPiece::Snapshot { min_index, only_from_leader: false });
         }
         // As the last resort for a damaged log, ask the leader to commit a new entry and then send a snapshot. If the entries
         // that survived here were never committed, no peer may have a snapshot that reaches up to them.
@@ -121,7 +123,7 @@ impl RepairFindings {
 }
 
 /// Reads the files of the store and the log. Returns their damage, and the intact records and entries (`SalvagedPieces`), which
-/// this member and others can use for a repair.
+/// this member and others can use for a repair. `lost_revision` is set only later, if no peer can replace a damaged record.
 pub(super) async fn examine<D: Disk>(
     files: &RepairFiles<D>,
 ) -> Result<(RepairFindings, SalvagedPieces), Setback> {
@@ -136,7 +138,8 @@ pub(super) async fn examine<D: Disk>(
     let store = examine_store(&files.store).await?;
     let salvaged = salvage::salvage(&files.log, files.known_end).await.map_err(disk_setback)?;
     let store_end = store.as_ref().map(|it| it.view().stamp()).map_err(String::clone);
-    // A store without a checkpoint counts as the member's initial one: index and term are 1 for a founder, and 0 otherwise.
+    // A store without a checkpoint counts as the member's initial one. Its index and its term both equal `files.first`: 1 for a
+    // founding member, and 0 for one that has joined.
     let store_end = store_end.map(|it| match it.index {
         Index(0) => Stamp { index: files.first, term: Term(files.first.0) },
         _ => it,
@@ -178,13 +181,18 @@ async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setba
         Err(failure) => return Err(failure.into()),
     };
     let snapshot = engine.snapshot();
-    Ok(match disk.compute(move || snapshot.damaged_pages(1).pop()).await {
-        Some(damage) => Err(damage.to_string()),
-        None => Store::open(engine).map_err(|fault| fault.to_string()),
-    })
+    if let Some(damage) = disk.compute(move || snapshot.damaged_pages(1).pop()).await {
+        return Ok(Err(damage.to_string()));
+    }
+    match Store::open(engine) {
+        // The data of a newer release are intact, so a repair must not replace them.
+        Err(fault) if fault.is_newer() => Err(disk_setback(fault)),
+        opened => Ok(opened.map_err(|fault| fault.to_string())),
+    }
 }
 
 /// Checks that the raft log is intact and continues the store. Returns the index before its first entry, or describes the damage.
+/// `store` and `store_end`, the index and term of its last entry, are `None` if the store's checkpoint is damaged.
 async fn examine_log<D: Disk>(
     files: &RepairFiles<D>,
     store: Option<&Store>,
@@ -212,7 +220,7 @@ async fn examine_log<D: Disk>(
         }
         // A checkpoint, even a damaged one, proves that the log once had a hard state. So a log without one was lost.
         None if log.hard_state().is_none() => Err("the log is missing".to_owned()),
-        _ if log.checked().segments == 0 => Err("the log is missing".to_owned()),
+        _ if log.summary().segments == 0 => Err("the log is missing".to_owned()),
         _ => Ok(()),
     };
     Ok(checked.map(|()| base_index))
@@ -254,5 +262,18 @@ mod tests {
     fn without_a_checkpoint_the_log_of_a_founder_must_begin_after_its_first_store() {
         assert_eq!(block_on(examine_founder(2)).describe_damage(), None);
         assert!(matches!(block_on(examine_founder(3)).log, LogState::Partial { .. }));
+    }
+
+    #[test]
+    fn the_store_of_a_newer_release_is_not_taken_for_damaged() {
+        const CLUSTER_VERSION_KEY: &[u8] = &[0x07];
+        let disk = MemoryDisk::new(4096);
+        let mut store = Store::open(block_on(urd_engine::open(&disk)).unwrap()).unwrap();
+        let founder = urd_proto::etcdserverpb::Member { id: 1, ..Default::default() };
+        store.bootstrap(&[founder]).unwrap();
+        store.insert_raw(CLUSTER_VERSION_KEY, &[u8::MAX]).unwrap();
+        block_on(store.write_checkpoint(&disk)).unwrap();
+        let examined = block_on(examine_store(&disk));
+        assert!(matches!(examined, Err(Setback::Disk(text)) if text.ends_with("delete nothing")));
     }
 }

@@ -26,6 +26,8 @@ impl Tail {
         Self { base_index, entries: entries.into(), hard_state }
     }
 
+    /// The entries in the form that the log writes: two slices to concatenate, usually head and data. These entries are encoded
+    /// whole, so the second slice is empty.
     pub(super) fn payloads(&self) -> Vec<[&[u8]; 2]> {
         self.entries.iter().map(|payload| [&payload[..], &[]]).collect()
     }
@@ -44,8 +46,9 @@ impl Tail {
     /// Whether the intact tail of a damaged log continues the store without a gap. `store_end` is the index and term of the
     /// store's last entry.
     pub(super) fn continues(&self, store_end: Stamp) -> bool {
-        // The tail also continues a store that ends just before it, if the store's last entry and the tail's first have the same
-        // term: one leader appended both.
+        // `base_index` is the index before the tail. If its entry may be uncommitted, the store may have another one there, so
+        // `min_snapshot_index` is one higher. A store that ends at `base_index` still fits if its last entry and the tail's first
+        // have the same term: one leader appended both.
         store_end.index >= self.min_snapshot_index()
             || store_end.index.0 == self.base_index && self.first_term() == Some(store_end.term)
     }

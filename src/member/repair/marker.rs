@@ -26,8 +26,8 @@ impl Marker {
         }
     }
 
-    /// The kind of repair that a marker file in the store's directory, `disk`, asks for. `Replace` wins over `Check`, and
-    /// `Differs` is not looked for.
+    /// The repair that a marker file in the store's directory, `disk`, asks for: to verify all files (`Check`), or to replace
+    /// them by a peer's snapshot (`Replace`). The more severe one wins. `None` if there is neither file.
     pub async fn find(disk: &impl ReadDisk) -> Result<Option<Self>, EngineError> {
         let listed = disk.list().await.map_err(EngineError::of(disk, "list", ""))?;
         let is_set = |it: &Self| listed.iter().any(|file| file.name == it.file_name());
@@ -46,7 +46,8 @@ impl Marker {
         disk.sync_directory().await.map_err(&to_error)
     }
 
-    /// Durably removes the marker files for `Check` and `Replace` from the store's directory, `disk`.
+    /// Durably removes the marker files that request a repair from the store's directory, `disk`, so that the next start is a
+    /// normal one.
     pub(super) async fn clear(disk: &impl Disk) -> Result<(), EngineError> {
         for marker in Self::BY_SEVERITY {
             urd_engine::remove(disk, marker.file_name()).await?;

@@ -108,8 +108,10 @@ impl<D: Disk> Repair<D> {
         &mut self,
         services: &impl RepairServices<Disk = D>,
     ) -> Result<(), Setback> {
+        // Extend the intact end of a damaged log backwards, towards the store's last entry.
         self.prepend_missing_entries(services).await;
-        // A leader's snapshot is preferred. So the store is rebuilt from its own files only once no leader is expected any more.
+        // `fetch_snapshot` returns false if no peer has sent one. A leader's snapshot is preferred, so the store is rebuilt from
+        // its own files only once no leader is expected any more.
         let expects_leader = services.expects_leader();
         if self.needs_snapshot()
             && !self.fetch_snapshot(services, expects_leader).await?
@@ -125,6 +127,7 @@ impl<D: Disk> Repair<D> {
         if let Some(tail) = self.findings.log.tail_to_rewrite(store_end) {
             self.rewrite_log(services, &tail).await?;
         }
+        // Remove the marker files that make a start repair this member.
         Ok(Marker::clear(&self.files.store).await?)
     }
 
@@ -150,8 +153,12 @@ impl<D: Disk> Repair<D> {
         .map_err(Setback::Disk)
     }
 
+    /// Whether the store is damaged, or the log lacks entries that must follow the store's last one.
     fn needs_snapshot(&self) -> bool {
-        !self.findings.store.as_ref().is_ok_and(|stamp| self.findings.log.continues(*stamp))
+        match &self.findings.store {
+            Ok(last_applied) => !self.findings.log.continues(*last_applied),
+            Err(_damage) => true,
+        }
     }
 
     /// Prepends missing entries to the intact end of a damaged log, until it connects to the store or an entry cannot be found.
@@ -183,7 +190,7 @@ impl<D: Disk> Repair<D> {
     ) -> Result<bool, Setback> {
         let mut wanted_kinds = self.findings.log.snapshots_to_request();
         wanted_kinds.retain(|it| {
-            !(expects_leader && matches!(it, WantedPiece::Snapshot { of_leader: false, .. }))
+            !(expects_leader && matches!(it, WantedPiece::Snapshot { only_from_leader: false, .. }))
         });
         for (wanted, peer) in
             wanted_kinds.into_iter().flat_map(|it| std::iter::repeat(it).zip(services.peers()))
@@ -206,12 +213,13 @@ impl<D: Disk> Repair<D> {
         Ok(false)
     }
 
-    /// Rebuilds a damaged store from its history, if other members can supply the records that are unreadable here.
+    /// Rebuilds a damaged store from its history, if other members can supply the records that are unreadable here. Also returns
+    /// `Ok` if that is not possible: `self.findings.store` shows whether the store is still damaged.
     async fn rebuild_store(&mut self, services: &impl RepairServices) -> Result<(), Setback> {
         // A rebuilt store helps only if the log's end is intact.
-        let can_help =
-            self.findings.store.is_err() && self.findings.log.min_snapshot_index().is_some();
-        if !can_help {
+        let is_log_end_intact =
+            matches!(self.findings.log, LogState::Sound { .. } | LogState::Partial { .. });
+        if self.findings.store.is_ok() || !is_log_end_intact {
             return Ok(());
         }
         let Some(salvage) = self.intact_pieces.store.clone() else { return Ok(()) };
@@ -284,11 +292,16 @@ async fn receive_offered<S: RepairServices>(
             }
         };
         let metadata = message.get_snapshot().get_metadata();
-        // A fresh snapshot has the entry that the leader appended for this request, and was committed in the same term.
-        let is_fresh = message.term == offer.term.0 && metadata.term == offer.term.0;
         let is_wanted = match wanted {
-            WantedPiece::Snapshot { floor: min_index, .. } => metadata.index >= min_index.0,
-            _ => is_fresh && metadata.index >= offer.index.0,
+            WantedPiece::Snapshot { min_index, .. } => metadata.index >= min_index.0,
+            // This member may have lost acknowledged entries. The snapshot is sure to have the committed ones only if it has the
+            // entry that the leader appended for this request, committed in the same term.
+            WantedPiece::FreshSnapshot => {
+                message.term == offer.term.0
+                    && metadata.term == offer.term.0
+                    && metadata.index >= offer.index.0
+            }
+            WantedPiece::Change(_) | WantedPiece::EntryBefore { .. } => false,
         };
         if is_wanted {
             return Some(incoming);

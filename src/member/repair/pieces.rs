@@ -17,8 +17,8 @@ pub enum WantedPiece {
     Change(ChangeId),
     /// The raft entry just before the one with this index and term.
     EntryBefore { index: Index, term: Term },
-    /// Requests a snapshot at index `floor` or later; with `of_leader`, only from the leader. The response is an [`Offer`].
-    Snapshot { floor: Index, of_leader: bool },
+    /// Requests a snapshot at index `min_index` or later. The response is an [`Offer`].
+    Snapshot { min_index: Index, only_from_leader: bool },
     /// Asks the leader to append an empty entry and send a snapshot that includes it. The snapshot then has all committed entries
     /// that the requester may have lost. The response is an [`Offer`].
     FreshSnapshot,
@@ -30,7 +30,10 @@ impl WantedPiece {
         let (kind, first_argument, second_argument) = match self {
             Self::Change(id) => (0, id.revision.0.cast_unsigned(), id.sub.into()),
             Self::EntryBefore { index, term } => (1, index.0, term.0),
-            Self::Snapshot { floor, of_leader } => (2, floor.0, of_leader.into()),
+            Self::Snapshot { min_index, only_from_leader } => {
+                (2, min_index.0, only_from_leader.into())
+            }
+            // For a fresh snapshot, the leader first commits a new entry.
             Self::FreshSnapshot => (3, 0, 0),
         };
         let mut bytes = vec![kind];
@@ -48,7 +51,11 @@ impl WantedPiece {
                 sub: second_argument.try_into().ok()?,
             }),
             1 => Self::EntryBefore { index: Index(first_argument), term: Term(second_argument) },
-            2 => Self::Snapshot { floor: Index(first_argument), of_leader: second_argument != 0 },
+            2 => Self::Snapshot {
+                min_index: Index(first_argument),
+                only_from_leader: second_argument != 0,
+            },
+            // For a fresh snapshot, the leader first commits a new entry.
             3 => Self::FreshSnapshot,
             _ => return None,
         };
@@ -68,6 +75,8 @@ impl Offer {
         [self.index.0, self.term.0].map(u64::to_le_bytes).concat().into()
     }
 
+    /// Decodes a peer's promise to send a snapshot for a repair: an index that the snapshot will include, and the peer's current
+    /// term. `None` if the bytes are too few.
     pub fn decode(bytes: Bytes) -> Option<Self> {
         let [index, term] = ByteReader { unread: &bytes[..] }.numbers()?;
         Some(Self { index: Index(index), term: Term(term) })
@@ -86,6 +95,7 @@ impl SalvagedPieces {
     pub fn get(&self, wanted: WantedPiece) -> Option<Bytes> {
         match wanted {
             WantedPiece::Change(id) => self.store.as_ref()?.record(id).map(Bytes::copy_from_slice),
+            // `index` and `term` are those of the entry after the wanted one.
             WantedPiece::EntryBefore { index, term } => self.log.iter().find_map(|fragment| {
                 entry_before(|at| fragment.get(at).map(Bytes::copy_from_slice), index, term)
             }),

@@ -54,9 +54,11 @@ impl RestartFacts {
     /// The marker file that tells the next start how to repair. If checking the files has not helped in several restarts, a
     /// member with peers has all its data replaced.
     pub fn marker_for(self, cause: RepairCause) -> Marker {
+        // `failures` counts restarts since clients were last served. If this process has served, the last repair has worked.
         let has_check_failed =
             self.failures >= FAILURES_TO_REPLACE && self.stage != StartStage::Serving;
         match cause {
+            // This member's data differ from those of a majority. The next start keeps a copy, and replaces them.
             RepairCause::Differs => Marker::Differs,
             RepairCause::Outdated => Marker::Replace,
             RepairCause::Damaged if has_check_failed && self.has_peers => Marker::Replace,

@@ -20,7 +20,7 @@ pub(crate) struct SnapshotOffers {
 
 impl SnapshotOffers {
     /// Serves `to`, a member under repair, with a history record, a log entry, or the offer of a snapshot. The first two are read
-    /// in the background. An offered snapshot is sent later, once its index is published.
+    /// in the background. An offered snapshot is sent later, once this member has applied the offered index.
     pub(crate) fn serve_request<W: World>(
         &mut self,
         world: &W,
@@ -40,14 +40,15 @@ impl SnapshotOffers {
                     Prefetched::Piece { ticket, piece }
                 });
             }
+            // `index` and `term` identify the requester's entry after the wanted one. They show whether the two logs match there.
             WantedPiece::EntryBefore { index, term } => {
                 let found = read_entry_before(driver.writer().log(), index, term);
                 return world.spawn(async move {
                     MemberEvent::Prefetched(Prefetched::Piece { ticket, piece: found.await })
                 });
             }
-            WantedPiece::Snapshot { floor: min_index, of_leader } => {
-                let may_offer = driver.node().leads() || !of_leader;
+            WantedPiece::Snapshot { min_index, only_from_leader } => {
+                let may_offer = driver.node().leads() || !only_from_leader;
                 Some(view.applied()).filter(|applied| may_offer && *applied >= min_index)
             }
             // The snapshot must include a new entry. Then it has all committed entries that the member may have lost.
@@ -58,8 +59,9 @@ impl SnapshotOffers {
         world.respond_to_peer(ticket, PeerResponse::Repair(offer.map(Offer::encode)));
     }
 
-    /// Sends the snapshots that members under repair have requested, each once the raft index offered for it is published here.
-    /// An offer is dropped if the term changes first.
+    /// Sends the snapshots that members under repair have requested, each once the raft index offered for it is applied here.
+    /// After a change of term, an offer whose index is not applied is dropped, since its entry may be lost. An applied one is
+    /// still sent: a receiver that depends on the term checks it.
     pub(crate) fn send_due_snapshots<W: World>(
         &mut self,
         world: &W,

@@ -78,7 +78,7 @@ impl Node {
             member: own,
             election_ticks: 10,
             pre_vote: true,
-            is_reluctant: false,
+            has_priority_zero: false,
             force_new_cluster: false,
             start_id: 1,
             request_ticks: 50,

@@ -44,15 +44,17 @@ impl Newcomer {
         running: Vec<RunningMember>,
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> NewcomerStep {
+        // If the running members have different raft logs, wait until exactly one of these logs has a leader.
         let Some(members) = members_of_joinable_log(running) else {
-            return NewcomerStep::Wait(Wait::Histories);
+            return NewcomerStep::Wait(Wait::DifferentLogs);
         };
         // A member that has joined lists no members until it has its snapshot.
         let with_member_list = members.iter().filter(|member| !member.members.is_empty());
-        let Some(most_advanced) = with_member_list.max_by_key(|member| member.card.marks.applied)
+        let Some(most_advanced) = with_member_list.max_by_key(|member| member.applied_index())
         else {
             return NewcomerStep::Wait(Wait::Snapshot);
         };
+        // A restored backup (`seed`) ties the directory to its member id, and a replacement would get a new one.
         let may_replace_itself = self.plan.rejoins && self.record.seed.is_none();
         let Some(own_member) = self.find_own_member(most_advanced, find_own_id) else {
             if may_replace_itself {
@@ -63,7 +65,7 @@ impl Newcomer {
             return NewcomerStep::NotInCluster(Box::new(most_advanced.clone()));
         };
         let id = MemberId(own_member.id);
-        // The disks that the running members know for this id. An earlier release records none, so then `has_run` decides.
+        // Each member's `card` lists the disk ids that it knows. An earlier release records none, so then `has_run` decides.
         let known_disks: Vec<DiskId> =
             members.iter().filter_map(|member| member.card.disks.get(&id).copied()).collect();
         let is_own_disk = |disk: &DiskId| *disk == self.record.disk;
@@ -144,8 +146,9 @@ impl Newcomer {
         NewcomerStep::Rejoin { peers, request }
     }
 
-    /// Binds this directory to the log of the running `members`, as the member `id`, and decides whether it needs a snapshot.
-    /// `most_advanced` has applied the most entries.
+    /// Binds this directory to the raft log of the running `members`, as the member `id`, and decides whether it needs a
+    /// snapshot. `most_advanced` has applied the most entries. A member's `card` has the log's id, and the ids of the members'
+    /// disks.
     fn admit(
         &mut self,
         id: MemberId,
@@ -159,7 +162,8 @@ impl Newcomer {
         // (`seed`).
         let log_began_with_own_data = match &founding {
             Some(founding) => founding.seed == self.record.seed,
-            // A log of an earlier release or of etcd has no record of its founding, and gets its id late, from an entry.
+            // A log of an earlier release or of etcd has no id, or got it late, from an entry. Its initial data are not recorded,
+            // and are assumed to be empty, like this directory.
             None => log.is_none_or(|log| log.is_late),
         };
         let is_founder = self.plan.role != NewcomerRole::Joiner && identity == self.plan.identity;
@@ -169,13 +173,14 @@ impl Newcomer {
             Some(most_advanced.members.clone())
         };
         self.record.admit(log, most_advanced.card.disks.clone(), founding);
-        NewcomerStep::Admitted(Admitted { identity, running: snapshot_sources })
+        NewcomerStep::Admitted(Admitted { identity, snapshot_sources })
     }
 }
 
-/// The members whose log a newcomer joins: all if they have one log, or else those whose log alone has a leader. `None` if there
-/// is no such log.
+/// Selects the members that a new process joins: all of `running` if they share one raft log, or else those of the only log that
+/// has a leader. `None` if the logs differ, and none or several have a leader.
 fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<RunningMember>> {
+    // A member's `card` has its log's random id, and `marks`: a random number for each recent term, which reveals a fork.
     let have_same_log = |one: &RunningMember, other: &RunningMember| {
         one.cluster == other.cluster
             && may_be_same_log(one.card.log, other.card.log)
@@ -189,13 +194,14 @@ fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<Runnin
     if all_have_same_log { Some(running) } else { None }
 }
 
-/// Whether each voter of `most_advanced` but `own` is among `members`.
+/// Whether all voters but `own` are among `responders`. The list of voters is that of `most_advanced`, the responder with the
+/// highest applied index.
 fn all_other_voters_respond(
     own: MemberId,
     most_advanced: &RunningMember,
-    members: &[RunningMember],
+    responders: &[RunningMember],
 ) -> bool {
     let mut others =
         most_advanced.members.iter().filter(|voter| !voter.is_learner && voter.id != own.0);
-    others.all(|voter| members.iter().any(|member| member.member.0 == voter.id))
+    others.all(|voter| responders.iter().any(|member| member.member.0 == voter.id))
 }

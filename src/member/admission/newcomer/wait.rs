@@ -16,9 +16,9 @@ pub enum Wait {
     /// Too few founders take part. Each missing one comes with the reason.
     Founders { missing: Vec<(InitialMember, String)>, needs_all: bool },
     /// The founders were restored from different backups.
-    OtherBackups,
+    DifferentBackups,
     /// The running members have different logs, and not exactly one of these has a leader.
-    Histories,
+    DifferentLogs,
     /// The running members have joined, and wait for their data.
     Snapshot,
     /// The members that ran do not respond any more.
@@ -60,10 +60,10 @@ impl fmt::Display for Wait {
                 }
                 Ok(())
             }
-            Self::OtherBackups => f.write_str(
+            Self::DifferentBackups => f.write_str(
                 "the members were restored from different backups, or with different --bump-revision: restore all from the same one",
             ),
-            Self::Histories => f.write_str(
+            Self::DifferentLogs => f.write_str(
                 "the running members have different histories: stop those whose data shall not count. See docs/histories.md",
             ),
             Self::Silence => f.write_str("no other member responds any more"),

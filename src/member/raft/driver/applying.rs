@@ -56,7 +56,8 @@ impl ApplyQueue {
     pub(super) fn new(last_term: Term, last_index: Index) -> Self {
         Self {
             last_allowed_index: Index(u64::MAX),
-            // Applying has no limit until `set_pass_budget` sets one.
+            // Applying has no limit until `set_pass_budget` sets one. A slice, the work between two checks of the clock, is a
+            // multiple of the work spent so far, so that starts at the maximum too.
             pass_work_left: usize::MAX,
             pass_work_spent: usize::MAX,
             slice_work_left: usize::MAX,
@@ -133,11 +134,14 @@ impl ApplyQueue {
         self.slice_work_left > 0 && self.pass_work_left > 0
     }
 
-    /// Whether the pass has budget left to apply entries, but the caller must first check the clock and call `begin_slice`.
+    /// Whether the caller must check the clock and call `begin_slice` before more entries are applied. Each iteration (pass) of
+    /// the member's loop has a budget of work, in units of about one copied byte. A slice is the part of it between two checks of
+    /// the clock.
     pub(crate) fn is_slice_spent(&self) -> bool {
         self.slice_work_left == 0 && self.pass_work_left > 0
     }
 
+    /// Grants the next slice: the work of applying entries until the clock is checked again, in units of about one copied byte.
     pub(crate) fn begin_slice(&mut self) {
         self.slice_work_left = self.next_slice_work();
     }
@@ -220,8 +224,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Returns whether there were any.
     pub(crate) fn queue_committed_undurable(&mut self) -> bool {
         let log = &self.node.raw.raft.raft_log;
-        // Until the next `Ready`, the window may have entries that a leader has replaced.
+        // Entries are read from the window, raft-rs' storage in memory. Until the next `Ready`, it may have entries that a leader
+        // has replaced.
         let is_window_current = log.unstable.entries.is_empty() && log.unstable.snapshot.is_none();
+        // A removed member serves no clients, so it can wait for its disk.
         if !is_window_current || self.node.stage != MembershipStage::Member {
             return false;
         }

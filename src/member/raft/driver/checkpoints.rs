@@ -61,8 +61,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.since_checkpoint.size
     }
 
-    /// Whether a checkpoint may begin. It must not have entries that a crash would take from the log, nor their term.
+    /// Whether all applied entries are durable on this member. Only then may a checkpoint begin: otherwise a crash could leave a
+    /// store with a later index or term than the log.
     pub(crate) fn is_log_as_new_as_store(&self) -> bool {
+        // Without a write in flight they are durable, even if raft-rs does not know it yet, as just after a snapshot is
+        // installed.
         self.applied() <= self.node.durable() || self.writer.is_idle()
     }
 
@@ -95,10 +98,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let log_since = &mut self.since_checkpoint;
         let (covered_size, checkpoint_index) = log_since.in_running_checkpoint;
         if is_checkpoint && finished.is_ok() {
+            // Entries that the backup archive has not stored yet are kept.
             log_since.trim_log(
                 &mut self.writer.log,
                 checkpoint_index,
-                self.state.needed_by_observer(),
+                self.state.first_needed_by_archive(),
             );
         } else if is_checkpoint {
             // The entries that the failed checkpoint would have covered count towards the next one again.

@@ -20,12 +20,13 @@ pub(super) struct ElectionTimeout {
 }
 
 impl ElectionTimeout {
-    /// A source of randomized election timeouts. The first use draws one.
+    /// A source of randomized election timeouts. It draws one at its first use, and again when the term, the role or the disk's
+    /// speed differ from `drawn_for`. A member with `--leader-priority` 0 draws longer ones.
     pub(super) fn new(options: &DriverOptions) -> Self {
-        let DriverOptions { member, start_id, is_reluctant, .. } = *options;
+        let DriverOptions { member, start_id, has_priority_zero, .. } = *options;
         // Hash the member id first: a plain XOR with `start_id` could give two members the same seed, and so equal timeouts.
         let random = SplitMix64::new(SplitMix64::new(member.0).draw() ^ start_id);
-        Self { random, drawn_for: None, timeout_ticks: 0, has_priority_zero: is_reluctant }
+        Self { random, drawn_for: None, timeout_ticks: 0, has_priority_zero }
     }
 
     /// Sets the election timeout, replacing the one that raft-rs draws at each change of role. A member with a slow disk or
@@ -64,9 +65,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Asks for pre-votes now, unless this member's disk is writing a vote, or has had a log write in flight for a whole tick.
     pub(crate) fn campaign(&mut self) -> Result<(), Fatal> {
         let is_disk_busy = self.writer.vote_in_flight().is_some() || self.disks.is_stalled();
+        // Only a voter that uses pre-votes and does not lead may campaign before its timeout. raft-rs panics in a campaign if a
+        // snapshot, or a sole voter's entries, are not durable yet.
         if self.node.may_campaign_early() && !self.node.would_campaign_panic() && !is_disk_busy {
             self.node.raw.campaign()?;
-            // A sole voter wins at once, and puts a random number, its mark, into its term's first entry.
+            // A sole voter wins at once. It puts a random number into its term's first entry, by which peers notice forked logs.
             self.write_term_mark();
             self.update_election_timeout();
         }

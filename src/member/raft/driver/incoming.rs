@@ -89,8 +89,11 @@ pub(super) fn must_ignore(
         MsgRequestVoteResponse if raft.state == StateRole::Candidate => {
             is_current_term && node.has_undurable_entries()
         }
+        // A response may advance a campaign, which raft-rs cannot handle until a snapshot, or a sole voter's entries, are
+        // durable.
         MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.would_campaign_panic(),
         // A forwarded proposal is valid only in the term in `log_term`: after a leader change, its sender may propose it again.
+        // Earlier releases send 0, which is valid in any term.
         MsgPropose => message.log_term != 0 && message.log_term != raft.term,
         // Ignore an order to campaign if raft-rs would panic: its applied index lags the store's, or this member is the only
         // voter and has entries that are not durable. Check on a leader too: a later term makes it step down and campaign.

@@ -45,7 +45,7 @@ pub(crate) struct ReachedPeer {
 enum TransferReason {
     StuckDisk,
     Space,
-    Reach,
+    Connectivity,
     SlowDisk,
     Priority,
 }
@@ -60,7 +60,7 @@ impl TransferReason {
         } else if other.has_space != own.has_space {
             Some(Self::Space)
         } else if other.reached_voters != own.reached_voters {
-            Some(Self::Reach)
+            Some(Self::Connectivity)
         } else if other.has_fast_disk != own.has_fast_disk {
             Some(Self::SlowDisk)
         } else {
@@ -72,8 +72,8 @@ impl TransferReason {
     fn timeouts_since_last_transfer_min(self) -> u64 {
         match self {
             Self::StuckDisk => 0,
-            Self::Space | Self::Reach | Self::Priority => 3,
-            // Disks may be slow in turn.
+            Self::Space | Self::Connectivity | Self::Priority => 3,
+            // If now one member's disk is slow and now another's, leadership must not follow each change.
             Self::SlowDisk => 10,
         }
     }
@@ -87,7 +87,7 @@ impl TransferReason {
             Self::Space => {
                 tracing::warn!(%to, "the memory or the disk is full: transferring leadership")
             }
-            Self::Reach => {
+            Self::Connectivity => {
                 tracing::warn!(%to, "transferring leadership to a member that reaches more voters");
             }
             Self::Priority => {
@@ -122,11 +122,13 @@ impl Leadership {
         members: &Members,
         now: u64,
     ) {
+        // `survey` has the latest health reports of this member and its peers. A leader that stops chooses a successor itself.
         if node.raw.raft.state != StateRole::Leader || self.survey.own_condition.is_stopping {
             self.higher_ranked.clear();
             return;
         }
         let election_ticks = node.raw.raft.election_timeout() as u64;
+        // Remember a recent commit index: a voter that lacks it lags too far to take over.
         self.sample_commit(node.committed(), now, election_ticks);
         if self
             .last_transfer_tick
@@ -142,8 +144,9 @@ impl Leadership {
         }
     }
 
-    /// Records which voters rank higher than this leader and can lead, and since which tick. Returns the best one to which a
-    /// transfer is due, if any: by rank, and then by the length of its log.
+    /// Records which voters can lead and rank higher than this leader, and since which tick. A rank compares disk health, free
+    /// space, the number of reachable voters, and `--leader-priority`. Returns the best voter to which a transfer is due, if any:
+    /// by rank, and then by the length of its log.
     fn update_higher_ranked(
         &mut self,
         node: &RaftNode,
@@ -158,9 +161,11 @@ impl Leadership {
         for (id, progress) in node.other_voters() {
             let rank = self.rank_of(id, progress, disks, node);
             let Some(reason) = TransferReason::between(own_rank, rank) else { continue };
-            // A transfer for reach or priority is not urgent. It waits until this leader serves, and the target has started.
+            // A transfer for connectivity or priority is not urgent. It waits until this leader serves, and the target has
+            // started.
             let allows_optional = node.leads() && members.get(id).is_some_and(is_started);
-            let is_optional = matches!(reason, TransferReason::Reach | TransferReason::Priority);
+            let is_optional =
+                matches!(reason, TransferReason::Connectivity | TransferReason::Priority);
             if !self.can_lead(id, progress, rank, node) || is_optional && !allows_optional {
                 continue;
             }
@@ -211,6 +216,8 @@ impl Leadership {
         self.commit_sample = Some((committed, now_tick));
     }
 
+    /// How well this member leads, for comparison with possible successors. It follows from its latest health report (in
+    /// `survey`), except that a slow disk that has begun to recover counts as fast: that is no reason to give up leadership.
     fn own_rank(&self, disks: &Disks, node: &RaftNode) -> Rank {
         let condition =
             Condition { disk: disks.state_as_leader(node), ..self.survey.own_condition };
@@ -231,9 +238,11 @@ impl Leadership {
         Rank::new(Condition { disk, ..reported }, priority)
     }
 
-    /// Whether a voter has caught up, has a disk that works, and reaches a majority as far as that is known.
+    /// Whether a voter has a disk that works, reaches a majority as far as that is known, and has caught up to `lag_limit_index`,
+    /// the commit index of one to two election timeouts ago.
     fn can_lead(&self, id: MemberId, progress: &Progress, rank: Rank, node: &RaftNode) -> bool {
-        // `reached` and `unreached` are the peers that do and do not respond to this member's pings.
+        // `reached` and `unreached` are the peers that do and do not respond to this member's pings. A voter that was added
+        // since the last survey is in neither. Nothing is known of its connections, so they do not count against it.
         let PeerSurvey { reached, unreached, .. } = &self.survey;
         let voters = node.other_voters().count() + 1;
         let reaches_majority =
@@ -255,8 +264,9 @@ impl Leadership {
         let ticks_ranked_higher_min = match reason {
             // A shared disk that recovers may complete a follower's write just before the leader's.
             TransferReason::StuckDisk => 1,
-            // The voters notice the loss of a member at different times.
-            TransferReason::Reach => election_ticks.div_ceil(2),
+            // The voter reaches more voters than the leader. That may be brief: they notice the loss of a member at different
+            // times.
+            TransferReason::Connectivity => election_ticks.div_ceil(2),
             // The wait doubles with each such transfer, so that leadership does not flap. A leader of priority 0 does not wait.
             TransferReason::Priority if self.survey.own_priority > 0 => {
                 (PRIORITY_WAIT_TIMEOUTS * election_ticks) << self.priority_wait_doublings
@@ -280,7 +290,7 @@ impl Leadership {
             TransferReason::Priority => {
                 self.priority_wait_doublings = (self.priority_wait_doublings + 1).min(DOUBLINGS_MAX)
             }
-            TransferReason::Space | TransferReason::Reach => {}
+            TransferReason::Space | TransferReason::Connectivity => {}
         }
         self.last_transfer_tick = Some(now_tick);
         self.higher_ranked.clear();

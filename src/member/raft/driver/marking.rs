@@ -18,7 +18,10 @@ pub(super) struct Marking {
 }
 
 impl Marking {
+    /// Creates the source of marks: the random number that a leader puts into its term's first entry, by which peers notice
+    /// forked logs.
     pub(super) fn new(options: &DriverOptions) -> Self {
+        // `start_id` differs at each start of the process. Hash it first: a plain XOR could give two members the same seed.
         let seed = SplitMix64::new(options.start_id).draw() ^ options.member.0;
         Self { random: SplitMix64::new(seed), last_marked_term: 0 }
     }

@@ -165,7 +165,8 @@ impl RaftNode {
         u32::try_from(self.raw.raft.election_elapsed.saturating_sub(1)).unwrap_or(u32::MAX)
     }
 
-    /// Compares the log of a member that asks for a vote with this one. A longer log is the greater one.
+    /// Compares the log of a member that asks for a vote with this one, by last term and then by last index. `Greater` if the
+    /// requester's log is more up to date.
     pub(crate) fn compare_log(&self, request: &Message) -> Ordering {
         let log = &self.raw.raft.raft_log;
         (request.log_term, request.index).cmp(&(log.last_term(), log.last_index()))

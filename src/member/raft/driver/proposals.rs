@@ -28,15 +28,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.step_proposal(Entry { data: batch, context, ..Entry::default() }).is_err() {
             return Err((Unavailable::NoLeader, proposal));
         }
-        // A proposal is bound if only this term's leader can append it. If it is lost in a change of leader, it can then be
-        // repeated without being applied twice. A follower's proposal is bound only with the feature `BoundProposals`.
-        let is_bound_to_term = self.node.raw.raft.state == StateRole::Leader
+        // A proposal that is lost in a change of leader can be repeated without being applied twice, if only this term's leader
+        // may append it. For a follower's proposal, that needs the feature `BoundProposals`.
+        let may_repeat_if_lost = self.node.raw.raft.state == StateRole::Leader
             || self.members().version().has(Feature::BoundProposals);
         self.pending_proposals.insert(
             id,
             self.clock.now_tick,
             self.node.term(),
-            is_bound_to_term,
+            may_repeat_if_lost,
             proposal,
         );
         Ok(())
@@ -56,13 +56,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// to [`Driver::propose_change`]. The caller gets `proposal` back with the change's outcome, or when that stays unknown.
     pub fn register_change(&mut self, batch: &[u8], proposal: P) -> Bytes {
         let id = self.pending_proposals.next_id();
-        // After a change of leader, the change is not proposed again: its outcome counts as unknown.
-        let is_bound_to_term = false;
+        // A later leader may still append a forwarded change. So after a change of leader its outcome counts as unknown.
+        let may_repeat_if_lost = false;
         self.pending_proposals.insert(
             id,
             self.clock.now_tick,
             self.node.term(),
-            is_bound_to_term,
+            may_repeat_if_lost,
             proposal,
         );
         [&id.to_bytes(), batch].concat().into()

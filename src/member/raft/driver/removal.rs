@@ -47,7 +47,9 @@ impl Removal {
         node.other_voters().filter(knows_removal).count() > node.other_voters().count() / 2
     }
 
-    /// Starts a leadership transfer before this leader is removed. Returns false if it must propose its own removal instead.
+    /// Starts a leadership transfer to `successor` before this leader is removed. Returns true if the removal must wait for
+    /// another leader. That includes a `successor` of `None`: no voter can take over yet, and the caller retries. Returns false
+    /// if this leader must propose its own removal instead.
     pub(super) fn transfer_before_own_removal(
         &mut self,
         node: &mut RaftNode,

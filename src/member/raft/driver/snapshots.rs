@@ -31,18 +31,19 @@ pub(super) struct Retention {
     catching_up: BTreeMap<MemberId, Index>,
     /// All members have the log up to this index, as far as the leader knows. The leader sends it in each heartbeat's
     /// `index`. A value that is too high can only cause a snapshot.
-    replicated: Index,
+    replicated_to_all: Index,
 }
 
 impl Retention {
     pub(super) fn new(window_entries_max: usize) -> Self {
-        Self { window_entries_max, catching_up: BTreeMap::new(), replicated: Index(0) }
+        Self { window_entries_max, catching_up: BTreeMap::new(), replicated_to_all: Index(0) }
     }
 
-    /// Learns from a heartbeat how much of the log all members have. Ignores other messages.
+    /// Learns from a heartbeat how much of the log all members have. Urd's leader sends its lowest match index in the field
+    /// `index`, which raft does not use in heartbeats. Ignores other messages.
     pub(super) fn record_heartbeat(&mut self, message: &Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat {
-            self.replicated = Index(message.index);
+            self.replicated_to_all = Index(message.index);
         }
     }
 
@@ -75,7 +76,9 @@ impl Retention {
     ) {
         for mut message in messages {
             if message.get_msg_type() == MessageType::MsgHeartbeat {
-                message.index = self.replicated.0;
+                // raft does not use a heartbeat's `index`. It tells followers which entries all members have, so that they keep
+                // fewer of those in memory.
+                message.index = self.replicated_to_all.0;
             }
             if message.get_msg_type() != MessageType::MsgSnapshot {
                 output.messages.push(message);
@@ -105,16 +108,19 @@ impl Retention {
         };
         self.forget_caught_up(node.raw.raft.prs(), state.published().applied());
         let last_droppable = self.catching_up.values().copied().fold(applied, Index::min);
+        // The leader computes how much of the log all members have. Followers learn that from its heartbeats.
         if node.leads() {
             let matched = node.raw.raft.prs().iter().map(|(_, progress)| progress.matched);
-            self.replicated = Index(matched.min().unwrap_or(0));
+            self.replicated_to_all = Index(matched.min().unwrap_or(0));
         }
         let window = node.raw.mut_store();
+        // Entries that all members have are seldom needed again, so they get only a fraction of the limits.
         window.shrink(
-            last_droppable.min(self.replicated),
+            last_droppable.min(self.replicated_to_all),
             self.window_entries_max / REPLICATED_DIVISOR,
             limits::WINDOW_BYTES_MAX / REPLICATED_DIVISOR,
         );
+        // Entries that a follower may lack get the full limits.
         window.shrink(last_droppable, entries_max, bytes_max);
         if window.bytes() > limits::CATCH_UP_BYTES_MAX {
             // Stop keeping entries for followers that catch up too slowly. They will need another snapshot.
@@ -171,7 +177,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     #[cfg(test)]
     pub(in crate::raft) fn remove_applied_entries(&mut self) {
         let applied = self.applied();
-        self.node.raw.mut_store().shrink(applied, 0, 0);
+        self.node.raw.mut_store().remove_up_to(applied);
     }
 
     /// Switches to `store`, opened from the durable snapshot that `message` has announced, and restarts the log after it. No log

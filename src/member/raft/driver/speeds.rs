@@ -68,9 +68,10 @@ impl Speed {
         2 * self.lateness >= 3 * timeout
     }
 
-    /// Whether the disk has had timely writes in `timeout / 2` ticks since its last overdue one, and has no lateness left.
-    fn is_proven_fast(&self, timeout: u32) -> bool {
-        self.lateness == 0 && 2 * self.timely_ticks >= timeout
+    /// Whether the disk has had timely log writes for half an election timeout since its last overdue one. Its `lateness`, which
+    /// rises in each tick with an overdue write and falls with timely or idle ones, must also be back at 0.
+    fn is_proven_fast(&self, election_ticks: u32) -> bool {
+        self.lateness == 0 && 2 * self.timely_ticks >= election_ticks
     }
 }
 
@@ -175,7 +176,7 @@ impl Speeds {
         self.followers.get(&member).is_none_or(|it| it.speed.lateness == 0)
     }
 
-    /// Whether this member's log writes are persistently late. A disk counts as slow for a while longer.
+    /// Whether most of this member's recent log writes have taken longer than a raft tick, for at least 1.5 election timeouts.
     pub(super) fn is_own_persistently_late(&self, node: &RaftNode) -> bool {
         self.own_speed.is_persistently_late(election_ticks(node))
     }
@@ -186,6 +187,7 @@ impl Speeds {
     }
 }
 
+/// The election timeout in ticks. The fallback for an absurdly long one is low enough that callers can multiply it by 3.
 fn election_ticks(node: &RaftNode) -> u32 {
     u32::try_from(node.raw.raft.election_timeout()).unwrap_or(u32::MAX / 4)
 }

@@ -103,13 +103,16 @@ impl Disks {
         progress: &Progress,
         node: &RaftNode,
     ) -> DiskState {
-        // While the leader's disk is stuck, only a later entry is proof: an earlier acknowledgement may precede a stall of both.
         let is_proven_better = match self.oldest_write.last_index_when_stuck {
+            // The leader's disk is stuck. The follower must have acknowledged a later entry, and have no recent delays: an
+            // earlier acknowledgement may precede a stall of both disks.
             Some(stuck_index) => {
                 progress.matched > stuck_index.0 && self.speeds.has_no_lateness(id.0)
             }
+            // Otherwise the proof is a series of timely acknowledgements.
             None => self.speeds.is_proven_fast(id.0, node),
         };
+        // `is_fast` only means that the disk was not found to be slow. `max` selects the worse state.
         let measured = if self.is_fast(id) { DiskState::Fast } else { DiskState::Slow };
         if is_proven_better { measured } else { measured.max(self.state_as_leader(node)) }
     }

@@ -91,7 +91,7 @@ impl AppliedState {
     }
 
     /// The first entry that the log must keep for the archive, which observes applied entries. `None` if none is needed.
-    pub(super) fn needed_by_observer(&self) -> Option<Index> {
+    pub(super) fn first_needed_by_archive(&self) -> Option<Index> {
         self.observer.as_ref().and_then(|observer| observer.needed())
     }
 }

@@ -166,6 +166,7 @@ impl<D: Disk> LogWriter<D> {
             has_new_term_or_vote: false,
             messages: Vec::new(),
         });
+        // `bytes` counts only the data of entries, and a marker has none.
         Some(PendingLogWrite { bytes: 0, done: Box::pin(marker.done) })
     }
 
@@ -199,15 +200,12 @@ impl<D: Disk> LogWriter<D> {
     /// Holds back a raft message until the log write `write`, which must be in flight, is durable.
     pub(super) fn hold(&mut self, write: WriteNumber, message: Message) {
         RarePath::HeldMessage.mark();
-        // A `MsgSnapshot` must never be held: it would later be sent like a plain message, without its data.
+        // A held `MsgSnapshot` would later be sent without its data. None has to wait: raft-rs sends one only to a follower that
+        // has responded in this term, and by then the leader's vote is durable.
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
-        assert!(
-            !is_snapshot,
-            "invariant: a follower needs a snapshot after a response in this term"
-        );
-        // Queue the raft message with the last log write up to `write`. If it waited for a later one, newer messages could be
-        // sent before it.
-        let awaited = self.in_flight.iter_mut().rfind(|it| it.write <= write);
+        assert!(!is_snapshot, "invariant: a snapshot never waits for a log write");
+        // Several `Ready`s may wait for one write. Queue the message with the last of them, to keep the order of messages.
+        let awaited = self.in_flight.iter_mut().rfind(|it| it.write == write);
         awaited.expect("invariant: the write is in flight").messages.push(message);
     }
 
@@ -286,7 +284,8 @@ fn is_forwarded_request(message: &Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex)
 }
 
-/// Whether the receiver of a message learns that the entry at `index` is committed.
+/// Whether `message` would tell its receiver that the membership change at `index` is committed, before that commit is durable
+/// here.
 fn reports_commit(message: &Message, index: Index) -> bool {
     use MessageType::{
         MsgAppend, MsgHeartbeat, MsgHeartbeatResponse, MsgReadIndexResp, MsgRequestPreVoteResponse,
@@ -300,6 +299,8 @@ fn reports_commit(message: &Message, index: Index) -> bool {
         | MsgRequestVoteResponse => message.commit,
         // A read index response counts as reporting a commit index: the receiver's raft-rs treats its index as committed.
         MsgReadIndexResp => message.index,
+        // Vote requests and append responses have a commit index too, but wait for all writes in flight anyway. A snapshot has
+        // only applied entries, and a membership change is applied after its commit is durable.
         _ => return false,
     };
     committed >= index.0

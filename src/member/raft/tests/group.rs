@@ -151,7 +151,7 @@ impl Group {
             member: MemberId(id),
             election_ticks: ELECTION_TICKS,
             pre_vote: true,
-            is_reluctant: false,
+            has_priority_zero: false,
             force_new_cluster: alone,
             start_id: node.starts,
             request_ticks: 50,

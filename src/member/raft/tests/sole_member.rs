@@ -41,7 +41,7 @@ fn options_of(start: u64) -> DriverOptions {
         member: MemberId(1),
         election_ticks: 10,
         pre_vote: true,
-        is_reluctant: false,
+        has_priority_zero: false,
         force_new_cluster: false,
         start_id: start,
         request_ticks: 50,

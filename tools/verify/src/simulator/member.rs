@@ -303,7 +303,7 @@ impl SimulatedMember {
             member: MemberId(self.id),
             election_ticks: settings.election_ticks,
             pre_vote: settings.pre_vote,
-            is_reluctant: settings.priority(self.id) == 0,
+            has_priority_zero: settings.priority(self.id) == 0,
             force_new_cluster: false,
             start_id: start,
             request_ticks: settings.patience / settings.tick,

@@ -135,7 +135,7 @@ impl RepairServices for Mailbox {
 
     async fn request(&self, peer: MemberId, mut wanted: WantedPiece) -> Option<Bytes> {
         if self.takes_any_snapshot && wanted == WantedPiece::FreshSnapshot {
-            wanted = WantedPiece::Snapshot { floor: Index(0), of_leader: false };
+            wanted = WantedPiece::Snapshot { min_index: Index(0), only_from_leader: false };
         }
         let (kind, body) = PeerRequest::Repair(self.own, wanted).encode();
         let number = self.next_number.replace(self.next_number.get().wrapping_add(1));

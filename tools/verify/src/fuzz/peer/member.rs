@@ -65,7 +65,7 @@ impl FuzzedMember {
             member: MemberId(id),
             election_ticks: ELECTION_TICKS,
             pre_vote: true,
-            is_reluctant: false,
+            has_priority_zero: false,
             force_new_cluster: false,
             start_id: 1,
             request_ticks: REQUEST_TICKS,

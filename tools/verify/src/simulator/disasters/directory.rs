@@ -114,7 +114,7 @@ impl MachineDirectory {
             member: own,
             election_ticks: settings.election_ticks,
             pre_vote: settings.pre_vote,
-            is_reluctant: false,
+            has_priority_zero: false,
             force_new_cluster: forces,
             start_id: random,
             request_ticks: settings.patience / settings.tick,

@@ -229,7 +229,7 @@ fn admit(
     if record.founding.as_ref().is_some_and(|founding| founding.seed.is_some()) {
         site.count("restored clusters");
     }
-    let listed = admitted.running.iter().flatten().find(|member| member.id == own.0);
+    let listed = admitted.snapshot_sources.iter().flatten().find(|member| member.id == own.0);
     if listed.is_some_and(|member| member.is_learner) && site.manifest.rejoins {
         site.count("replaced members");
     }
@@ -237,9 +237,9 @@ fn admit(
     if is_killed(site, machine) {
         return Ok(());
     }
-    let is_founder = admitted.running.is_none();
+    let is_founder = admitted.snapshot_sources.is_none();
     let first = || site.manifest.founders.iter().map(bootstrap::to_member_message).collect();
-    let members = admitted.running.unwrap_or_else(first);
+    let members = admitted.snapshot_sources.unwrap_or_else(first);
     let membership = Membership { identity: admitted.identity, members, is_founder };
     site.machines[machine].directory.membership.get_or_insert(membership);
     if is_killed(site, machine) {
