@@ -12,6 +12,7 @@
 //!
 //! The time is proportional to the data. Tests end with this check, and tools can run it.
 
+use prost::Message;
 use urd_base::ids::LeaseId;
 use urd_engine::{ChangeId, Checked};
 
@@ -73,6 +74,9 @@ pub(super) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
         _ if keys::is_v2(key) => v2::is_valid_record(key, value),
         _ if keys::is_auth(key) => auth::is_valid_record(key, value),
         _ if !keys::is_well_formed(key, value) => false,
+        keys::SOURCE_KEY => {
+            mirror::Source::decode(value).is_ok_and(|source| source.history().is_some())
+        }
         _ => keys::parse_lease_key(key).is_none() || Lease::decode(value).is_some(),
     }
 }

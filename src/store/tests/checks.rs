@@ -159,6 +159,14 @@ fn unreadable_records_are_found() {
     }
 }
 
+#[test]
+fn an_invalid_source_of_a_migration_is_found() {
+    // No protobuf, and a message without a history.
+    for record in [&b"\xff"[..], b""] {
+        finds(|bench| bench.engine.insert(keys::SOURCE_KEY, record).unwrap(), "not readable");
+    }
+}
+
 /// Numbers are checked before anything is added to them.
 #[test]
 fn numbers_out_of_range_are_refused() {
