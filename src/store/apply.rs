@@ -18,7 +18,7 @@ use super::auth::{self, Caller};
 use super::command::{Command, LeaseCheckpoints, LeaseExpiry};
 use super::compactions::Compactions;
 use super::compressed::ValueEncoding;
-use super::draft::Drafting;
+use super::draft::ResponseBuilder;
 use super::encoding::header;
 use super::failure::RequestFailure;
 use super::lease::{self, Lease, LeaseChange};
@@ -38,7 +38,7 @@ pub(super) struct RequestProgress {
     is_admitted: bool,
     /// Number of key changes so far in the request's new revision.
     change_count: u32,
-    drafting: Drafting,
+    response_builder: ResponseBuilder,
     txn: txn::TxnProgress,
     /// In a request that expires a list of leases: the position of the next lease to expire.
     next_lease_position: usize,
@@ -47,10 +47,14 @@ pub(super) struct RequestProgress {
 }
 
 impl RequestProgress {
-    /// Checks in debug builds that a finished request has left no key changes and no deferred reads behind.
+    /// Checks in debug builds that a finished request has left nothing behind: its key changes have become a revision, and the
+    /// reads that it has postponed (ranges, `prev_kv`) have moved into its response.
     pub(super) fn assert_ended(&self) {
         debug_assert_eq!(self.change_count, 0, "invariant: a request ends its revision");
-        debug_assert!(self.drafting.is_empty(), "invariant: a response takes its reads");
+        debug_assert!(
+            self.response_builder.is_empty(),
+            "invariant: the response has the postponed reads"
+        );
     }
 }
 
@@ -209,8 +213,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Checks and applies a put, in its own revision. `value_encoding` says whether its value begins with a compression byte. The
-    /// response lacks `prev_kv`, which is read later.
+    /// Checks and applies a put, in its own revision, and takes its cost from the budget `work`. `value_encoding` says whether
+    /// its value begins with a compression byte. `prev_kv` is read later: the response only records that read.
     fn apply_put(
         &mut self,
         request: &PutRequest,
@@ -218,28 +222,32 @@ impl Applier<'_> {
         progress: &mut RequestProgress,
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
-        let RequestProgress { change_count, drafting, .. } = progress;
-        let response = ready!(self.write_keys(value_encoding, change_count, |writer, _| {
+        let RequestProgress { change_count, response_builder, .. } = progress;
+        let response = ready!(self.write_keys(value_encoding, change_count, |writer, _meta| {
             check_put(writer.engine(), request)?;
-            Poll::Ready(Ok(drafting.apply_put(writer, request, work)?))
+            Poll::Ready(Ok(response_builder.apply_put(writer, request, work)?))
         }))?;
-        Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponsePut(response))))
+        Poll::Ready(Ok(
+            std::mem::take(response_builder).into_response(Operation::ResponsePut(response))
+        ))
     }
 
-    /// Deletes a range of keys, in one revision at most. Returns `Pending` when the budget `work` is spent.
+    /// Deletes a range of keys, in one revision at most. `prev_kvs` are read later. Returns `Pending` when the budget `work`, in
+    /// units of about one copied byte, is spent: call it again with the same `progress`.
     fn apply_delete(
         &mut self,
         request: &DeleteRangeRequest,
         progress: &mut RequestProgress,
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
-        let RequestProgress { change_count, drafting, .. } = progress;
-        let response = ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _| {
-            drafting.apply_delete(writer, request, work).map_err(RequestFailure::from)
-        }))?;
-        Poll::Ready(Ok(
-            std::mem::take(drafting).into_response(Operation::ResponseDeleteRange(response))
-        ))
+        let RequestProgress { change_count, response_builder, .. } = progress;
+        // A deletion has no values, so their encoding does not matter.
+        let response =
+            ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _meta| {
+                response_builder.apply_delete(writer, request, work).map_err(RequestFailure::from)
+            }))?;
+        Poll::Ready(Ok(std::mem::take(response_builder)
+            .into_response(Operation::ResponseDeleteRange(response))))
     }
 
     /// Applies a transaction, in one revision at most. Returns `Pending` when the budget `work` is spent.
@@ -250,14 +258,17 @@ impl Applier<'_> {
         progress: &mut RequestProgress,
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
-        let RequestProgress { change_count, drafting, txn, .. } = progress;
-        // All members must decide alike, so compares are limited only once all know the limit, and never in etcd's entries.
-        let limits_compares =
+        let RequestProgress { change_count, response_builder, txn, .. } = progress;
+        // A transaction that compares too many keys is rejected. All members must decide alike, so that holds only once all know
+        // the limit, and never in entries from etcd's log.
+        let limits_compared_keys =
             self.state.members.version().has(Feature::LimitedCompares) && !self.is_from_etcd;
         let response = ready!(self.write_keys(value_encoding, change_count, |writer, meta| {
-            txn.apply(writer, drafting, meta, limits_compares, request, work)
+            txn.apply(writer, response_builder, meta, limits_compared_keys, request, work)
         }))?;
-        Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponseTxn(response))))
+        Poll::Ready(Ok(
+            std::mem::take(response_builder).into_response(Operation::ResponseTxn(response))
+        ))
     }
 
     /// Creates a lease of `ttl` seconds, and reports it in `lease_changes` for the leader's expiry timers. The proposer must have
@@ -269,7 +280,11 @@ impl Applier<'_> {
         if lease::find(self.engine, id)?.is_some() {
             return Err(Rejected::LeaseExists.into());
         }
-        lease::insert(self.engine, id, &Lease { ttl, remaining: 0, granted: self.index })?;
+        lease::insert(
+            self.engine,
+            id,
+            &Lease { ttl, remaining: Lease::NO_CHECKPOINT, granted: self.index },
+        )?;
         self.lease_changes.push(LeaseChange::Granted { id, ttl });
         Ok(())
     }
@@ -331,7 +346,7 @@ impl Applier<'_> {
         change_count: &mut u32,
         work: &mut usize,
     ) -> Poll<Result<(), RequestFailure>> {
-        ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _| {
+        ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _meta| {
             writer.delete_attached(id, work).map_err(RequestFailure::from)
         }))?;
         spend(work, work::OPERATION_COST);

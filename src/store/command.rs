@@ -510,7 +510,8 @@ impl BatchBuilder {
         self.bytes.len()
     }
 
-    /// The bytes of the short requests after the last long one: the capacity that a similar batch needs.
+    /// Bytes in the buffer into which requests are being copied: a hint for the next batch's capacity. A request of several
+    /// kilobytes is kept by reference and ends that buffer, so only the bytes after it count.
     pub fn buffered_bytes(&self) -> usize {
         self.bytes.tail.len()
     }
@@ -691,7 +692,8 @@ impl Batch {
         }
     }
 
-    /// The marker of an entry that was translated from etcd's log. `None` for all other entries.
+    /// Set only if this entry was translated from etcd's log. The marker says by how much the entry has raised etcd's v2 index
+    /// for a change of the members or of the cluster version.
     pub fn etcd_marker(&self) -> Option<FromEtcd> {
         self.etcd_marker
     }

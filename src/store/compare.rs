@@ -33,6 +33,8 @@ pub(super) struct Compares {
 impl Compares {
     /// Whether all of `compares` hold in the newest state of `reader`. With `is_limited`, fails once the transaction's compared
     /// keys exceed the store's live keys plus [`limits::COMPARED_KEYS_MAX`]. Bytes of compared values count towards that too.
+    /// Returns `Pending` when the budget `work`, in units of about one copied byte, is spent: call it again with the same
+    /// `compares`.
     pub(super) fn all_hold(
         &mut self,
         reader: &EngineReader,
@@ -59,8 +61,7 @@ impl Compares {
     /// Whether the transaction has compared more than `COMPARED_KEYS_MAX` keys beyond the number of live keys in the store.
     fn is_over_limit(&self, reader: &EngineReader) -> bool {
         let compared_keys = self.compared_cost / work::COMPARED_KEY_COST as u64;
-        compared_keys > limits::COMPARED_KEYS_MAX
-            && compared_keys > limits::COMPARED_KEYS_MAX + reader.live_keys()
+        compared_keys > limits::COMPARED_KEYS_MAX + reader.live_keys()
     }
 
     /// Whether `compare` holds for every key of its range. `Pending` if the budget `work` runs out first: the next call

@@ -73,6 +73,7 @@ fn compress_and_mark(value: &[u8], budget_bytes: &mut usize) -> Option<Bytes> {
 }
 
 /// Appends the compressed value to `out`. False if the value is to stay plain: it is short, or shrinks too little or too much.
+/// The caller must then discard `out`, which may have grown.
 fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
     let len_before = out.len();
     let (numerator, denominator) = COMPRESSED_FRACTION_MAX;
@@ -86,6 +87,7 @@ fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
 }
 
 /// Whether the bytes of `value` are spread as evenly as those of encrypted data or of base64, so that only repetitions shrink it.
+/// `value` must have at least `VALUE_BYTES_MIN` bytes.
 fn looks_random(value: &[u8]) -> bool {
     let mut occurrences = [0_usize; 256];
     let mut equal_pairs = 0;
@@ -103,6 +105,7 @@ fn looks_random(value: &[u8]) -> bool {
 }
 
 /// Whether any of six sampled words also occurs earlier in `value`. That is likely if repetitions can shrink it by a third.
+/// `value` must have at least `VALUE_BYTES_MIN` bytes.
 fn has_repetitions(value: &[u8]) -> bool {
     WORD_PLACES.iter().any(|place| {
         let (earlier, rest) = value.split_at((value.len() - WORD_BYTES) * place / WORD_PLACE_SCALE);
@@ -164,7 +167,8 @@ pub(super) fn decompress_txn(request: &TxnRequest) -> TxnRequest {
     request
 }
 
-/// Decompresses a value whose first byte names its compression. An invalid value gives an empty one.
+/// Decompresses a value whose first byte names its compression. An invalid value gives an empty one, so that a tool can print any
+/// log. A member logs no such value: it has compressed the value itself, or `Batch::check` has verified it.
 fn decompress_marked(marked: &[u8]) -> Bytes {
     parse_marked(marked)
         .filter(|value| value.is_readable())

@@ -2,7 +2,7 @@
 //!
 //! The engine counts at any revision without a walk. At an old one, it reads the leaves in which keys were created or deleted
 //! since then, and a client that lists a range in pages asks for the count of the rest with each page. So the latest counts are
-//! remembered ([`RecentCounts`]), and the next page only subtracts the keys between its range and the remembered one.
+//! remembered ([`RangeCountCache`]), and the next page only subtracts the keys between its range and the remembered one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,25 +20,25 @@ const CACHED_BOUNDS_BYTES_MAX: usize = 8 * 1024;
 /// The work of reading one index entry while keys are counted, in units of about one copied byte.
 const INDEX_ENTRY_COST_BYTES: usize = 8;
 
-/// A cached result: the number of keys that the range `bounds` had just after the change `until`.
+/// A cached result: the number of keys that the range `bounds` had just after `as_of_change`.
 #[derive(Debug)]
 struct RangeCount {
     bounds: UserKeyBounds,
-    until: ChangeId,
+    as_of_change: ChangeId,
     key_count: u64,
 }
 
 /// A cache of the key counts of ranges at older revisions, in the order of insertion. All views of a store share it, since the
 /// pages of a paginated list may be requested at any shard. It saves work, and changes no result.
 #[derive(Debug, Default)]
-pub(super) struct RecentCounts(Mutex<VecDeque<Arc<RangeCount>>>);
+pub(super) struct RangeCountCache(Mutex<VecDeque<Arc<RangeCount>>>);
 
-impl RecentCounts {
-    /// The smallest cached key count as of `until`, among the ranges that contain `bounds` and have the same end.
-    fn find(&self, bounds: &UserKeyBounds, until: ChangeId) -> Option<Arc<RangeCount>> {
+impl RangeCountCache {
+    /// The smallest cached key count at `as_of_change`, among the ranges that contain `bounds` and have the same end.
+    fn find(&self, bounds: &UserKeyBounds, as_of_change: ChangeId) -> Option<Arc<RangeCount>> {
         let contains = |cached: &&Arc<RangeCount>| {
             let UserKeyBounds { from, to, .. } = &cached.bounds;
-            cached.until == until && *from <= bounds.from && bounds.to == *to
+            cached.as_of_change == as_of_change && *from <= bounds.from && bounds.to == *to
         };
         self.0.lock().iter().filter(contains).min_by_key(|cached| cached.key_count).cloned()
     }
@@ -68,9 +68,9 @@ pub(super) enum Counter {
 /// An unfinished count of the keys that a range had at an older revision.
 #[derive(Clone, Debug)]
 pub(super) struct PastCount {
-    cache: Arc<RecentCounts>,
+    cache: Arc<RangeCountCache>,
     bounds: UserKeyBounds,
-    until: ChangeId,
+    as_of_change: ChangeId,
     /// The cached key count of a range with the same end as `bounds` and an earlier start. If set, the result is this count minus
     /// the keys between the two starts.
     enclosing: Option<Arc<RangeCount>>,
@@ -78,19 +78,19 @@ pub(super) struct PastCount {
 }
 
 impl Counter {
-    /// Prepares to count the keys that the range `bounds` had at an older revision, just after the change `until`.
+    /// Prepares to count the keys that the range `bounds` had at an older revision, just after `as_of_change`.
     pub(super) fn at_past_revision(
-        cache: &Arc<RecentCounts>,
+        cache: &Arc<RangeCountCache>,
         bounds: &UserKeyBounds,
-        until: ChangeId,
+        as_of_change: ChangeId,
     ) -> Self {
         // The cached count for the previous page of a paginated list, if any, saves counting the whole range again.
-        let enclosing = cache.find(bounds, until);
+        let enclosing = cache.find(bounds, as_of_change);
         RarePath::CountFromCache.mark_if(enclosing.is_some());
         Self::Past(Box::new(PastCount {
             cache: Arc::clone(cache),
             bounds: bounds.clone(),
-            until,
+            as_of_change,
             enclosing,
             progress: CountProgress::default(),
         }))
@@ -115,7 +115,7 @@ impl Counter {
         budget_bytes: &mut usize,
     ) -> Checked<Option<u64>> {
         // Only a count at a past revision has work left. All others are complete once the scan has ended.
-        let PastCount { cache, bounds, until, enclosing, progress } = match self {
+        let PastCount { cache, bounds, as_of_change, enclosing, progress } = match self {
             Self::Known(key_count) | Self::Visited(key_count) => return Ok(Some(*key_count)),
             Self::Past(past_count) => &mut **past_count,
         };
@@ -126,13 +126,16 @@ impl Counter {
         };
         // The engine's budget is in index entries. Convert to that unit and back, and allow one so that each call makes progress.
         let mut index_entries_left = (*budget_bytes / INDEX_ENTRY_COST_BYTES).max(1);
-        let counted_keys = reader.count_at(progress, from, to, *until, &mut index_entries_left)?;
+        let counted_keys =
+            reader.count_at(progress, from, to, *as_of_change, &mut index_entries_left)?;
         *budget_bytes = (index_entries_left * INDEX_ENTRY_COST_BYTES).min(*budget_bytes);
         let Some(counted_keys) = counted_keys else { return Ok(None) };
         let key_count =
             enclosing.as_ref().map_or(counted_keys, |enclosing| enclosing.key_count - counted_keys);
         if bounds.from.len() + bounds.to.as_ref().map_or(0, Vec::len) <= CACHED_BOUNDS_BYTES_MAX {
-            let result = RangeCount { bounds: bounds.clone(), until: *until, key_count };
+            let result =
+                RangeCount { bounds: bounds.clone(), as_of_change: *as_of_change, key_count };
+            // This count replaces the larger range's, which was for the previous page of the same paginated list.
             cache.remember(result, enclosing.as_ref());
         }
         *self = Self::Known(key_count);

@@ -59,7 +59,7 @@ impl DeferredRead {
 
 /// Runs the operations of one request, and records which key-values must be read later for its response.
 #[derive(Debug, Default)]
-pub(super) struct Drafting {
+pub(super) struct ResponseBuilder {
     pub(super) reads: Vec<DeferredRead>,
     operation_count: usize,
     /// Set while a range deletion is paused.
@@ -74,7 +74,7 @@ struct DeletionStart {
     change_count: u32,
 }
 
-impl Drafting {
+impl ResponseBuilder {
     /// Postpones the read of a validated range request, and returns its response without key-values. `last_change` is the store's
     /// last change before this operation.
     pub(super) fn defer_range(
@@ -87,7 +87,7 @@ impl Drafting {
         let until =
             if reads_newest { last_change } else { ChangeId::last_of(Revision(request.revision)) };
         self.defer_read(request.clone(), until);
-        self.count_operation();
+        self.advance_to_next_operation();
         spend(work, work::OPERATION_COST);
         Operation::ResponseRange(RangeResponse {
             header: header(last_change.revision),
@@ -95,7 +95,8 @@ impl Drafting {
         })
     }
 
-    /// Applies a validated put. If it asks for `prev_kv`, records that the previous key-value must be read later.
+    /// Applies a validated put, and takes its cost from the budget `work`, in units of about one copied byte. If the put asks for
+    /// `prev_kv`, records that the previous key-value must be read later.
     pub(super) fn apply_put(
         &mut self,
         writer: &mut KeyWriter<'_>,
@@ -110,7 +111,7 @@ impl Drafting {
                 change_before_put,
             );
         }
-        self.count_operation();
+        self.advance_to_next_operation();
         Ok(PutResponse { header: header(writer.revision()), prev_kv: None })
     }
 
@@ -136,9 +137,12 @@ impl Drafting {
                 start.last_change,
             );
         }
-        self.count_operation();
-        let header = header(writer.revision());
-        Poll::Ready(Ok(DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() }))
+        self.advance_to_next_operation();
+        Poll::Ready(Ok(DeleteRangeResponse {
+            header: header(writer.revision()),
+            deleted,
+            prev_kvs: Vec::new(),
+        }))
     }
 
     /// Records that the current operation's response needs the key-values of `request`, as they were after the change `until`.
@@ -147,7 +151,7 @@ impl Drafting {
     }
 
     /// Moves on to the request's next range, put or deletion. Deferred reads name their operation by this count.
-    fn count_operation(&mut self) {
+    fn advance_to_next_operation(&mut self) {
         debug_assert!(
             self.paused_deletion_start.is_none(),
             "invariant: a paused deletion ends first"
@@ -160,6 +164,8 @@ impl Drafting {
         self.reads.is_empty() && self.paused_deletion_start.is_none()
     }
 
+    /// Combines `response`, which lacks its key-values, with the postponed reads that will supply them, and with the number of
+    /// the request's ranges, puts and deletions.
     pub(super) fn into_draft(self, response: Operation) -> ResponseDraft {
         ResponseDraft { response, reads: self.reads, operation_count: self.operation_count }
     }

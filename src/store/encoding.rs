@@ -103,8 +103,7 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
     pub(super) fn of(live: &'a LiveKeyValue<'a, V>, shape: KeyValueShape) -> Self {
         let value_bytes =
             if shape == KeyValueShape::Whole { live.record.value.length() } else { 0 };
-        let lease = shape.lease(live.record.lease);
-        Self { live, value_bytes, lease }
+        Self { live, value_bytes, lease: shape.lease(live.record.lease) }
     }
 
     /// Length of the `KeyValue` as protobuf. Empty and zero fields take no bytes, and each tag takes one.
@@ -155,7 +154,7 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
 }
 
 impl<'a> KeyValueFields<'a> {
-    /// The value to encode: empty if the shape leaves it out.
+    /// The value to encode. For a `keys_only` range it is empty: `value_bytes` is then 0, whatever is stored.
     pub(super) fn value(&self) -> StoredValue<'a> {
         if self.value_bytes == 0 { StoredValue::EMPTY } else { self.live.record.value }
     }

@@ -8,23 +8,24 @@ use urd_engine::{Checked, Damage};
 #[error("{text}")]
 pub struct StoreFault {
     text: String,
-    is_newer: bool,
+    is_from_newer_release: bool,
     damage: Option<Box<Damage>>,
 }
 
 impl StoreFault {
+    /// The error for data that were read, and are invalid or inconsistent.
     pub(super) fn new(text: &str) -> Self {
-        Self { text: text.to_owned(), is_newer: false, damage: None }
+        Self { text: text.to_owned(), is_from_newer_release: false, damage: None }
     }
 
     /// The error for undamaged data that a newer release wrote, and that this release cannot read.
     pub(super) fn newer(text: &str) -> Self {
-        Self { text: format!("{text}: {NEWER}"), is_newer: true, damage: None }
+        Self { text: format!("{text}: {NEWER}"), is_from_newer_release: true, damage: None }
     }
 
     /// Whether the store is unreadable because a newer release wrote it, rather than because of damage.
     pub fn is_newer(&self) -> bool {
-        self.is_newer
+        self.is_from_newer_release
     }
 
     /// The damaged bytes, if a read has failed. `None` if the data were read, and are inconsistent.
@@ -35,7 +36,7 @@ impl StoreFault {
 
 impl From<Box<Damage>> for StoreFault {
     fn from(damage: Box<Damage>) -> Self {
-        Self { text: damage.to_string(), is_newer: false, damage: Some(damage) }
+        Self { text: damage.to_string(), is_from_newer_release: false, damage: Some(damage) }
     }
 }
 

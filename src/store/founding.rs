@@ -9,7 +9,7 @@ use urd_engine::Checked;
 use super::keys;
 use super::members::{FIRST_INDEX, FIRST_TERM, Member, remove_member, write_member};
 use super::store::Store;
-use super::v2::Numbers;
+use super::v2::V2Meta;
 
 impl Store {
     /// Gives an empty store the initial members of a new cluster, at index 1 and term 1.
@@ -20,7 +20,7 @@ impl Store {
         );
         self.set_members(members)?;
         // The v2 index begins where that of a new etcd cluster with these members would.
-        self.state.v2 = Numbers::of_cluster(members.len());
+        self.state.v2 = V2Meta::of_cluster(members.len());
         self.set_log_position(FIRST_INDEX, FIRST_TERM);
         self.publish();
         Ok(())
@@ -34,8 +34,8 @@ impl Store {
         self.engine.insert(keys::VERSION_KEY, &[SUPPORTED_VERSIONS.highest.0])?;
         self.engine.remove(keys::DOWNGRADE_KEY)?;
         // Data without v2 changes get the v2 index of a new etcd cluster with these members.
-        if self.state.v2 == Numbers::default() {
-            self.state.v2 = Numbers::of_cluster(members.len());
+        if self.state.v2 == V2Meta::default() {
+            self.state.v2 = V2Meta::of_cluster(members.len());
         }
         for member in members {
             write_member(&mut self.engine, member)?;
@@ -66,7 +66,7 @@ impl Store {
         for member in members {
             write_member(&mut self.engine, member)?;
         }
-        self.publish_members()
+        self.publish_cluster_records()
     }
 
     /// Keeps `member` as the only member, and marks the others as removed, as for `--force-new-cluster`. The new cluster gets a
@@ -80,11 +80,13 @@ impl Store {
         self.engine.remove(&keys::removed_member(MemberId(member.id)))?;
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
         write_member(&mut self.engine, &member)?;
+        // Record where the data leave the old timeline. `record_founding` below names the new one.
         self.branch_off()?;
         let mut random = SplitMix64::new(seed);
         // The origin names the data from their beginning, so it is new only if they have none yet.
         let new_origin = Origin::from_random(random.draw());
         let origin = self.members().history().map_or(new_origin, |history| history.origin);
+        // `is_late` is only for a log that had entries before it got its id.
         self.record_founding(LogId {
             origin,
             timeline: Timeline::from_random(random.draw()),
@@ -92,10 +94,11 @@ impl Store {
         })
     }
 
-    /// Gives data from a backup the history that the backup names.
+    /// Stores the cluster history that a backup names: the random ids of the clusters that its data have passed through. Readers
+    /// see it at once.
     pub fn restore_history(&mut self, history: &ClusterHistory) -> Checked<()> {
         self.engine.insert(keys::HISTORY_KEY, &history.encode())?;
-        self.publish_members()
+        self.publish_cluster_records()
     }
 
     /// Records that restored data leave their timeline, the line of entries that they came from, after their last entry. Forgets
@@ -110,7 +113,7 @@ impl Store {
         }
         // This range has the log's id, the random marks of its leaders' terms, and the members' disk ids.
         self.engine.remove_range(keys::LOG_ID_KEY, keys::DISKS_END)?;
-        self.publish_members()
+        self.publish_cluster_records()
     }
 
     /// Founds a cluster: records the id of its new raft log, on which its initial members have agreed, and the data's origin and
@@ -124,7 +127,7 @@ impl Store {
         self.engine.insert(keys::VERSION_KEY, &[version.0])?;
         self.engine.insert(keys::HISTORY_KEY, &history.encode())?;
         self.engine.insert(keys::LOG_ID_KEY, &log.encode())?;
-        self.publish_members()
+        self.publish_cluster_records()
     }
 
     /// Sets the applied index and term of a new store. Its raft log will begin after that entry.
@@ -135,7 +138,7 @@ impl Store {
     }
 
     /// Decodes the changed records of the members and of the cluster's history, and makes them visible to readers.
-    fn publish_members(&mut self) -> Checked<()> {
+    fn publish_cluster_records(&mut self) -> Checked<()> {
         self.state.reload_members(&self.engine)?;
         self.publish();
         Ok(())

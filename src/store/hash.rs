@@ -32,6 +32,8 @@ use super::work::spend;
 const ETCD_KEY_BUCKET: &[u8] = b"key";
 /// Fixed overhead that each hashed change adds to its size, when it is charged to the `budget_bytes` of a `step` call.
 const CHANGE_COST_BYTES: usize = 64;
+/// Fixed overhead that [`StoreHash`] charges for each part of a record, such as its key or its value.
+const PART_COST_BYTES: usize = 32;
 /// Bytes that are hashed at once: CRC-32C is several times as fast on long pieces.
 const HASHED_AT_ONCE_BYTES: usize = 32 << 10;
 
@@ -54,14 +56,14 @@ pub struct HashScan {
     /// The compacted revision. Up to it, superseded changes and tombstones are not hashed, whether removed yet or not.
     compacted: Revision,
     /// Superseded key versions up to the compacted revision, which HashKV skips. `None` until the scan begins to collect them.
-    replaced: Option<ReplacedVersions>,
+    superseded: Option<ReplacedVersions>,
     /// A resumable search for any live key at `revision`: etcd's HashKV treats compacted revisions differently if there is none.
     live_key_search: Walk,
-    /// The changes after the compacted revision that were read to collect `replaced`. Hashing them then spares a second read.
-    later: ChangeHasher,
-    /// The changes from the beginning of the history up to the first that `later` has.
-    earlier: ChangeHasher,
-    /// The change at which `earlier` continues.
+    /// The changes after the compacted revision that were read to collect `superseded`. Hashing them then spares a second read.
+    newer_changes: ChangeHasher,
+    /// The changes from the beginning of the history up to the first that `newer_changes` has.
+    older_changes: ChangeHasher,
+    /// The change at which `older_changes` continues.
     next_change: ChangeId,
 }
 
@@ -139,6 +141,8 @@ impl HashScan {
     /// changes may have been removed since, or if nothing was compacted since the member started.
     pub fn before_compaction(view: View) -> Option<Self> {
         let previous_compacted = view.compacted_before()?;
+        // Superseded changes are removed some time after their compaction. `started_compaction` is the revision up to which that
+        // has begun. Without any compaction it may be 0, while the compacted revision is -1.
         if view.started_compaction() > previous_compacted.max(Revision(0)) {
             return None;
         }
@@ -146,33 +150,34 @@ impl HashScan {
         Some(Self::up_to(view, revision, previous_compacted))
     }
 
-    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at `compacted`.
+    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at `compacted`. `step` then searches for a
+    /// live key, collects the superseded versions that HashKV skips, and hashes the older and the newer changes separately.
     fn up_to(view: View, revision: Revision, compacted: Revision) -> Self {
         Self {
             view,
             revision,
             compacted,
-            replaced: None,
+            superseded: None,
             live_key_search: Walk::new(
                 UserKeyBounds::all(),
                 ChangeId::last_of(revision),
                 Direction::Ascending,
             ),
-            later: ChangeHasher::default(),
-            earlier: ChangeHasher::default(),
+            newer_changes: ChangeHasher::default(),
+            older_changes: ChangeHasher::default(),
             next_change: ChangeId::first_of(Revision(0)),
         }
     }
 
     /// Continues the HashKV over about `budget_bytes` of the store. Returns `None` until the hash is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<HashKv>> {
-        // First set up `replaced`: the versions up to the compacted revision that were overwritten or deleted by the reference
-        // revision. HashKV skips them.
-        if self.replaced.is_none() {
+        // HashKV skips the versions up to the compacted revision that are overwritten or deleted as of `reference`. That is the
+        // requested revision, or as in etcd the compacted one if the requested one has no live key.
+        if self.superseded.is_none() {
             let Some(reference) = self.find_reference_revision(&mut budget_bytes)? else {
                 return Ok(None);
             };
-            self.replaced = Some(ReplacedVersions::new(
+            self.superseded = Some(ReplacedVersions::new(
                 self.compacted.max(Revision(0)),
                 reference.max(Revision(0)),
             ));
@@ -180,8 +185,9 @@ impl HashScan {
         if !self.hash_slice(budget_bytes)? {
             return Ok(None);
         }
-        let hash = self.earlier.hash_after(crc32c(ETCD_KEY_BUCKET));
-        let hash = self.later.hash_after(hash);
+        // The history was hashed in two consecutive parts. Join their CRCs.
+        let hash = self.older_changes.hash_after(crc32c(ETCD_KEY_BUCKET));
+        let hash = self.newer_changes.hash_after(hash);
         Ok(Some(HashKv { hash, compact_revision: self.compacted, revision: self.revision }))
     }
 
@@ -202,24 +208,35 @@ impl HashScan {
         Ok(if progress == WalkProgress::Done { Some(reference) } else { None })
     }
 
-    /// Hashes changes until `budget_bytes` are spent. True if the hash is complete.
+    /// Hashes changes until `budget_bytes` are spent. True if the hash is complete. There are two passes over the history, whose
+    /// CRCs the caller joins: `newer_changes` has the end of the history, and `older_changes` all before it.
     fn hash_slice(&mut self, mut budget_bytes: usize) -> Checked<bool> {
-        let Self { view, revision, compacted, replaced, later, earlier, next_change, .. } = self;
+        let Self {
+            view,
+            revision,
+            compacted,
+            superseded,
+            newer_changes,
+            older_changes,
+            next_change,
+            ..
+        } = self;
         let reader = view.snapshot();
-        let replaced = replaced.as_mut().expect("invariant: the search has ended");
-        // Find all overwritten or deleted versions that HashKV skips. That may take several calls. If this scan passes the
-        // compacted revision, it goes on to `revision`, and so it hashes the end of the history.
+        let superseded = superseded.as_mut().expect("invariant: `step` has set it");
+        // First pass, which may take several calls: find the overwritten or deleted versions that HashKV skips. If it reads the
+        // changes after the compacted revision, it hashes them too, to spare a second read.
         let hash_if_later = |change: &HistoryChange<'_>| {
             let is_later = change.id.revision > (*compacted).max(Revision(0));
-            let bytes = if is_later { later.add(change) } else { change.value.len() };
+            let bytes = if is_later { newer_changes.add(change) } else { change.value.len() };
             // Twice the usual overhead, since each change also causes a look-up.
             2 * CHANGE_COST_BYTES + bytes
         };
-        if !reader.collect_replaced(replaced, &mut budget_bytes, hash_if_later)? {
+        if !reader.collect_replaced(superseded, &mut budget_bytes, hash_if_later)? {
             return Ok(false);
         }
+        // Second pass: hash from the beginning of the history up to the first change that is hashed already.
         let is_earlier =
-            |id: &ChangeId| id.revision <= *revision && Some(*id) != later.first_change;
+            |id: &ChangeId| id.revision <= *revision && Some(*id) != newer_changes.first_change;
         let mut changes = reader.changes(*next_change)?;
         while let Some(id) = changes.peek()?.filter(is_earlier) {
             if budget_bytes == 0 {
@@ -229,12 +246,12 @@ impl HashScan {
             spend(&mut budget_bytes, CHANGE_COST_BYTES);
             // Skip what the compaction removes, whether this member has removed it yet or not: superseded versions here, and
             // tombstones below.
-            if replaced.skip(&mut changes) {
+            if superseded.skip(&mut changes) {
                 continue;
             }
             let change = changes.try_next()?.expect("invariant: it was peeked");
             if id.revision > *compacted || change.is_live {
-                spend(&mut budget_bytes, earlier.add(&change));
+                spend(&mut budget_bytes, older_changes.add(&change));
             }
         }
         Ok(true)
@@ -296,6 +313,6 @@ impl StoreHash {
 fn hash_record(hash: &mut u32, parts: &[&[u8]], budget_bytes: &mut usize) {
     for part in parts {
         *hash = crc32c_append(*hash, part);
-        spend(budget_bytes, part.len() + CHANGE_COST_BYTES / 2);
+        spend(budget_bytes, part.len() + PART_COST_BYTES);
     }
 }

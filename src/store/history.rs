@@ -59,6 +59,8 @@ impl Identify {
         Self { history: next.encode(), after, ..Self::default() }
     }
 
+    /// A request to record `mark`: the random number with which a leader begins its term, so that members can tell two terms with
+    /// the same number apart.
     #[must_use]
     pub fn of_mark(mark: Mark) -> Self {
         Self { mark: Some(mark), ..Self::default() }
@@ -71,7 +73,8 @@ impl Identify {
         self
     }
 
-    /// The history that this request sets. `None` if it sets none, or one whose timeline is not chosen yet.
+    /// The cluster history that this request sets: the data's lineage, with a random timeline id for each founding, restore or
+    /// take-over. `None` if it sets none, or if the last id is still the placeholder of restored data without a cluster.
     #[must_use]
     pub fn next_history(&self) -> Option<ClusterHistory> {
         ClusterHistory::decode(&self.history).filter(|next| next.timeline != Timeline::PENDING)
@@ -84,8 +87,11 @@ impl Identify {
         self.disks.iter().filter_map(to_ids)
     }
 
-    /// Stores this request's parts: the next history, unless the timeline has changed since the proposal; the mark, a random
-    /// number for a leader's term; and the disks of members that have none yet. `recorded` is the state before the request.
+    /// Stores this request's parts. `recorded` has the stored values before the request.
+    /// - The cluster history: the data's lineage, with a random timeline id for each founding, restore or take-over. It is
+    ///   skipped if the timeline has changed since the proposal.
+    /// - The mark: a random number for a leader's term.
+    /// - The random ids of members' data directories, for members that have none yet.
     pub(super) fn apply(&self, engine: &mut Engine, recorded: &Recorded) -> Checked<()> {
         // `self.after` is the timeline that the proposer saw, or 0 for none.
         let current_timeline = recorded.history.as_ref().map_or(0, |history| history.timeline.0);
@@ -115,7 +121,7 @@ impl Identify {
         }
         for (member, disk) in self.disks() {
             if !recorded.disks.contains_key(&member) {
-                write_disk(engine, member, disk)?;
+                record_disk_id(engine, member, disk)?;
             }
         }
         Ok(())
@@ -163,6 +169,7 @@ impl Recorded {
     }
 }
 
-pub(super) fn write_disk(engine: &mut Engine, member: MemberId, disk: DiskId) -> Checked<()> {
+/// Records in the tables that `member` runs on the data directory with the random id `disk`.
+pub(super) fn record_disk_id(engine: &mut Engine, member: MemberId, disk: DiskId) -> Checked<()> {
     engine.insert(&keys::disk(member), &disk.0.to_le_bytes())
 }

@@ -82,6 +82,7 @@ pub(super) const HAS_COMPRESSED_KEY: &[u8] = &[COMPRESSED];
 pub(super) const HISTORY_KEY: &[u8] = &[HISTORY];
 /// `LOG_ID_KEY..DISKS_END` spans the id of the log, the marks and the table `disk`.
 pub(super) const LOG_ID_KEY: &[u8] = &[HISTORY, 0];
+const MARK_PREFIX: &[u8] = &[HISTORY, 1];
 pub(super) const DISKS_END: &[u8] = &[DISK + 1];
 pub(super) const V2_NUMBERS_KEY: &[u8] = &[V2_NUMBERS];
 
@@ -122,14 +123,15 @@ pub(super) fn parse_removed_key(key: &[u8]) -> Option<MemberId> {
 
 /// The key of the random number with which a leader began its term at raft index `index`.
 pub(super) fn mark(index: u64) -> Vec<u8> {
-    [&[HISTORY, 1][..], &index.to_be_bytes()].concat()
+    [MARK_PREFIX, &index.to_be_bytes()].concat()
 }
 
-/// The index in the key of a mark; `None` for any other key.
+/// The raft index in the key of a mark, the random number with which a leader began its term there. `None` for any other key.
 pub(super) fn parse_mark_key(key: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(key.strip_prefix(&[HISTORY, 1])?.try_into().ok()?))
+    Some(u64::from_be_bytes(key.strip_prefix(MARK_PREFIX)?.try_into().ok()?))
 }
 
+/// The key of the record with the random id of a member's data directory.
 pub(super) fn disk(id: MemberId) -> [u8; 9] {
     numbered(DISK, id.0)
 }

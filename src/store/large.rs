@@ -39,7 +39,7 @@ pub struct LargeRead {
     /// The large response without its key-values, which are read from the store while it is sent.
     response: Operation,
     /// The key-values of a range request that were already encoded when its response turned out to be large.
-    encoded_prefix: Bytes,
+    encoded_key_values: Bytes,
     /// The response's reads of ranges and `prev_kv`s that are still to be measured, in order.
     unmeasured_reads: std::vec::IntoIter<DeferredRead>,
     /// The range or `prev_kv` read that is being measured.
@@ -67,9 +67,9 @@ struct MeasuredRead {
 }
 
 impl LargeRead {
-    /// Continues a range request after its response turned out to be large. `encoded_prefix` has the key-values that are already
-    /// encoded. The running `scan` becomes the response's only read, for operation 0.
-    pub fn range(scan: RangeScan, encoded_prefix: Bytes) -> Self {
+    /// Continues a range request after its response turned out to be large. `encoded_key_values` has the key-values that are
+    /// already encoded. The running `scan` becomes the response's only read, for operation 0.
+    pub fn range(scan: RangeScan, encoded_key_values: Bytes) -> Self {
         let (view, scan) = scan.into_parts();
         let response = Operation::ResponseRange(RangeResponse::default());
         let read =
@@ -79,15 +79,16 @@ impl LargeRead {
             scan: Box::new(scan),
             measure: ScanMeasure::default(),
         });
-        Self { held_bytes: encoded_prefix.len(), encoded_prefix, current_read, ..read }
+        Self { held_bytes: encoded_key_values.len(), encoded_key_values, current_read, ..read }
     }
 
-    /// Prepares to read from `view` the key-values that the response in `draft` lacks.
+    /// Prepares to read from `view` the key-values that the response in `draft` lacks. Each read is first measured: its encoded
+    /// size is added up, since gRPC sends a message's length first. `held_bytes` estimates the unsent response's memory.
     pub fn draft(view: View, draft: ResponseDraft) -> Self {
         Self {
             view,
             response: draft.response,
-            encoded_prefix: Bytes::new(),
+            encoded_key_values: Bytes::new(),
             unmeasured_reads: draft.reads.into_iter(),
             current_read: None,
             measured_reads: VecDeque::new(),
@@ -128,13 +129,14 @@ impl LargeRead {
         }
     }
 
-    /// Encoded size of the key-values measured so far: a lower bound of the large response's length.
+    /// Encoded size of the key-values that were visited so far: a lower bound of the large response's length.
     pub fn bytes(&self) -> u64 {
         let current = self.current_read.as_ref().map_or(0, |read| read.measure.encoded.bytes);
-        self.encoded_prefix.len() as u64 + self.measured_bytes + current
+        self.encoded_key_values.len() as u64 + self.measured_bytes + current
     }
 
-    /// Estimated memory that the unsent response holds. It grows while a range is sorted, but not after the response is measured.
+    /// Estimated memory that the unsent response holds. It grows while [`LargeRead::measure`] computes the response's length,
+    /// because a sorted range keeps its keys. Afterwards it is constant.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes + self.current_read.as_ref().map_or(0, |read| read.scan.held_bytes())
     }
@@ -154,7 +156,7 @@ impl LargeRead {
             measured_reads: self.measured_reads,
             operation_index: 0,
         };
-        builder.message.push_bytes(self.encoded_prefix);
+        builder.message.push_bytes(self.encoded_key_values);
         builder.add_response(self.response);
         assert!(builder.measured_reads.is_empty(), "invariant: each read belongs to an operation");
         builder.message
@@ -200,13 +202,15 @@ impl MessageBuilder {
     }
 
     /// Adds the key-values of the response's next range, put or deletion, as a scan that runs while the response is sent. Returns
-    /// the scan's `more` and `count`, or `None` if that operation reads no key-values.
+    /// the scan's `more` and `count`, or `None` if that operation reads no key-values. `tag` is the protobuf tag of their field.
     fn add_key_values(&mut self, tag: u8) -> Option<ScanEnd> {
         let operation_index = self.operation_index;
         self.operation_index += 1;
+        // `measured_reads` has the scans in the order of their operations, each with the encoded size of its key-values.
         let MeasuredRead { scan, bytes: encoded_bytes, end, .. } = self
             .measured_reads
             .pop_front_if(|measured| measured.operation_index == operation_index)?;
+        // `left_bytes` counts the bytes that are still to be encoded.
         self.message.left_bytes += encoded_bytes;
         self.message.pieces.push_back(Piece::Range { scan, tag, left_bytes: encoded_bytes });
         Some(end)

@@ -34,13 +34,17 @@ pub struct Lease {
 impl Lease {
     /// The id that means "no lease".
     pub const NONE: LeaseId = LeaseId(0);
+    /// The value of `remaining` without a lease checkpoint: the whole TTL remains.
+    pub(super) const NO_CHECKPOINT: i64 = 0;
 
-    /// The TTL that a new leader gives the lease.
+    /// The TTL that a new leader gives the lease: the remaining one of the last lease checkpoint, or without a checkpoint the
+    /// full one.
     pub fn seconds_left(&self) -> i64 {
-        if self.remaining == 0 { self.ttl } else { self.remaining }
+        if self.remaining == Self::NO_CHECKPOINT { self.ttl } else { self.remaining }
     }
 
-    /// Decodes a record of the table `lease`. `None` if it is invalid.
+    /// Decodes a lease's record: its granted and its remaining TTL in seconds, and the raft index of its grant. `None` if
+    /// invalid.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         Some(Self {
             ttl: decode_varint(&mut bytes).ok()?.cast_signed(),

@@ -94,6 +94,7 @@ impl ImportedTables {
         self.add_auth_record(keys::user(&user.name), user.encode_to_vec())
     }
 
+    /// Adds a role, with its permissions sorted by key, as the store keeps them. Fails for example if its name is not UTF-8.
     pub fn role(&mut self, mut role: authpb::Role) -> Result<(), &'static str> {
         role.key_permission.sort_by(|a, b| a.key.cmp(&b.key));
         self.add_auth_record(keys::role(&role.name), role.encode_to_vec())
@@ -174,7 +175,8 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Begins in an empty engine.
+    /// Begins to build a store from imported changes in the empty `engine`. `orphans` are the puts of live keys whose lease does
+    /// not exist: they will be stored without a lease.
     pub fn new(engine: Engine, orphans: Orphans) -> Self {
         Self {
             engine,
@@ -190,6 +192,7 @@ impl Loader {
         &mut self.engine
     }
 
+    /// The imported puts that this loader stores without a lease, because their lease does not exist.
     pub fn orphans(&self) -> &Orphans {
         &self.orphans
     }
@@ -233,8 +236,8 @@ impl Loader {
         Ok(if orphans.changes.len() > self.orphans.changes.len() { Some(orphans) } else { None })
     }
 
-    /// Adds `tables`, and opens the store at `position`. `tables` must have the lease of each live key, except for the orphans
-    /// with which the loader was created.
+    /// Adds `tables`, and opens the store at `position`. `tables` must have every lease to which a loaded key is attached;
+    /// [`Loader::find_orphans`] checks that.
     pub fn finish(
         self,
         tables: &ImportedTables,
@@ -272,8 +275,7 @@ fn check_next_change<E>(
 
 /// The id of an imported change. Fails if its key is empty, or a revision or its version is out of range.
 fn checked_change_id(change: &ImportedChange<'_>) -> Result<ChangeId, &'static str> {
-    let main = change.revision;
-    let is_in_range = u64::try_from(main.0).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);
+    let is_in_range = u64::try_from(change.revision.0).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);
     let sub = match u32::try_from(change.sub) {
         Ok(sub) if is_in_range => sub,
         _ => return Err("revision out of range"),
@@ -282,12 +284,12 @@ fn checked_change_id(change: &ImportedChange<'_>) -> Result<ChangeId, &'static s
         return Err("the key is empty");
     }
     if let Some(put) = &change.put {
-        if !(Revision(1)..=main).contains(&put.create_revision) {
+        if !(Revision(1)..=change.revision).contains(&put.create_revision) {
             return Err("create revision out of range");
         }
         if !(1..=RECEIVED_NUMBER_MAX.cast_signed()).contains(&put.version) {
             return Err("version out of range");
         }
     }
-    Ok(ChangeId { revision: main, sub })
+    Ok(ChangeId { revision: change.revision, sub })
 }

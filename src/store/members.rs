@@ -68,16 +68,20 @@ impl Members {
         Ok(Self { list: members, version, downgrade, recorded, removed })
     }
 
-    /// The history, the id of the log and the members' disks.
+    /// The random ids by which members recognize their cluster: those of the data's lineage, of the raft log, of the leaders'
+    /// terms, and of each member's data directory.
     pub fn recorded(&self) -> &Recorded {
         &self.recorded
     }
 
-    /// The origin and the timeline of the data. `None` until a cluster of an earlier release has got them.
+    /// The data's lineage: a random id from their creation (origin), and one for each founding, restore or take-over (timeline).
+    /// `None` until a cluster of an earlier release has got them.
     pub fn history(&self) -> Option<&ClusterHistory> {
         self.recorded.history.as_ref()
     }
 
+    /// The random id of the cluster's raft log, which all its members share. `None` until a cluster of an earlier release has got
+    /// one, and for restored data until their cluster is formed.
     pub fn log(&self) -> Option<LogId> {
         self.recorded.log
     }

@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb::{
 
 use super::command::{Command, Downgrade, MemberAdd};
 use super::failure::RequestFailure;
-use super::history::write_disk;
+use super::history::record_disk_id;
 use super::keys;
 use super::members::{Member, Members, remove_member, write_member};
 use super::outcome::CommandResponse;
@@ -43,6 +43,7 @@ impl MembershipEditor<'_> {
         if self.members.is_peer_url_taken(request.replaces, peer_urls) {
             return Err(Rejected::PeerUrlExists.into());
         }
+        // A replaced learner counts too. The proposer of a replacement sets `learners_max` above the number of members.
         let learner_count = self.members.iter().filter(|member| member.is_learner).count() as u64;
         if is_learner && learner_count >= learners_max {
             return Err(Rejected::TooManyLearners.into());
@@ -51,7 +52,7 @@ impl MembershipEditor<'_> {
             self.remove(request.replaces)?;
         }
         if let Some(disk) = DiskId::unless_zero(request.disk) {
-            write_disk(self.engine, MemberId(id), disk)?;
+            record_disk_id(self.engine, MemberId(id), disk)?;
         }
         let member = Member {
             id,
@@ -118,16 +119,18 @@ impl MembershipEditor<'_> {
     /// Stores the name and the client URLs that a member announces after its start.
     fn publish_attributes(&mut self, published: &Member) -> Result<(), RequestFailure> {
         let member = self.find(published.id)?;
-        let name = published.name.clone();
-        let client_ur_ls = published.client_ur_ls.clone();
-        let member = Member { name, client_ur_ls, ..member.clone() };
+        let member = Member {
+            name: published.name.clone(),
+            client_ur_ls: published.client_ur_ls.clone(),
+            ..member.clone()
+        };
         write_member(self.engine, &member)?;
         Ok(())
     }
 }
 
-/// Applies a request about the members, the cluster version, the history or a downgrade. `Identify` records the cluster's history
-/// and the ids of the members' disks.
+/// Applies a request about the members, the cluster version or a downgrade. `Identify` stores the random ids of the data's
+/// lineage, of a leader's term and of members' data directories; `recorded()` has those stored so far.
 pub(super) fn apply(
     engine: &mut Engine,
     state: &mut StoreState,

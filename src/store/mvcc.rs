@@ -150,6 +150,7 @@ impl<'a> KeyWriter<'a> {
     }
 
     /// Appends a key's new version, or without `record` its deletion. Moves the key from its previous lease to the new one.
+    /// `insertion_point` is the key's position in the index, which `look_up_key` has just returned.
     #[inline]
     fn write_change(
         &mut self,

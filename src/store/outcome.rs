@@ -11,7 +11,7 @@ use urd_proto::etcdserverpb::{
 use urd_proto::header::ResponseWithHeader;
 use urd_proto::mvccpb::KeyValue;
 
-use super::draft::{Drafting, ResponseDraft};
+use super::draft::{ResponseBuilder, ResponseDraft};
 use super::scan::ScanEnd;
 use super::v2;
 use super::view::View;
@@ -54,7 +54,7 @@ pub enum CommandResponse {
     Downgrade(DowngradeResponse),
 }
 
-impl Drafting {
+impl ResponseBuilder {
     /// The response to an applied request: a [`ResponseDraft`] if key-values must still be read for it, or else the final
     /// response.
     pub(super) fn into_response(self, response: Operation) -> CommandResponse {

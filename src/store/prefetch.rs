@@ -26,8 +26,10 @@ use super::work::spend;
 /// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
-/// Most commands in one batched look-up of keys if the index is in memory. If it is on disk, `KEYS_PER_LOOK_UP` applies.
-const COMMANDS_PER_LOOK_UP: usize = 32;
+/// Most commands in one batched look-up of keys if the index is in memory.
+const COMMANDS_PER_MEMORY_LOOK_UP: usize = 32;
+/// Most commands in one batched look-up if the index is on disk, which reads their leaves in parallel.
+const COMMANDS_PER_DISK_LOOK_UP: usize = 128;
 const KEYS_PER_LOOK_UP: usize = 128;
 
 /// Index look-ups made in advance for a range of a raft entry's commands: the newest version of each key that they put.
@@ -46,8 +48,11 @@ impl LookUp {
         commands: Range<usize>,
         residence: Residence,
     ) -> Self {
-        let commands_max =
-            if residence == Residence::Memory { COMMANDS_PER_LOOK_UP } else { KEYS_PER_LOOK_UP };
+        let commands_max = if residence == Residence::Memory {
+            COMMANDS_PER_MEMORY_LOOK_UP
+        } else {
+            COMMANDS_PER_DISK_LOOK_UP
+        };
         let commands = commands.start..commands.end.min(commands.start + commands_max);
         let keys = put_keys(&batch.commands()[commands.clone()]).take(KEYS_PER_LOOK_UP);
         Self { found: reader.look_up(keys, residence), commands }
@@ -109,12 +114,12 @@ pub fn prefetch_leases(view: &View, leases: &[LeaseId], keys_max: usize) {
 
 /// How much of a key-value applying will read.
 #[derive(Clone, Copy)]
-enum Extent {
+enum NeededParts {
     Key,
     KeyAndValue,
 }
 
-impl Extent {
+impl NeededParts {
     /// Reads the stored bytes of the value. Empty if only the key is needed.
     fn read_value<'a>(self, live: &LiveKeyValue<'a>) -> Checked<&'a [u8]> {
         match self {
@@ -130,7 +135,8 @@ struct Prefetch<'a> {
 }
 
 impl Prefetch<'_> {
-    /// Reads the pages that applying `command` will need, so that the thread that applies it finds them in memory.
+    /// Reads the pages that applying `command` will need, so that the thread that applies it finds them in memory. `budget_bytes`
+    /// is for this command alone, so v2's prefetch can take a copy.
     fn prefetch_command(&mut self, command: &Command) -> Checked<()> {
         match command {
             // A separate `LookUp` reads the put's key. Only a put with `ignore_value` needs more: the key's old value.
@@ -138,7 +144,7 @@ impl Prefetch<'_> {
                 self.prefetch_lease(LeaseId(request.lease))?;
             }
             Command::Put(request) | Command::CompressedPut(request) => self.prefetch_put(request)?,
-            Command::DeleteRange(request) => self.prefetch_range(&request.key, &request.range_end, Extent::Key)?,
+            Command::DeleteRange(request) => self.prefetch_range(&request.key, &request.range_end, NeededParts::Key)?,
             Command::Txn(request) | Command::CompressedTxn(request) => self.prefetch_txn(request)?,
             Command::LeaseGrant(request) => self.prefetch_lease(LeaseId(request.id))?,
             Command::LeaseRevoke(request) => self.prefetch_revocation(LeaseId(request.id))?,
@@ -174,17 +180,18 @@ impl Prefetch<'_> {
 
     /// Prefetches a put's key and lease, and with `ignore_value` the key's old value.
     fn prefetch_put(&mut self, request: &PutRequest) -> Checked<()> {
-        let extent = if request.ignore_value { Extent::KeyAndValue } else { Extent::Key };
-        self.prefetch_key(&request.key, extent)?;
+        let needed_parts =
+            if request.ignore_value { NeededParts::KeyAndValue } else { NeededParts::Key };
+        self.prefetch_key(&request.key, needed_parts)?;
         self.prefetch_lease(LeaseId(request.lease))
     }
 
-    /// Prefetches the newest version of a key.
-    fn prefetch_key(&mut self, user_key: &[u8], extent: Extent) -> Checked<()> {
+    /// Prefetches the newest version of a key, and its value if `needed_parts` includes it.
+    fn prefetch_key(&mut self, user_key: &[u8], needed_parts: NeededParts) -> Checked<()> {
         if self.try_spend(LOOKUP_COST_BYTES)
             && let Some(live) = black_box(find_newest(self.view.snapshot(), user_key)?)
         {
-            black_box(extent.read_value(&live)?);
+            black_box(needed_parts.read_value(&live)?);
         }
         Ok(())
     }
@@ -192,18 +199,18 @@ impl Prefetch<'_> {
     /// Prefetches the keys that a transaction compares, puts or deletes.
     fn prefetch_txn(&mut self, request: &TxnRequest) -> Checked<()> {
         for compare in &request.compare {
-            let extent = match compare.target() {
-                CompareTarget::Value => Extent::KeyAndValue,
-                _ => Extent::Key,
+            let needed_parts = match compare.target() {
+                CompareTarget::Value => NeededParts::KeyAndValue,
+                _ => NeededParts::Key,
             };
-            self.prefetch_range(&compare.key, &compare.range_end, extent)?;
+            self.prefetch_range(&compare.key, &compare.range_end, needed_parts)?;
         }
         // Prefetch both branches: the choice depends on entries that are not applied yet.
         for op in request.success.iter().chain(&request.failure) {
             match &op.request {
                 Some(Request::RequestPut(put)) => self.prefetch_put(put)?,
                 Some(Request::RequestDeleteRange(delete)) => {
-                    self.prefetch_range(&delete.key, &delete.range_end, Extent::Key)?;
+                    self.prefetch_range(&delete.key, &delete.range_end, NeededParts::Key)?;
                 }
                 Some(Request::RequestTxn(nested)) => self.prefetch_txn(nested)?,
                 // Applying does not read a range: the shard that responds does so afterwards.
@@ -214,7 +221,12 @@ impl Prefetch<'_> {
     }
 
     /// Prefetches the keys of a range.
-    fn prefetch_range(&mut self, key: &[u8], range_end: &[u8], extent: Extent) -> Checked<()> {
+    fn prefetch_range(
+        &mut self,
+        key: &[u8],
+        range_end: &[u8],
+        needed_parts: NeededParts,
+    ) -> Checked<()> {
         let reader = self.view.snapshot();
         // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
         _ = walk_newest(
@@ -222,7 +234,7 @@ impl Prefetch<'_> {
             &mut UserKeyBounds::new(key, range_end),
             &mut self.budget_bytes,
             |live, budget_bytes| {
-                spend(budget_bytes, LOOKUP_COST_BYTES + extent.read_value(&live)?.len());
+                spend(budget_bytes, LOOKUP_COST_BYTES + needed_parts.read_value(&live)?.len());
                 Ok(ControlFlow::Continue(()))
             },
         )?;
@@ -244,7 +256,7 @@ impl Prefetch<'_> {
         while self.budget_bytes > 0
             && let Some(user_key) = user_keys.try_next()?
         {
-            self.prefetch_key(user_key, Extent::Key)?;
+            self.prefetch_key(user_key, NeededParts::Key)?;
         }
         Ok(())
     }

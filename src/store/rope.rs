@@ -33,7 +33,8 @@ impl Rope {
         self.pieces.extend([self.tail.split().freeze(), part.clone()]);
     }
 
-    /// Appends `other` without its first `skipped_bytes`, which must have been written to its tail.
+    /// Appends `other` without its first `skipped_bytes`. They must all be in its first piece, or in its tail if it has no
+    /// pieces.
     pub(super) fn join(&mut self, other: Self, mut skipped_bytes: usize) {
         for piece in other.pieces.into_iter().chain([other.tail.freeze()]) {
             self.append(&piece.slice(std::mem::take(&mut skipped_bytes)..));

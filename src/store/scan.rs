@@ -140,7 +140,7 @@ impl Scan {
             let (from, to) = bounds.range();
             Counter::Known(reader.count(from, to)?)
         } else {
-            Counter::at_past_revision(view.recent_counts(), &bounds, until)
+            Counter::at_past_revision(view.range_count_cache(), &bounds, until)
         };
         let needs_sort = target != SortTarget::Key;
         // Given a sort target without a sort order or filters, etcd sorts only the first `limit + 1` keys. This scan does the

@@ -6,13 +6,13 @@ use urd_engine::{Checked, Engine, EngineReader};
 
 use super::alarm::RaisedAlarms;
 use super::auth::Auth;
-use super::count::RecentCounts;
+use super::count::RangeCountCache;
 use super::fault::{StoreFault, none_if_invalid};
 use super::keys::HAS_COMPRESSED_KEY;
 use super::members::{self, Members};
 use super::meta::StoreMeta;
 use super::mirror::{self, Hold, Mirror, Phase};
-use super::v2::Numbers;
+use super::v2::V2Meta;
 
 /// The store's state that is kept decoded in memory: log position, revisions, members, users, alarms and migration.
 #[derive(Clone, Debug, Default)]
@@ -21,28 +21,28 @@ pub(super) struct StoreState {
     pub(super) members: Arc<Members>,
     pub(super) auth: Arc<Auth>,
     pub(super) alarms: RaisedAlarms,
-    pub(super) v2: Numbers,
+    pub(super) v2: V2Meta,
     pub(super) mirror: Option<Arc<Mirror>>,
     pub(super) hold: Option<Hold>,
     /// Whether the store may contain [compressed values](super::compressed).
     pub(super) has_compressed: bool,
-    pub(super) recent_counts: Arc<RecentCounts>,
+    pub(super) range_count_cache: Arc<RangeCountCache>,
 }
 
 impl StoreState {
-    /// Decodes the tables that the store keeps in memory. `mirror` is the progress of a migration, and `hold` keeps its leases
-    /// from expiring afterwards. Fails if a table is damaged, or was written by a newer version.
+    /// Decodes the tables that the store keeps in memory. Fails if a table is damaged, or was written by a newer version.
     pub(super) fn open(reader: &EngineReader, meta: StoreMeta) -> Result<Self, StoreFault> {
         Ok(Self {
             meta,
             members: Arc::new(members::open(reader)?),
             auth: Arc::new(Auth::read(reader)?),
             alarms: RaisedAlarms::read(reader)?,
-            v2: Numbers::open(reader)?,
+            v2: V2Meta::open(reader)?,
+            // The progress of a migration, and the record that keeps its leases from expiring afterwards.
             mirror: mirror::open(reader)?.map(Arc::new),
             hold: Hold::open(reader)?,
             has_compressed: reader.get(HAS_COMPRESSED_KEY)?.is_some(),
-            recent_counts: Arc::default(),
+            range_count_cache: Arc::default(),
         })
     }
 

@@ -27,7 +27,7 @@ use super::mvcc::Scratch;
 use super::outcome::CommandOutcome;
 use super::prefetch::LookUp;
 use super::state::StoreState;
-use super::v2::{Numbers, V2Importer};
+use super::v2::{V2Importer, V2Meta};
 use super::view::{View, ViewParts};
 use super::work::without_pausing;
 
@@ -51,7 +51,7 @@ pub struct Store {
     /// The record of the store's numbers in the engine. With it a publication reads no file, and cannot fail.
     stored_meta: Option<StoreMeta>,
     /// The record of v2's numbers in the engine.
-    stored_v2: Option<Numbers>,
+    stored_v2: Option<V2Meta>,
     look_ups: LookUps,
     /// The changes of leases that the last applied raft entry has made, in order.
     lease_changes: Vec<LeaseChange>,
@@ -68,15 +68,17 @@ impl Store {
     /// Opens the store that `engine` holds. Fails if its tables are damaged, or were written by a newer version.
     pub fn open(engine: Engine) -> Result<Self, StoreFault> {
         engine.verify_small_tables()?;
+        // The meta record has the store's numbers: its applied index and term, and its revisions.
         let mut meta = match engine.get(META_KEY)? {
             Some(record) => StoreMeta::decode(record)
                 .ok_or_else(|| StoreFault::new("the store's numbers are not readable"))?,
             None if engine.statistics().records == 0 => return Ok(Self::with_empty_engine(engine)),
             None => return Err(StoreFault::new("there are records, but not the store's numbers")),
         };
-        // Keep the two records as the engine has them, so that publishing can replace them without reading a file.
+        // The engine needs a record's old value to replace it. Keep those of the meta record and of v2's index and counters, so
+        // that publishing reads no file.
         let stored_meta = Some(meta);
-        let stored_v2 = engine.get(V2_NUMBERS_KEY)?.and_then(Numbers::decode);
+        let stored_v2 = engine.get(V2_NUMBERS_KEY)?.and_then(V2Meta::decode);
         // The engine itself knows how far it has removed compacted changes.
         meta.finished_compaction = finished_compaction_of(&engine);
         if meta.finished_compaction > meta.compacted {
@@ -109,7 +111,8 @@ impl Store {
         without_pausing(|work| self.apply_slice(index, term, batch, work))
     }
 
-    /// Applies a raft entry. Returns `Pending` when the budget `work` is spent: the next call must be for the same entry.
+    /// Applies a raft entry. Returns `Pending` when the budget `work`, in units of about one copied byte, is spent: the next call
+    /// must be for the same entry.
     ///
     /// # Errors
     /// A file is damaged. The entry has no outcomes, and every later call fails in the same way.
@@ -221,7 +224,7 @@ impl Store {
         // Add as many events that clients cannot see, to keep the v2 index equal to etcd's.
         if let Some(etcd_marker) = batch.etcd_marker() {
             for _ in 0..etcd_marker.v2_changes.min(ETCD_V2_CHANGES_MAX) {
-                self.v2_importer().add_event(None, false)?;
+                self.v2_importer().add_invisible_event()?;
             }
         }
         Ok(())
@@ -252,7 +255,7 @@ impl Store {
 
     /// Accepts index look-ups that other threads have made for the next entry's puts. They save time, and change no outcome.
     pub fn offer(&mut self, look_ups: Vec<LookUp>) {
-        self.look_ups.offer(look_ups);
+        self.look_ups.set_made_in_advance(look_ups);
     }
 
     /// Whether an entry is applied in part. Until its end the store must not be published, compacted or replaced.
@@ -263,7 +266,7 @@ impl Store {
 
     /// Write access to v2's nodes and events, for an import from etcd's files.
     pub fn v2_importer(&mut self) -> V2Importer<'_> {
-        V2Importer { engine: &mut self.engine, numbers: &mut self.state.v2 }
+        V2Importer { engine: &mut self.engine, v2_meta: &mut self.state.v2 }
     }
 
     /// The logins and token invalidations of the last applied entry, in order.
@@ -315,6 +318,7 @@ impl Store {
         let statistics = self.engine.finish(result);
         // The job may have removed compacted changes.
         self.state.meta.finished_compaction = finished_compaction_of(&self.engine);
+        // Watchers and hashes learn from this bound which changes may be missing, so it must cover all that are removed.
         self.compactions.record_removal_started(self.state.meta.finished_compaction);
         self.state.meta.assert_valid();
         statistics
@@ -380,7 +384,7 @@ impl Store {
         assert!(!self.is_applying(), "invariant: readers see whole entries");
         if self.state.is_copying() {
             // Drop the cached key counts of ranges: a migration's initial copy adds keys at past revisions, which outdates them.
-            self.state.recent_counts = Arc::default();
+            self.state.range_count_cache = Arc::default();
         }
         // `set_known` is given the old record, so it reads no file, and publishing cannot fail.
         let old_record = self.stored_meta.replace(self.state.meta).map(|it| it.encode());

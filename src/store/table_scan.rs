@@ -19,7 +19,8 @@ impl<'a, K> TableScan<'a, K> {
         Ok(Self { cursor: reader.cursor_at(from)?, decode_key })
     }
 
-    /// The next record's decoded key and its value. Do not call it again after `None`.
+    /// The next record's decoded key and its value. `None` at the table's end: all tables share one key space, and `decode_key`
+    /// refuses the keys of the next table. Do not call it again after `None`.
     pub(crate) fn try_next(&mut self) -> Checked<Option<(K, &'a [u8])>> {
         let Some((key, value)) = self.cursor.try_next()? else { return Ok(None) };
         Ok((self.decode_key)(key).map(|key| (key, value)))

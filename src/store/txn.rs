@@ -27,7 +27,7 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::compare::Compares;
-use super::draft::{Drafting, OPERATION_BYTES, ResponseDraft};
+use super::draft::{OPERATION_BYTES, ResponseBuilder, ResponseDraft};
 use super::encoding::header;
 use super::failure::{RequestFailure, separate_damage};
 use super::meta::StoreMeta;
@@ -35,6 +35,9 @@ use super::mvcc::{KeyWriter, check_put};
 use super::validate;
 use super::view::View;
 use super::work::{self, spend};
+
+/// The nesting depth of a transaction that is not inside another one.
+const OUTERMOST_DEPTH: usize = 0;
 
 /// Whether a transaction has only ranges, in both branches. A nested transaction is not a range.
 pub fn is_read_only(request: &TxnRequest) -> bool {
@@ -102,39 +105,39 @@ struct StateBefore<'a> {
     reader: &'a EngineReader,
     meta: &'a StoreMeta,
     /// Whether compares fail once they have read `COMPARED_KEYS_MAX` more keys than the store has.
-    limits_compares: bool,
+    limits_compared_keys: bool,
 }
 
 impl TxnProgress {
     /// Runs a transaction until it ends or `work` is spent. The next call continues it. All compares and checks come first,
-    /// against the state before the transaction. Then the operations run; `drafting` records which key-values to read later for
-    /// the response.
+    /// against the state before the transaction. Then the operations run; `response_builder` records which key-values to read
+    /// later for the response.
     pub(super) fn apply(
         &mut self,
         writer: &mut KeyWriter<'_>,
-        drafting: &mut Drafting,
+        response_builder: &mut ResponseBuilder,
         meta: &StoreMeta,
-        limits_compares: bool,
+        limits_compared_keys: bool,
         request: &TxnRequest,
         work: &mut usize,
     ) -> Poll<Result<TxnResponse, RequestFailure>> {
-        let state_before = StateBefore { reader: writer.engine(), meta, limits_compares };
-        ready!(self.choose_branches(&state_before, request, 0, work))?;
+        let state_before = StateBefore { reader: writer.engine(), meta, limits_compared_keys };
+        ready!(self.choose_branches(&state_before, request, OUTERMOST_DEPTH, work))?;
         let mut run_operation = |request: &Request, work: &mut usize| {
             Poll::Ready(Ok(match request {
                 Request::RequestRange(range) => {
-                    drafting.defer_range(range, writer.last_change(), work)
+                    response_builder.defer_range(range, writer.last_change(), work)
                 }
                 Request::RequestPut(put) => {
-                    Response::ResponsePut(drafting.apply_put(writer, put, work)?)
+                    Response::ResponsePut(response_builder.apply_put(writer, put, work)?)
                 }
                 Request::RequestDeleteRange(delete) => Response::ResponseDeleteRange(ready!(
-                    drafting.apply_delete(writer, delete, work)
+                    response_builder.apply_delete(writer, delete, work)
                 )?),
                 Request::RequestTxn(_) => unreachable!("invariant: `run_branch` descends into it"),
             }))
         };
-        let response = ready!(self.run_branch(request, 0, work, &mut run_operation))?;
+        let response = ready!(self.run_branch(request, OUTERMOST_DEPTH, work, &mut run_operation))?;
         Poll::Ready(Ok(TxnResponse { header: header(writer.revision()), ..response }))
     }
 
@@ -153,8 +156,9 @@ impl TxnProgress {
         }
         // A transaction that is not on the stack yet has still to evaluate its compares.
         if depth == self.checking_stack.len() {
-            let StateBefore { reader, limits_compares, .. } = *state_before;
-            let compares = self.compares.all_hold(reader, &request.compare, limits_compares, work);
+            let StateBefore { reader, limits_compared_keys, .. } = *state_before;
+            let compares =
+                self.compares.all_hold(reader, &request.compare, limits_compared_keys, work);
             let succeeded = ready!(compares)?;
             self.chosen_branches.push_back(succeeded);
             self.checking_stack.push(BranchCheck { succeeded, checked_operations: 0 });
@@ -176,7 +180,7 @@ impl TxnProgress {
             self.checking_stack[depth].checked_operations += 1;
         }
         self.checking_stack.pop();
-        self.has_chosen_all = depth == 0;
+        self.has_chosen_all = depth == OUTERMOST_DEPTH;
         Poll::Ready(Ok(()))
     }
 
@@ -209,7 +213,8 @@ impl TxnProgress {
     }
 
     /// Runs the chosen branch of the transaction that is nested `depth` deep. `run_operation` runs a range, a put or a deletion.
-    /// `chosen_branches` has the results of the compares, in the order of execution.
+    /// `chosen_branches` has the results of the compares, in the order of execution. Returns `Pending` when the budget `work`, in
+    /// units of about one copied byte, is spent: the next call continues.
     fn run_branch(
         &mut self,
         request: &TxnRequest,
@@ -267,13 +272,18 @@ pub struct TxnRead {
     view: View,
     request: TxnRequest,
     progress: TxnProgress,
-    drafting: Drafting,
+    response_builder: ResponseBuilder,
 }
 
 impl TxnRead {
     pub fn new(view: View, request: TxnRequest) -> Self {
         assert!(!has_writes(&request), "invariant: a transaction that writes is proposed");
-        Self { view, request, progress: TxnProgress::default(), drafting: Drafting::default() }
+        Self {
+            view,
+            request,
+            progress: TxnProgress::default(),
+            response_builder: ResponseBuilder::default(),
+        }
     }
 
     /// Continues the read-only transaction for about `work` units, each the time to copy one byte. The response lacks its
@@ -288,20 +298,23 @@ impl TxnRead {
     /// Evaluates the compares, and then drafts the response: the key-values of its ranges are read later. `Pending` if the budget
     /// `work` runs out first.
     fn draft_response(&mut self, mut work: usize) -> Poll<Result<ResponseDraft, RequestFailure>> {
-        let Self { view, request, progress, drafting } = self;
-        let reader = view.snapshot();
+        let Self { view, request, progress, response_builder } = self;
         let newest = view.revision();
-        let state_before = StateBefore { reader, meta: view.meta(), limits_compares: false };
-        ready!(progress.choose_branches(&state_before, request, 0, &mut work))?;
+        let state_before =
+            StateBefore { reader: view.snapshot(), meta: view.meta(), limits_compared_keys: false };
+        ready!(progress.choose_branches(&state_before, request, OUTERMOST_DEPTH, &mut work))?;
         let mut run_operation = |request: &Request, work: &mut usize| {
             let Request::RequestRange(range) = request else {
                 unreachable!("invariant: no writes")
             };
-            Poll::Ready(Ok(drafting.defer_range(range, ChangeId::last_of(newest), work)))
+            Poll::Ready(Ok(response_builder.defer_range(range, ChangeId::last_of(newest), work)))
         };
-        let response = ready!(progress.run_branch(request, 0, &mut work, &mut run_operation))?;
+        let response =
+            ready!(progress.run_branch(request, OUTERMOST_DEPTH, &mut work, &mut run_operation))?;
         let response = TxnResponse { header: header(newest), ..response };
-        Poll::Ready(Ok(std::mem::take(drafting).into_draft(Response::ResponseTxn(response))))
+        Poll::Ready(
+            Ok(std::mem::take(response_builder).into_draft(Response::ResponseTxn(response))),
+        )
     }
 
     pub fn view(&self) -> &View {

@@ -8,12 +8,12 @@ use urd_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 use super::auth::state::Auth;
 use super::compactions::Compactions;
-use super::count::RecentCounts;
+use super::count::RangeCountCache;
 use super::members::Members;
 use super::meta::{Stamp, StoreMeta};
 use super::mirror::{Hold, Mirror};
 use super::state::StoreState;
-use super::v2::meta::Numbers;
+use super::v2::meta::V2Meta;
 
 /// An immutable state of the store that any thread can read. Clones share it, and keep its memory and its files alive.
 #[derive(Clone, Debug)]
@@ -39,8 +39,9 @@ impl View {
         &self.0.state.meta
     }
 
-    pub(super) fn recent_counts(&self) -> &Arc<RecentCounts> {
-        &self.0.state.recent_counts
+    /// The cache of how many keys ranges had at past revisions, which speeds up paginated lists.
+    pub(super) fn range_count_cache(&self) -> &Arc<RangeCountCache> {
+        &self.0.state.range_count_cache
     }
 
     /// The raised alarms of a kind; of all kinds for [`AlarmType::None`].
@@ -48,7 +49,8 @@ impl View {
         self.0.state.alarms.of_kind(wanted)
     }
 
-    pub(super) fn v2(&self) -> &Numbers {
+    /// The v2 API's index, the extent of its event history, its request statistics, and whether it has authentication enabled.
+    pub(super) fn v2(&self) -> &V2Meta {
         &self.0.state.v2
     }
 
@@ -81,7 +83,8 @@ impl View {
         self.0.state.has_compressed
     }
 
-    /// Whether Urd's first release knows all that this view has. It knows no auth data, migration or compressed values.
+    /// Whether Urd's first release could read this view: it has no compressed values, users and roles have never changed, no
+    /// migration runs (`mirror`), and none has left leases that must not expire yet (`hold`).
     pub fn fits_first_release(&self) -> bool {
         let StoreState { has_compressed, auth, mirror, hold, .. } = &self.0.state;
         !has_compressed && !auth.has_changed() && mirror.is_none() && hold.is_none()

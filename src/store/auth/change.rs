@@ -362,7 +362,7 @@ impl Editor<'_> {
     }
 }
 
-/// Decodes the password hash of a request from base64.
+/// Decodes the password hash of a request from base64. Invalid base64 gives `NoPasswordUser`, because etcd returns that error.
 fn decode_password_hash(hashed_password: &str) -> Result<Bytes, Rejected> {
     BASE64.decode(hashed_password).map(Bytes::from).map_err(|_| Rejected::NoPasswordUser)
 }

@@ -80,7 +80,8 @@ impl PermittedRanges {
         if end.first_key_after().is_none_or(|end| key < end) { Some(end) } else { None }
     }
 
-    /// Whether these permitted ranges cover a request's whole range. If `range_end` or the range is empty, only `key` is checked.
+    /// Whether these permitted ranges cover `key`, and all keys from there up to a request's `range_end`. As in etcd, an empty
+    /// `range_end` means only `key`.
     pub(super) fn contains(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.end_of_range_with(key).is_some_and(|end| match range_end {
             [] => true,

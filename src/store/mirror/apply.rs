@@ -65,7 +65,9 @@ impl Migrator<'_> {
     }
 
     /// Applies a migration step, except for its key changes: it leaves those in `unwritten`, for the caller to write. `mirror` is
-    /// a copy of the migration's progress record, which is stored at the end. The last three steps end the migration instead.
+    /// a copy of the migration's progress record, which is stored at the end. Three steps end the migration instead: `Finish`
+    /// with a complete copy, `Failover` if the source is lost, and `TakeOver`, which does either and also records in the data's
+    /// lineage that they have left the source.
     fn apply_step(
         &mut self,
         request: &MirrorRequest,
@@ -73,7 +75,7 @@ impl Migrator<'_> {
     ) -> Result<(), RequestFailure> {
         let step = request.step.as_ref().ok_or(Rejected::MirrorMismatch)?;
         let mut mirror = match (step, self.migration_record()) {
-            // Leases are released after the migration has ended, when there is no progress record any more.
+            // `Release` allows copied leases to expire. It comes after the migration's end, when there is no progress record.
             (Step::Release(request), _) => return self.release_leases(request),
             (Step::Begin(request), _) => self.begin_or_resume(*request)?,
             (_, Some(mirror)) if mirror.phase() != Phase::Aborted => *mirror,
@@ -143,8 +145,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Ends the migration, by a finish or a failover, and in the same step begins a new timeline: from here on, this cluster's
-    /// changes are its own, not the source's.
+    /// Ends the migration, by a finish or a failover. The same step adds a new timeline id to the cluster history (the data's
+    /// lineage): from here on, this cluster's changes are not the source's. No id is added if neither cluster has a history yet.
     fn take_over(&mut self, mirror: &mut Mirror, request: TakeOver) -> Result<(), RequestFailure> {
         let timeline = Timeline::unless_zero(request.timeline).ok_or(Rejected::MirrorMismatch)?;
         let next_history = self.branched_history(timeline, Revision(mirror.revision))?;
@@ -153,7 +155,7 @@ impl Migrator<'_> {
             End::Failover(request) => self.fail_over(mirror, request)?,
         }
         if let Some(next_history) = next_history {
-            // Store the new history in the same way as an `Identify` request in the log would.
+            // Store the new history as an `Identify` request in the log would. `recorded()` has the history that it replaces.
             let request = Identify::history(self.state.members.history(), &next_history);
             request.apply(self.engine, self.state.members.recorded())?;
             self.state.reload_members(self.engine)?;
@@ -171,6 +173,7 @@ impl Migrator<'_> {
     ) -> Checked<Option<ClusterHistory>> {
         Ok(match Source::read(self.engine)? {
             Some(source) => {
+                // This is never `None`: `record_source` stores only a source with a valid history.
                 source.history().map(|it| it.branch(timeline, source.index(), copied_revision))
             }
             None => {
@@ -218,9 +221,10 @@ impl Migrator<'_> {
             checked_revision(request.raised).filter(|it| *it > self.state.meta.revision);
         let raised_revision = raised_revision.ok_or(Rejected::MirrorMismatch)?;
         self.state.meta.revision = raised_revision;
+        // Drop the stored parts of a revision that spans several raft entries: its last part will never arrive.
         drop_staged_parts(self.engine, mirror)?;
         self.remove_progress()?;
-        Ok(self.compact_as_incomplete(raised_revision)?)
+        Ok(self.compact_and_mark_removed(raised_revision)?)
     }
 
     /// Stores the migration's progress record, if it has changed.
@@ -233,7 +237,8 @@ impl Migrator<'_> {
     }
 
     /// Returns the progress record of a new migration, or that of the running one if it copies the same cluster. A new one needs
-    /// a store without keys, leases and users.
+    /// a store without keys, leases and users. It has seen no snapshot of the source yet, and so knows no compacted revision of
+    /// one.
     fn begin_or_resume(&mut self, request: Begin) -> Result<Mirror, RequestFailure> {
         if let Some(mirror) = self.migration_record() {
             let is_same_migration =
@@ -252,8 +257,11 @@ impl Migrator<'_> {
         self.remove_all_keys()?;
         // From now on the source expires the leases, so the leader must reset its timers.
         self.lease_changes.push(LeaseChange::Replaced);
-        let Begin { cluster_id } = request;
-        Ok(Mirror { cluster_id, snapshot_compacted: NOT_COMPACTED.0, ..Mirror::default() })
+        Ok(Mirror {
+            cluster_id: request.cluster_id,
+            snapshot_compacted: NOT_COMPACTED.0,
+            ..Mirror::default()
+        })
     }
 
     /// Records the revisions of the source's snapshot whose keys are copied next. Fails if they do not fit the data copied so
@@ -274,10 +282,11 @@ impl Migrator<'_> {
         mirror.snapshot_compacted = compacted;
         mirror.source_revision = mirror.source_revision.max(revision);
         if self.state.meta.revision > Revision(mirror.revision.max(1)) {
-            // The store was cleared to copy the source again. Advance to the revision and the compacted revision of the source's
-            // snapshot, so that watchers that missed changes get a compaction error.
+            // Clearing the copy to start over resets `mirror.revision`, but not the store's revision, so that has happened.
+            // Advance to the revision and the compacted revision of the source's snapshot, so that watchers that missed changes
+            // get a compaction error.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
-            self.compact_as_incomplete(Revision(compacted))?;
+            self.compact_and_mark_removed(Revision(compacted))?;
         }
         Ok(())
     }
@@ -305,7 +314,11 @@ impl Migrator<'_> {
         let lease = LeaseId(change.lease);
         // A key may arrive before its lease. A placeholder with the longest TTL stands in until the lease is copied.
         if lease != Lease::NONE && lease::find(self.engine, lease)?.is_none() {
-            let placeholder = Lease { ttl: PLACEHOLDER_TTL, remaining: 0, granted: self.index };
+            let placeholder = Lease {
+                ttl: PLACEHOLDER_TTL,
+                remaining: Lease::NO_CHECKPOINT,
+                granted: self.index,
+            };
             lease::insert(self.engine, lease, &placeholder)?;
         }
         let value = change.stored_value().expect("invariant: an entry's values were checked");
@@ -331,12 +344,13 @@ impl Migrator<'_> {
         mirror.revision = mirror.snapshot_revision;
         self.state.meta.revision = self.state.meta.revision.max(Revision(mirror.revision));
         mirror.set_phase(Phase::Following);
-        self.compact_as_incomplete(Revision(mirror.snapshot_compacted))
+        // The copy lacks the changes that the source had compacted when it made its snapshot.
+        self.compact_and_mark_removed(Revision(mirror.snapshot_compacted))
     }
 
-    /// Compacts to `revision`, and records that changes before it may already be missing: the history that was copied from before
-    /// that revision is incomplete.
-    fn compact_as_incomplete(&mut self, revision: Revision) -> Result<(), Rejected> {
+    /// Compacts to `revision`, and records that changes before it may already be missing, so that lagging watchers do not read
+    /// them. After a normal compaction they may, until the removal begins.
+    fn compact_and_mark_removed(&mut self, revision: Revision) -> Result<(), Rejected> {
         self.compactions.record_removal_started(revision);
         self.compact_to(revision)
     }
@@ -411,7 +425,9 @@ fn set_phase(mirror: &mut Mirror, request: SetPhase) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// Stores the history of a migration's source, from which this cluster's own will branch off when the migration ends.
+/// Stores the cluster history of a migration's source, and the source's raft index up to which it is copied. That history is the
+/// data's lineage, with a random timeline id for each founding, restore or take-over. This cluster will continue it when the
+/// migration ends.
 fn record_source(engine: &mut Engine, source: &Source) -> Result<(), RequestFailure> {
     let history = source.history().ok_or(Rejected::MirrorMismatch)?;
     // `PENDING` is the placeholder timeline of restored data whose cluster is not formed yet.

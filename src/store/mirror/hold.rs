@@ -34,7 +34,8 @@ pub struct Release {
 }
 
 impl Hold {
-    /// Whether a lease that was granted at raft index `granted` must not expire yet: it came from etcd, and was not released.
+    /// Whether a lease that was granted at raft index `granted` must not expire yet, because etcd may still renew it. That holds
+    /// for grants up to `self.index`, the entry that ended the migration. Releasing a lease gives it a later `granted`.
     pub fn covers(self, granted: Index) -> bool {
         granted.0 <= self.index
     }

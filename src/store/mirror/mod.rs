@@ -427,6 +427,8 @@ pub(super) fn open(reader: &EngineReader) -> Result<Option<Mirror>, StoreFault> 
     })
 }
 
+/// Reads the progress record of a migration from another cluster. `None` if there is no migration. The outer error is a damaged
+/// file, the inner one an invalid record.
 pub(super) fn read(reader: &EngineReader) -> Checked<Result<Option<Mirror>, prost::DecodeError>> {
     Ok(reader.get(MIRROR_KEY)?.map(Mirror::decode).transpose())
 }

@@ -17,17 +17,22 @@ pub struct Source {
 }
 
 impl Source {
+    /// Describes the Urd cluster that a migration copies. `history` is the lineage of its data. `index` is an entry of its raft
+    /// log up to which all key changes are copied, or 0.
     #[must_use]
     pub fn new(history: &ClusterHistory, index: Index) -> Self {
         Self { history: history.encode(), index: index.0 }
     }
 
-    /// The record in a store. `None` if the source is etcd, or has no history yet.
+    /// Reads what is stored about the cluster that a migration copies: the lineage of its data, and a copied raft index. `None`
+    /// if that cluster is etcd, or has reported no lineage yet. An invalid record counts as none: it is validated before it is
+    /// written, and the store's consistency check reports it.
     pub fn read(reader: &EngineReader) -> Checked<Option<Self>> {
         Ok(reader.get(SOURCE_KEY)?.and_then(|record| Self::decode(record).ok()))
     }
 
-    /// `None` if the bytes are invalid.
+    /// The lineage of the copied cluster's data: the random ids of its founding, restores and take-overs. `None` if its encoding
+    /// is invalid.
     #[must_use]
     pub fn history(&self) -> Option<ClusterHistory> {
         ClusterHistory::decode(&self.history)

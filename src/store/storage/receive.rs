@@ -48,7 +48,9 @@ impl<D: Disk> SnapshotImport<D> {
         Ok(self)
     }
 
-    /// Makes the received snapshot durable. Fails if it is incomplete, or if the engine cannot read its files.
+    /// Makes the received snapshot durable. This release sends the engine's `Files`. An earlier one sends a B+tree (`Tree`),
+    /// which is now converted to such files, about `conversion_step_bytes` at a time. Fails if the snapshot is incomplete or
+    /// unreadable.
     pub async fn finish(self) -> Result<StagedStore<D>, EngineError> {
         match self.importer {
             Some(Importer::Files(import)) => import.finish().await,

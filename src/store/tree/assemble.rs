@@ -94,7 +94,8 @@ impl Assembly {
         Ok(self.tree.as_mut().map(|tree| tree.build.take_pages()).unwrap_or_default())
     }
 
-    /// Returns the remaining pages of the new tree, and its meta page. Fails if the snapshot is incomplete.
+    /// Returns the remaining pages of the new tree, and its meta page, which gets the snapshot's raft index and term (`stamp`).
+    /// Fails if the snapshot is incomplete.
     pub(super) fn finish(self) -> Result<[Piece; 2], EngineError> {
         match self.tree {
             Some(IncomingTree { build, header, .. }) if self.has_trailer => {
@@ -294,10 +295,10 @@ impl IncomingTree {
 
     /// Verifies a received leaf or branch, and pushes it on `stack`, where it waits for the pages that it refers to.
     fn receive_node(&mut self, page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
-        self.verify_and_count(page, bytes)?;
+        self.verify_trailer_and_count_pages(page, bytes)?;
         let body = bytes.first_chunk().expect("invariant: a page is longer than its body");
         let node = untrusted::validate_node(page, body)?;
-        self.check_version(page, node.version())?;
+        self.check_not_newer_than_snapshot(page, node.version())?;
         let depth = self.stack.len() as u64 + 1;
         // All leaves, and only leaves, are at the depth that the header names. `expected` is for the error message.
         let (expected, is_at_right_depth) = match node.kind() {
@@ -353,23 +354,27 @@ impl IncomingTree {
         Ok(())
     }
 
-    /// Verifies the overflow pages of a long key or value, and returns that key or value.
+    /// Verifies the overflow pages of a long key or value, counts them as received, and returns that key or value.
     fn verify_overflow<'a>(
         &mut self,
         overflow: OverflowRef,
         bytes: &'a [u8],
     ) -> Result<&'a [u8], TreeDamage> {
         let page = overflow.page;
-        self.verify_and_count(page, bytes)?;
+        self.verify_trailer_and_count_pages(page, bytes)?;
         ensure!(bytes[KIND_AT] == KIND_OVERFLOW, page, "a run", format!("kind {}", bytes[KIND_AT]));
         let len = u32_at(bytes, OVERFLOW_LEN_AT);
         ensure!(len == overflow.len, page, format!("a run of {} bytes", overflow.len), len);
-        self.check_version(page, u64_at(bytes, OVERFLOW_VERSION_AT))?;
+        self.check_not_newer_than_snapshot(page, u64_at(bytes, OVERFLOW_VERSION_AT))?;
         Ok(&bytes[OVERFLOW_HEADER_BYTES..][..len as usize])
     }
 
     /// Fails if a page was written by a later version of the sender's copy-on-write tree than the one that the snapshot has.
-    fn check_version(&self, page: PageId, page_version: u64) -> Result<(), TreeDamage> {
+    fn check_not_newer_than_snapshot(
+        &self,
+        page: PageId,
+        page_version: u64,
+    ) -> Result<(), TreeDamage> {
         let tree_version = self.header.version;
         ensure!(
             page_version <= tree_version,
@@ -381,7 +386,11 @@ impl IncomingTree {
     }
 
     /// Verifies the trailer of a node or of overflow pages, and counts the pages.
-    fn verify_and_count(&mut self, page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
+    fn verify_trailer_and_count_pages(
+        &mut self,
+        page: PageId,
+        bytes: &[u8],
+    ) -> Result<(), TreeDamage> {
         verify_trailer(page, bytes).map_err(|mismatch| mismatch.at(page))?;
         self.pages += (bytes.len() / PAGE_BYTES) as u64;
         // Both the received tree and the rebuilt one must leave page ids for the bitmap of free pages.

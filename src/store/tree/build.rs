@@ -184,7 +184,8 @@ fn empty_free_bitmap(bitmap_page: PageId) -> Vec<u8> {
     // One bit for each page, in whole words of 64 bits.
     let bitmap_bytes = |pages: usize| 8 * pages.div_ceil(u64::BITS as usize);
     let tree_pages = usize::try_from(bitmap_page.0).expect("invariant: below PAGES_MAX");
-    // The bitmap needs bits for its own pages too: compute its length first without them, then with them.
+    // The bitmap needs bits for its own pages too: compute its length first without them, then with them. Those bits may make it
+    // one page longer, hence the `+ 1`.
     vec![0; bitmap_bytes(tree_pages + overflow_page_count(bitmap_bytes(tree_pages)) + 1)]
 }
 

@@ -146,7 +146,7 @@ pub(super) struct LeafCell<'a> {
 }
 
 impl<'a> LeafCell<'a> {
-    /// Decodes the leaf cell at the start of `bytes`.
+    /// Decodes the leaf cell at the start of `bytes`. `is_live_key` marks the newest version of a user key that is not deleted.
     #[inline]
     pub(super) fn read(bytes: &'a [u8]) -> LeafCell<'a> {
         let flags = bytes[0];

@@ -27,14 +27,14 @@ pub(crate) struct Export {
 }
 
 impl Export {
-    /// Begins the snapshot stream of `tree` with its header. The pages follow depth first, from the root.
+    /// Begins the snapshot stream of `tree` with its header. The pages follow depth first, from the root. `version` counts the
+    /// commits of the copy-on-write tree, and `stamp` is the index and term of its last raft entry.
     pub(super) fn new(tree: Tree) -> Export {
         let MetaPage { format, version, root, depth, records, end, stamp, .. } = tree.meta;
         let header = Header { format, version, root, depth, records, pages: end.0, stamp };
-        let pending_pages = vec![Reference::node(header.root)];
         let mut export = Export {
             tree,
-            pending_pages,
+            pending_pages: vec![Reference::node(root)],
             unsent: BytesMut::new(),
             next_chunk_number: 0,
             exported_pages: 0,

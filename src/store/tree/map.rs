@@ -45,11 +45,14 @@ impl Map {
         Ok(Map { bytes: Bytes::from_owner(mapped), name, version_max: u64::MAX })
     }
 
-    /// Wraps the contents of a tree file that was read into memory instead of being mapped.
+    /// Wraps the contents of a tree file that was read into memory instead of being mapped. It accepts pages of any commit of the
+    /// copy-on-write tree, until the caller has read the meta page and sets `version_max`.
     pub(super) fn loaded(name: String, bytes: Vec<u8>) -> Map {
         Map { bytes: bytes.into(), name, version_max: u64::MAX }
     }
 
+    /// Treats a page as damaged if a commit of the copy-on-write tree after number `version_max` has written it. Such a page is
+    /// from a later checkpoint, which was lost.
     pub(super) fn with_versions_up_to(self, version_max: u64) -> Map {
         Map { version_max, ..self }
     }
@@ -153,6 +156,7 @@ impl Header<'_> {
         if self.kind() == KIND_OVERFLOW { overflow_page_count(self.overflow_len()) } else { 1 }
     }
 
+    /// The number of the copy-on-write tree's commit that wrote this page.
     fn version(&self) -> u64 {
         u64_at(self.0, if self.kind() == KIND_OVERFLOW { OVERFLOW_VERSION_AT } else { VERSION_AT })
     }

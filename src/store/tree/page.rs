@@ -117,7 +117,7 @@ impl TreeNode {
         u64_at(&self.bytes, LIVE_KEYS_AT)
     }
 
-    /// The value of the tree's publication counter (`MetaPage::version`) when this page was written.
+    /// The number of the copy-on-write tree's commit that wrote this page.
     #[inline]
     pub(super) fn version(&self) -> u64 {
         u64_at(&self.bytes, VERSION_AT)
@@ -217,7 +217,8 @@ impl TreeNode {
         self.put_u64(LIVE_KEYS_AT, self.live_keys() + u64::from(cell.is_live_key));
     }
 
-    /// Appends a child to a branch, and updates its slot and the page's count of live user keys. There must be space.
+    /// Appends a child to a branch, and updates the page's count of live user keys. The cell's slot gets the key's head: four of
+    /// its bytes, which speed up searches. There must be space.
     pub(super) fn push_child(&mut self, cell: &BranchCell<'_>) {
         debug_assert_eq!(self.kind(), PageKind::Branch);
         cell.write(self.push_cell(cell.len()));
@@ -303,18 +304,22 @@ impl TreeNode {
 pub(super) struct Head(u32);
 
 impl Head {
+    /// The four bytes of `key` after the prefix that all keys of its page share, padded with zeros. A search compares them before
+    /// it reads whole keys.
     #[inline]
-    pub(super) fn new(key: &[u8], common: usize) -> Head {
-        let rest = key.get(common..).unwrap_or_default();
+    pub(super) fn new(key: &[u8], common_prefix_len: usize) -> Head {
+        let rest = key.get(common_prefix_len..).unwrap_or_default();
         Head(u32::from_be_bytes(std::array::from_fn(|at| rest.get(at).copied().unwrap_or(0))))
     }
 
+    /// Reads the four key bytes that a cell's slot caches for searches, at offset `at` of a page.
     #[inline]
     fn read(bytes: &[u8; BODY_BYTES], at: usize) -> Head {
         let head = bytes[at..].first_chunk().expect("invariant: a slot lies within the page");
         Head(u32::from_be_bytes(*head))
     }
 
+    /// Writes these four key bytes into a cell's slot, at offset `at` of a page.
     fn write(self, bytes: &mut [u8; BODY_BYTES], at: usize) {
         bytes[at..at + HEAD_BYTES].copy_from_slice(&self.0.to_be_bytes());
     }

@@ -10,6 +10,8 @@ use super::upgrade::{convert, open_just_written};
 
 /// The file that holds the tree until it is converted. Opening the directory removes it.
 const INCOMING_FILE: &str = "checkpoint.incoming";
+/// A member syncs after every write of received pages, so that no large flush delays writes to other files.
+const BYTES_PER_SYNC: usize = 0;
 
 /// Receives a snapshot of an earlier release. After an error its files are removed.
 pub(crate) struct Receiver<D: Disk> {
@@ -81,7 +83,9 @@ impl<D: Disk> Receiver<D> {
 /// Writes pages at their offset in the temporary file. Does nothing if `piece` has none.
 async fn write_piece<D: Disk>(disk: &D, file: &D::File, piece: Piece) -> Result<(), EngineError> {
     let pieces = std::iter::once(piece).filter(|(_, bytes)| !bytes.is_empty());
-    // 0 allows a sync after each piece, so that no large flush delays writes to other files.
-    let written = file.write_pieces(pieces, 0).await;
-    written.map_err(EngineError::of(disk, "write", INCOMING_FILE))
+    file.write_pieces(pieces, BYTES_PER_SYNC).await.map_err(EngineError::of(
+        disk,
+        "write",
+        INCOMING_FILE,
+    ))
 }

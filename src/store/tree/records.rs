@@ -148,7 +148,8 @@ impl TreeConverter {
         self.records_read as f64 / self.tree.meta.records.max(self.records_read).max(1) as f64
     }
 
-    /// Copies about `step_bytes` of the tree's records into `engine`. True once all are copied.
+    /// Copies about `step_bytes` of the tree's records into `engine`. True once all are copied. The scan ends at `KV_TABLE`, the
+    /// last table: its records were copied with their changes.
     pub(super) fn step(
         &mut self,
         engine: &mut Engine,
@@ -262,29 +263,36 @@ struct TreeWriter<W> {
 
 /// Whether the tree counts a record: it does so only for the newest version of a live user key.
 #[derive(PartialEq)]
-enum Counted {
+enum CountsAsLiveKey {
     Yes,
     No,
 }
 
 impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
-    fn add(&mut self, key: &[u8], value: &[u8], counted: Counted) -> Result<(), E> {
-        self.build.add(key, value, counted == Counted::Yes);
+    /// Adds the B+tree's next record in key order. Writes the completed pages once they have `PIECE_BYTES` together.
+    fn add(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        counts_as_live_key: CountsAsLiveKey,
+    ) -> Result<(), E> {
+        self.build.add(key, value, counts_as_live_key == CountsAsLiveKey::Yes);
         if self.build.ready_bytes() < PIECE_BYTES {
             return Ok(());
         }
         (self.write)(self.build.take_pages())
     }
 
+    /// Copies records of the store's unversioned tables, such as leases and users, into the B+tree.
     fn add_table_records(&mut self, mut records: TableCursor<'_>) -> Result<(), E> {
         while let Some((key, value)) = records.try_next()? {
-            self.add(key, value, Counted::No)?;
+            self.add(key, value, CountsAsLiveKey::No)?;
         }
         Ok(())
     }
 
-    /// Adds the records of `REV_TABLE`. Returns the keys in `KV_TABLE` of the tombstones at the compacted revision. The B+tree
-    /// needs them, but the index may have dropped them.
+    /// Adds the B+tree's table of changes by revision (`REV_TABLE`). Returns the keys that the tombstones at the compacted
+    /// revision get in its table of versions by key. The B+tree needs them, but the engine's index may have dropped them.
     fn add_changes_by_revision(&mut self, view: &View) -> Result<Vec<Vec<u8>>, E> {
         let mut record = Vec::new();
         let mut tombstones = Vec::new();
@@ -302,7 +310,7 @@ impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
             }
             record.extend_from_slice(change.key);
             let key: Vec<u8> = [REV_TABLE].into_iter().chain(id_bytes(change.id)).collect();
-            self.add(&key, &record, Counted::No)?;
+            self.add(&key, &record, CountsAsLiveKey::No)?;
             if !change.is_live && change.id.revision == view.finished_compaction() {
                 tombstones.push(kv_key(change.key, change.id));
             }
@@ -310,7 +318,8 @@ impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
         Ok(tombstones)
     }
 
-    /// Adds the records of `KV_TABLE`. `tombstones` has the keys of further ones, for deletions that only the history has.
+    /// Adds the B+tree's table of all versions by user key, from the engine's index. `tombstones` has the B+tree's keys of the
+    /// deletions at the compacted revision, which a compaction drops from the index but keeps in the history.
     fn add_versions_by_key(
         &mut self,
         reader: &EngineReader,
@@ -324,21 +333,25 @@ impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
         while let Some(entry) = cursor.try_next()? {
             let key = kv_key(entry.key, entry.id);
             while let Some(tombstone) = tombstones.pop_if(|tombstone_key| *tombstone_key < key) {
-                self.add(&tombstone, TOMBSTONE, Counted::No)?;
+                self.add(&tombstone, TOMBSTONE, CountsAsLiveKey::No)?;
             }
             let is_newest = last_key.replace(entry.key) != Some(entry.key);
             let Some(live) = LiveKeyValue::of_entry(reader, entry) else {
-                self.add(&key, TOMBSTONE, Counted::No)?;
+                self.add(&key, TOMBSTONE, CountsAsLiveKey::No)?;
                 continue;
             };
-            // Read this key version from the history, not the index: the history's copy was verified for `REV_TABLE`.
+            // Read this key version from the history, not the index: the history's copy was verified when the changes were added.
             let version = LoadedKeyValue::read_existing(reader, live.id)?.record;
             version.encode_metadata(live.id, &mut record);
             record.extend_from_slice(version.value.stored_bytes());
-            self.add(&key, &record, if is_newest { Counted::Yes } else { Counted::No })?;
+            self.add(
+                &key,
+                &record,
+                if is_newest { CountsAsLiveKey::Yes } else { CountsAsLiveKey::No },
+            )?;
         }
         for key in tombstones.iter().rev() {
-            self.add(key, TOMBSTONE, Counted::No)?;
+            self.add(key, TOMBSTONE, CountsAsLiveKey::No)?;
         }
         Ok(())
     }

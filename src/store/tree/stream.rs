@@ -121,7 +121,8 @@ impl Header {
         bytes
     }
 
-    /// Decodes a snapshot stream's header. Checks the versions before the checksum, so a newer format is not reported as damage.
+    /// Decodes a snapshot stream's header. Checks the two format numbers before the checksum, so that a newer format is not
+    /// reported as damage. `version` counts the commits of the sender's copy-on-write tree.
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, PageMismatch> {
         let magic = &bytes[MAGIC_AT..FORMAT_AT];
         if magic != MAGIC {

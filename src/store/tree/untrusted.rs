@@ -64,7 +64,7 @@ pub(super) fn validate_node(
     }
     let node = Box::new(TreeNode::from_body(*body));
     check_layout(page, &node)?;
-    check_heads(page, &node)?;
+    check_key_prefix_and_slots(page, &node)?;
     Ok(node)
 }
 
@@ -114,7 +114,7 @@ fn checked_key_len(page: PageId, cell: &[u8]) -> Result<usize, TreeDamage> {
 
 /// Checks that each key begins with the page's common prefix, and that the page's slot array has a correct copy of the four key
 /// bytes after that prefix.
-fn check_heads(id: PageId, node: &TreeNode) -> Result<(), TreeDamage> {
+fn check_key_prefix_and_slots(id: PageId, node: &TreeNode) -> Result<(), TreeDamage> {
     let prefix_len = node.common_prefix_len();
     let first_index = node.first_keyed_cell();
     for index in first_index..node.cell_count() {

@@ -10,7 +10,8 @@ use super::records::TreeConverter;
 
 const MEGABYTE: u64 = 1_000_000;
 
-/// Replaces the tree in `disk` by files of the engine, if `free_bytes` are enough, and opens them.
+/// Replaces an earlier release's B+tree in `disk` by files of the engine, and opens them. Fails if that needs more disk space
+/// than `free_bytes`. Copies about `step_bytes` of records at a time, to bound the memory.
 pub(crate) async fn convert_directory<D: Disk>(
     disk: &D,
     free_bytes: u64,
@@ -53,13 +54,15 @@ pub enum CheckpointFile {
     Unknown,
 }
 
-/// Reads `name`, a copy of a checkpoint file, without the other files of its directory. An earlier release's B+tree has all data,
-/// and fails if they are damaged. This release's manifest only lists other files.
+/// Reads `name`, a copy of a checkpoint file, without the other files of its directory. An earlier release's B+tree has all data;
+/// this release's manifest only lists other files. `Unknown` if the file is unreadable or has no valid meta page. Fails only for
+/// a B+tree whose other pages are damaged.
 pub async fn read_checkpoint_file<D: ReadDisk>(
     disk: &D,
     name: &str,
 ) -> Result<CheckpointFile, EngineError> {
-    Ok(match open(disk, name, &mut Vec::new()).await {
+    let mut ignored_warnings = Vec::new();
+    Ok(match open(disk, name, &mut ignored_warnings).await {
         Ok(Some(tree)) => CheckpointFile::Whole(Box::new(convert_in_memory(tree)?)),
         // The engine's manifest begins like a tree, with a higher format number.
         Err(EngineError::Newer { .. }) => CheckpointFile::List,
@@ -78,7 +81,8 @@ fn convert_in_memory(tree: Tree) -> Result<Engine, EngineError> {
 
 /// Opens a tree that this process has just written.
 pub(super) async fn open_just_written<D: Disk>(disk: &D, name: &str) -> Result<Tree, EngineError> {
-    open(disk, name, &mut Vec::new()).await?.ok_or_else(|| {
+    let mut ignored_warnings = Vec::new();
+    open(disk, name, &mut ignored_warnings).await?.ok_or_else(|| {
         Damage::at(&disk.path(name), 0, "the meta page that was just written is not valid").into()
     })
 }
@@ -89,6 +93,7 @@ fn verify_for_conversion(tree: Tree) -> Result<TreeConverter, EngineError> {
 }
 
 /// Converts an earlier release's B+tree into engine files, beside the existing files. After an error the new ones are removed.
+/// Fails if that needs more disk space than `free_bytes`. Copies about `step_bytes` of records at a time, to bound the memory.
 pub(super) async fn convert<D: Disk>(
     disk: &D,
     tree: Tree,

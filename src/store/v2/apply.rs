@@ -12,7 +12,7 @@ use super::event::{EventAction, EventNode, Outcome, V2Event};
 use super::get::{find, first_expiring};
 use super::history;
 use super::keys;
-use super::meta::{Counts, Ends, Numbers};
+use super::meta::{Counts, OutcomeCounts, V2Meta};
 use super::path::V2Path;
 use super::record::{NodeRecord, is_dir};
 use super::request::{Expiry, V2Request, WriteAction};
@@ -45,7 +45,7 @@ impl V2Progress {
     pub(crate) fn apply(
         &mut self,
         engine: &mut Engine,
-        numbers: &mut Numbers,
+        v2_meta: &mut V2Meta,
         request: &V2Request,
         work: &mut usize,
     ) -> Poll<Checked<Box<Outcome>>> {
@@ -53,18 +53,19 @@ impl V2Progress {
         if self.outcome.is_none() {
             let mut writer = NodeWriter {
                 engine,
-                numbers,
+                v2_meta,
                 now: request.now,
                 pending_contents: &mut self.pending_contents,
             };
             let outcome = separate_damage(writer.apply_request(request))?;
-            numbers.counts.for_action(request.action()).count(outcome.is_ok());
-            // This node says whether v2's authentication is enabled. The flag is cached, since every request needs it.
+            v2_meta.counts.for_action(request.action()).count(outcome.is_ok());
+            // `request.auth` selects the namespace of v2's users and roles. Its key `AUTH_ENABLED` says whether v2's
+            // authentication is enabled. That is cached, since every request needs it.
             if request.auth
                 && outcome.is_ok()
                 && V2Path::new(&request.path).as_str() == AUTH_ENABLED
             {
-                numbers.auth_enabled = request.value == AUTH_IS_ENABLED;
+                v2_meta.auth_enabled = request.value == AUTH_IS_ENABLED;
             }
             spend(work, work::OPERATION_COST + request.value.len());
             self.outcome = Some(Box::new(outcome));
@@ -74,11 +75,12 @@ impl V2Progress {
     }
 
     /// Removes expired v2 nodes, the earliest first, until `request.nodes_max` are removed. A directory's contents count too.
-    /// Pauses when `work` is spent. Returns the number of `expire` events that it has added.
+    /// Pauses when `work` is spent. Returns the number of `expire` events that it has added. v2's history keeps about
+    /// `request.history` events.
     pub(crate) fn expire_nodes(
         &mut self,
         engine: &mut Engine,
-        numbers: &mut Numbers,
+        v2_meta: &mut V2Meta,
         request: &Expiry,
         work: &mut usize,
     ) -> Poll<Checked<u64>> {
@@ -92,7 +94,7 @@ impl V2Progress {
             }
             let mut writer = NodeWriter {
                 engine,
-                numbers,
+                v2_meta,
                 now: request.cutoff,
                 pending_contents: &mut self.pending_contents,
             };
@@ -144,7 +146,7 @@ impl V2Progress {
 
 impl Counts {
     /// The counters of successful and failed requests that `/v2/stats/store` reports for `action`.
-    fn for_action(&mut self, action: WriteAction) -> &mut Ends {
+    fn for_action(&mut self, action: WriteAction) -> &mut OutcomeCounts {
         match action {
             WriteAction::Set => &mut self.sets,
             WriteAction::Create | WriteAction::CreateInOrder => &mut self.creates,
@@ -159,14 +161,15 @@ impl Counts {
 /// Applies one v2 request to the engine's tables.
 struct NodeWriter<'a> {
     engine: &'a mut Engine,
-    numbers: &'a mut Numbers,
+    v2_meta: &'a mut V2Meta,
     now: i64,
     /// The key prefix of a removed directory whose contents are still to be removed.
     pending_contents: &'a mut Option<Vec<u8>>,
 }
 
 impl NodeWriter<'_> {
-    /// Applies a v2 write to the node that it names. Adds its event to v2's history, and returns it.
+    /// Applies a v2 write to the node that it names, and returns its event. Adds that to v2's history, which keeps about
+    /// `request.history` events.
     fn apply_request(&mut self, request: &V2Request) -> Result<V2Event, RequestFailure<V2Error>> {
         let path = request.target_path(self.next_index());
         if path.is_too_long() {
@@ -188,20 +191,21 @@ impl NodeWriter<'_> {
             EventAction::Set | EventAction::Update | EventAction::CompareAndSwap
         );
         let is_refresh = request.refresh && can_refresh;
-        history::append_event(self.engine, self.numbers, &event, is_refresh, request.history)?;
+        history::append_event(self.engine, self.v2_meta, &event, is_refresh, request.history)?;
         Ok(event)
     }
 
     fn error(&self, code: V2ErrorCode, cause: impl Into<String>) -> V2Error {
-        V2Error::new(code, cause, self.numbers.index)
+        V2Error::new(code, cause, self.v2_meta.index)
     }
 
     fn next_index(&self) -> u64 {
-        self.numbers.index + 1
+        self.v2_meta.index + 1
     }
 
+    /// Looks up the v2 node at `path`. If there is none, the error reports the current v2 index, as all v2 errors do.
     fn find(&self, path: &V2Path) -> Result<NodeRecord, RequestFailure<V2Error>> {
-        find(self.engine, path, self.numbers.index)
+        find(self.engine, path, self.v2_meta.index)
     }
 
     /// Creates a node with its missing directories, or replaces a file. A `refresh` needs an existing file, and keeps its value.
@@ -439,8 +443,8 @@ impl NodeWriter<'_> {
         let existing = existing.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
         let event = self.remove_node(EventAction::Expire, &path, &existing)?;
         let is_refresh = false;
-        history::append_event(self.engine, self.numbers, &event, is_refresh, events_max)?;
-        self.numbers.counts.expired += 1;
+        history::append_event(self.engine, self.v2_meta, &event, is_refresh, events_max)?;
+        self.v2_meta.counts.expired += 1;
         Ok(Some(path))
     }
 }

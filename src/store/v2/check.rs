@@ -6,7 +6,7 @@
 
 use super::history;
 use super::keys;
-use super::meta::Numbers;
+use super::meta::V2Meta;
 use super::path;
 use super::record::{NodeRecord, is_dir};
 use crate::keys::V2_NUMBERS_KEY;
@@ -23,7 +23,7 @@ pub(crate) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
         return history::decode_event(index, value).is_some();
     }
     match key == V2_NUMBERS_KEY {
-        true => Numbers::decode(value).is_some(),
+        true => V2Meta::decode(value).is_some(),
         false => keys::parse_expiring_key(key).is_some(),
     }
 }
@@ -45,7 +45,7 @@ impl View {
 
 /// Calls `report_fault` for each inconsistency in the v2 data of `view`. All records must be known to be decodable.
 pub(crate) fn check(view: &View, mut report_fault: impl FnMut(String)) -> Checked<()> {
-    let stored = view.snapshot().get(V2_NUMBERS_KEY)?.and_then(Numbers::decode);
+    let stored = view.snapshot().get(V2_NUMBERS_KEY)?.and_then(V2Meta::decode);
     if stored.unwrap_or_default() != *view.v2() {
         report_fault(format!("the view has {:?} for v2, its tables {stored:?}", view.v2()));
     }
@@ -108,7 +108,12 @@ fn check_expirations(
 
 /// Checks that v2's kept events have consecutive indexes up to the newest one, and that their size is as counted.
 fn check_events(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<()> {
-    let Numbers { index: newest_index, first: first_index, bytes: counted_bytes, .. } = *view.v2();
+    let V2Meta {
+        index: newest_index,
+        first_event_index: first_index,
+        event_bytes: counted_bytes,
+        ..
+    } = *view.v2();
     let mut found_bytes = 0;
     let mut last_index = None;
     let mut records = TableScan::new(view.snapshot(), &keys::history(0), keys::parse_history_key)?;

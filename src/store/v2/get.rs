@@ -105,7 +105,8 @@ impl V2Listing {
         2 * self.read_bytes + NODE_BYTES * self.read_nodes
     }
 
-    /// Reads up to `nodes_max` further v2 nodes, or fewer if their values are long. `None` until the listing is complete.
+    /// Reads up to `nodes_max` further v2 nodes, or fewer if their values are long. `None` until the listing is complete. The
+    /// listing is returned once: later calls give `None` again.
     pub fn step(&mut self, nodes_max: usize) -> Checked<Option<V2Event>> {
         let Self { view, recursive, now, next_key, end_key, open_nodes, read_bytes, read_nodes } =
             self;
@@ -139,7 +140,7 @@ impl V2Listing {
             }
         }
         next_key.clone_from(end_key);
-        // This closes all directories, since `end_key` lies in none of them.
+        // `end_key` lies in no directory, so this adds all open nodes to their parents. Only the requested node stays.
         close_directories(open_nodes, end_key);
         let Some((_, node)) = open_nodes.pop() else { return Ok(None) };
         Ok(Some(V2Event {

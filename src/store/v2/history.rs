@@ -11,7 +11,7 @@ use urd_engine::{Checked, Engine};
 use super::error::{V2Error, V2ErrorCode};
 use super::event::{EventAction, EventNode, V2Event};
 use super::keys;
-use super::meta::Numbers;
+use super::meta::V2Meta;
 use super::path::{V2Path, is_hidden_below};
 use crate::table_scan::TableScan;
 use crate::view::View;
@@ -47,12 +47,12 @@ struct Body {
 /// more than `events_max`. `refresh` marks a mere refresh of a TTL, of which watchers are not notified.
 pub(super) fn append_event(
     engine: &mut Engine,
-    numbers: &mut Numbers,
+    v2_meta: &mut V2Meta,
     event: &V2Event,
     refresh: bool,
     events_max: u64,
 ) -> Checked<()> {
-    numbers.index = event.index;
+    v2_meta.index = event.index;
     let head = Head {
         action: event.action.into(),
         refresh,
@@ -71,29 +71,28 @@ pub(super) fn append_event(
     body.encode(&mut record).expect("invariant: a Vec grows as needed");
     let key = keys::history(event.index);
     engine.insert(&key, &record)?;
-    // `numbers.bytes` is the size of all kept events.
-    numbers.bytes = numbers.bytes.saturating_add((key.len() + record.len()) as u64);
-    evict_old_events(engine, numbers, events_max.clamp(1, limits::V2_HISTORY_EVENTS_MAX))
+    v2_meta.event_bytes = v2_meta.event_bytes.saturating_add((key.len() + record.len()) as u64);
+    evict_old_events(engine, v2_meta, events_max.clamp(1, limits::V2_HISTORY_EVENTS_MAX))
 }
 
 /// Evicts the oldest v2 events while there are more than `events_max`, or they take too many bytes. An excess in number alone
-/// evicts only `EVICTIONS_PER_EVENT_MAX` of them, so that no request takes long after `events_max` has shrunk. `numbers` has the
-/// indexes of the oldest (`first`) and the newest event, and the `bytes` of all.
-fn evict_old_events(engine: &mut Engine, numbers: &mut Numbers, events_max: u64) -> Checked<()> {
+/// evicts only `EVICTIONS_PER_EVENT_MAX` of them, so that no request takes long after `events_max` has shrunk.
+fn evict_old_events(engine: &mut Engine, v2_meta: &mut V2Meta, events_max: u64) -> Checked<()> {
     let mut evicted = 0;
     // Evict the oldest events, but never the newest one, even if it alone exceeds the history's size limit.
-    while numbers.first < numbers.index {
-        let has_too_many =
-            numbers.index - numbers.first >= events_max && evicted < EVICTIONS_PER_EVENT_MAX;
-        if !has_too_many && numbers.bytes <= limits::V2_HISTORY_BYTES_MAX {
+    while v2_meta.first_event_index < v2_meta.index {
+        let has_too_many = v2_meta.index - v2_meta.first_event_index >= events_max
+            && evicted < EVICTIONS_PER_EVENT_MAX;
+        if !has_too_many && v2_meta.event_bytes <= limits::V2_HISTORY_BYTES_MAX {
             return Ok(());
         }
-        let key = keys::history(numbers.first);
+        let key = keys::history(v2_meta.first_event_index);
         if let Some(record) = engine.get(&key)? {
-            numbers.bytes = numbers.bytes.saturating_sub((key.len() + record.len()) as u64);
+            v2_meta.event_bytes =
+                v2_meta.event_bytes.saturating_sub((key.len() + record.len()) as u64);
             engine.remove(&key)?;
         }
-        numbers.first += 1;
+        v2_meta.first_event_index += 1;
         evicted += 1;
     }
     Ok(())
@@ -140,7 +139,7 @@ impl View {
 
     /// The lowest v2 index from which the event history is complete. At most one more than the newest v2 index.
     pub fn v2_first_event(&self) -> u64 {
-        self.v2().first
+        self.v2().first_event_index
     }
 
     /// Searches up to `events_max` events from v2 index `since` on for the first that matches `interest`. Fails with
@@ -172,7 +171,7 @@ impl View {
         events_max: usize,
         mut visit: impl FnMut(FoundEvent<'_>) -> bool,
     ) -> Checked<Result<u64, V2Error>> {
-        let Numbers { index: newest_index, first: oldest_index, .. } = *self.v2();
+        let V2Meta { index: newest_index, first_event_index: oldest_index, .. } = *self.v2();
         if since < oldest_index {
             let cause = format!("the requested history has been cleared [{oldest_index}/{since}]");
             return Ok(Err(V2Error::new(V2ErrorCode::EventIndexCleared, cause, newest_index)));

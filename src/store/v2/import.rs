@@ -10,7 +10,7 @@ use super::apply::{AUTH_ENABLED, AUTH_IS_ENABLED, V2Progress};
 use super::event::{EventAction, EventNode, Outcome, V2Event};
 use super::history;
 use super::keys;
-use super::meta::{Counts, Numbers};
+use super::meta::{Counts, V2Meta};
 use super::path::V2Path;
 use super::record::NodeRecord;
 use super::request::{Expiry, V2Request};
@@ -19,46 +19,63 @@ use crate::work::without_pausing;
 /// Changes v2's nodes and events outside of raft entries.
 pub struct V2Importer<'a> {
     pub(crate) engine: &'a mut Engine,
-    pub(crate) numbers: &'a mut Numbers,
+    pub(crate) v2_meta: &'a mut V2Meta,
 }
 
 impl V2Importer<'_> {
     /// Begins an import: removes all v2 nodes and events, so that the next event gets `index + 1`. False if `index` is too large.
+    /// `counts` are the imported request statistics of `/v2/stats/store`.
     pub fn begin(&mut self, index: u64, counts: Counts) -> Checked<bool> {
         if index > RECEIVED_NUMBER_MAX {
             return Ok(false);
         }
         // This range has v2's tables of expirations, nodes and events.
         self.engine.remove_range(keys::EXPIRING_PREFIX, crate::keys::V2_NUMBERS_KEY)?;
-        *self.numbers = Numbers { index, first: index + 1, counts, ..Numbers::default() };
+        *self.v2_meta = V2Meta { index, first_event_index: index + 1, counts, ..V2Meta::default() };
         Ok(true)
     }
 
     /// Appends an imported event to v2's history, with the next v2 index. `event` is `None` for a change that clients cannot see.
     /// With `refresh`, watchers are not notified.
     pub fn add_event(&mut self, event: Option<V2Event>, refresh: bool) -> Checked<()> {
-        let index = self.numbers.index + 1;
-        // The history has no gaps, so an invisible change is stored as a refresh of the root, which notifies no watcher.
-        let invisible_event = || {
-            let node = NodeRecord::implicit_directory(index).to_node("/", 0);
-            V2Event { action: EventAction::Set, node, prev_node: None, index }
+        let Some(event) = event else { return self.add_invisible_event() };
+        let event = V2Event { index: self.v2_meta.index + 1, ..event };
+        history::append_event(self.engine, self.v2_meta, &event, refresh, V2_HISTORY_EVENTS_DEFAULT)
+    }
+
+    /// Advances the v2 index for a change that clients cannot see. v2's history has no gaps, so it gets a refresh of the root,
+    /// which notifies no watcher.
+    pub(crate) fn add_invisible_event(&mut self) -> Checked<()> {
+        let index = self.v2_meta.index + 1;
+        let node = EventNode {
+            key: "/".to_owned(),
+            dir: true,
+            modified_index: index,
+            created_index: index,
+            ..EventNode::default()
         };
-        let refresh = refresh || event.is_none();
-        let event = V2Event { index, ..event.unwrap_or_else(invisible_event) };
-        history::append_event(self.engine, self.numbers, &event, refresh, V2_HISTORY_EVENTS_DEFAULT)
+        let event = V2Event { action: EventAction::Set, node, prev_node: None, index };
+        let is_refresh = true;
+        history::append_event(
+            self.engine,
+            self.v2_meta,
+            &event,
+            is_refresh,
+            V2_HISTORY_EVENTS_DEFAULT,
+        )
     }
 
     /// Applies a v2 request from an etcd log that is being imported, regardless of v3's alarms.
     pub fn apply(&mut self, request: &V2Request) -> Checked<Outcome> {
         Ok(*without_pausing(|work| {
-            V2Progress::default().apply(self.engine, self.numbers, request, work)
+            V2Progress::default().apply(self.engine, self.v2_meta, request, work)
         })?)
     }
 
     /// Applies an expiry of v2 nodes from an etcd log that is being imported.
     pub fn expire(&mut self, request: &Expiry) -> Checked<()> {
         without_pausing(|work| {
-            V2Progress::default().expire_nodes(self.engine, self.numbers, request, work)
+            V2Progress::default().expire_nodes(self.engine, self.v2_meta, request, work)
         })?;
         Ok(())
     }
@@ -69,13 +86,13 @@ impl V2Importer<'_> {
         let path = V2Path::from_stored(&node.key);
         let EventNode { dir, expiration, modified_index, created_index, .. } = *node;
         let is_valid_path = path.as_str() == node.key && !path.is_root() && !path.is_too_long();
-        if !is_valid_path || created_index > modified_index || modified_index > self.numbers.index {
+        if !is_valid_path || created_index > modified_index || modified_index > self.v2_meta.index {
             return Ok(false);
         }
         let value = if node.dir { Bytes::new() } else { node.value.clone().unwrap_or_default() };
         // This node says whether v2's authentication is enabled. The flag is cached, since every request needs it.
         if path == V2Path::auth(AUTH_ENABLED) {
-            self.numbers.auth_enabled = value == AUTH_IS_ENABLED;
+            self.v2_meta.auth_enabled = value == AUTH_IS_ENABLED;
         }
         let record =
             NodeRecord { dir, modified: modified_index, created: created_index, expiration, value };

@@ -24,24 +24,25 @@ const NUMBERS_BYTES: usize = (4 + COUNTS) * 8;
 const FIRST_INDEX: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Numbers {
+pub(crate) struct V2Meta {
     pub index: u64,
     /// The lowest v2 index from which the event history is complete. At most one more than the newest v2 index.
-    pub first: u64,
+    pub first_event_index: u64,
     /// Size of the kept events' records.
-    pub(super) bytes: u64,
+    pub(super) event_bytes: u64,
     pub(super) counts: Counts,
     /// Whether v2's authentication is enabled. Cached from the node `AUTH_ENABLED`, since every request needs it.
     pub(crate) auth_enabled: bool,
 }
 
-impl Default for Numbers {
-    /// The numbers of a new single-member cluster, before any client's write. No event has been evicted, so `first` is 1.
+impl Default for V2Meta {
+    /// v2's index and counters in a new single-member cluster. The index is above 0, because etcd writes each member and the
+    /// cluster version to its v2 store. No event is stored or evicted yet.
     fn default() -> Self {
         Self {
             index: FIRST_INDEX,
-            first: 1,
-            bytes: 0,
+            first_event_index: 1,
+            event_bytes: 0,
             counts: Counts::default(),
             auth_enabled: false,
         }
@@ -51,12 +52,12 @@ impl Default for Numbers {
 /// Number of requests by kind and result, for `/v2/stats/store`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    pub sets: Ends,
-    pub creates: Ends,
-    pub updates: Ends,
-    pub swaps: Ends,
-    pub deletes: Ends,
-    pub compared_deletes: Ends,
+    pub sets: OutcomeCounts,
+    pub creates: OutcomeCounts,
+    pub updates: OutcomeCounts,
+    pub swaps: OutcomeCounts,
+    pub deletes: OutcomeCounts,
+    pub compared_deletes: OutcomeCounts,
     pub expired: u64,
 }
 
@@ -83,32 +84,32 @@ impl Counts {
 
 /// How many requests of one kind have succeeded, and how many have failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ends {
+pub struct OutcomeCounts {
     pub success: u64,
     pub fail: u64,
 }
 
-impl Ends {
+impl OutcomeCounts {
+    /// Counts one v2 request for `/v2/stats/store`.
     pub(super) fn count(&mut self, is_success: bool) {
         if is_success { self.success += 1 } else { self.fail += 1 }
     }
 }
 
-impl Numbers {
+impl V2Meta {
     /// The initial v2 index and counters. A new etcd cluster makes two v2 writes for each member, and one for the version.
     pub(crate) fn of_cluster(members: usize) -> Self {
         Self { index: 2 * members as u64 + 1, ..Self::default() }
     }
 
-    /// All fields but `auth_enabled`, in the order of the record. `first` is the index of the oldest kept event, and `bytes` the
-    /// size of all kept events.
+    /// All fields but `auth_enabled`, in the order of the record.
     fn fields(&mut self) -> [&mut u64; 3 + COUNTS] {
-        let Self { index, first, bytes, counts, auth_enabled: _ } = self;
+        let Self { index, first_event_index, event_bytes, counts, auth_enabled: _ } = self;
         let Counts { sets, creates, updates, swaps, deletes, compared_deletes, expired } = counts;
         [
             index,
-            first,
-            bytes,
+            first_event_index,
+            event_bytes,
             &mut sets.success,
             &mut sets.fail,
             &mut creates.success,
@@ -140,25 +141,26 @@ impl Numbers {
     pub(crate) fn open(reader: &EngineReader) -> Result<Self, StoreFault> {
         match reader.get(V2_NUMBERS_KEY)? {
             None => Ok(Self::default()),
-            Some(numbers) => Self::decode(numbers)
-                .ok_or_else(|| StoreFault::new("v2's numbers are not readable")),
+            Some(record) => {
+                Self::decode(record).ok_or_else(|| StoreFault::new("v2's numbers are not readable"))
+            }
         }
     }
 
     /// Decodes the record with v2's index and counters. `None` if the bytes are invalid.
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let mut numbers = Self::default();
-        for field in numbers.fields() {
+        let mut v2_meta = Self::default();
+        for field in v2_meta.fields() {
             *field = bytes.try_get_u64().ok()?;
         }
-        numbers.auth_enabled = match u64::from_be_bytes(bytes.try_into().ok()?) {
+        v2_meta.auth_enabled = match u64::from_be_bytes(bytes.try_into().ok()?) {
             0 => false,
             1 => true,
             _ => return None,
         };
-        // `first`, the index of the oldest kept event, is one after the newest index if none is kept.
-        let is_valid =
-            numbers.index <= NUMBER_MAX && (1..=numbers.index + 1).contains(&numbers.first);
-        if is_valid { Some(numbers) } else { None }
+        // The index of the oldest kept event is one after the newest index if none is kept.
+        let is_valid = v2_meta.index <= NUMBER_MAX
+            && (1..=v2_meta.index + 1).contains(&v2_meta.first_event_index);
+        if is_valid { Some(v2_meta) } else { None }
     }
 }

@@ -36,11 +36,11 @@ pub use event::{EventAction, EventNode, Outcome, V2Event};
 pub use get::V2Listing;
 pub use history::{EventSearch, FoundEvent, Interest};
 pub use import::V2Importer;
-pub use meta::{Counts, Ends};
+pub use meta::{Counts, OutcomeCounts};
 pub use path::V2Path;
 pub use request::{Expiry, V2Request, WriteAction};
 
 pub(super) use apply::V2Progress;
 pub(super) use check::{check, is_valid_record};
-pub(super) use meta::Numbers;
+pub(super) use meta::V2Meta;
 pub(super) use prefetch::{prefetch, prefetch_expiry};

@@ -46,6 +46,7 @@ impl V2Path {
         &self.0
     }
 
+    /// Whether this is the root of clients' keys, or that of the separate namespace for v2's users and roles (prefix `AUTH`).
     pub fn is_root(&self) -> bool {
         self.0 == "/" || self.0.strip_prefix(AUTH) == Some("/")
     }

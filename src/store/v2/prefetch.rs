@@ -31,7 +31,7 @@ struct Prefetch<'a> {
 impl Prefetch<'_> {
     /// Reads the pages that applying a v2 write will need: of its event, its node, the directories above, and its expiration.
     fn prefetch_request(&mut self, request: &V2Request) -> Checked<()> {
-        self.prefetch_history_ends()?;
+        self.prefetch_oldest_and_next_event()?;
         let next_index = self.view.v2_index() + 1;
         // A POST creates an in-order key, whose name is the next index.
         let path = request.target_path(next_index);
@@ -55,9 +55,10 @@ impl Prefetch<'_> {
         Ok(())
     }
 
-    /// Prefetches the v2 nodes that `request` will remove as expired, with their contents, until the budget is spent.
+    /// Prefetches the v2 nodes that `request` will remove as expired, with their contents, until the budget is spent. Each
+    /// removal also appends an event to v2's history, and may evict the oldest.
     fn prefetch_expired(&mut self, request: &Expiry) -> Checked<()> {
-        self.prefetch_history_ends()?;
+        self.prefetch_oldest_and_next_event()?;
         let mut records =
             TableScan::new(self.view.snapshot(), keys::EXPIRING_PREFIX, keys::parse_expiring_key)?;
         for _ in 0..request.nodes_max {
@@ -93,8 +94,8 @@ impl Prefetch<'_> {
     }
 
     /// Prefetches both ends of the v2 event history: a write appends an event, and may remove the oldest one.
-    fn prefetch_history_ends(&mut self) -> Checked<()> {
-        self.prefetch_record(&keys::history(self.view.v2().first))?;
+    fn prefetch_oldest_and_next_event(&mut self) -> Checked<()> {
+        self.prefetch_record(&keys::history(self.view.v2().first_event_index))?;
         self.prefetch_record(&keys::history(self.view.v2_index() + 1))
     }
 

@@ -90,6 +90,7 @@ impl NodeRecord {
     }
 
     /// Converts this record to the node of a v2 response, with its remaining TTL at `now` and without a directory's contents.
+    /// `now` is in nanoseconds of Unix time.
     pub(super) fn to_node(&self, key: &str, now: i64) -> EventNode {
         EventNode {
             key: key.to_owned(),

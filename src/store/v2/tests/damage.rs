@@ -9,7 +9,7 @@ use crate::command::{Batch, BatchBuilder, DecodeError};
 use crate::compactions::Compactions;
 use crate::keys::V2_NUMBERS_KEY;
 use crate::state::StoreState;
-use crate::v2::{Numbers, V2Request, WriteAction};
+use crate::v2::{V2Meta, V2Request, WriteAction};
 use crate::view::ViewParts;
 use crate::{View, check};
 
@@ -23,7 +23,7 @@ fn random_bytes_are_refused() {
             assert_eq!(NodeRecord::read(&record.encode()), Some(record));
             read += 1;
         }
-        std::hint::black_box((history::decode_event(1, &bytes), Numbers::decode(&bytes)));
+        std::hint::black_box((history::decode_event(1, &bytes), V2Meta::decode(&bytes)));
         std::hint::black_box((keys::parse_node_path(&bytes), keys::parse_expiring_key(&bytes)));
     }
     assert!(read > 0, "some of it looks like one");

@@ -51,7 +51,7 @@ fn the_limit_of_events_can_change() {
     let mut feed = Feed::new();
     feed.history = 100;
     (0..100).for_each(|_| drop(feed.apply(set("/a", "1"))));
-    let kept = |feed: &mut Feed| feed.view().v2_index() - feed.view().v2().first + 1;
+    let kept = |feed: &mut Feed| feed.view().v2_index() - feed.view().v2().first_event_index + 1;
     assert_eq!(kept(&mut feed), 100);
     feed.history = 1;
     feed.apply(set("/a", "1")).expect("the request is valid");
@@ -69,15 +69,15 @@ fn the_limit_of_events_can_change() {
 fn bytes_are_bounded() {
     let mut feed = Feed::new();
     (0..5).for_each(|nth| drop(feed.apply(set("/a", &nth.to_string()))));
-    feed.store.state.v2.bytes = limits::V2_HISTORY_BYTES_MAX;
+    feed.store.state.v2.event_bytes = limits::V2_HISTORY_BYTES_MAX;
     feed.apply(set("/a", "5")).expect("the request is valid");
     let after = feed.store.state.v2;
-    assert!(after.bytes <= limits::V2_HISTORY_BYTES_MAX);
-    assert!((5..=6).contains(&after.first), "no more than has to go: {after:?}");
-    feed.store.state.v2.bytes = 2 * limits::V2_HISTORY_BYTES_MAX;
+    assert!(after.event_bytes <= limits::V2_HISTORY_BYTES_MAX);
+    assert!((5..=6).contains(&after.first_event_index), "no more than has to go: {after:?}");
+    feed.store.state.v2.event_bytes = 2 * limits::V2_HISTORY_BYTES_MAX;
     feed.apply(set("/a", "6")).expect("the request is valid");
     let after = feed.store.state.v2;
-    assert_eq!((after.first, after.index), (10, 10), "the newest stays");
+    assert_eq!((after.first_event_index, after.index), (10, 10), "the newest stays");
 }
 
 #[test]
