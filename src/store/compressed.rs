@@ -168,7 +168,7 @@ pub(super) fn decompress_txn(request: &TxnRequest) -> TxnRequest {
 }
 
 /// Decompresses a value whose first byte names its compression. An invalid value gives an empty one, so that a tool can print any
-/// log. A member logs no such value: it has compressed the value itself, or `Batch::check` has verified it.
+/// log. A leader appends no such value: it has compressed the value itself, or `Batch::check` has verified it.
 fn decompress_marked(marked: &[u8]) -> Bytes {
     parse_marked(marked)
         .filter(|value| value.is_readable())
