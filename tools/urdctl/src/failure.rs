@@ -82,6 +82,11 @@ impl Failure {
     }
 }
 
+/// Unless the command `has_succeeded`, fails with `exit_code` and no message: the command has printed its errors already.
+pub(crate) fn succeed_or_exit(has_succeeded: bool, exit_code: u8) -> Result<(), Failure> {
+    if has_succeeded { Ok(()) } else { Err(Failure::silent_exit(exit_code)) }
+}
+
 impl Display for Failure {
     /// Writes the error message, or nothing for a failure that has only an exit code.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

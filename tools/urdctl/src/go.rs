@@ -7,11 +7,9 @@ pub(crate) use urd_tools::size::show_size;
 
 /// The bytes of a string in double quotes, as Go's `strconv.Unquote` returns them. `None` if the syntax is invalid.
 pub(crate) fn unquote(quoted: &[u8]) -> Option<Vec<u8>> {
-    let inner = quoted.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
-    let mut bytes = Vec::with_capacity(inner.len());
-    let mut rest = inner;
-    while let Some((&first, tail)) = rest.split_first() {
-        rest = tail;
+    let mut rest = quoted.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
+    let mut bytes = Vec::with_capacity(rest.len());
+    while let Some(&first) = rest.split_off_first() {
         match first {
             b'\\' => rest = unescape(rest, &mut bytes)?,
             b'"' | b'\n' => return None,

@@ -86,11 +86,6 @@ pub(crate) fn check_environment(
     matches: &ArgMatches,
     variables: &BTreeMap<String, String>,
 ) -> Result<(), Failure> {
-    // A global flag may come before or after the subcommands, so the matches of the innermost one are checked too.
-    let mut subcommand_matches = matches;
-    while let Some((_, inner)) = subcommand_matches.subcommand() {
-        subcommand_matches = inner;
-    }
     let flags_by_variable: BTreeMap<String, &Arg> =
         command.get_arguments().filter_map(|arg| Some((variable_name_of(arg)?, arg))).collect();
     // The value of an unknown variable may be a password, so it is not printed.
@@ -101,10 +96,9 @@ pub(crate) fn check_environment(
             eprintln!("warning: unrecognized environment variable {name}");
             continue;
         };
-        let from_command_line = [matches, subcommand_matches].iter().any(|matches| {
-            matches.try_contains_id(arg.get_id().as_str()).is_ok()
-                && matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
-        });
+        // clap copies a global flag that follows a subcommand into the outermost `matches`.
+        let from_command_line =
+            matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine);
         if from_command_line && !value.is_empty() {
             return Err(Failure::error(format!(
                 "conflicting environment variable {} is shadowed by corresponding command-line flag (either \

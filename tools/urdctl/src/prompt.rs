@@ -1,6 +1,6 @@
 //! Reads passwords from the terminal, without showing them, or from standard input.
 
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 
 use urd_tools::login::{self, Secret};
 
@@ -38,8 +38,7 @@ pub(crate) fn new_password(name: &str) -> Result<String, Failure> {
 
 /// Reads a password without a prompt: the first word of standard input.
 pub(crate) fn password_from_stdin() -> Result<String, Failure> {
-    let mut text = String::new();
-    let read = io::stdin().read_to_string(&mut text);
-    read.map_err(|error| Failure::error(format!("failed to read the password: {error}")))?;
+    let text = io::read_to_string(io::stdin())
+        .map_err(|error| Failure::error(format!("failed to read the password: {error}")))?;
     Ok(text.split_whitespace().next().unwrap_or_default().to_owned())
 }

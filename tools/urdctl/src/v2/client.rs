@@ -27,6 +27,14 @@ pub(crate) struct Client {
     debug: bool,
 }
 
+/// How long a request waits for its response.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wait {
+    UntilTotalTimeout,
+    /// As a watch does. Only connecting has a timeout.
+    Forever,
+}
+
 impl Client {
     /// A client for all members, or with `--no-sync` for the given endpoints.
     pub(crate) fn for_all_members(global: &Global) -> Result<Client, Failure> {
@@ -82,9 +90,10 @@ impl Client {
         Ok(())
     }
 
-    /// `GET path` at one URL of a member.
-    pub(crate) fn get_at(&self, url: &str, path: &str) -> Result<HttpAnswer, String> {
-        http::get(url, &self.tls, path).map_err(|error| v2_error_text(&error))
+    /// `GET path` at one URL of a member. Returns the response's JSON, whatever its status is.
+    pub(crate) fn get_json_at(&self, url: &str, path: &str) -> Result<Value, String> {
+        let answer = http::get(url, &self.tls, path).map_err(|error| v2_error_text(&error))?;
+        serde_json::from_slice(&answer.body).map_err(|_| "the response is not JSON".to_owned())
     }
 
     pub(crate) fn members(&self) -> Result<Vec<ListedMember>, Failure> {
@@ -109,15 +118,15 @@ impl Client {
 
     /// Sends a request to the endpoints in order until one responds, within `--total-timeout`.
     pub(crate) fn send(&self, request: &HttpRequest) -> Result<HttpAnswer, Failure> {
-        self.send_with_failover(request, false)
+        self.send_with_failover(request, Wait::UntilTotalTimeout)
     }
 
     /// Sends a request to the endpoints in order until one responds. A read also moves on after a 5xx status or a broken
-    /// connection. A write does not, because it may have been applied. With `is_watch`, only connecting has a timeout.
+    /// connection. A write does not, because it may have been applied.
     pub(crate) fn send_with_failover(
         &self,
         request: &HttpRequest,
-        is_watch: bool,
+        wait: Wait,
     ) -> Result<HttpAnswer, Failure> {
         let mut request = request.clone();
         if let Some(authorization) = &self.authorization {
@@ -126,7 +135,7 @@ impl Client {
         let mut endpoint_errors = Vec::new();
         for (position, endpoint) in self.endpoints.iter().enumerate() {
             let time_left = self.deadline.saturating_duration_since(Instant::now());
-            if time_left.is_zero() && !is_watch {
+            if time_left.is_zero() && wait == Wait::UntilTotalTimeout {
                 endpoint_errors.push("the time is over (--total-timeout)".to_owned());
                 break;
             }
@@ -134,7 +143,7 @@ impl Client {
                 eprintln!("debug: {} {endpoint}{}", request.method, request.path);
             }
             let can_retry_at_next = request.method == "GET" && position + 1 < self.endpoints.len();
-            let timeouts = self.attempt_timeouts(time_left, is_watch, can_retry_at_next);
+            let timeouts = self.attempt_timeouts(time_left, wait, can_retry_at_next);
             match http::send(endpoint, &self.tls, request.clone(), timeouts) {
                 Ok(answer) if answer.status / 100 != 5 || request.method != "GET" => {
                     return Ok(answer);
@@ -166,10 +175,10 @@ impl Client {
     fn attempt_timeouts(
         &self,
         time_left: Duration,
-        is_watch: bool,
+        wait: Wait,
         can_retry_at_next: bool,
     ) -> Timeouts {
-        if is_watch {
+        if wait == Wait::Forever {
             return Timeouts { connect: self.endpoint_timeout, response: Duration::MAX };
         }
         let connect = self.endpoint_timeout.min(time_left);

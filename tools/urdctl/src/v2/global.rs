@@ -76,10 +76,11 @@ impl Global {
     /// The settings for finding endpoints in DNS. `None` unless `--discovery-srv` or its environment variable names a domain.
     fn discovery(&self) -> Option<Discovery> {
         let from_environment = || std::env::var("ETCDCTL_DISCOVERY_SRV").ok();
-        let domain = self.discovery_srv.clone().or_else(from_environment)?;
-        if domain.is_empty() {
-            return None;
-        }
+        let domain = self
+            .discovery_srv
+            .clone()
+            .or_else(from_environment)
+            .filter(|domain| !domain.is_empty())?;
         Some(Discovery { domain, name: String::new(), is_insecure: self.insecure_discovery })
     }
 

@@ -1,7 +1,5 @@
 //! `get`, `set`, `mk`, `update`, `rm`, `ls`, and the commands for directories.
 
-use std::io::Read;
-
 use clap::Args;
 use urd_tools::http::{HttpRequest, escape_path, form};
 
@@ -125,7 +123,11 @@ pub(crate) struct RmArgs {
 /// `get KEY`: prints a key's value. Fails for a directory.
 pub(crate) fn get(global: &Global, args: &GetArgs) -> Result<(), Failure> {
     let key = key_argument(&args.words)?;
-    let response = read_node(global, key, args.sort, false, args.quorum)?;
+    let response = read_node(
+        global,
+        key,
+        ReadOptions { sorted: args.sort, recursive: false, quorum: args.quorum },
+    )?;
     if response.node.dir {
         return Err(print_plain_error(format!("{}: is a directory", response.node.key)));
     }
@@ -135,7 +137,11 @@ pub(crate) fn get(global: &Global, args: &GetArgs) -> Result<(), Failure> {
 /// `ls [KEY]`: prints the keys in a directory, or the key itself if it is not a directory.
 pub(crate) fn list(global: &Global, args: &LsArgs) -> Result<(), Failure> {
     let key = args.words.first().map_or("/", |key| &key[..]);
-    let response = read_node(global, key, args.sort, args.recursive, args.quorum)?;
+    let response = read_node(
+        global,
+        key,
+        ReadOptions { sorted: args.sort, recursive: args.recursive, quorum: args.quorum },
+    )?;
     if global.output != "simple" {
         return response.print(&global.output);
     }
@@ -158,18 +164,19 @@ fn append_subtree(node: &Node, marks_directories: bool, text: &mut String) {
     }
 }
 
-/// Requests a key or a directory from the v2 keys API.
-fn read_node(
-    global: &Global,
-    key: &str,
+/// The query parameters of a read.
+struct ReadOptions {
     sorted: bool,
     recursive: bool,
     quorum: bool,
-) -> Result<KeysResponse, Failure> {
+}
+
+/// Requests a key or a directory from the v2 keys API.
+fn read_node(global: &Global, key: &str, options: ReadOptions) -> Result<KeysResponse, Failure> {
     let query = form(&[
-        ("quorum", quorum.to_string()),
-        ("recursive", recursive.to_string()),
-        ("sorted", sorted.to_string()),
+        ("quorum", options.quorum.to_string()),
+        ("recursive", options.recursive.to_string()),
+        ("sorted", options.sorted.to_string()),
     ]);
     let request = HttpRequest::new("GET", &format!("{}?{query}", key_url_path(key)));
     KeysResponse::parse(&Client::for_all_members(global)?.send(&request)?)
@@ -203,16 +210,26 @@ pub(crate) fn update(global: &Global, args: &UpdateArgs) -> Result<(), Failure> 
         .print(&global.output)
 }
 
-/// Creates a directory or sets its TTL. `prev_exist`: `Some(true)` only updates, `Some(false)` only creates, `None` sets no
-/// condition. Simple output is empty.
+/// Whether a directory must exist before it is written: the v2 API's `prevExist`.
+pub(crate) enum Existence {
+    Required,
+    Forbidden,
+    Ignored,
+}
+
+/// Creates a directory or sets its TTL. Simple output is empty.
 pub(crate) fn put_directory(
     global: &Global,
     args: &DirArgs,
-    prev_exist: Option<bool>,
+    existence: Existence,
 ) -> Result<(), Failure> {
     let key = key_argument(&args.words)?;
     let mut query = vec![("dir", "true".to_owned())];
-    query.extend(prev_exist.map(|prev_exist| ("prevExist", prev_exist.to_string())));
+    match existence {
+        Existence::Required => query.push(("prevExist", "true".to_owned())),
+        Existence::Forbidden => query.push(("prevExist", "false".to_owned())),
+        Existence::Ignored => {}
+    }
     let response = write_node(global, "PUT", key, &query, &form_fields(None, args.ttl))?;
     if global.output == "simple" { Ok(()) } else { response.print(&global.output) }
 }
@@ -299,9 +316,8 @@ fn key_and_value(arguments: &[String]) -> Result<(&str, String), Failure> {
     if let Some(value) = arguments.get(1) {
         return Ok((key, value.clone()));
     }
-    let mut value = String::new();
-    match std::io::stdin().read_to_string(&mut value) {
-        Ok(_) if !value.is_empty() => Ok((key, value)),
+    match std::io::read_to_string(std::io::stdin()) {
+        Ok(value) if !value.is_empty() => Ok((key, value)),
         _ => Err(usage_failure("value required")),
     }
 }

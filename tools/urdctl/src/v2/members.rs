@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 use urd_tools::http::{self, HttpRequest};
 
 use super::client::{Client, ListedMember, json_request, parse_json};
 use super::global::{Global, print_error_after, print_plain_error};
-use crate::failure::Failure;
+use crate::failure::{Failure, succeed_or_exit};
 use crate::go;
 use crate::options::NoArguments;
 use crate::output::print;
@@ -177,11 +177,7 @@ pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> 
         };
         print(verdict)?;
         if !args.forever {
-            return if healthy_count == members.len() {
-                Ok(())
-            } else {
-                Err(Failure::silent_exit(5))
-            };
+            return succeed_or_exit(healthy_count == members.len(), 5);
         }
         print("\nnext check after 10 second...\n\n")?;
         std::thread::sleep(CHECK_INTERVAL);
@@ -196,18 +192,12 @@ fn check_member_health(client: &Client, member: &ListedMember) -> Result<bool, F
         return Ok(false);
     }
     for url in &member.client_urls {
-        let response = match client.get_at(url, "/health") {
-            Ok(response) => response,
+        let document = match client.get_json_at(url, "/health") {
+            Ok(document) => document,
             Err(error) => {
                 print(format!("failed to check the health of member {id} on {url}: {error}\n"))?;
                 continue;
             }
-        };
-        let Ok(document) = serde_json::from_slice::<Value>(&response.body) else {
-            print(format!(
-                "failed to check the health of member {id} on {url}: the response is not JSON\n"
-            ))?;
-            continue;
         };
         let is_healthy = document["health"] == "true" || document["health"] == true;
         let verdict = if is_healthy { "healthy" } else { "unhealthy" };

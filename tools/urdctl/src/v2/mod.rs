@@ -20,6 +20,7 @@ use clap::error::ErrorKind;
 use clap::{Parser, Subcommand};
 
 use self::global::Global;
+use self::keys::Existence;
 use crate::failure::Failure;
 use crate::options;
 
@@ -98,16 +99,15 @@ fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
     match command {
         Commands::ClusterHealth(args) => members::health(global, &args),
         Commands::Mk(args) => keys::make(global, &args),
-        // The last argument of `put_directory` is the condition `prevExist`.
-        Commands::Mkdir(args) => keys::put_directory(global, &args, Some(false)),
+        Commands::Mkdir(args) => keys::put_directory(global, &args, Existence::Forbidden),
         Commands::Rm(args) => keys::remove(global, &args),
         Commands::Rmdir(args) => keys::remove_directory(global, &args),
         Commands::Get(args) => keys::get(global, &args),
         Commands::Ls(args) => keys::list(global, &args),
         Commands::Set(args) => keys::set(global, &args),
-        Commands::Setdir(args) => keys::put_directory(global, &args, None),
+        Commands::Setdir(args) => keys::put_directory(global, &args, Existence::Ignored),
         Commands::Update(args) => keys::update(global, &args),
-        Commands::Updatedir(args) => keys::put_directory(global, &args, Some(true)),
+        Commands::Updatedir(args) => keys::put_directory(global, &args, Existence::Required),
         Commands::Watch(args) => watch::watch(global, &args),
         Commands::ExecWatch(args) => watch::exec_watch(global, args),
         Commands::Member(command) => members::run(global, &command),

@@ -119,9 +119,7 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
                 None => (argument, ask_new_password()?),
             };
             let user = json!({ "user": name, "password": password, "roles": null });
-            // `--total-timeout` begins with the client, so the prompt comes first.
-            let client = Client::for_all_members(global)?;
-            call_auth_api(&client, "PUT", &user_url_path(name), Some(&user))?;
+            put_user(global, name, &user)?;
             print(format!("User {name} created\n"))
         }
         UserCommand::Get(UserName { words }) => get(global, user_name_argument(words)?),
@@ -136,11 +134,15 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
         UserCommand::Passwd(UserName { words }) => {
             let name = user_name_argument(words)?;
             let user = json!({ "user": name, "password": ask_new_password()?, "roles": null });
-            let client = Client::for_all_members(global)?;
-            call_auth_api(&client, "PUT", &user_url_path(name), Some(&user))?;
+            put_user(global, name, &user)?;
             print("Password updated\n")
         }
     }
+}
+
+/// Creates or changes a user. `--total-timeout` begins here, so a prompt for the password does not count.
+fn put_user(global: &Global, name: &str, user: &Value) -> Result<Value, Failure> {
+    call_auth_api(&Client::for_all_members(global)?, "PUT", &user_url_path(name), Some(user))
 }
 
 fn ask_new_password() -> Result<String, Failure> {
@@ -168,6 +170,6 @@ fn change_roles(global: &Global, args: &UserRoles, grant_or_revoke: &str) -> Res
     }
     let name = user_name_argument(words)?;
     let user = json!({ "user": name, "roles": null, (grant_or_revoke): roles });
-    call_auth_api(&Client::for_all_members(global)?, "PUT", &user_url_path(name), Some(&user))?;
+    put_user(global, name, &user)?;
     print(format!("User {name} updated\n"))
 }

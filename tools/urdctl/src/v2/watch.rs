@@ -1,11 +1,13 @@
 //! `watch` and `exec-watch`: long polls, one after the other.
 
 use std::ffi::OsString;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use clap::Args;
 use urd_tools::http::{HttpRequest, form};
 
-use super::client::Client;
+use super::client::{Client, Wait};
 use super::global::{Global, usage_failure};
 use super::keys::{key_argument, key_url_path};
 use super::node::KeysResponse;
@@ -84,7 +86,7 @@ impl Watcher {
                 ("waitIndex", self.wait_index.to_string()),
             ]);
             let request = HttpRequest::new("GET", &format!("{}?{query}", self.path));
-            let answer = self.client.send_with_failover(&request, true)?;
+            let answer = self.client.send_with_failover(&request, Wait::Forever)?;
             // Poll again after an empty response, with which the server ends a long poll.
             if answer.status == 200 && answer.body.trim_ascii().is_empty() {
                 continue;
@@ -151,13 +153,8 @@ pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Fai
 
 /// Makes Ctrl-C end the process with exit code 0.
 fn end_on_interrupt() -> Result<(), Failure> {
-    let signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGINT]);
-    let mut signals =
-        signals.map_err(|error| Failure::error(format!(" cannot wait for signals: {error}")))?;
-    std::thread::spawn(move || {
-        if signals.forever().next().is_some() {
-            std::process::exit(0);
-        }
-    });
+    let always = Arc::new(AtomicBool::new(true));
+    signal_hook::flag::register_conditional_shutdown(signal_hook::consts::SIGINT, 0, always)
+        .map_err(|error| Failure::error(format!(" cannot wait for signals: {error}")))?;
     Ok(())
 }

@@ -7,6 +7,7 @@ use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{ALARM_CHANGE, ALARM_LIST};
+use super::words::refuse_arguments;
 use crate::failure::Failure;
 use crate::options::NoArguments;
 
@@ -24,13 +25,10 @@ pub(crate) async fn run(global: &Global, command: AlarmCommand) -> Result<(), Fa
         AlarmCommand::Disarm(no_arguments) => ("disarm", no_arguments),
         AlarmCommand::List(no_arguments) => ("list", no_arguments),
     };
-    no_arguments.ensure_empty(|| {
-        Failure::bad_arguments(format!("alarm {verb} command accepts no arguments"))
-    })?;
+    refuse_arguments(no_arguments, &format!("alarm {verb} command accepts no arguments"))?;
     let printer = global.printer()?;
     let client = Client::new(global)?;
-    let list_request = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
-    let alarms = client.call(&ALARM_LIST, &list_request).await?;
+    let alarms = list_alarms(&client).await?;
     if matches!(command, AlarmCommand::List(_)) {
         return printer.print_alarms(&alarms);
     }
@@ -44,4 +42,9 @@ pub(crate) async fn run(global: &Global, command: AlarmCommand) -> Result<(), Fa
         disarmed.alarms.extend(client.call(&ALARM_CHANGE, &request).await?.alarms);
     }
     printer.print_alarms(&disarmed)
+}
+
+pub(super) async fn list_alarms(client: &Client) -> Result<pb::AlarmResponse, Failure> {
+    let request = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
+    client.call(&ALARM_LIST, &request).await
 }

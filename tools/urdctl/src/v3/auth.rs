@@ -12,8 +12,9 @@ use super::methods::{
     USER_GRANT_ROLE,
 };
 use super::print::NamedResponse;
+use super::words::{one_argument, refuse_arguments};
 use crate::failure::Failure;
-use crate::options::{NoArguments, single_argument};
+use crate::options::NoArguments;
 use crate::output::print;
 
 #[derive(Debug, Subcommand)]
@@ -39,9 +40,7 @@ pub(crate) async fn run(global: &Global, command: AuthCommand) -> Result<(), Fai
         AuthCommand::Disable(no_arguments) => ("disable", no_arguments),
         AuthCommand::Status(no_arguments) => ("status", no_arguments),
     };
-    no_arguments.ensure_empty(|| {
-        Failure::bad_arguments(format!("auth {verb} command does not accept any arguments"))
-    })?;
+    refuse_arguments(no_arguments, &format!("auth {verb} command does not accept any arguments"))?;
     let printer = global.printer()?;
     let client = Client::new(global)?;
     match command {
@@ -70,7 +69,7 @@ pub(crate) async fn run(global: &Global, command: AuthCommand) -> Result<(), Fai
 /// The only argument of the command `KIND VERB`, where `kind` is `user` or `role`.
 pub(crate) fn name_argument(words: &[String], kind: &str, verb: &str) -> Result<String, Failure> {
     let refusal = format!("{kind} {verb} command requires {kind} name as its argument");
-    single_argument(words, || Failure::bad_arguments(refusal)).map(str::to_owned)
+    one_argument(words, &refusal).map(str::to_owned)
 }
 
 /// Calls a method that changes users or roles, and prints the response. `confirmation` is the text for simple output.

@@ -9,7 +9,7 @@ use super::datascale;
 use super::global::Global;
 use super::interrupts::Interrupts;
 use super::load::{CleanupArgs, PutLoad, PutResults, choose_workload, clean_up, ensure_no_keys};
-use crate::failure::Failure;
+use crate::failure::{Failure, succeed_or_exit};
 use crate::go;
 use crate::output::print_report;
 
@@ -73,28 +73,28 @@ async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
 /// over 0.5 s, and the standard deviation of the latencies is at most 0.1 s.
 fn judge_results(results: &PutResults, target_rate: u32) -> Result<(), Failure> {
     let mut passed = results.print_errors()?;
-    let mut print_verdict = |fails: bool, fail_text: &str, pass_text: &str, value: String| {
-        passed &= !fails;
-        print_report(format!("{} {value}\n", if fails { fail_text } else { pass_text }))
-    };
     let is_slow = results.puts_per_second() / f64::from(target_rate) <= 0.9;
     let throughput = format!("{} writes/s", results.puts_per_second() as u64 + 1);
-    print_verdict(is_slow, "FAIL: Throughput too low:", "PASS: Throughput is", throughput)?;
     let slowest_seconds = results.slowest_seconds();
     let deviation_seconds = results.standard_deviation();
-    let slowest_text = format!("{slowest_seconds:.6}s");
-    print_verdict(
-        slowest_seconds > 0.5,
-        "Slowest request took too long:",
-        "PASS: Slowest request took",
-        slowest_text,
-    )?;
-    print_verdict(
-        deviation_seconds > 0.1,
-        "Stddev too high:",
-        "PASS: Stddev is",
-        format!("{deviation_seconds:.6}s"),
-    )?;
+    for (fails, fail_text, pass_text, value) in [
+        (is_slow, "FAIL: Throughput too low:", "PASS: Throughput is", throughput),
+        (
+            slowest_seconds > 0.5,
+            "Slowest request took too long:",
+            "PASS: Slowest request took",
+            format!("{slowest_seconds:.6}s"),
+        ),
+        (
+            deviation_seconds > 0.1,
+            "Stddev too high:",
+            "PASS: Stddev is",
+            format!("{deviation_seconds:.6}s"),
+        ),
+    ] {
+        passed &= !fails;
+        print_report(format!("{} {value}\n", if fails { fail_text } else { pass_text }))?;
+    }
     print_report(if passed { "PASS\n" } else { "FAIL\n" })?;
-    if passed { Ok(()) } else { Err(Failure::silent_exit(1)) }
+    succeed_or_exit(passed, 1)
 }

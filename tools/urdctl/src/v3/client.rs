@@ -31,7 +31,7 @@ use urd_tools::target::EndpointTarget;
 use urd_tools::tls::{ClientTls, Encryption, HTTP_2, first_cause};
 
 use super::global::Global;
-use super::methods::{Effect, Method};
+use super::methods::{Effect, Method, WATCH};
 use crate::failure::Failure;
 use crate::go;
 
@@ -67,7 +67,9 @@ struct CommandPolicy {
 
 impl Client {
     /// A client for the endpoints of the flags. Prompts for the password if `--user` has none. The first call connects.
+    /// Fails for an unknown output format, also in a command that uses none.
     pub(crate) fn new(global: &Global) -> Result<Client, Failure> {
+        global.printer()?;
         Client::with_endpoints(
             global,
             global.endpoints()?,
@@ -197,12 +199,11 @@ impl Client {
         Ok(response)
     }
 
-    /// Opens a gRPC stream in both directions. `needs_leader`: the stream requires a leader, as etcdctl does for watches.
+    /// Opens a gRPC stream in both directions. As in etcdctl, a watch requires a member that has a leader.
     pub(crate) async fn stream<Q, A>(
         &self,
         method: &Method<Q, A>,
         requests: impl tokio_stream::Stream<Item = Q> + Send + 'static,
-        needs_leader: bool,
     ) -> Result<Streaming<A>, BrokenStream>
     where
         Q: Message + Default + Send + 'static,
@@ -211,7 +212,8 @@ impl Client {
         let connection =
             self.failover.connection_for_stream(self.failover.policy.timeout(None)).await;
         let connection = connection.map_err(BrokenStream::Unreachable)?;
-        let metadata = Metadata { needs_leader, ..connection.metadata.clone() };
+        let metadata =
+            Metadata { needs_leader: method.path == WATCH.path, ..connection.metadata.clone() };
         let opened = connection.streaming(method.path, &metadata, requests).await;
         opened.map_err(|status| {
             if is_broken(&status) {

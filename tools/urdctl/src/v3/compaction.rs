@@ -6,9 +6,9 @@ use urd_proto::etcdserverpb as pb;
 use super::client::Client;
 use super::global::Global;
 use super::methods::COMPACT;
+use super::words::one_argument;
 use crate::failure::Failure;
 use crate::go;
-use crate::options::single_argument;
 use crate::output::print;
 
 /// Remove the history before a revision
@@ -24,12 +24,8 @@ pub(crate) struct CompactionArgs {
 
 /// `compaction REVISION`: removes the history before that revision.
 pub(crate) async fn run(global: &Global, args: CompactionArgs) -> Result<(), Failure> {
-    let revision = single_argument(&args.words, || {
-        Failure::bad_arguments("compaction command needs 1 argument")
-    })?;
+    let revision = one_argument(&args.words, "compaction command needs 1 argument")?;
     let revision = go::parse_i64(revision, 10).map_err(Failure::error)?;
-    // Called only to fail for an unknown output format.
-    global.printer()?;
     let request = pb::CompactionRequest { revision, physical: args.physical };
     Client::new(global)?.call(&COMPACT, &request).await?;
     print(format!("compacted revision {revision}\n"))

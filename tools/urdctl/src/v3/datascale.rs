@@ -8,7 +8,7 @@ use super::client::Client;
 use super::global::Global;
 use super::interrupts::Interrupts;
 use super::load::{CleanupArgs, PutLoad, choose_workload, clean_up, ensure_no_keys};
-use crate::failure::Failure;
+use crate::failure::{Failure, succeed_or_exit};
 use crate::output::print_report;
 
 const MEMORY_METRIC: &str = "process_resident_memory_bytes ";
@@ -57,10 +57,8 @@ pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Fail
 
     let results = results?;
     let bytes_after = bytes_after?;
-    // `print_errors` returns false if a put has failed.
-    if !results.print_errors()? {
-        return Err(Failure::silent_exit(1));
-    }
+    let all_puts_succeeded = results.print_errors()?;
+    succeed_or_exit(all_puts_succeeded, 1)?;
     let mebibytes = (bytes_after - bytes_before) / f64::from(1 << 20);
     print_report(format!("PASS: Approximate system memory used : {mebibytes:.2} MB.\n"))
 }

@@ -9,7 +9,7 @@ use super::client::Client;
 use super::endpoint::select_endpoints;
 use super::global::Global;
 use super::methods::DEFRAGMENT;
-use crate::failure::Failure;
+use crate::failure::{Failure, succeed_or_exit};
 use crate::go;
 use crate::output::print_report;
 
@@ -28,8 +28,6 @@ pub(crate) struct DefragArgs {
 
 /// `defrag`: defragments one endpoint after the other, and goes on after an error. Fails if any of them has failed.
 pub(crate) async fn run(global: &Global, args: DefragArgs) -> Result<(), Failure> {
-    // Called only to fail for an unknown output format.
-    global.printer()?;
     let client = Client::new(global)?;
     let mut has_failed = false;
     for endpoint in select_endpoints(&client, args.cluster).await? {
@@ -47,5 +45,5 @@ pub(crate) async fn run(global: &Global, args: DefragArgs) -> Result<(), Failure
             }
         }
     }
-    if has_failed { Err(Failure::silent_exit(1)) } else { Ok(()) }
+    succeed_or_exit(!has_failed, 1)
 }

@@ -37,14 +37,14 @@ pub(crate) struct ElectArgs {
 /// `elect`: with `-l`, prints the election's leader until interrupted. With a proposal, campaigns with it as the value, prints
 /// this client's key once it has won, and leads until interrupted.
 pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure> {
-    let mut arguments = args.words.into_iter().map(bytes_of);
-    let name = arguments.next();
-    let proposal = arguments.next();
-    let surplus_argument = arguments.next();
-    let (Some(name), None) = (name, surplus_argument) else {
-        return Err(Failure::bad_arguments(
-            "elect takes one election name argument and an optional proposal argument",
-        ));
+    let (name, proposal) = match &args.words[..] {
+        [name] => (bytes_of(name.clone()), None),
+        [name, proposal] => (bytes_of(name.clone()), Some(bytes_of(proposal.clone()))),
+        _ => {
+            return Err(Failure::bad_arguments(
+                "elect takes one election name argument and an optional proposal argument",
+            ));
+        }
     };
     let printer = global.printer()?;
     let client = Rc::new(Client::new(global)?);

@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use clap::{Args, Subcommand};
 use urd_proto::etcdserverpb as pb;
-use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 
+use super::alarm::list_alarms;
 use super::client::Client;
 use super::global::Global;
-use super::methods::{ALARM_LIST, HASH_KV, MEMBER_LIST, RANGE, STATUS};
+use super::methods::{HASH_KV, MEMBER_LIST, RANGE, STATUS};
 use super::print::endpoints::{EndpointHash, EndpointStatus, Health};
-use crate::failure::Failure;
+use crate::failure::{Failure, succeed_or_exit};
 use crate::go;
 
 #[derive(Debug, Args)]
@@ -45,8 +45,6 @@ enum EndpointCommand {
 }
 
 pub(crate) async fn run(global: &Global, args: EndpointArgs) -> Result<(), Failure> {
-    // Called only to fail for an unknown output format.
-    global.printer()?;
     let client = Client::new(global)?;
     let endpoints = select_endpoints(&client, args.cluster).await?;
     match args.command {
@@ -116,8 +114,7 @@ async fn check_health(client: &Client, endpoint: String) -> Health {
 
 /// The reason why alarms make an endpoint unhealthy: the active ones, or that they cannot be listed. `None` if there are none.
 async fn alarm_error(client: &Client) -> Option<String> {
-    let list_request = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
-    match client.call(&ALARM_LIST, &list_request).await {
+    match list_alarms(client).await {
         Err(_) => Some("Unable to fetch the alarm list".to_owned()),
         Ok(response) if response.alarms.is_empty() => None,
         Ok(response) => {
@@ -139,18 +136,18 @@ async fn status(
     shows_history: bool,
 ) -> Result<(), Failure> {
     let mut statuses = Vec::new();
-    let mut has_failed = false;
-    for endpoint in endpoints {
-        match client.for_endpoint(&endpoint)?.call(&STATUS, &pb::StatusRequest {}).await {
-            Ok(status) => statuses.push(EndpointStatus::new(endpoint, status, shows_history)),
+    for endpoint in &endpoints {
+        match client.for_endpoint(endpoint)?.call(&STATUS, &pb::StatusRequest {}).await {
+            Ok(status) => {
+                statuses.push(EndpointStatus::new(endpoint.clone(), status, shows_history))
+            }
             Err(failure) => {
-                has_failed = true;
-                eprintln!("Failed to get the status of endpoint {endpoint} ({failure})");
+                eprintln!("Failed to get the status of endpoint {endpoint} ({failure})")
             }
         }
     }
     global.printer()?.print_statuses(&statuses)?;
-    if has_failed { Err(Failure::silent_exit(1)) } else { Ok(()) }
+    succeed_or_exit(statuses.len() == endpoints.len(), 1)
 }
 
 /// `endpoint hashkv`: prints the hash up to `revision` of each endpoint that responds. Fails if one does not.

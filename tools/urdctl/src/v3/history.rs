@@ -13,7 +13,7 @@ use super::client::Client;
 use super::global::Global;
 use super::kv::Span;
 use super::print::{Format, Printer, hex_escaped};
-use super::watching::{ResumingWatch, is_progress, why_canceled};
+use super::watching::{ResumingWatch, event_revision, is_progress, why_canceled};
 use crate::failure::Failure;
 use crate::go;
 use crate::output::print;
@@ -107,10 +107,6 @@ async fn next_with_progress_requests(
         }
     };
     futures_lite::future::or(watch_stream.next(), keep_requesting).await
-}
-
-fn event_revision(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// Prints the events of `history`. Simple output has one line each: revision, type, key, and the value or its size. Other formats

@@ -148,7 +148,7 @@ async fn read_stream(
     timeout: Duration,
 ) -> Result<pb::RangeResponse, Failure> {
     let read = async {
-        let mut stream = client.stream(&RANGE_STREAM, tokio_stream::once(request), false).await?;
+        let mut stream = client.stream(&RANGE_STREAM, tokio_stream::once(request)).await?;
         let mut joined = pb::RangeResponse::default();
         let to_failure = |status| Failure::error(super::client::error_text(&status));
         while let Some(chunk) = stream.message().await.map_err(to_failure)? {
@@ -179,6 +179,11 @@ pub(crate) async fn delete(global: &Global, args: DelArgs) -> Result<(), Failure
     printer.print_delete(&Client::new(global)?.call(&DELETE_RANGE, &request).await?)
 }
 
+/// Wraps `request` for a branch of a transaction.
+pub(super) fn operation(request: pb::request_op::Request) -> pb::RequestOp {
+    pb::RequestOp { request: Some(request) }
+}
+
 /// A range of keys as in etcd's API: `end` is excluded. An empty `end` means only `key`, and `\0` all keys from `key` on.
 pub(super) struct Span {
     pub(super) key: Bytes,
@@ -197,7 +202,11 @@ impl Span {
         if key.is_empty() && !is_prefix {
             return Err(Failure::bad_arguments("the key is empty: add --prefix for all keys"));
         }
-        parse_span(vec![key], is_prefix, false)
+        let key = bytes_of(key);
+        Ok(match is_prefix {
+            true => Span::of_prefix(key),
+            false => Span { key, end: Bytes::new() },
+        })
     }
 
     /// A request that reads all keys of the span.
@@ -211,16 +220,19 @@ impl Span {
 
     /// A request that watches all keys of the span.
     pub(super) fn watch(&self, start_revision: i64) -> pb::WatchCreateRequest {
-        let key = self.key.clone();
-        let range_end = self.end.clone();
-        pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
+        pb::WatchCreateRequest {
+            key: self.key.clone(),
+            range_end: self.end.clone(),
+            start_revision,
+            ..Default::default()
+        }
     }
 
     /// Requests the cluster's newest revision, from the header of a count of the span's first key. So the user needs only the
     /// permission to read that key.
     pub(super) async fn newest_revision(&self, client: &Client) -> Result<i64, Failure> {
-        let key = self.key.clone();
-        let request = pb::RangeRequest { key, count_only: true, ..Default::default() };
+        let request =
+            pb::RangeRequest { key: self.key.clone(), count_only: true, ..Default::default() };
         Ok(client.call(&RANGE, &request).await?.header.unwrap_or_default().revision)
     }
 }

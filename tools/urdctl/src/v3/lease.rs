@@ -10,9 +10,10 @@ use super::global::Global;
 use super::methods::{LEASE_GRANT, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE};
 use super::print::Format;
 use super::session::renew;
+use super::words::one_argument;
 use crate::failure::Failure;
 use crate::go;
-use crate::options::{NoArguments, single_argument};
+use crate::options::NoArguments;
 use crate::output::print;
 
 #[derive(Debug, Subcommand)]
@@ -73,7 +74,7 @@ pub(crate) async fn run(global: &Global, command: LeaseCommand) -> Result<(), Fa
 
 /// Parses the only argument as a lease's id, in hexadecimal. Fails with `usage_error` unless there is exactly one.
 fn parse_lease_id(arguments: &[String], usage_error: &str) -> Result<i64, Failure> {
-    let lease = single_argument(arguments, || Failure::bad_arguments(usage_error))?;
+    let lease = one_argument(arguments, usage_error)?;
     go::parse_i64(lease, 16).map_err(|error| {
         Failure::bad_arguments(format!("bad lease ID arg ({error}), expecting ID in Hex"))
     })
@@ -81,9 +82,7 @@ fn parse_lease_id(arguments: &[String], usage_error: &str) -> Result<i64, Failur
 
 /// `lease grant TTL`, with TTL in seconds. The server chooses the lease's id.
 async fn grant(global: &Global, arguments: &[String]) -> Result<(), Failure> {
-    let ttl = single_argument(arguments, || {
-        Failure::bad_arguments("lease grant command needs TTL argument")
-    })?;
+    let ttl = one_argument(arguments, "lease grant command needs TTL argument")?;
     let ttl = go::parse_i64(ttl, 10)
         .map_err(|error| Failure::bad_arguments(format!("bad TTL ({error})")))?;
     let printer = global.printer()?;

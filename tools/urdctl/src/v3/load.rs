@@ -145,9 +145,8 @@ impl PutLoad {
 
     /// The load's prefix, followed by a random number that is padded with zeros to `key_bytes` digits, and to at least 20.
     fn random_key(&self) -> Bytes {
-        let random = format!("{:020}", fastrand::u64(..));
-        let key = format!("{}{random:0>width$}", self.prefix, width = self.key_bytes);
-        key.into()
+        let digits = self.key_bytes.max(20);
+        format!("{}{:0digits$}", self.prefix, fastrand::u64(..)).into()
     }
 }
 

@@ -9,18 +9,19 @@ use clap::{ArgAction, Args};
 use urd_client::tls;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
+use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 use urd_tools::login::Secret;
 use urd_tools::tls::{ClientTls, HTTP_2};
 
 use super::client::Client;
 use super::global::{Global, load_tls, password_credentials, path_flag};
-use super::kv::Span;
+use super::kv::{Span, operation};
 use super::methods::{PUT, RANGE, TXN};
-use super::watching::ResumingWatch;
+use super::watching::{ResumingWatch, event_revision};
+use super::words::one_argument;
 use crate::failure::Failure;
 use crate::go;
-use crate::options::single_argument;
 use crate::output::print;
 
 /// Keys per range request during the initial copy.
@@ -84,9 +85,7 @@ struct Mirror {
 
 /// `make-mirror`: copies the keys with `--prefix`, and then all their changes, to another cluster. Ends only with an error.
 pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Failure> {
-    let destination = single_argument(&args.words, || {
-        Failure::bad_arguments("make-mirror takes one destination argument")
-    })?;
+    let destination = one_argument(&args.words, "make-mirror takes one destination argument")?;
     if args.no_dest_prefix && !args.dest_prefix.is_empty() {
         return Err(Failure::bad_arguments(
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one",
@@ -95,9 +94,11 @@ pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Fai
     // Called only to fail for an unknown output format.
     global.printer()?;
     let tls = destination_tls(&args)?;
-    let user = args.dest_user.as_ref();
-    let password = args.dest_password.as_ref();
-    let destination_credentials = password_credentials(user, password, "Destination Password: ")?;
+    let destination_credentials = password_credentials(
+        args.dest_user.as_ref(),
+        args.dest_password.as_ref(),
+        "Destination Password: ",
+    )?;
     // With `--no-dest-prefix`, `dest_prefix` is empty, which strips the prefix.
     let destination_prefix = if args.no_dest_prefix || !args.dest_prefix.is_empty() {
         args.dest_prefix
@@ -181,45 +182,30 @@ impl Mirror {
         let mut watch_stream = ResumingWatch::new(Rc::clone(&self.source), request);
         loop {
             let response = watch_stream.next_events().await?;
-            let mut operations = Vec::new();
-            let mut previous_revision = 0;
-            for event in &response.events {
-                let kv = event.kv.clone().unwrap_or_default();
-                if (previous_revision != 0 && kv.mod_revision > previous_revision)
-                    || operations.len() == self.txn_operations_max
-                {
-                    self.write_to_destination(std::mem::take(&mut operations)).await?;
-                }
-                previous_revision = kv.mod_revision;
-                let key = self.destination_key(&kv.key);
-                let request = match event.r#type() {
-                    EventType::Put => Request::RequestPut(pb::PutRequest {
-                        key,
-                        value: kv.value,
-                        ..Default::default()
-                    }),
-                    EventType::Delete => Request::RequestDeleteRange(pb::DeleteRangeRequest {
-                        key,
-                        ..Default::default()
-                    }),
-                };
-                operations.push(pb::RequestOp { request: Some(request) });
+            let revisions = response.events.chunk_by(|a, b| event_revision(a) == event_revision(b));
+            for events in revisions.flat_map(|events| events.chunks(self.txn_operations_max)) {
+                let success =
+                    events.iter().map(|event| self.destination_operation(event)).collect();
+                self.destination
+                    .call(&TXN, &pb::TxnRequest { success, ..Default::default() })
+                    .await?;
+                self.copied_count.set(self.copied_count.get() + events.len() as u64);
             }
-            self.write_to_destination(operations).await?;
         }
     }
 
-    /// Sends `operations` to the destination in one transaction without comparisons, and counts them as copied.
-    async fn write_to_destination(&self, operations: Vec<pb::RequestOp>) -> Result<(), Failure> {
-        if operations.is_empty() {
-            return Ok(());
-        }
-        let count = operations.len() as u64;
-        self.destination
-            .call(&TXN, &pb::TxnRequest { success: operations, ..Default::default() })
-            .await?;
-        self.copied_count.set(self.copied_count.get() + count);
-        Ok(())
+    /// The put or deletion that repeats an event of the source at the destination.
+    fn destination_operation(&self, event: &Event) -> pb::RequestOp {
+        let kv = event.kv.clone().unwrap_or_default();
+        let key = self.destination_key(&kv.key);
+        operation(match event.r#type() {
+            EventType::Put => {
+                Request::RequestPut(pb::PutRequest { key, value: kv.value, ..Default::default() })
+            }
+            EventType::Delete => {
+                Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() })
+            }
+        })
     }
 
     /// `key` with the source's prefix replaced by the destination's.

@@ -12,9 +12,9 @@ use super::methods::{
 };
 use super::print::{Format, NamedResponse};
 use super::scale;
+use super::words::one_argument;
 use crate::failure::Failure;
 use crate::go;
-use crate::options::single_argument;
 use crate::output::print;
 
 #[derive(Debug, Subcommand)]
@@ -94,8 +94,7 @@ pub(crate) async fn run(global: &Global, command: MemberCommand) -> Result<(), F
 
 /// Parses the only argument as a member's id, in hexadecimal.
 fn parse_member_id(arguments: &[String]) -> Result<u64, Failure> {
-    let member =
-        single_argument(arguments, || Failure::bad_arguments("member ID is not provided"))?;
+    let member = one_argument(arguments, "member ID is not provided")?;
     go::parse_u64(member, 16).map_err(|error| {
         Failure::bad_arguments(format!("bad member ID arg ({error}), expecting ID in Hex"))
     })

@@ -6,9 +6,9 @@ use urd_proto::etcdserverpb as pb;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{MOVE_LEADER, STATUS};
+use super::words::one_argument;
 use crate::failure::Failure;
 use crate::go;
-use crate::options::single_argument;
 
 /// Transfer the leadership to another member. --endpoints must include the leader
 #[derive(Debug, Args)]
@@ -21,9 +21,7 @@ pub(crate) struct MoveLeaderArgs {
 
 /// `move-leader ID`: finds the leader among `--endpoints`, and requests it to transfer its leadership to that member.
 pub(crate) async fn run(global: &Global, args: MoveLeaderArgs) -> Result<(), Failure> {
-    let target = single_argument(&args.words, || {
-        Failure::bad_arguments("move-leader command needs 1 argument")
-    })?;
+    let target = one_argument(&args.words, "move-leader command needs 1 argument")?;
     let target_id = go::parse_u64(target, 16).map_err(Failure::bad_arguments)?;
     let printer = global.printer()?;
     let client = Client::new(global)?;

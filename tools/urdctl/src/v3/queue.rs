@@ -12,7 +12,7 @@ use urd_proto::mvccpb::event::EventType;
 
 use super::client::Client;
 use super::interrupts::Interrupts;
-use super::kv::Span;
+use super::kv::{Span, operation};
 use super::methods::{PUT, RANGE, TXN};
 use super::session::Session;
 use super::watching::ResumingWatch;
@@ -132,8 +132,4 @@ fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
         range_end: Bytes::new(),
         target_union: Some(TargetUnion::CreateRevision(revision)),
     }
-}
-
-fn operation(request: Request) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
 }

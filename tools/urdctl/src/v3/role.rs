@@ -6,15 +6,15 @@ use bytes::Bytes;
 use clap::Subcommand;
 use urd_proto::authpb::{Permission, permission};
 use urd_proto::etcdserverpb as pb;
-use urd_proto::keys::prefix_end;
 
 use super::auth::{change_and_print, name_argument};
 use super::client::Client;
 use super::global::Global;
+use super::kv::Span;
 use super::methods::{
     ROLE_ADD, ROLE_DELETE, ROLE_GET, ROLE_GRANT_PERMISSION, ROLE_LIST, ROLE_REVOKE_PERMISSION,
 };
-use super::words::bytes_of;
+use super::words::{bytes_of, refuse_arguments};
 use crate::failure::Failure;
 use crate::options::{NoArguments, RoleName};
 
@@ -87,9 +87,7 @@ pub(crate) async fn run(global: &Global, command: RoleCommand) -> Result<(), Fai
             printer.print_role(&role, &Client::new(global)?.call(&ROLE_GET, &request).await?)
         }
         RoleCommand::List(no_arguments) => {
-            no_arguments.ensure_empty(|| {
-                Failure::bad_arguments("role list command requires no arguments")
-            })?;
+            refuse_arguments(&no_arguments, "role list command requires no arguments")?;
             let printer = global.printer()?;
             let request = pb::AuthRoleListRequest {};
             printer.print_roles(&Client::new(global)?.call(&ROLE_LIST, &request).await?)
@@ -122,7 +120,7 @@ async fn grant(
             )));
         }
     };
-    let (key, range_end) = parse_key_range(arguments.into_iter().skip(2), range_flags)?;
+    let Span { key, end: range_end } = parse_key_range(arguments.into_iter().skip(2), range_flags)?;
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
     let confirmation = format!("Role {role} updated\n");
     let request = pb::AuthRoleGrantPermissionRequest { name: role, perm };
@@ -142,7 +140,7 @@ async fn revoke(
     }
     let role = argument_text(&arguments, 0);
     let key_text = argument_text(&arguments, 1);
-    let (key, range_end) = parse_key_range(arguments.into_iter().skip(1), range_flags)?;
+    let Span { key, end: range_end } = parse_key_range(arguments.into_iter().skip(1), range_flags)?;
     let confirmation = match &range_end[..] {
         b"" => format!("Permission of key {key_text} is revoked from role {role}\n"),
         b"\0" => {
@@ -166,33 +164,29 @@ fn argument_text(words: &[OsString], at: usize) -> String {
 fn parse_key_range(
     arguments: impl Iterator<Item = OsString>,
     range_flags: &RangeFlags,
-) -> Result<(Bytes, Bytes), Failure> {
+) -> Result<Span, Failure> {
+    const ZERO_BYTE: Bytes = Bytes::from_static(b"\0");
     let mut arguments = arguments.map(bytes_of);
     let key = arguments.next().unwrap_or_default();
     let end = arguments.next();
     if range_flags.prefix && range_flags.from_key {
         return Err(Failure::bad_arguments("--from-key and --prefix flags are mutually exclusive"));
     }
-    let zero_byte = Bytes::from_static(b"\0");
-    if key.is_empty() {
-        // An empty key means `\0`, the first possible key. With `--prefix` or `--from-key` the range has all keys.
-        let end = if range_flags.prefix || range_flags.from_key {
-            zero_byte.clone()
-        } else {
-            Bytes::new()
-        };
-        return Ok((zero_byte, end));
-    }
     match end {
+        // An empty key means `\0`, the first possible key. With `--prefix` or `--from-key` the range has all keys.
+        _ if key.is_empty() && (range_flags.prefix || range_flags.from_key) => {
+            Ok(Span::of_prefix(key))
+        }
+        _ if key.is_empty() => Ok(Span { key: ZERO_BYTE, end: Bytes::new() }),
         Some(_) if range_flags.prefix => {
             Err(Failure::bad_arguments("unexpected endkey argument with --prefix flag"))
         }
         Some(_) if range_flags.from_key => {
             Err(Failure::bad_arguments("unexpected endkey argument with --from-key flag"))
         }
-        Some(end) => Ok((key, end)),
-        None if range_flags.prefix => Ok((key.clone(), prefix_end(&key))),
-        None if range_flags.from_key => Ok((key, zero_byte)),
-        None => Ok((key, Bytes::new())),
+        Some(end) => Ok(Span { key, end }),
+        None if range_flags.prefix => Ok(Span::of_prefix(key)),
+        None if range_flags.from_key => Ok(Span { key, end: ZERO_BYTE }),
+        None => Ok(Span { key, end: Bytes::new() }),
     }
 }

@@ -115,7 +115,7 @@ async fn try_to_renew(
     let requests = tokio_stream::wrappers::ReceiverStream::new(receiver);
     // Cannot fail: the channel is empty, and has capacity for one request.
     sender.try_send(pb::LeaseKeepAliveRequest { id }).ok();
-    let mut responses = client.stream(&LEASE_KEEP_ALIVE, requests, false).await?;
+    let mut responses = client.stream(&LEASE_KEEP_ALIVE, requests).await?;
     let broken_stream = |status| BrokenStream::Status(client.endpoint(), status);
     let response = responses.message().await.map_err(broken_stream)?;
     // Drop the sender only after the response has arrived, because dropping it closes the stream.

@@ -9,6 +9,7 @@ mod progress;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Subcommand;
 use urd_proto::etcdserverpb as pb;
@@ -41,8 +42,6 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
     let [path] = &words[..] else {
         return Err(Failure::bad_arguments("snapshot save expects one argument <filename>"));
     };
-    // Called only to fail for an unknown output format.
-    global.printer()?;
     let client = Client::new(global)?;
     if client.endpoints().len() != 1 {
         return Err(Failure::interrupted(format!(
@@ -55,14 +54,13 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
     let partial_path = PathBuf::from(partial_path);
     let mut interrupts = Interrupts::new()?;
     // As in etcdctl, the default timeout does not apply: a snapshot takes longer than other commands.
-    let saved = interrupts.run_until_signal(async {
-        let Some(timeout) = global.command_timeout else {
-            return save(&client, &partial_path, path).await;
-        };
-        let saved = tokio::time::timeout(timeout, save(&client, &partial_path, path)).await;
-        saved.unwrap_or_else(|_| Err(Failure::error("context deadline exceeded")))
-    });
-    let saved = saved.await.unwrap_or_else(|| Err(Failure::error("interrupted")));
+    let timeout = global.command_timeout.unwrap_or(Duration::MAX);
+    let download = tokio::time::timeout(timeout, save(&client, &partial_path, path));
+    let saved = match interrupts.run_until_signal(download).await {
+        Some(Ok(saved)) => saved,
+        Some(Err(_elapsed)) => Err(Failure::error("context deadline exceeded")),
+        None => Err(Failure::error("interrupted")),
+    };
     // Remove the partial file of a failed download. After a success it is already renamed, so the error is ignored.
     fs::remove_file(&partial_path).ok();
     let version = saved.map_err(|failure| failure.set_exit_code(5))?;
@@ -73,8 +71,7 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
 /// Downloads a snapshot to `partial_path` and renames it to `path`. Returns the server's etcd version, empty if it sends none.
 async fn save(client: &Client, partial_path: &Path, path: &Path) -> Result<String, Failure> {
     let mut file = SnapshotFileWriter::create(partial_path)?;
-    let mut stream =
-        client.stream(&SNAPSHOT, tokio_stream::once(pb::SnapshotRequest {}), false).await?;
+    let mut stream = client.stream(&SNAPSHOT, tokio_stream::once(pb::SnapshotRequest {})).await?;
     let mut progress = DownloadProgress::new();
     let mut version = String::new();
     while let Some(chunk) =

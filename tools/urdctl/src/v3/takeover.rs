@@ -86,9 +86,11 @@ async fn switch(
     switching_members(&cluster, target_program, force)?;
     let cluster = call_the_roll(client, cluster.keys).await?;
     let switching_ids = switching_members(&cluster, target_program, force)?;
-    let value = target_program.order().into();
-    let put_order =
-        pb::PutRequest { key: cluster.keys.order().into(), value, ..Default::default() };
+    let put_order = pb::PutRequest {
+        key: cluster.keys.order().into(),
+        value: target_program.order().into(),
+        ..Default::default()
+    };
     retry_transient(async || client.call(&PUT, &put_order).await).await?;
     // Connections break while the members switch.
     client.silence_failover_warnings();

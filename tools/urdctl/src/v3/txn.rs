@@ -9,7 +9,9 @@ use super::client::Client;
 use super::global::Global;
 use super::methods::TXN;
 use super::txn_text;
+use super::words::refuse_arguments;
 use crate::failure::Failure;
+use crate::options::NoArguments;
 use crate::output::print;
 
 /// Read a transaction from standard input and apply it
@@ -29,8 +31,8 @@ use crate::output::print;
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl txn [options]", verbatim_doc_comment)]
 pub(crate) struct TxnArgs {
-    #[arg(hide = true)]
-    words: Vec<String>,
+    #[command(flatten)]
+    no_arguments: NoArguments,
     /// Print prompts on standard output
     #[arg(short, long)]
     interactive: bool,
@@ -38,17 +40,15 @@ pub(crate) struct TxnArgs {
 
 /// `txn`: reads comparisons, success requests and failure requests from standard input, and sends them as one transaction.
 pub(crate) async fn run(global: &Global, args: TxnArgs) -> Result<(), Failure> {
-    if !args.words.is_empty() {
-        return Err(Failure::bad_arguments("txn command does not accept argument"));
-    }
+    refuse_arguments(&args.no_arguments, "txn command does not accept argument")?;
     let printer = global.printer()?;
     let client = Client::new(global)?;
     let prompt = |text: &str| if args.interactive { print(text) } else { Ok(()) };
     prompt("compares:\n")?;
-    let mut compare = Vec::new();
-    for line in read_section()? {
-        compare.push(txn_text::parse_compare(&line)?);
-    }
+    let compare = read_section()?
+        .iter()
+        .map(|line| txn_text::parse_compare(line))
+        .collect::<Result<_, _>>()?;
     prompt("success requests (get, put, del):\n")?;
     let success = read_operations().await?;
     prompt("failure requests (get, put, del):\n")?;

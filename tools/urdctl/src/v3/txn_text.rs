@@ -123,7 +123,7 @@ pub(crate) async fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failur
 pub(crate) fn split_words(line: &[u8]) -> Result<Vec<OsString>, Failure> {
     let mut words = Vec::new();
     let mut rest = line;
-    while let Some(first) = rest.first() {
+    while let Some((first, tail)) = rest.split_first() {
         match first {
             b'"' if closing_quote(rest).is_some() => {
                 let invalid = || {
@@ -134,15 +134,14 @@ pub(crate) fn split_words(line: &[u8]) -> Result<Vec<OsString>, Failure> {
                 words.push(OsString::from_vec(word));
                 rest = after;
             }
-            b'\'' if rest.iter().skip(1).any(|byte| *byte == b'\'') => {
-                // `end` counts from after the opening quote, so it is the length of the word.
-                let end = rest.iter().skip(1).position(|byte| *byte == b'\'').unwrap_or_default();
-                words.push(OsString::from_vec(rest.get(1..end + 1).unwrap_or_default().to_vec()));
-                rest = rest.get(end + 2..).unwrap_or_default();
+            b'\'' if tail.contains(&b'\'') => {
+                let mut parts = tail.splitn(2, |byte| *byte == b'\'');
+                words.push(OsString::from_vec(parts.next().unwrap_or_default().to_vec()));
+                rest = parts.next().unwrap_or_default();
             }
             // Skip a quote that is never closed.
-            b'"' | b'\'' => rest = rest.get(1..).unwrap_or_default(),
-            byte if byte.is_ascii_whitespace() => rest = rest.get(1..).unwrap_or_default(),
+            b'"' | b'\'' => rest = tail,
+            byte if byte.is_ascii_whitespace() => rest = tail,
             _ => {
                 let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
                 let (word, after) = rest.split_at(end);

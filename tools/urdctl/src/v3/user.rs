@@ -11,6 +11,7 @@ use super::methods::{
     ROLE_GET, USER_ADD, USER_CHANGE_PASSWORD, USER_DELETE, USER_GET, USER_GRANT_ROLE, USER_LIST,
     USER_REVOKE_ROLE,
 };
+use super::words::refuse_arguments;
 use crate::failure::Failure;
 use crate::options::NoArguments;
 use crate::output::print;
@@ -102,9 +103,7 @@ pub(crate) async fn run(global: &Global, command: UserCommand) -> Result<(), Fai
             get(global, name_argument(&words, "user", "get")?, detail).await
         }
         UserCommand::List(no_arguments) => {
-            no_arguments.ensure_empty(|| {
-                Failure::bad_arguments("user list command requires no arguments")
-            })?;
+            refuse_arguments(&no_arguments, "user list command requires no arguments")?;
             let printer = global.printer()?;
             let response =
                 Client::new(global)?.call(&USER_LIST, &pb::AuthUserListRequest {}).await?;

@@ -9,8 +9,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
-use urd_proto::mvccpb::KeyValue;
 use urd_proto::mvccpb::event::EventType;
+use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::client::{BrokenStream, Client};
 use super::methods::WATCH;
@@ -115,26 +115,20 @@ impl ResumingWatch {
         let request = RequestUnion::CreateRequest(self.request.clone());
         // Sending cannot fail: the channel is new and has space.
         sender.try_send(pb::WatchRequest { request_union: Some(request) }).ok();
-        // `true`: the stream requires a member that has a leader.
-        match self.client.stream(&WATCH, ReceiverStream::new(receiver), true).await {
+        match self.client.stream(&WATCH, ReceiverStream::new(receiver)).await {
             Ok(responses) => {
                 self.responses = Some(responses);
                 self.has_been_open = true;
                 *self.progress_requester.sender.borrow_mut() = Some(sender);
-                Ok(())
+                return Ok(());
             }
             // Keep trying if the watch was open before, since the cluster may come back.
-            Err(BrokenStream::Unreachable(_)) if self.has_been_open => {
-                tokio::time::sleep(RESUME_PAUSE).await;
-                Ok(())
-            }
-            Err(broken) if broken.is_worth_another_try() => {
-                self.client.switch_endpoint();
-                tokio::time::sleep(RESUME_PAUSE).await;
-                Ok(())
-            }
-            Err(broken) => Err(broken.into()),
+            Err(BrokenStream::Unreachable(_)) if self.has_been_open => {}
+            Err(broken) if broken.is_worth_another_try() => self.client.switch_endpoint(),
+            Err(broken) => return Err(broken.into()),
         }
+        tokio::time::sleep(RESUME_PAUSE).await;
+        Ok(())
     }
 
     /// Moves the start revision past the events or progress in `response`, so that a resumed watch continues right after them.
@@ -158,6 +152,10 @@ impl ResumingWatch {
         *self.progress_requester.sender.borrow_mut() = None;
         self.client.switch_endpoint();
     }
+}
+
+pub(crate) fn event_revision(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// Whether a watch response is a progress notification: it has a revision, and nothing else.

@@ -15,6 +15,11 @@ fn quoted_line(name: &str, value: &[u8]) -> String {
     field_line(name, go::quote(value))
 }
 
+/// One line for each value of a repeated field.
+fn quoted_lines(name: &str, values: &[impl AsRef<[u8]>]) -> String {
+    values.iter().map(|value| quoted_line(name, value.as_ref())).collect()
+}
+
 /// The line of a member's or a cluster's id, in hexadecimal with `--hex`.
 fn id_line(printer: Printer, name: &str, id: u64) -> String {
     if printer.hex { field_line(name, format!("{id:x}")) } else { field_line(name, id) }
@@ -108,10 +113,9 @@ pub(super) fn lease_lines(printer: Printer, response_header: &Header, id: i64, t
 
 /// The `-w fields` output of `lease timetolive`.
 pub(super) fn time_to_live(printer: Printer, response: &pb::LeaseTimeToLiveResponse) -> String {
-    let keys: String = response.keys.iter().map(|key| quoted_line("Key", key)).collect();
     lease_lines(printer, &response.header, response.id, response.ttl)
         + &field_line("GrantedTTL", response.granted_ttl)
-        + &keys
+        + &quoted_lines("Key", &response.keys)
 }
 
 pub(super) fn leases(printer: Printer, response: &pb::LeaseLeasesResponse) -> String {
@@ -125,12 +129,8 @@ pub(super) fn member_list(printer: Printer, response: &pb::MemberListResponse) -
     for member in &response.members {
         text += &id_line(printer, "ID", member.id);
         text += &quoted_line("Name", member.name.as_bytes());
-        for url in &member.peer_ur_ls {
-            text += &quoted_line("PeerURL", url.as_bytes());
-        }
-        for url in &member.client_ur_ls {
-            text += &quoted_line("ClientURL", url.as_bytes());
-        }
+        text += &quoted_lines("PeerURL", &member.peer_ur_ls);
+        text += &quoted_lines("ClientURL", &member.client_ur_ls);
         text += &field_line("IsLearner", member.is_learner);
         if member.urd_auto_promote {
             text += &field_line("AutoPromote", true);

@@ -10,23 +10,18 @@ use super::format::{Printer, hex_escaped};
 
 /// The `-w simple` output of `get`.
 pub(super) fn get(printer: Printer, response: &pb::RangeResponse) -> Vec<u8> {
-    let mut out = Vec::new();
-    append_key_values(printer, &response.kvs, &mut out);
-    out
+    key_value_lines(printer, &response.kvs)
 }
 
 /// The `-w simple` output of `put`: `OK`, and the previous key-value pair if the response has it.
 pub(super) fn put(printer: Printer, response: &pb::PutResponse) -> Vec<u8> {
-    let mut out = b"OK\n".to_vec();
-    append_key_values(printer, response.prev_kv.as_slice(), &mut out);
-    out
+    [b"OK\n".to_vec(), key_value_lines(printer, response.prev_kv.as_slice())].concat()
 }
 
 /// The `-w simple` output of `del`: the number of deleted keys, and their key-value pairs if the response has them.
 pub(super) fn delete(printer: Printer, response: &pb::DeleteRangeResponse) -> Vec<u8> {
-    let mut out = format!("{}\n", response.deleted).into_bytes();
-    append_key_values(printer, &response.prev_kvs, &mut out);
-    out
+    let count_line = format!("{}\n", response.deleted).into_bytes();
+    [count_line, key_value_lines(printer, &response.prev_kvs)].concat()
 }
 
 /// The `-w simple` output of `txn`: whether the comparisons held, and the response of each operation.
@@ -51,14 +46,15 @@ pub(super) fn watch(printer: Printer, response: &pb::WatchResponse) -> Vec<u8> {
     let mut out = Vec::new();
     for event in &response.events {
         out.extend(format!("{}\n", event.r#type().as_str_name()).into_bytes());
-        append_key_values(printer, event.prev_kv.as_slice(), &mut out);
-        append_key_values(printer, &[event.kv.clone().unwrap_or_default()], &mut out);
+        out.extend(key_value_lines(printer, event.prev_kv.as_slice()));
+        out.extend(key_value_lines(printer, &[event.kv.clone().unwrap_or_default()]));
     }
     out
 }
 
-/// Appends each key and each value on a separate line, escaped with `--hex`. `--print-value-only` omits the keys.
-fn append_key_values(printer: Printer, kvs: &[KeyValue], out: &mut Vec<u8>) {
+/// Each key and each value on a separate line, escaped with `--hex`. `--print-value-only` omits the keys.
+fn key_value_lines(printer: Printer, kvs: &[KeyValue]) -> Vec<u8> {
+    let mut out = Vec::new();
     let mut append_line = |bytes: &[u8]| {
         if printer.hex {
             out.extend(hex_escaped(bytes).into_bytes());
@@ -73,6 +69,7 @@ fn append_key_values(printer: Printer, kvs: &[KeyValue], out: &mut Vec<u8>) {
         }
         append_line(&kv.value);
     }
+    out
 }
 
 /// The `-w simple` output of `lease timetolive`.

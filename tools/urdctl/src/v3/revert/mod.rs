@@ -11,16 +11,15 @@ use std::io::BufRead;
 use clap::Args;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use urd_proto::etcdserverpb::request_op::Request;
 
 use self::plan::{KeyRevert, RevertPlan};
 use super::client::Client;
 use super::global::Global;
 use super::history::quote;
-use super::kv::Span;
+use super::kv::{Span, operation};
 use super::methods::TXN;
 use super::print::{Format, Printer};
-use crate::failure::Failure;
+use crate::failure::{Failure, succeed_or_exit};
 use crate::output::print_report;
 
 /// Most changes in one transaction: a server's default `--max-txn-ops`.
@@ -95,7 +94,7 @@ pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure
         args.to_revision
     ))?;
     write_result.map_err(with_advice)?;
-    if reverted_count < total_count { Err(Failure::silent_exit(1)) } else { Ok(()) }
+    succeed_or_exit(reverted_count == total_count, 1)
 }
 
 /// Adds to the error of a write what the user can do about it, if that is known.
@@ -177,7 +176,6 @@ fn guarded_transaction(changes: &[KeyRevert]) -> pb::TxnRequest {
         target_union: Some(TargetUnion::ModRevision(change.expected_mod_revision)),
         ..Default::default()
     });
-    let operation = |request: &Request| pb::RequestOp { request: Some(request.clone()) };
-    let success = changes.iter().map(|change| operation(&change.request)).collect();
+    let success = changes.iter().map(|change| operation(change.request.clone())).collect();
     pb::TxnRequest { compare: compare.collect(), success, failure: Vec::new() }
 }

@@ -115,9 +115,12 @@ pub(super) async fn build(
         }
         // Compare again: without its ended lease, the old key-value may equal the new one.
         if !is_unchanged(&old) {
-            let key = copy(&old.key);
-            let value = copy(&old.value);
-            let put = pb::PutRequest { key, value, lease: old.lease, ..Default::default() };
+            let put = pb::PutRequest {
+                key: copy(&old.key),
+                value: copy(&old.value),
+                lease: old.lease,
+                ..Default::default()
+            };
             plan.changes
                 .push(KeyRevert { request: Request::RequestPut(put), expected_mod_revision });
         }

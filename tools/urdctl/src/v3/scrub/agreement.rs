@@ -86,13 +86,10 @@ fn different_histories(members: &[Scrubbed]) -> Option<String> {
     if histories.all(|history| history == first) {
         return None;
     }
-    let mut text = "the members belong to different histories:\n".to_owned();
-    for member in members {
-        if let Some(history) = member.history() {
-            text += &format!("  {} has {history}\n", member.endpoint);
-        }
-    }
-    Some(text)
+    let line =
+        |member: &Scrubbed| Some(format!("  {} has {}\n", member.endpoint, member.history()?));
+    let lines: String = members.iter().filter_map(line).collect();
+    Some(format!("the members belong to different histories:\n{lines}"))
 }
 
 /// Each member's `HashKV`, all with the same hash revision and compact revision. Retries if a write or a compaction intervenes.
@@ -110,9 +107,8 @@ async fn comparable_hashes(
         // For the revision of the last compaction, a member returns the hash that it saved then, or a new one if it has restarted
         // since. These two are not comparable. So every second attempt uses revision 0: the newest, which is always hashed anew.
         let revision = if attempt.is_multiple_of(2) { shared_revision } else { 0 };
-        // `is_sorted_by` only serves to test each pair of neighbours.
         if let Some(hashes) = hash_all(members, &clients, revision).await?
-            && hashes.is_sorted_by(have_same_revisions)
+            && hashes.iter().all(|hash| have_same_revisions(hash, &hashes[0]))
         {
             return Ok(hashes);
         }

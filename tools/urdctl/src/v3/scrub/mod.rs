@@ -13,7 +13,7 @@ use super::client::Client;
 use super::endpoint::list_members;
 use super::global::Global;
 use super::methods::{SCRUB, STATUS};
-use crate::failure::Failure;
+use crate::failure::{Failure, succeed_or_exit};
 use crate::go;
 use crate::output::print_report;
 
@@ -27,14 +27,12 @@ pub(crate) struct ScrubArgs {
 
 /// `scrub`: has members read all their files to find damage. Ends with exit code 1 unless all are sound.
 pub(crate) async fn run(global: &Global, args: ScrubArgs) -> Result<(), Failure> {
-    // Called only to fail for an unknown output format.
-    global.printer()?;
     let client = Client::new(global)?;
     let all_sound = match args.cluster {
         true => scrub_cluster(global, &client).await?,
         false => scrub_endpoints(&client).await?,
     };
-    if all_sound { Ok(()) } else { Err(Failure::silent_exit(1)) }
+    succeed_or_exit(all_sound, 1)
 }
 
 /// Has each of `--endpoints` read all its files to find damage. Returns whether all are sound.

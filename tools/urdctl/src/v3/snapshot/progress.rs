@@ -19,9 +19,8 @@ pub(super) struct DownloadProgress {
 
 impl DownloadProgress {
     pub(super) fn new() -> Self {
-        let stderr_is_terminal = std::io::stderr().is_terminal();
         Self {
-            stderr_is_terminal,
+            stderr_is_terminal: std::io::stderr().is_terminal(),
             started_at: Instant::now(),
             drawn_at: None,
             received_bytes: 0,
