@@ -16,8 +16,15 @@ use urd_wal::disk::read_only::ReadOnlyDisk;
 use crate::failure::{Failure, complain};
 use crate::member::{Directories, OfflineMember, check_store};
 
-/// Opens a backup, or a member's data, as an etcd database. `accepts_loss` allows a checkpoint without its log, with a warning.
-pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure> {
+/// What to do with a checkpoint whose log is missing, and which so lacks the later writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MissingLog {
+    Refuse,
+    Warn,
+}
+
+/// Opens a backup, or a member's data, as an etcd database.
+pub(crate) fn open(file: &Path, missing_log: MissingLog) -> Result<Database, Failure> {
     let not_etcd_error = match Database::open(file) {
         Err(error @ EtcdFileError::NotEtcd(_)) => error,
         opened => return opened.map_err(|error| file_failure(file, error)),
@@ -31,14 +38,14 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
     let has_log = |member: &OfflineMember| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
     let mut store = match member.as_ref() {
         Some(member) if has_log(member) => member.replayed_store()?,
-        Some(member) => accept_without_log(file, member.checkpoint_store()?, accepts_loss)?,
+        Some(member) => accept_without_log(file, member.checkpoint_store()?, missing_log)?,
         None => {
             // A copy of a checkpoint file has all data only if an earlier release wrote it. Otherwise it only lists other files.
             let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let disk = ReadOnlyDisk::new(directory);
             match block_on(storage::read_checkpoint_file(&disk, name))? {
                 CheckpointFile::Whole(engine) => {
-                    accept_without_log(file, Store::open(*engine)?, accepts_loss)?
+                    accept_without_log(file, Store::open(*engine)?, missing_log)?
                 }
                 CheckpointFile::List => return Err(manifest_only_failure(file)),
                 CheckpointFile::Unknown => return Err(file_failure(file, not_etcd_error)),
@@ -56,14 +63,18 @@ fn is_beside_member(snap: &Path) -> bool {
     ["urd", "../urd"].iter().any(|state| snap.join(state).exists())
 }
 
-/// Handles a checkpoint whose log is missing: returns `store` with a warning if `accepts_loss`, and else fails.
-fn accept_without_log(file: &Path, store: Store, accepts_loss: bool) -> Result<Store, Failure> {
+/// Handles a checkpoint whose log is missing: returns `store` with a warning, or fails.
+fn accept_without_log(
+    file: &Path,
+    store: Store,
+    missing_log: MissingLog,
+) -> Result<Store, Failure> {
     let file = file.display();
     let revision = store.view().revision();
     let text = format!(
         "{file} is a checkpoint of Urd at revision {revision}, and lacks the later writes, which are in the member's log"
     );
-    if !accepts_loss {
+    if missing_log == MissingLog::Refuse {
         return Err(Failure::Unusable(format!(
             "{text}. For a backup, use `etcdctl snapshot save`, or copy member/snap and member/wal of a stopped member. \
              `snapshot restore --skip-hash-check` restores this file as it is"

@@ -7,7 +7,7 @@ use serde_json::json;
 use urd_base::ids::Revision;
 use urd_formats::etcd::restore;
 
-use crate::backup;
+use crate::backup::{self, MissingLog};
 use crate::failure::Failure;
 use crate::member::{Directories, OfflineMember, check_store};
 use crate::output::{self, Format, Row};
@@ -56,8 +56,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
 
 /// Loads the backup `file` into memory, and returns its HashKV up to revision `rev` (0: the newest) as a row to print.
 fn hash_of_backup(file: &Path, rev: i64) -> Result<Row, Failure> {
-    // Refuse a checkpoint without its log (`false`), and add nothing to the revision (0).
-    let store = restore::read(&backup::open(file, false)?);
+    let store = restore::read(&backup::open(file, MissingLog::Refuse)?);
     let hash_kv = store
         .map_err(|error| backup::file_failure(file, error))?
         .view()

@@ -57,7 +57,6 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
             torn.file, torn.offset
         ));
     }
-    // Load etcd's database into memory, and add nothing (0) to its revision.
     let store = restore::read(&source.database);
     let mut store = store.map_err(|error| ImportError::database(&source.path, error))?;
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -56,12 +56,10 @@ pub(crate) fn command_text(request: &Command) -> String {
         Command::MemberUpdate(request) => {
             format!("member update id={:x} peers={:?}", request.id, request.peer_ur_ls)
         }
-        Command::MemberPublish(published) => {
-            let id = published.id;
-            let name = &published.name;
-            let clients = &published.client_ur_ls;
-            format!("member publish id={id:x} name={name:?} clients={clients:?}")
-        }
+        Command::MemberPublish(published) => format!(
+            "member publish id={:x} name={:?} clients={:?}",
+            published.id, published.name, published.client_ur_ls
+        ),
         Command::V2(request) => v2_text(request),
         Command::V2Expiry(request) => {
             format!("v2 expiry cutoff={} nodes_max={}", request.cutoff, request.nodes_max)

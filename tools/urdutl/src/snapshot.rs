@@ -10,7 +10,7 @@ use urd_formats::etcd::{EtcdFileError, restore};
 use urd_start::new_member::{NewMember, NewMemberError};
 use urd_tools::size::show_size;
 
-use crate::backup::{self, file_failure};
+use crate::backup::{self, MissingLog, file_failure};
 use crate::failure::{Failure, complain};
 use crate::output::{Format, Row};
 use crate::target::NewMemberArgs;
@@ -69,8 +69,7 @@ pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Re
 /// `urdutl snapshot status`: prints a backup's hash, revision and size. Then verifies the SHA-256 at its end, if it has one.
 fn print_status(args: &StatusArgs, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let to_failure = |error| file_failure(&args.file, error);
-    // `false` refuses a checkpoint without its log.
-    let database = backup::open(&args.file, false)?;
+    let database = backup::open(&args.file, MissingLog::Refuse)?;
     let status = DatabaseStatus::of(&database).map_err(to_failure)?;
     let mut row = status_row(&status)?;
     if args.history {
@@ -133,7 +132,11 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let target = args.target.resolve()?;
     let data_dir = target.data_dir.display().to_string();
     let to_failure = |error| file_failure(&args.file, error);
-    let database = backup::open(&args.file, args.skip_hash_check)?;
+    let missing_log = match args.skip_hash_check {
+        true => MissingLog::Warn,
+        false => MissingLog::Refuse,
+    };
+    let database = backup::open(&args.file, missing_log)?;
     let checks_hash = !args.skip_hash_check;
     if checks_hash && !has_hash(&database) {
         return Err(to_failure(EtcdFileError::NoHash));
@@ -152,10 +155,8 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let mut store = store?;
     // If the backup records a timeline, the restored data get a new one that branches from it.
     history::restore(&database, &mut store).map_err(to_failure)?;
-    let view = store.view();
-    let revision = view.revision();
-    let keys = view.live_keys();
-    drop(view);
+    let revision = store.view().revision();
+    let keys = store.view().live_keys();
     member.finish(store)?;
     Ok(writeln!(out, "restored revision {revision} with {keys} keys to {data_dir}")?)
 }
