@@ -159,7 +159,7 @@ pub(crate) async fn leave_silent_members(channel: Weak<Channel>) {
     loop {
         Timer::new(SILENCE_MAX / 8).await;
         let Some(channel) = channel.upgrade() else { return };
-        let (_, received_bytes) = channel.traffic();
+        let received_bytes = channel.bytes_received();
         if received_bytes != received_bytes_before || !channel.awaits_response() {
             silent_since = None;
         }

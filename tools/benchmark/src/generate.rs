@@ -1,6 +1,7 @@
 //! Keys, values and random numbers. They depend only on the seed and on the number of a request.
 
 use bytes::Bytes;
+use prost::encoding::{encode_varint, encoded_len_varint};
 
 const VARINT_BYTES_MAX: usize = 10;
 
@@ -31,16 +32,10 @@ pub(crate) fn random_letters(seed: u64, size: u32) -> Bytes {
 /// Encodes `value`, which must fit in an `i64`, as a zigzag varint. Returns the zero-padded bytes and the varint's length.
 pub(crate) fn varint(value: u64) -> ([u8; VARINT_BYTES_MAX], usize) {
     let mut bytes = [0; VARINT_BYTES_MAX];
-    // Zigzag encoding doubles a number that is not negative. Each byte then takes 7 bits, and its top bit means "more".
-    let mut rest = value << 1;
-    let mut length = 0;
-    while rest >= 0x80 {
-        bytes[length] = rest as u8 | 0x80;
-        rest >>= 7;
-        length += 1;
-    }
-    bytes[length] = rest as u8;
-    (bytes, length + 1)
+    // Zigzag encoding doubles a number that is not negative.
+    let zigzag = value << 1;
+    encode_varint(zigzag, &mut bytes.as_mut_slice());
+    (bytes, encoded_len_varint(zigzag))
 }
 
 /// Number `nth` of the random sequence of `seed` (SplitMix64).

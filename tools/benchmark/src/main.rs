@@ -62,11 +62,7 @@ fn main() -> ExitCode {
         }
     };
     match benchmark(&cli, endpoints, scenario, html_report) {
-        Ok((0, _)) => ExitCode::SUCCESS,
-        Ok((errors, requests)) => {
-            complain(&format!("{errors} errors; {requests} requests were answered OK"));
-            ExitCode::FAILURE
-        }
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             complain(&error);
             ExitCode::FAILURE
@@ -74,13 +70,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the workload and prints its report. Returns the numbers of errors and of successful requests.
+/// Runs the workload and prints its report. Fails afterwards if the report has errors.
 fn benchmark(
     cli: &Cli,
     endpoints: Vec<Endpoint>,
     scenario: Arc<dyn Scenario>,
     html_report: Option<HtmlReport>,
-) -> Result<(u64, u64), String> {
+) -> Result<(), String> {
     let endpoints = log_in(cli, endpoints)?;
     // Choose the endpoints to connect to at the start, and those to which lost connections may move.
     let (endpoints, failover_endpoints) =
@@ -98,15 +94,17 @@ fn benchmark(
         };
     let finished = run::run(cli, &endpoints, &failover_endpoints, scenario)?;
     let report = &finished.report;
-    let counts = (report.errors, report.requests);
+    let verdict = match report.errors {
+        0 => Ok(()),
+        errors => Err(format!("{errors} errors; {} requests were answered OK", report.requests)),
+    };
     print(&match cli.common.output {
         ReportFormat::Json => {
             serde_json::to_string_pretty(report).map_err(|error| error.to_string())? + "\n"
         }
         ReportFormat::Text => {
-            let precise = cli.common.precise;
-            let sample = cli.common.sample;
-            text::TextReport { report, precise, sample }.to_string()
+            text::TextReport { report, precise: cli.common.precise, sample: cli.common.sample }
+                .to_string()
         }
     })?;
     html_report.map_or(Ok(()), |html_report| html_report.write(finished))?;
@@ -115,7 +113,7 @@ fn benchmark(
     {
         print_hash_kv(cli, &endpoints[0])?;
     }
-    Ok(counts)
+    verdict
 }
 
 /// Logs in, so that requests to all endpoints use the user's token.

@@ -1,6 +1,6 @@
 //! The results of a thread's requests.
 
-use crate::report::timeline::Latencies;
+use crate::report::timeline::{Latencies, add_counts};
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -70,6 +70,12 @@ impl LoadMeasurements {
         *self.counters.entry(counter).or_default() += amount;
     }
 
+    /// Keeps the highest `value` in a counter. Only one thread may do that, as the counters of all threads are summed up.
+    pub(crate) fn raise_counter_to(&mut self, counter: &'static str, value: u64) {
+        let peak = self.counters.entry(counter).or_default();
+        *peak = value.max(*peak);
+    }
+
     /// Records a successful response at `now_ns` to a request that was due at `due_ns`. Both count from the start of the run.
     pub(crate) fn record_response(&mut self, now_ns: u64, due_ns: u64, message_bytes: u64) {
         let latency_ns = now_ns.saturating_sub(due_ns);
@@ -114,12 +120,8 @@ impl LoadMeasurements {
         self.histogram
             .add(&other.histogram)
             .expect("invariant: all histograms here have the same bounds");
-        for (error, count) in other.error_counts {
-            *self.error_counts.entry(error).or_default() += count;
-        }
-        for (error, count) in other.tolerated_error_counts {
-            *self.tolerated_error_counts.entry(error).or_default() += count;
-        }
+        add_counts(&mut self.error_counts, &other.error_counts);
+        add_counts(&mut self.tolerated_error_counts, &other.tolerated_error_counts);
         self.message_bytes += other.message_bytes;
         self.bytes_sent += other.bytes_sent;
         self.bytes_received += other.bytes_received;
@@ -133,9 +135,7 @@ impl LoadMeasurements {
         for (name, kind) in other.kinds {
             self.kind_mut(name).merge(&kind);
         }
-        for (name, count) in other.counters {
-            self.add_to_counter(name, count);
-        }
+        add_counts(&mut self.counters, &other.counters);
         // Only threads of a run with `--report` have latencies over time. If one side has none, keep the other's.
         match (&mut self.latencies_over_time, other.latencies_over_time) {
             (Some(latencies), Some(other)) => latencies.merge(other),

@@ -5,13 +5,12 @@
 
 use crate::cli::Cli;
 use crate::failover::FailoverPlan;
-use crate::generate::even_share;
 use crate::record::LoadMeasurements;
 use crate::report::timeline::Latencies;
 use crate::scenarios::Scenario;
 use crate::scenarios::thread::{Method, ScenarioThread, ThreadPlan};
 use crate::schedule::Schedule;
-use crate::start::{ConnectionPlan, RunStart, StartBarrier, executor, process_cpu_time};
+use crate::start::{RunStart, StartBarrier, executor, process_cpu_time};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -42,37 +41,29 @@ pub(crate) fn run(
         false => None,
     };
     let thread_count = connections.len();
-    let conns = cli.common.conns as usize;
-    let start_barrier = Arc::new(StartBarrier::new(thread_count));
-    let job_of_thread = |(thread_index, connections)| {
+    let plan_thread = |(thread_index, connections)| {
         let mut measurements = LoadMeasurements::new();
         if cli.common.page.report.is_some() {
             measurements.latencies_over_time = Some(Latencies::new());
         }
-        let plan = ThreadPlan {
+        ThreadPlan {
             thread_index,
             thread_count,
-            conns,
+            conns: cli.common.conns as usize,
+            clients: cli.common.clients as usize,
             connections,
             first_endpoint: endpoints[0].clone(),
             failover: failover.clone(),
             measurements,
-        };
-        let scenario = scenario.clone();
-        let schedule = schedule.clone();
-        let start_barrier = start_barrier.clone();
-        move || {
-            let executor = executor().inspect_err(|_| start_barrier.cancel_run())?;
-            executor.run(run_scenario(plan, scenario, schedule, &start_barrier))
         }
     };
-    let jobs = connections.into_iter().enumerate().map(job_of_thread).collect();
+    let plans = connections.into_iter().enumerate().map(plan_thread).collect();
 
     let progress_schedule = schedule.clone();
     let progress = ProgressLine::start(move || {
         (progress_schedule.progress(), progress_schedule.started_requests())
     });
-    let outcome = run_on_threads(jobs, &start_barrier);
+    let outcome = run_on_threads(plans, &scenario, &schedule);
     drop(progress);
     let cpu_time_at_end = process_cpu_time();
     let (mut measurements, run_start) = outcome?;
@@ -91,44 +82,42 @@ pub(crate) fn run(
     Ok(FinishedRun { report, latencies, started_at: schedule.start_time() })
 }
 
-/// Runs each load-generating job on a separate thread. Returns their merged measurements and the start of the run.
+/// Runs the scenario on a thread for each of `plans`. Returns their merged measurements and the start of the run.
 fn run_on_threads(
-    jobs: Vec<impl FnOnce() -> Result<Option<LoadMeasurements>, String> + Send + 'static>,
-    start_barrier: &StartBarrier,
+    plans: Vec<ThreadPlan>,
+    scenario: &Arc<dyn Scenario>,
+    schedule: &Arc<Schedule>,
 ) -> Result<(LoadMeasurements, RunStart), String> {
-    let handles: Vec<_> = jobs.into_iter().map(thread::spawn).collect();
+    let start_barrier = Arc::new(StartBarrier::new(plans.len()));
+    let run_thread = |plan| {
+        let executor = executor().inspect_err(|_| start_barrier.cancel_run())?;
+        executor.run(run_scenario(plan, scenario.clone(), schedule.clone(), &start_barrier))
+    };
+    let outcomes: Vec<_> = thread::scope(|scope| {
+        let handles: Vec<_> =
+            plans.into_iter().map(|plan| scope.spawn(move || run_thread(plan))).collect();
+        handles.into_iter().map(|handle| handle.join()).collect()
+    });
     let mut measurements = LoadMeasurements::new();
-    let mut first_error = None;
-    for handle in handles {
-        let joined = handle.join().unwrap_or_else(|_| Err("a load thread panicked".into()));
-        match joined {
-            Ok(Some(thread_measurements)) => measurements.merge(thread_measurements),
-            // This thread did not start because another one has failed.
-            Ok(None) => {}
-            Err(error) => first_error = first_error.or(Some(error)),
-        }
+    for outcome in outcomes {
+        measurements.merge(outcome.map_err(|_| "a load thread panicked")??);
     }
-    match (first_error, start_barrier.run_start.get()) {
-        (Some(error), _) => Err(error),
-        (None, None) => Err("the load threads did not start".into()),
-        (None, Some(run_start)) => Ok((measurements, *run_start)),
-    }
+    let run_start = start_barrier.run_start.get().ok_or("the load threads did not start")?;
+    Ok((measurements, *run_start))
 }
 
-/// The connections of each thread. Client *k* uses connection *k* modulo the number of connections. Connections are
-/// distributed round-robin over the endpoints and over the threads.
-fn plan_connections(cli: &Cli, endpoints: &[Endpoint]) -> Result<Vec<Vec<ConnectionPlan>>, String> {
+/// The servers of each thread's connections. Connections are distributed round-robin over the endpoints and over the threads.
+fn plan_connections(cli: &Cli, endpoints: &[Endpoint]) -> Result<Vec<Vec<Dial>>, String> {
     let conns = cli.common.conns as usize;
     let threads = conns.min(cli.common.threads as usize);
     let dials = endpoints.iter().map(|endpoint| resolve_dial(cli, endpoint));
     let dials: Vec<Dial> = dials.collect::<Result<_, String>>()?;
-    let mut plans_by_thread = vec![Vec::new(); threads];
+    let mut dials_by_thread = vec![Vec::new(); threads];
     for conn in 0..conns {
         let dial = dials[conn % dials.len()].clone();
-        let clients = even_share(cli.common.clients.into(), conns as u64, conn as u64) as usize;
-        plans_by_thread[conn % threads].push(ConnectionPlan { dial, clients });
+        dials_by_thread[conn % threads].push(dial);
     }
-    Ok(plans_by_thread)
+    Ok(dials_by_thread)
 }
 
 /// Resolves the address of `endpoint`, and returns it with the settings for connecting to it.
@@ -160,13 +149,13 @@ fn plan_failover(cli: &Cli, endpoints: &[Endpoint]) -> Result<FailoverPlan, Stri
     }
 }
 
-/// Runs one thread's part of a scenario. `None` if another thread could not start.
+/// Runs one thread's part of a scenario. The measurements are empty if another thread could not start.
 async fn run_scenario(
     plan: ThreadPlan,
     scenario: Arc<dyn Scenario>,
     schedule: Arc<Schedule>,
     start_barrier: &Arc<StartBarrier>,
-) -> Result<Option<LoadMeasurements>, String> {
+) -> Result<LoadMeasurements, String> {
     let thread = ScenarioThread::open(plan, schedule, start_barrier.clone());
     let thread = thread.await.inspect_err(|_| start_barrier.cancel_run())?;
     // The scenario's future runs inside `run_and_measure`, which handles a failed start and collects the results.

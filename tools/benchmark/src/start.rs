@@ -13,13 +13,6 @@ use crate::schedule::Schedule;
 /// Maximum number of connections that a thread opens at the same time, so that the server's listen backlog does not overflow.
 const CONNECTING_MAX: usize = 64;
 
-/// A connection and its number of clients.
-#[derive(Clone, Debug)]
-pub(crate) struct ConnectionPlan {
-    pub(crate) dial: Dial,
-    pub(crate) clients: usize,
-}
-
 /// A barrier at which the load threads wait, so that all start at the same time.
 pub(crate) struct StartBarrier {
     barrier: Barrier,
@@ -71,33 +64,20 @@ pub(crate) fn executor() -> Result<Executor, String> {
     Executor::new().map_err(|error| error.to_string())
 }
 
-/// Opens a connection to a server for each of `plans`, up to `CONNECTING_MAX` at a time.
+/// Opens a connection to a server for each of `dials`, up to `CONNECTING_MAX` at a time.
 pub(crate) async fn connect_all<T: 'static, F>(
-    plans: &[ConnectionPlan],
+    dials: &[Dial],
     connect: impl Fn(Dial) -> F,
 ) -> Result<Vec<T>, String>
 where
     F: Future<Output = Result<T, String>> + 'static,
 {
-    let mut connected = Vec::with_capacity(plans.len());
-    for chunk in plans.chunks(CONNECTING_MAX) {
-        let tasks = chunk.iter().map(|plan| runtime::spawn_local(connect(plan.dial.clone())));
+    let mut connected = Vec::with_capacity(dials.len());
+    for chunk in dials.chunks(CONNECTING_MAX) {
+        let tasks = chunk.iter().map(|dial| runtime::spawn_local(connect(dial.clone())));
         connected.extend(try_join(tasks).await?);
     }
     Ok(connected)
-}
-
-/// Orders clients so that consecutive ones use different connections. `client_counts` has the number of clients of each
-/// connection. Returns each client's index among those of its connection, and the index of that connection.
-pub(crate) fn round_robin(
-    client_counts: impl Iterator<Item = usize> + Clone,
-) -> impl Iterator<Item = (usize, usize)> {
-    let rounds = client_counts.clone().max().unwrap_or(0);
-    (0..rounds).flat_map(move |round| {
-        let connections =
-            client_counts.clone().enumerate().filter(move |(_, count)| round < *count);
-        connections.map(move |(connection_index, _)| (round, connection_index))
-    })
 }
 
 /// Starts all tasks, then waits for each in turn. The first error cancels the rest.

@@ -68,24 +68,18 @@ impl TextReport<'_> {
         let fastest_ns = self.report.latency.fastest;
         let slowest_ns = self.report.latency.slowest;
         let row_width_ns = (slowest_ns - fastest_ns) as f64 / HISTOGRAM_ROWS as f64;
-        // Each row has an upper bound, and the number of latencies above the previous row's bound up to this one.
-        let mut rows = [(0.0, 0); HISTOGRAM_ROWS + 1];
-        for (nth, (bound_ns, _)) in rows.iter_mut().enumerate() {
-            *bound_ns = fastest_ns as f64 + row_width_ns * nth as f64;
-        }
+        // Each row counts the latencies above the previous row's bound, up to its own.
+        let bound_ns = |row: usize| fastest_ns as f64 + row_width_ns * row as f64;
+        let mut counts = [0; HISTOGRAM_ROWS + 1];
         for &(latency_ns, count) in &self.report.histogram {
-            let row_index = rows
-                .iter()
-                .take(HISTOGRAM_ROWS)
-                .filter(|(bound_ns, _)| *bound_ns < latency_ns as f64)
-                .count();
-            rows[row_index].1 += count;
+            let row = (0..HISTOGRAM_ROWS).find(|&row| latency_ns as f64 <= bound_ns(row));
+            counts[row.unwrap_or(HISTOGRAM_ROWS)] += count;
         }
-        let count_max = rows.iter().map(|&(_, count)| count).max().unwrap_or(0).max(1);
+        let count_max = counts.into_iter().fold(1, u64::max);
         writeln!(f, "\nResponse time histogram:")?;
-        for (bound_ns, count) in rows {
+        for (row, count) in counts.into_iter().enumerate() {
             let bar = "∎".repeat((count * BAR_WIDTH / count_max) as usize);
-            writeln!(f, "  {} [{count}]\t|{bar}", self.format_ns_as_seconds(bound_ns))?;
+            writeln!(f, "  {} [{count}]\t|{bar}", self.format_ns_as_seconds(bound_ns(row)))?;
         }
         Ok(())
     }
@@ -106,15 +100,13 @@ impl TextReport<'_> {
         writeln!(f, "\nThroughput over time:")?;
         writeln!(f, "  second  requests/s  average ms  slowest ms  errors")?;
         for row in &self.report.over_time {
-            let average_ns = row.average_ns as f64;
-            let slowest_ns = row.slowest_ns as f64;
             writeln!(
                 f,
                 "  {:6}  {:10}  {:10.3}  {:10.3}  {:6}",
                 row.second,
                 row.requests,
-                average_ns / MILLISECOND_NS,
-                slowest_ns / MILLISECOND_NS,
+                row.average_ns as f64 / MILLISECOND_NS,
+                row.slowest_ns as f64 / MILLISECOND_NS,
                 row.errors
             )?;
         }

@@ -10,11 +10,11 @@
 //!
 //! Certificates are valid for a year, CAs for ten. Keys are on the curve P-256. Only their owner may read them.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use urd_base::files;
 use urd_client::tls::Settings;
 use urd_client::tls::authority::{Authority, CertificateRequest, Issued};
 
@@ -80,9 +80,7 @@ impl Certificates {
     /// Writes `NAME.crt`, and `NAME.key`, which only its owner may read.
     fn write(&self, name: &str, certificate: &str, key: &str) -> io::Result<()> {
         fs::write(self.certificate_path(name), certificate)?;
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        options.open(self.key_path(name))?.write_all(key.as_bytes())
+        files::create_private(&self.key_path(name))?.write_all(key.as_bytes())
     }
 
     fn certificate_path(&self, name: &str) -> PathBuf {

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use urd_client::connect::Connector;
 use urd_client::http1::{HttpAgent, HttpCause, HttpLimits, Route};
 pub use urd_client::http1::{HttpAnswer, HttpClientError, HttpRequest, Timeouts};
@@ -13,6 +14,19 @@ use crate::tls::{ClientTls, first_cause};
 /// Timeouts of `get`, which serves auxiliary requests such as `/health` and `/metrics`.
 const GET_TIMEOUTS: Timeouts =
     Timeouts { connect: Duration::from_secs(2), response: Duration::from_secs(5) };
+
+/// All of ASCII except the unreserved characters of URLs.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED
+    .remove(b'/')
+    .remove(b'$')
+    .remove(b'&')
+    .remove(b'+')
+    .remove(b',')
+    .remove(b':')
+    .remove(b';')
+    .remove(b'=')
+    .remove(b'@');
 
 /// `GET path` at an endpoint with or without a scheme.
 pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<HttpAnswer, HttpClientError> {
@@ -50,27 +64,14 @@ pub fn send(
 
 /// Percent-encodes the path of a URL. Slashes are kept.
 pub fn escape_path(path: &str) -> String {
-    percent_encode(path, |byte| b"-_.~/$&+,:;=@".contains(&byte))
+    utf8_percent_encode(path, ESCAPED_IN_PATH).to_string()
 }
 
 /// URL-encodes pairs of names and values, for a query string or a form body.
 pub fn form(pairs: &[(&str, String)]) -> String {
-    let encode =
-        |text: &str| percent_encode(text, |byte| b"-_.~ ".contains(&byte)).replace(' ', "+");
+    let encode = |text: &str| utf8_percent_encode(text, ESCAPED).to_string().replace("%20", "+");
     let pairs = pairs.iter().map(|(name, value)| format!("{}={}", encode(name), encode(value)));
     pairs.collect::<Vec<_>>().join("&")
-}
-
-/// Percent-encodes all bytes of `text` except ASCII letters, digits, and those for which `is_kept` is true.
-fn percent_encode(text: &str, is_kept: impl Fn(u8) -> bool) -> String {
-    let encode_byte = |byte: u8| {
-        if byte.is_ascii_alphanumeric() || is_kept(byte) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    text.bytes().map(encode_byte).collect()
 }
 
 #[cfg(test)]

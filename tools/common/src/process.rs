@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::process::{ChildStderr, ChildStdin, ChildStdout, Command, ExitStatus};
-use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::sync::Once;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
+use urd_base::mutex::Mutex;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Shells expect this exit code, plus the signal's number, of a program that a signal ended.
@@ -18,10 +19,6 @@ const SIGNAL_EXIT_CODE_BASE: i32 = 128;
 
 static CHILD_PIDS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 static SIGNAL_THREAD: Once = Once::new();
-
-fn lock_child_pids() -> MutexGuard<'static, BTreeSet<i32>> {
-    CHILD_PIDS.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A child process. It is killed when the `Child` is dropped, and when a signal interrupts the parent.
 #[derive(Debug)]
@@ -42,16 +39,20 @@ impl Child {
         // The first child starts the thread that kills all children when a signal interrupts this process.
         SIGNAL_THREAD.call_once(kill_all_when_interrupted);
         // Hold the lock until the child is registered, so that the thread that kills all children on a signal cannot miss it.
-        let mut child_pids = lock_child_pids();
+        let mut child_pids = CHILD_PIDS.lock();
         let mut child = command.spawn().map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", command.get_program().display()))
         })?;
         let pid = Pid::from_child(&child);
         child_pids.insert(pid.as_raw_nonzero().get());
-        let stdin = child.stdin.take();
-        let stdout = child.stdout.take();
-        let stderr = child.stderr.take();
-        Ok(Child { stdin, stdout, stderr, child, pid, has_ended: false })
+        Ok(Child {
+            stdin: child.stdin.take(),
+            stdout: child.stdout.take(),
+            stderr: child.stderr.take(),
+            child,
+            pid,
+            has_ended: false,
+        })
     }
 
     pub fn pid(&self) -> Pid {
@@ -64,7 +65,7 @@ impl Child {
         if status.is_some() {
             // The kernel may now give the pid to another process, which must not get this child's signals.
             self.has_ended = true;
-            lock_child_pids().remove(&self.pid.as_raw_nonzero().get());
+            CHILD_PIDS.lock().remove(&self.pid.as_raw_nonzero().get());
         }
         Ok(status)
     }
@@ -95,7 +96,7 @@ impl Drop for Child {
         // Errors are ignored: `kill` and `wait` fail only if the process has already ended.
         self.child.kill().ok();
         self.child.wait().ok();
-        lock_child_pids().remove(&self.pid.as_raw_nonzero().get());
+        CHILD_PIDS.lock().remove(&self.pid.as_raw_nonzero().get());
     }
 }
 
@@ -105,7 +106,7 @@ fn kill_all_when_interrupted() {
     thread::spawn(move || {
         if let Some(signal) = signals.forever().next() {
             // Hold the lock on the set of children until this process exits, so that no further child starts.
-            let child_pids = lock_child_pids();
+            let child_pids = CHILD_PIDS.lock();
             for pid in child_pids.iter().copied().filter_map(Pid::from_raw) {
                 kill_process(pid, Signal::KILL).ok();
             }

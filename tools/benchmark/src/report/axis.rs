@@ -135,13 +135,12 @@ impl HorizontalAxis {
                     1.0, 2.0, 5.0, 10.0, 15.0, 30.0, 60.0, 120.0, 300.0, 600.0, 900.0, 1800.0,
                     3600.0,
                 ];
-                let step = STEP_SECONDS
+                let clock_step = STEP_SECONDS
                     .into_iter()
                     .find(|step| end_seconds / step < TICK_INTERVALS_MAX + 1.0);
-                let step = if end_seconds < 1.0 {
-                    round_step(end_seconds)
-                } else {
-                    step.unwrap_or(round_step(end_seconds))
+                let step = match clock_step {
+                    Some(step) if end_seconds >= 1.0 => step,
+                    _ => round_step(end_seconds),
                 };
                 let ticks = (0..=(end_seconds / step) as usize).map(|nth| nth as f64 * step);
                 ticks

@@ -193,13 +193,11 @@ fn render_latencies_over_time(runs: &[&ReportedRun]) -> String {
     let plots = plots.map(|(series, run)| {
         let title =
             if runs.len() > 1 { format!("Latency of {}", run.name) } else { "Latency".into() };
-        let subtitle = "over time".into();
-        let x_axis = HorizontalAxis::Seconds(end_seconds);
         Plot {
             title,
-            subtitle,
+            subtitle: "over time".into(),
             y_axis: axis,
-            x_axis,
+            x_axis: HorizontalAxis::Seconds(end_seconds),
             series,
             error_dots: Vec::new(),
             has_legend: true,
@@ -219,13 +217,17 @@ fn render_row(plots: Vec<String>) -> String {
 
 /// Renders the plot of latency by percentile, with the table of key figures beside it.
 fn render_percentiles_and_figures(runs: &[&ReportedRun]) -> String {
-    // For each run: its index, its name, the path to its curve in the embedded JSON, and the curve.
-    let curves: Vec<(usize, String, String, &Curve)> = runs
+    let curves: Vec<RunCurve<'_>> = runs
         .iter()
         .enumerate()
-        .map(|(nth, run)| (nth, run.name.clone(), "curve".to_owned(), &run.curve))
+        .map(|(nth, run)| RunCurve {
+            run_index: nth,
+            name: run.name.clone(),
+            json_path: "curve".to_owned(),
+            curve: &run.curve,
+        })
         .collect();
-    let axis = latency_axis(curves.iter().map(|(.., curve)| *curve));
+    let axis = latency_axis(runs.iter().map(|run| &run.curve));
     let mut blocks = vec![render_figures(runs)];
     if runs.iter().any(|run| !run.curve.is_empty()) {
         let plot = percentile_plot("Latency", "by percentile", axis, curves);
@@ -239,17 +241,20 @@ fn latency_axis<'a>(curves: impl Iterator<Item = &'a Curve> + Clone) -> Axis {
     Axis::logarithmic(Unit::Nanoseconds, values)
 }
 
-/// A plot of latency by percentile. Each of `curves` has its run's index, its name, the path to it in the embedded JSON, and
-/// `POINTS_PER_NINE` latencies for each nine of the percentile (90, 99, 99.9 %).
-fn percentile_plot(
-    title: &str,
-    subtitle: &str,
-    axis: Axis,
-    curves: Vec<(usize, String, String, &Curve)>,
-) -> Plot {
-    let points_max = curves.iter().map(|(.., curve)| curve.len()).max().unwrap_or(0);
+/// One run's line in a plot of latency by percentile.
+struct RunCurve<'a> {
+    run_index: usize,
+    name: String,
+    /// The path to `curve` in the page's embedded JSON.
+    json_path: String,
+    curve: &'a Curve,
+}
+
+/// A plot of latency by percentile. Each curve has `POINTS_PER_NINE` latencies for each nine of the percentile (90, 99, 99.9 %).
+fn percentile_plot(title: &str, subtitle: &str, axis: Axis, curves: Vec<RunCurve<'_>>) -> Plot {
+    let points_max = curves.iter().map(|line| line.curve.len()).max().unwrap_or(0);
     let nines = (points_max.saturating_sub(1) / POINTS_PER_NINE).max(1);
-    let series = curves.into_iter().map(|(run_index, name, json_path, curve)| {
+    let series = curves.into_iter().map(|RunCurve { run_index, name, json_path, curve }| {
         let x_of_point = |nth: usize| nth as f64 / (nines * POINTS_PER_NINE) as f64;
         let points = curve.iter().enumerate();
         let mut points: Vec<_> =
@@ -414,8 +419,12 @@ fn render_request_kinds(runs: &[&ReportedRun]) -> String {
             };
             let kind = &run.report.kinds[kind_index];
             if let Some(curve) = run.kind_curves.get(kind_index) {
-                // The third element is the path to the curve in the page's embedded JSON.
-                curves.push((nth, run.name.clone(), format!("kind_curves.{kind_index}"), curve));
+                curves.push(RunCurve {
+                    run_index: nth,
+                    name: run.name.clone(),
+                    json_path: format!("kind_curves.{kind_index}"),
+                    curve,
+                });
             }
             let errors =
                 if kind.errors > 0 { format!(", {} failed", kind.errors) } else { String::new() };

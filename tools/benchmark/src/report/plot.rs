@@ -65,7 +65,6 @@ pub(super) struct Plot {
 impl Plot {
     /// Renders the plot as a `<figure>`: an SVG drawing of grid, lines and error dots, with the ticks' labels as HTML around it.
     pub(super) fn to_html(&self) -> String {
-        let mut drawing = String::new();
         let mut labels = String::new();
         let mut grid = String::new();
         // The style sheet puts `<b>` labels left of the plot, and `<i>` labels below it. SVG's y counts from the top.
@@ -77,10 +76,9 @@ impl Plot {
         for (position, label) in self.x_axis.ticks() {
             labels += &format!("<i style=\"left:{:.1}%\">{label}</i>", position * 100.0);
         }
-        drawing += &format!("<path class=\"grid\" d=\"{grid}\"/>");
+        let mut drawing = format!("<path class=\"grid\" d=\"{grid}\"/>");
         for series in &self.series {
-            let run_index = series.run_index;
-            let shade = series.shade;
+            let Series { run_index, shade, .. } = series;
             let line = series.svg_path(&self.y_axis);
             let thin_class = if series.points.len() > THICK_LINE_POINTS_MAX { " many" } else { "" };
             let class = format_args!("run{run_index} shade{shade}{thin_class}");

@@ -18,31 +18,26 @@ pub(crate) struct Latencies {
 }
 
 /// A histogram: the count of each latency, in nanoseconds rounded to 1 %.
-#[derive(Clone, Debug, Default)]
-struct LatencyCounts {
-    counts_by_latency_ns: BTreeMap<u64, u64>,
+type LatencyCounts = BTreeMap<u64, u64>;
+
+/// Adds each count in `other` to the count of the same key in `sums`.
+pub(crate) fn add_counts<K: Ord + Clone>(sums: &mut BTreeMap<K, u64>, other: &BTreeMap<K, u64>) {
+    for (key, count) in other {
+        *sums.entry(key.clone()).or_default() += count;
+    }
 }
 
-impl LatencyCounts {
-    /// Adds the count of each latency in `other`.
-    fn merge_counts(&mut self, other: &LatencyCounts) {
-        for (&latency_ns, count) in &other.counts_by_latency_ns {
-            *self.counts_by_latency_ns.entry(latency_ns).or_default() += count;
+/// The lowest latency in nanoseconds at or below which `fraction` of the counted latencies lie. `None` if there are none.
+fn quantile(counts: &LatencyCounts, fraction: f64) -> Option<u64> {
+    let rank = (counts.values().sum::<u64>() as f64 * fraction).ceil() as u64;
+    let mut cumulative_count = 0;
+    for (&latency_ns, count) in counts {
+        cumulative_count += count;
+        if cumulative_count >= rank {
+            return Some(latency_ns);
         }
     }
-
-    /// The lowest latency in nanoseconds at or below which the fraction `quantile` of the counted latencies lies. `None` if
-    /// empty.
-    fn quantile(&self, quantile: f64) -> Option<u64> {
-        let rank =
-            (self.counts_by_latency_ns.values().sum::<u64>() as f64 * quantile).ceil() as u64;
-        let mut cumulative_count = 0;
-        let mut reached = self.counts_by_latency_ns.iter().filter(|(_, count)| {
-            cumulative_count += *count;
-            cumulative_count >= rank
-        });
-        reached.next().map(|(&latency_ns, _)| latency_ns)
-    }
+    None
 }
 
 /// Keeps the seven highest bits of `number`, and sets the lower bits to the middle of their range.
@@ -65,10 +60,7 @@ impl Latencies {
         if interval_index >= self.histograms.len() {
             self.histograms.resize(interval_index + 1, LatencyCounts::default());
         }
-        *self.histograms[interval_index]
-            .counts_by_latency_ns
-            .entry(round_to_seven_bits(latency_ns))
-            .or_default() += 1;
+        *self.histograms[interval_index].entry(round_to_seven_bits(latency_ns)).or_default() += 1;
     }
 
     /// Doubles the length of the intervals, by merging the histograms in pairs.
@@ -77,7 +69,7 @@ impl Latencies {
         let merged = self.histograms.chunks(2).map(|pair| {
             let mut sum = pair[0].clone();
             if let Some(later) = pair.get(1) {
-                sum.merge_counts(later);
+                add_counts(&mut sum, later);
             }
             sum
         });
@@ -95,7 +87,7 @@ impl Latencies {
         let length = self.histograms.len().max(other.histograms.len());
         self.histograms.resize(length, LatencyCounts::default());
         for (histogram, other) in self.histograms.iter_mut().zip(&other.histograms) {
-            histogram.merge_counts(other);
+            add_counts(histogram, other);
         }
     }
 }
@@ -139,15 +131,15 @@ impl Timeline {
             let rows = seconds.iter().skip(nth * interval).take(or_all_if_last(interval));
             let mut histogram = LatencyCounts::default();
             for other in histograms.iter().skip(nth).take(or_all_if_last(1)) {
-                histogram.merge_counts(other);
+                add_counts(&mut histogram, other);
             }
             let requests: u64 = rows.clone().map(|row| row.requests).sum();
             let (begin, end) = timeline.bounds_of_interval(nth, interval_count);
             let rate = requests as f64 / (end - begin).max(f64::EPSILON);
             timeline.rate.push((rate * 10.0).round() / 10.0);
             timeline.errors.push(rows.clone().map(|row| row.errors).sum());
-            timeline.p50.push(histogram.quantile(0.5));
-            timeline.p99.push(histogram.quantile(0.99));
+            timeline.p50.push(quantile(&histogram, 0.5));
+            timeline.p99.push(quantile(&histogram, 0.99));
             let slowest = if requests > 0 { rows.map(|row| row.slowest_ns).max() } else { None };
             timeline.slowest.push(slowest);
         }

@@ -164,8 +164,7 @@ impl Fairness {
                 wait_until_set(&this.listers_must_stop)
                     .or(this.list_in_loop(&channel, &lists))
                     .await;
-                let (_, received_bytes) = channel.traffic();
-                lists.borrow_mut().received_bytes += received_bytes;
+                lists.borrow_mut().received_bytes += channel.bytes_received();
             }));
         }
         for task in tasks {
@@ -214,18 +213,17 @@ impl Fairness {
     async fn record_peak_memory(self: Arc<Self>, thread: Rc<ScenarioThread>) {
         let Some(pid) = self.args.server_pid else { return };
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        let mut peak_bytes = [0_u64; 2];
         loop {
             let kib = process.and_then(|process| proc_number(process, "status", "VmRSS:").ok());
             let Some(bytes) = kib.map(|kib| kib << 10) else {
                 let error = format!("--server-pid={pid}: there is no such process");
                 return thread.record_error(KIND_PUT_BESIDE, error);
             };
-            let half_index = usize::from(self.listers_may_begin.load(Ordering::SeqCst));
-            let counter = ["server-bytes-alone", "server-bytes-beside"][half_index];
-            // Add only the growth of the peak memory, so that the counter's sum is the peak.
-            thread.add_to_counter(counter, bytes.saturating_sub(peak_bytes[half_index]));
-            peak_bytes[half_index] = peak_bytes[half_index].max(bytes);
+            let counter = match self.listers_may_begin.load(Ordering::SeqCst) {
+                true => "server-bytes-beside",
+                false => "server-bytes-alone",
+            };
+            thread.measurements.borrow_mut().raise_counter_to(counter, bytes);
             Timer::new(MEMORY_INTERVAL).await;
         }
     }

@@ -70,9 +70,7 @@ impl LeaseKeepalive {
     ) -> Result<ClientLeases, String> {
         let mut leases = Vec::new();
         for _ in 0..even_share(self.leases, self.clients, client.number) {
-            let begin = Instant::now();
             leases.push(grant_lease(thread, client, self.ttl).await?);
-            thread.record_latency("lease-grant", begin, Instant::now());
         }
         let channel = client.channel.clone();
         let stream = RefCell::new(Rc::new(open_keepalive_stream(&channel)));
@@ -88,20 +86,22 @@ impl LeaseKeepalive {
     }
 }
 
-/// Grants a lease and returns its id, which the server chooses.
+/// Grants a lease, records the latency, and returns its id, which the server chooses.
 pub(super) async fn grant_lease(
     thread: &ScenarioThread,
     client: &LoadClient,
     ttl_seconds: i64,
 ) -> Result<i64, String> {
+    let begin = Instant::now();
     let request = LeaseGrantRequest { ttl: ttl_seconds, id: 0 };
     let granted = thread.call(&client.channel, Method::LeaseGrant, &request).await;
     let (response, _): (LeaseGrantResponse, _) =
         granted.map_err(|error| format!("granting a lease: {error}"))?;
-    match response.error.is_empty() {
-        true => Ok(response.id),
-        false => Err(format!("granting a lease: {}", response.error)),
+    if !response.error.is_empty() {
+        return Err(format!("granting a lease: {}", response.error));
     }
+    thread.record_latency("lease-grant", begin, Instant::now());
+    Ok(response.id)
 }
 
 fn open_keepalive_stream(channel: &Channel) -> CallStream {

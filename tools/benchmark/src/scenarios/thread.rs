@@ -3,7 +3,7 @@
 use crate::failover::{self, FailoverPlan, MemberChooser};
 use crate::record::LoadMeasurements;
 use crate::schedule::{Schedule, ScheduledRequest};
-use crate::start::{ConnectionPlan, StartBarrier, connect_all, round_robin};
+use crate::start::{StartBarrier, connect_all};
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::Message;
@@ -62,7 +62,10 @@ pub(crate) struct ThreadPlan {
     pub(crate) thread_count: usize,
     /// The number of connections of all threads together.
     pub(crate) conns: usize,
-    pub(crate) connections: Vec<ConnectionPlan>,
+    /// The number of clients of all threads together.
+    pub(crate) clients: usize,
+    /// The server of each of this thread's connections.
+    pub(crate) connections: Vec<Dial>,
     pub(crate) first_endpoint: Endpoint,
     /// The settings for `--survive-failover`. `None`: failed requests are not repeated at another member.
     pub(crate) failover: Option<FailoverPlan>,
@@ -131,18 +134,16 @@ impl ScenarioThread {
         let failover = plan.failover.map(new_chooser);
         let channels = connect_all(&connections, |dial| connect(dial, failover.clone())).await?;
         let mut clients = Vec::new();
-        for (index_in_connection, connection_index) in
-            round_robin(connections.iter().map(|plan| plan.clients))
-        {
-            // The client's number in the whole run: connections are dealt round-robin to threads, and clients to connections.
-            let number = (thread_index
-                + connection_index * thread_count
-                + index_in_connection * conns) as u64;
-            clients.push(LoadClient {
-                index_in_thread: clients.len(),
-                number,
-                channel: channels[connection_index].clone(),
-            });
+        for number in 0..plan.clients {
+            // Clients are dealt round-robin to the run's connections, and connections to threads.
+            let connection = number % conns;
+            if connection % thread_count == thread_index {
+                clients.push(LoadClient {
+                    index_in_thread: clients.len(),
+                    number: number as u64,
+                    channel: channels[connection / thread_count].clone(),
+                });
+            }
         }
         Ok(Rc::new(ScenarioThread {
             index: thread_index,
@@ -154,17 +155,17 @@ impl ScenarioThread {
             start_state: Cell::new(StartState::Preparing),
             is_stopped: Cell::new(false),
             failover,
-            dials: connections.into_iter().map(|plan| plan.dial).collect(),
+            dials: connections,
             channels: RefCell::new(channels),
             clients,
         }))
     }
 
-    /// Runs this thread's part of a scenario and returns its results. `None` if another thread could not start.
+    /// Runs this thread's part of a scenario and returns its results. They are empty if another thread could not start.
     pub(crate) async fn run_and_measure(
         &self,
         scenario: impl Future<Output = Result<(), String>>,
-    ) -> Result<Option<LoadMeasurements>, String> {
+    ) -> Result<LoadMeasurements, String> {
         let outcome = scenario.await;
         match self.start_state.get() {
             StartState::Preparing => {
@@ -172,16 +173,15 @@ impl ScenarioThread {
                 self.start_barrier.cancel_run();
                 return Err(outcome.err().unwrap_or_else(|| "the load did not begin".into()));
             }
-            StartState::Cancelled => return Ok(None),
+            StartState::Cancelled => return Ok(LoadMeasurements::new()),
             StartState::Started => outcome?,
         }
         let mut measurements = self.measurements.replace(LoadMeasurements::new());
         for channel in self.channels.borrow().iter() {
-            let (sent_bytes, received_bytes) = channel.traffic();
-            measurements.bytes_sent += sent_bytes;
-            measurements.bytes_received += received_bytes;
+            measurements.bytes_sent += channel.bytes_sent();
+            measurements.bytes_received += channel.bytes_received();
         }
-        Ok(Some(measurements))
+        Ok(measurements)
     }
 
     /// Waits until all load threads have prepared their scenario, then starts the measured run. Fails if one of them has failed.

@@ -67,14 +67,13 @@ impl TxnMixed {
         let args = &self.args;
         if self.is_range(number) {
             let end = args.end.as_ref().or(args.end_key.as_ref());
-            let range = RangeRequest {
+            range_op(RangeRequest {
                 key: args.begin.clone().into(),
                 range_end: end.map_or(OPEN_BOUND.into(), |end| end.clone().into()),
                 limit: args.limit,
                 serializable: args.consistency == Consistency::Serializable,
                 ..RangeRequest::default()
-            };
-            range_op(range)
+            })
         } else {
             put_op(put(args.pairs.key(number), self.value.clone()))
         }

@@ -85,9 +85,11 @@ impl WatchLatency {
 
     /// The watchers to create on one stream. All watch the same key, so they share the counter of writes with the index 0.
     fn watcher_plans(&self) -> impl Iterator<Item = WatcherPlan> + use<> {
-        let key = self.key.clone();
-        let prev_kv = self.args.prevkv;
-        let request = WatchCreateRequest { key, prev_kv, ..WatchCreateRequest::default() };
+        let request = WatchCreateRequest {
+            key: self.key.clone(),
+            prev_kv: self.args.prevkv,
+            ..WatchCreateRequest::default()
+        };
         repeat_n(WatcherPlan { request, target: 0 }, self.args.watchers_per_stream as usize)
     }
 

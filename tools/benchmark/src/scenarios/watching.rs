@@ -241,13 +241,12 @@ impl WatchStream {
             let request =
                 WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
             let begin = Instant::now();
-            let watcher = Watcher {
+            self.watchers.borrow_mut().push(Watcher {
                 target: plan.target,
                 created_at: begin,
                 received_events: 0,
                 last_revision: 0,
-            };
-            self.watchers.borrow_mut().push(watcher);
+            });
             self.stream.send(&framed(&request));
             // Wait for the response that confirms this watcher. Events of earlier watchers may come first.
             let confirmation = async {

@@ -109,12 +109,17 @@ impl Channel {
 
     /// Whether a call other than a bidirectional stream is open.
     pub fn awaits_response(&self) -> bool {
-        self.shared.exchange.awaits_response()
+        self.shared.exchange.awaits_response.get()
     }
 
-    /// The total bytes that this channel has sent and received, in that order.
-    pub fn traffic(&self) -> (u64, u64) {
-        self.shared.exchange.traffic()
+    /// The bytes that this channel has sent over all its connections.
+    pub fn bytes_sent(&self) -> u64 {
+        self.shared.exchange.bytes_sent.get()
+    }
+
+    /// The bytes that this channel has received over all its connections.
+    pub fn bytes_received(&self) -> u64 {
+        self.shared.exchange.bytes_received.get()
     }
 
     /// Makes a unary call. `method_index` indexes the gRPC methods given to `Endpoint::dial`. `keep` decides whether the answer

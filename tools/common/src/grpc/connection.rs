@@ -248,10 +248,9 @@ impl<T> Connection<T> {
             self.send_window_bytes -= length;
             put_frame(&mut self.output, kind::DATA, flag::END_STREAM, stream, message);
         } else {
-            let bytes = message.into();
             self.blocked_requests.push_back(SendBuffer {
                 stream,
-                bytes,
+                bytes: message.into(),
                 sent_bytes: 0,
                 window_beyond_initial: 0,
                 ends_request: true,
@@ -310,16 +309,15 @@ impl<T> Connection<T> {
 
     /// Sends as many pending request bytes as the server's flow-control windows admit.
     fn send_buffered_requests(&mut self) {
-        let server_settings = &self.server_settings;
         let window = &mut self.send_window_bytes;
         let output = &mut self.output;
         // Keep a request until it is sent completely, unless its call has ended by a reset or an early response.
         self.blocked_requests.retain_mut(|buffer| {
             self.open_calls.contains_key(&buffer.stream)
-                && !buffer.put_data_frames(server_settings, window, output)
+                && !buffer.put_data_frames(&self.server_settings, window, output)
         });
         for buffer in self.bidirectional_buffers.values_mut() {
-            buffer.put_data_frames(server_settings, window, output);
+            buffer.put_data_frames(&self.server_settings, window, output);
         }
     }
 

@@ -87,8 +87,6 @@ impl Endpoint {
     pub fn dial(&self, paths: &[&'static str], timeout: Duration) -> Result<Dial, EndpointError> {
         let request_head = RequestHead::new(&self.authority, paths)
             .ok_or_else(|| EndpointError::Authority(self.authority.clone()))?;
-        let encryption = self.encryption.clone();
-        let login = self.login.clone();
         let host_and_port = match self.server {
             ServerAddress::Tcp(_) => Some(self.authority.clone()),
             ServerAddress::Unix(_) => None,
@@ -98,8 +96,8 @@ impl Endpoint {
             host_and_port,
             request_head,
             timeout,
-            encryption,
-            login,
+            encryption: self.encryption.clone(),
+            login: self.login.clone(),
         })
     }
 

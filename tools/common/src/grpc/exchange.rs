@@ -43,9 +43,10 @@ pub(super) struct Exchange {
     is_leaving: Cell<bool>,
     /// Wakes the task that runs [`run_connection`](Self::run_connection). Empty while that task runs.
     waker: RefCell<WakerSlot>,
-    awaits_response: Cell<bool>,
-    bytes_sent: Cell<u64>,
-    bytes_received: Cell<u64>,
+    /// Whether a call other than a bidirectional stream is open.
+    pub(super) awaits_response: Cell<bool>,
+    pub(super) bytes_sent: Cell<u64>,
+    pub(super) bytes_received: Cell<u64>,
 }
 
 /// The end of a connection.
@@ -97,16 +98,6 @@ impl Exchange {
         for call in self.waiting_calls.take() {
             Call::fail(&call, error);
         }
-    }
-
-    /// Whether a call other than a bidirectional stream is open.
-    pub(super) fn awaits_response(&self) -> bool {
-        self.awaits_response.get()
-    }
-
-    /// The total bytes that were sent and received, in that order.
-    pub(super) fn traffic(&self) -> (u64, u64) {
-        (self.bytes_sent.get(), self.bytes_received.get())
     }
 
     /// Drops the current connection. Its open calls fail with `reason`.

@@ -3,7 +3,9 @@
 //! Tokens expire, and each change of users and roles makes them invalid. Then one task logs in again, and the others
 //! wait for its token. [`unary`](super::unary) makes the calls.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use urd_base::mutex::Mutex;
 
 use crate::login::{ClientCredentials, Secret};
 
@@ -30,10 +32,6 @@ pub struct Token {
 
 impl SharedLogin {
     pub fn token(&self) -> Token {
-        self.state().token.clone()
-    }
-
-    pub(super) fn state(&self) -> MutexGuard<'_, TokenState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().token.clone()
     }
 }

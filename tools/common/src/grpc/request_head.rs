@@ -37,9 +37,11 @@ impl RequestHead {
         if authority.len() > AUTHORITY_BYTES_MAX {
             return None;
         }
-        let authority = authority.into();
-        let token = Token::default();
-        let head = RequestHead { authority, paths: paths.into(), token };
+        let head = RequestHead {
+            authority: authority.into(),
+            paths: paths.into(),
+            token: Token::default(),
+        };
         // The encoder refers to fields by their index in the server's HPACK dynamic table, so the server must evict none of them.
         assert!(head.table_bytes() <= TABLE_BYTES_DEFAULT, "all fields stay in the peer's table");
         Some(head)
@@ -47,9 +49,11 @@ impl RequestHead {
 
     /// Request headers for the gRPC method `path` at the same authority, without an auth token.
     pub(super) fn for_path(&self, path: &'static str) -> RequestHead {
-        let authority = self.authority.clone();
-        let token = Token::default();
-        RequestHead { authority, paths: vec![path], token }
+        RequestHead {
+            authority: self.authority.clone(),
+            paths: vec![path],
+            token: Token::default(),
+        }
     }
 
     /// The bytes that the shared header fields and all `:path` fields would take in the server's HPACK dynamic table.

@@ -1,11 +1,12 @@
 //! A single call on its own connection, for requests beside the load: status, compaction, hashes, logins.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_lite::{FutureExt, future};
 use prost::Message;
+use urd_base::mutex::Mutex;
 use urd_client::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
 use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use urd_runtime::Timer;
@@ -140,7 +141,7 @@ impl SharedLogin {
         // Only one task logs in at a time. The others wait here until its token has arrived, or its login has failed.
         loop {
             {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 if state.token.sequence_number > old_number {
                     return Ok(state.token.clone());
                 }
@@ -155,7 +156,7 @@ impl SharedLogin {
         let guard = RenewalGuard(self);
         let text = authenticate(dial, user, password).await?;
         let token = Token { text, sequence_number: old_number + 1 };
-        self.state().token = token.clone();
+        self.state.lock().token = token.clone();
         drop(guard);
         Ok(token)
     }
@@ -166,7 +167,7 @@ struct RenewalGuard<'a>(&'a SharedLogin);
 
 impl Drop for RenewalGuard<'_> {
     fn drop(&mut self) {
-        self.0.state().is_renewing = false;
+        self.0.state.lock().is_renewing = false;
     }
 }
 
@@ -176,9 +177,8 @@ async fn authenticate(
     user: &str,
     password: &Secret,
 ) -> Result<Option<Arc<Secret>>, UnaryError> {
-    let name = user.to_owned();
-    let password = password.reveal().to_owned();
-    let request = AuthenticateRequest { name, password };
+    let request =
+        AuthenticateRequest { name: user.to_owned(), password: password.reveal().to_owned() };
     let request_head = dial.request_head.for_path(AUTHENTICATE);
     let dial = Dial { login: None, request_head, ..dial.clone() };
     match call_with_timeout::<_, AuthenticateResponse>(&dial, &request, LOGIN_TIMEOUT).await {

@@ -75,8 +75,7 @@ impl Network {
 
     /// Drops all packets from `from` to `to`.
     pub fn cut(&self, from: usize, to: usize) -> Result<(), String> {
-        let rule = ["add", "rule", "inet", "urd", "input", "ip", "saddr"];
-        self.nft(to, &[&rule[..], &[&Self::address(from), "drop"]].concat())
+        self.drop_packets(&Self::address(from), to)
     }
 
     /// Cuts both directions of a link.
@@ -94,7 +93,12 @@ impl Network {
     /// Drops all packets from other members to `nth`, by one rule.
     pub fn deafen(&self, nth: usize) -> Result<(), String> {
         let members = format!("{}-{}", Self::address(0), Self::address(self.members - 1));
-        self.nft(nth, &["add", "rule", "inet", "urd", "input", "ip", "saddr", &members, "drop"])
+        self.drop_packets(&members, nth)
+    }
+
+    /// Makes member `to` drop the packets from `sources`: an address, or a range of addresses.
+    fn drop_packets(&self, sources: &str, to: usize) -> Result<(), String> {
+        self.nft(to, &["add", "rule", "inet", "urd", "input", "ip", "saddr", sources, "drop"])
     }
 
     /// Takes a member off the bridge for good, as if its machine were gone.

@@ -64,6 +64,17 @@ enum Change {
     Delete,
 }
 
+/// The result of an [`optimistic_txn`].
+enum TxnOutcome {
+    Applied {
+        revision: i64,
+    },
+    /// The key has another mod revision than expected: 0 if it does not exist.
+    Conflict {
+        mod_revision: i64,
+    },
+}
+
 /// One thread's part of the Kubernetes scenario.
 struct KubernetesThread {
     plan: Arc<Kubernetes>,
@@ -96,20 +107,25 @@ fn optimistic_txn(key: Bytes, revision: i64, operation: RequestOp) -> TxnRequest
 }
 
 impl KubernetesThread {
-    /// Runs `transaction`. Returns `Ok(its revision)`, or `Err(the key's mod revision)` if the compare failed, together with the
-    /// time of the response.
+    /// Runs `transaction`. Returns its outcome and the time of the response.
     async fn transact(
         &self,
         client: &LoadClient,
         transaction: &TxnRequest,
-    ) -> Result<(Result<i64, i64>, Instant), String> {
+    ) -> Result<(TxnOutcome, Instant), String> {
         let (response, at): (TxnResponse, _) =
             self.thread.call(&client.channel, Method::Txn, transaction).await?;
         if response.succeeded {
-            return Ok((Ok(response.header.map_or(0, |header| header.revision)), at));
+            return Ok((
+                TxnOutcome::Applied {
+                    revision: response.header.map_or(0, |header| header.revision),
+                },
+                at,
+            ));
         }
         let read = response.responses.first().ok_or("the failure branch read nothing")?;
-        Ok((Err(first_pair_of_range(read)?.map_or(0, |pair| pair.mod_revision)), at))
+        let mod_revision = first_pair_of_range(read)?.map_or(0, |pair| pair.mod_revision);
+        Ok((TxnOutcome::Conflict { mod_revision }, at))
     }
 
     /// Puts or deletes `object` if its key has `expected_revision` (0: does not exist), and sets the object's new revision. After
@@ -132,21 +148,26 @@ impl KubernetesThread {
             };
             let transaction = optimistic_txn(key.clone(), expected_revision, operation);
             let (outcome, at) = self.transact(client, &transaction).await?;
-            let found_revision = outcome.err().unwrap_or(expected_revision);
+            let found_revision = match outcome {
+                TxnOutcome::Applied { .. } => expected_revision,
+                TxnOutcome::Conflict { mod_revision } => mod_revision,
+            };
             if change == Change::Delete && found_revision == 0 && !self.thread.survives_failover() {
                 return Err("an object to delete does not exist".into());
             }
             match outcome {
-                Ok(new_revision) => {
+                TxnOutcome::Applied { revision: new_revision } => {
                     object.revision = new_revision;
                     self.plan.last_write_revision.fetch_max(new_revision, Ordering::SeqCst);
                     return Ok(at);
                 }
                 // With `--survive-failover`, a missing object counts as deleted by an attempt whose response was lost.
-                Err(0) if change == Change::Delete => return Ok(at),
-                Err(current_revision) => {
+                TxnOutcome::Conflict { mod_revision: 0 } if change == Change::Delete => {
+                    return Ok(at);
+                }
+                TxnOutcome::Conflict { mod_revision } => {
                     self.thread.add_to_counter("conflicts", 1);
-                    expected_revision = current_revision;
+                    expected_revision = mod_revision;
                 }
             }
         }
@@ -266,9 +287,9 @@ impl KubernetesThread {
         let name = format!("{}{:x}.{number:x}", self.plan.args.event_prefix, self.plan.run_id);
         let key = Bytes::from(name);
         let put = PutRequest { lease, ..put(key.clone(), self.plan.values.event_value(number)) };
-        // Put only if the key does not exist (mod revision 0). The inner `Err` means that it does.
+        // Put only if the key does not exist (mod revision 0).
         match self.transact(client, &optimistic_txn(key, 0, put_op(put))).await? {
-            (Err(_), _) if !self.thread.survives_failover() => {
+            (TxnOutcome::Conflict { .. }, _) if !self.thread.survives_failover() => {
                 Err("an Event object of this run exists already".into())
             }
             // With `--survive-failover`, an existing Event object counts as created by an attempt whose response was lost.
@@ -283,7 +304,6 @@ impl KubernetesThread {
             None => {
                 let begin = Instant::now();
                 let id = grant_lease(&self.thread, client, LEASE_TTL_SECONDS).await?;
-                self.thread.record_latency("lease-grant", begin, Instant::now());
                 Lease { id, granted_at: begin, attached_objects: 0 }
             }
         };

@@ -128,14 +128,12 @@ impl Kubernetes {
         if args.prefix.is_empty() || args.event_prefix.starts_with(&args.prefix) {
             return Err("--prefix must not be empty, nor begin --event-prefix".into());
         }
-        // The keys of Event objects contain this id, so that they differ between runs.
-        let run_id = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let kubernetes = Kubernetes {
             args: args.clone(),
             clients: common.clients as usize,
             seed: common.seed,
             values: Values::new(common.seed, args.val_size),
-            run_id,
+            run_id: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos(),
             writes: Arc::new(WatchedWrites::new(1, Measure::FromAcknowledgement)),
             revision_before_load: AtomicI64::new(0),
             last_write_revision: AtomicI64::new(0),

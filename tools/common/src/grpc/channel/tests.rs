@@ -91,7 +91,8 @@ fn calls_and_streams_share_a_connection() {
         let streamed = channel.stream(CALL, message(b"an answer in a stream"));
         assert_eq!(streamed.next().await.unwrap().unwrap().bytes, b"an answer in a stream");
         assert!(streamed.next().await.unwrap().is_none(), "it ended in good order");
-        let (sent, received) = channel.traffic();
+        let sent = channel.bytes_sent();
+        let received = channel.bytes_received();
         assert!(sent > 100 && received > 50, "{sent} {received}");
     });
 }
