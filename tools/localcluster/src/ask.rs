@@ -22,11 +22,11 @@ pub(crate) fn all(cluster: &Cluster) -> Result<Vec<Option<StatusResult>>, Failur
     let endpoints = member::endpoints(&cluster.launchers()).map_err(failed)?;
     let running = endpoints.into_iter().enumerate();
     let running = running.filter(|(nth, _)| members[*nth].state() == ProcessState::Running);
-    let (places, endpoints): (Vec<_>, Vec<_>) = running.unzip();
+    let (indexes, endpoints): (Vec<_>, Vec<_>) = running.unzip();
     let executor = Executor::new().map_err(failed)?;
     let responses = executor.run(members::statuses(&endpoints, TIMEOUT));
     let mut all: Vec<Option<StatusResult>> = members.iter().map(|_| None).collect();
-    for (nth, response) in places.into_iter().zip(responses) {
+    for (nth, response) in indexes.into_iter().zip(responses) {
         all[nth] = Some(response.map_err(|error| error.to_string()));
     }
     Ok(all)

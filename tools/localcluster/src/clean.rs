@@ -15,14 +15,12 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Failure> {
     }
     // Remove only the cluster's own files: the directory may contain files of the user.
     for member in cluster.launchers() {
-        unless_missing(fs::remove_dir_all(&member.data)).map_err(Failure::at(&member.data))?;
-        unless_missing(fs::remove_file(&member.log)).map_err(Failure::at(&member.log))?;
+        remove_if_present(&member.data, fs::remove_dir_all)?;
+        remove_if_present(&member.log, fs::remove_file)?;
     }
-    let certificates = cluster.dir.join(TLS_DIR);
-    unless_missing(fs::remove_dir_all(&certificates)).map_err(Failure::at(&certificates))?;
+    remove_if_present(&cluster.dir.join(TLS_DIR), fs::remove_dir_all)?;
     for name in [STATE_FILE, LOCK_FILE] {
-        let path = cluster.dir.join(name);
-        unless_missing(fs::remove_file(&path)).map_err(Failure::at(&path))?;
+        remove_if_present(&cluster.dir.join(name), fs::remove_file)?;
     }
     match fs::remove_dir(&cluster.dir) {
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
@@ -37,9 +35,12 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Failure> {
     Ok(())
 }
 
-fn unless_missing(removed: std::io::Result<()>) -> std::io::Result<()> {
-    match removed {
+fn remove_if_present<'a>(
+    path: &'a Path,
+    remove: fn(&'a Path) -> std::io::Result<()>,
+) -> Result<(), Failure> {
+    match remove(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed,
+        removed => removed.map_err(Failure::at(path)),
     }
 }

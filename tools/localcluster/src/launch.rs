@@ -25,20 +25,17 @@ impl Cluster {
         let deadline = Instant::now() + PORTS_TIMEOUT;
         let member = &self.settings.members[nth];
         for port in [member.client_port, member.peer_port] {
-            let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-            let mut bound = bind();
-            while bound.is_err() && Instant::now() < deadline {
+            while let Err(error) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
+                if Instant::now() >= deadline {
+                    let name = &member.name;
+                    return Err(Failure::Refused(match error.kind() {
+                        ErrorKind::AddrInUse => format!(
+                            "{name}: port {port} is in use by another program (--base-port chooses others)"
+                        ),
+                        _ => format!("{name}: port {port}: {error}"),
+                    }));
+                }
                 thread::sleep(ASK_INTERVAL);
-                bound = bind();
-            }
-            if let Err(error) = bound {
-                let name = &member.name;
-                return Err(Failure::Refused(match error.kind() {
-                    ErrorKind::AddrInUse => format!(
-                        "{name}: port {port} is in use by another program (--base-port chooses others)"
-                    ),
-                    _ => format!("{name}: port {port}: {error}"),
-                }));
             }
         }
         Ok(())
@@ -56,20 +53,19 @@ impl Cluster {
         // A separate process group keeps Ctrl-C in the terminal from reaching the member.
         command.process_group(0);
         let child = command.spawn().map_err(Failure::at(&program))?;
-        let process = Process::of_child(child.id(), &program);
-        self.settings.members[nth].process = process;
+        self.settings.members[nth].process = Process::of_child(child.id(), &program);
         self.save()
     }
 
-    /// Waits until the members with the indexes `places` respond and know a leader.
+    /// Waits until the members with these `indexes` respond and know a leader.
     pub(crate) fn wait_until_ready(
         &self,
-        places: &[usize],
+        indexes: &[usize],
         timeout: Duration,
     ) -> Result<(), Failure> {
         let deadline = Instant::now() + timeout;
         loop {
-            let Some((nth, why)) = self.not_ready(places)? else { return Ok(()) };
+            let Some((nth, why)) = self.not_ready(indexes)? else { return Ok(()) };
             let member = &self.settings.members[nth];
             let ended = member.state() == ProcessState::Stopped;
             if ended || Instant::now() >= deadline {
@@ -87,10 +83,10 @@ impl Cluster {
         }
     }
 
-    /// The index of a member that is not ready, and the reason. `None` if all members with the indexes `places` are ready.
-    fn not_ready(&self, places: &[usize]) -> Result<Option<(usize, String)>, Failure> {
+    /// The index of a member that is not ready, and the reason. `None` if all members with these `indexes` are ready.
+    fn not_ready(&self, indexes: &[usize]) -> Result<Option<(usize, String)>, Failure> {
         let answers = ask::all(self)?;
-        for &nth in places {
+        for &nth in indexes {
             match &answers[nth] {
                 None => return Ok(Some((nth, "it does not run".into()))),
                 Some(Err(error)) => return Ok(Some((nth, error.clone()))),
@@ -105,6 +101,6 @@ impl Cluster {
         if leads.is_some() {
             return Ok(None);
         }
-        Ok(places.first().map(|&nth| (nth, "nobody leads".into())))
+        Ok(indexes.first().map(|&nth| (nth, "nobody leads".into())))
     }
 }

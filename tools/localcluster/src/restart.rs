@@ -7,13 +7,12 @@ use std::io::Write;
 use std::path::Path;
 
 pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let timeout = args.timeout;
     let mut cluster = Cluster::open(dir)?;
     for nth in cluster.select(args.name.as_deref())? {
-        cluster.stop(&[nth], timeout)?;
+        cluster.stop(&[nth], args.timeout)?;
         cluster.check_ports(nth)?;
         cluster.launch(nth)?;
-        cluster.wait_until_ready(&[nth], timeout)?;
+        cluster.wait_until_ready(&[nth], args.timeout)?;
         writeln!(out, "{} runs", cluster.settings.members[nth].name)?;
     }
     Ok(())

@@ -130,11 +130,13 @@ impl Args {
     /// Fails if arguments differ from those of the first start.
     fn check_same(&self, settings: &ClusterFile) -> Result<(), Failure> {
         let server = self.server.as_deref().map(find_server).transpose()?;
-        let wanted = self.base_port.map(|_| self.member(0).client_port);
         let differs = [
             ("--members", self.members.is_some_and(|n| usize::from(n) != settings.members.len())),
             ("--server", server.is_some_and(|server| server != settings.server)),
-            ("--base-port", wanted.is_some_and(|port| port != settings.members[0].client_port)),
+            (
+                "--base-port",
+                self.base_port.is_some_and(|port| port != settings.members[0].client_port),
+            ),
             ("--tls", self.tls && !settings.members[0].tls),
             ("flags", !self.flags.is_empty() && self.flags != settings.flags),
         ];

@@ -117,13 +117,12 @@ fn print_table(rows: &[Row], out: &mut impl Write) -> Result<(), Failure> {
 /// Formats `bytes` with a binary unit, such as `1.5 MiB`.
 fn size(bytes: i64) -> String {
     const UNITS: [&str; 4] = ["B", "KiB", "MiB", "GiB"];
-    let mut number = bytes as f64;
-    let mut unit = 0;
-    while number >= 1024.0 && unit + 1 < UNITS.len() {
-        number /= 1024.0;
-        unit += 1;
+    if bytes < 1024 {
+        return format!("{bytes} B");
     }
-    if unit == 0 { format!("{bytes} B") } else { format!("{number:.1} {}", UNITS[unit]) }
+    let exponent = bytes.ilog(1024).min(UNITS.len() as u32 - 1);
+    let number = bytes as f64 / 1024_i64.pow(exponent) as f64;
+    format!("{number:.1} {}", UNITS[exponent as usize])
 }
 
 #[cfg(test)]

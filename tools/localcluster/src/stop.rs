@@ -20,18 +20,18 @@ pub(crate) struct Args {
 
 pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let cluster = Cluster::open(dir)?;
-    let places = cluster.select(args.name.as_deref())?;
-    for nth in cluster.stop(&places, args.timeout)? {
+    let indexes = cluster.select(args.name.as_deref())?;
+    for nth in cluster.stop(&indexes, args.timeout)? {
         writeln!(out, "{} stopped", cluster.settings.members[nth].name)?;
     }
     Ok(())
 }
 
 impl Cluster {
-    /// Sends SIGTERM to the members with the indexes `places`, and waits for their exit. Returns the indexes of those that ran.
-    pub(crate) fn stop(&self, places: &[usize], timeout: Duration) -> Result<Vec<usize>, Failure> {
+    /// Sends SIGTERM to the members with these `indexes`, and waits for their exit. Returns the indexes of those that ran.
+    pub(crate) fn stop(&self, indexes: &[usize], timeout: Duration) -> Result<Vec<usize>, Failure> {
         let mut signalled = Vec::new();
-        for &nth in places {
+        for &nth in indexes {
             let member = &self.settings.members[nth];
             let signal =
                 member.process.as_ref().map(|process| process.signal(SignalAction::Terminate));
