@@ -141,7 +141,7 @@ pub const PEER_RETRY_MIN: Duration = Duration::from_millis(25);
 /// Longest pause between attempts to reconnect to a peer.
 pub const PEER_RETRY_MAX: Duration = Duration::from_secs(1);
 /// Silence after which a follower suspects its leader by default. TCP needs at least 200 ms to replace a lost packet.
-pub const LEADER_SILENCE_MAX: Duration = Duration::from_millis(300);
+pub const LEADER_SILENCE_DEFAULT: Duration = Duration::from_millis(300);
 
 /// Whether a member has so many shards that its log shard is the bottleneck for writes. If so, that shard leaves connections to
 /// the others, and other threads decode its entries and look up their keys.

@@ -61,7 +61,8 @@ pub(super) fn read_restore(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Restore>, ConfigFailure> {
-    let has_discovery = settings.is_given("discovery-srv") || settings.is_given("discovery-token");
+    let has_discovery = settings.is_set_and_not_empty("discovery-srv")
+        || settings.is_set_and_not_empty("discovery-token");
     let backup_location = settings.read_optional("restore-from", |text| match text {
         _ if has_discovery => {
             Err("it needs --initial-cluster, and cannot be used with discovery".to_owned())

@@ -29,7 +29,7 @@ pub(super) fn config(
     features::warn_of_ignored_gates(settings, warnings)?;
     Ok(Config {
         data_dir: data_dir(settings),
-        is_data_dir_given: settings.is_given("data-dir"),
+        is_data_dir_given: settings.is_set_and_not_empty("data-dir"),
         wal_dir: settings.path("wal-dir"),
         listen_client_urls: read_listen_urls(settings, "listen-client-urls")?,
         listen_client_http_urls: read_listen_urls(settings, "listen-client-http-urls")?,
@@ -96,7 +96,7 @@ pub(super) fn config(
 
 /// Reads `--data-dir`. Without it, the directory is named after the member.
 fn data_dir(settings: &FlagValues) -> PathBuf {
-    if settings.is_given("data-dir") {
+    if settings.is_set_and_not_empty("data-dir") {
         return settings.text("data-dir").into();
     }
     format!("{}.urd", settings.text("name")).into()

@@ -149,7 +149,7 @@ pub(super) struct Flag {
     pub(super) default: &'static str,
     pub(super) support: Support,
     /// Values of an unsupported flag that give no warning or error, because they describe what Urd does anyway.
-    pub(super) harmless_values: &'static [&'static str],
+    pub(super) values_without_warning: &'static [&'static str],
 }
 
 impl Flag {
@@ -164,8 +164,8 @@ impl Flag {
         matches!(self.support, Removed { .. } | Renamed { .. } | ReplacedByGate { .. })
     }
 
-    /// Exempts the values in `harmless_values` from the warning or error of an unsupported flag.
-    pub(super) const fn unless(self, harmless_values: &'static [&'static str]) -> Flag {
-        Flag { harmless_values, ..self }
+    /// Exempts the values in `values_without_warning` from the warning or error of an unsupported flag.
+    pub(super) const fn unless(self, values_without_warning: &'static [&'static str]) -> Flag {
+        Flag { values_without_warning, ..self }
     }
 }

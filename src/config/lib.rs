@@ -262,7 +262,7 @@ impl Config {
         if self.is_election_timeout_given {
             return self.election_timeout;
         }
-        urd_base::limits::LEADER_SILENCE_MAX.max(3 * self.heartbeat_interval)
+        urd_base::limits::LEADER_SILENCE_DEFAULT.max(3 * self.heartbeat_interval)
     }
 
     /// The minimum TTL of a lease in seconds: as in etcd, one and a half election timeouts.

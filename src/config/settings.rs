@@ -49,7 +49,7 @@ impl FlagValues {
     }
 
     /// Whether flag `name` is set, and its value is not empty.
-    pub(super) fn is_given(&self, name: &'static str) -> bool {
+    pub(super) fn is_set_and_not_empty(&self, name: &'static str) -> bool {
         self.is_set(name) && !self.text(name).is_empty()
     }
 
@@ -137,7 +137,7 @@ impl FlagValues {
         warnings: &mut Vec<String>,
     ) {
         for name in names {
-            if self.is_given(name) {
+            if self.is_set_and_not_empty(name) {
                 self.warn(name, &format!("has no effect without --{other}"), warnings);
             }
         }
@@ -187,14 +187,14 @@ impl FlagValues {
         warnings: &mut Vec<String>,
     ) -> Result<(), ConfigFailure> {
         let Some(Setting { value, origin }) =
-            self.take_value_of_old_flag(old, self.has_gate(gate), warnings)
+            self.take_value_of_old_flag(old, self.is_gate_listed(gate), warnings)
         else {
             return Ok(());
         };
         let name = old.name;
         let gates = self.text("feature-gates");
         let gate_setting = format!("{gate}={value}");
-        if self.has_gate(gate) {
+        if self.is_gate_listed(gate) {
             return invalid(format!(
                 "cannot specify both flags: --{name} and --feature-gates={gates} at the same time, please just use \
                  --feature-gates={gate_setting}"
@@ -232,7 +232,8 @@ impl FlagValues {
         None
     }
 
-    fn has_gate(&self, gate: &str) -> bool {
+    /// Whether `--feature-gates` sets `gate`, to true or to false.
+    fn is_gate_listed(&self, gate: &str) -> bool {
         gates::parse(self.text("feature-gates")).is_ok_and(|gates| gates.contains_key(gate))
     }
 
@@ -268,7 +269,9 @@ impl FlagValues {
     /// The flags that are set, except to a value that describes what Urd does anyway, such as `--unsafe-no-fsync=false`.
     fn flags_without_harmless_value(&self) -> impl Iterator<Item = &'static Flag> {
         let flags = self.names().map(names::known);
-        flags.filter(|flag| !flag.harmless_values.contains(&self.values[flag.name].value.as_str()))
+        flags.filter(|flag| {
+            !flag.values_without_warning.contains(&self.values[flag.name].value.as_str())
+        })
     }
 
     /// Fails if a flag is refused, because ignoring it would cost security or data.

@@ -20,19 +20,31 @@ const fn used(
     default: &'static str,
     help: &'static str,
 ) -> Flag {
-    Flag { name, kind, default, support: Support::Used { section, help }, harmless_values: &[] }
+    Flag {
+        name,
+        kind,
+        default,
+        support: Support::Used { section, help },
+        values_without_warning: &[],
+    }
 }
 
 const fn no_effect(name: &'static str, kind: FlagKind, why: &'static str) -> Flag {
-    Flag { name, kind, default: "", support: Support::NoEffect { why }, harmless_values: &[] }
+    Flag {
+        name,
+        kind,
+        default: "",
+        support: Support::NoEffect { why },
+        values_without_warning: &[],
+    }
 }
 
 const fn removed(name: &'static str, kind: FlagKind, why: &'static str) -> Flag {
-    Flag { name, kind, default: "", support: Support::Removed { why }, harmless_values: &[] }
+    Flag { name, kind, default: "", support: Support::Removed { why }, values_without_warning: &[] }
 }
 
 const fn renamed(name: &'static str, kind: FlagKind, to: &'static str) -> Flag {
-    Flag { name, kind, default: "", support: Support::Renamed { to }, harmless_values: &[] }
+    Flag { name, kind, default: "", support: Support::Renamed { to }, values_without_warning: &[] }
 }
 
 const fn gate(name: &'static str, gate: &'static str) -> Flag {
@@ -41,7 +53,7 @@ const fn gate(name: &'static str, gate: &'static str) -> Flag {
         kind: Bool,
         default: "",
         support: Support::ReplacedByGate { gate },
-        harmless_values: &[],
+        values_without_warning: &[],
     }
 }
 
@@ -52,8 +64,8 @@ const fn ignored(name: &'static str) -> Flag {
 
 /// A flag that is refused unless it is empty or false.
 const fn refused(name: &'static str, kind: FlagKind, why: &'static str) -> Flag {
-    let harmless_values: &[&str] = if matches!(kind, Bool) { &["false"] } else { &[""] };
-    Flag { name, kind, default: "", support: Support::Refused { why }, harmless_values }
+    let values_without_warning: &[&str] = if matches!(kind, Bool) { &["false"] } else { &[""] };
+    Flag { name, kind, default: "", support: Support::Refused { why }, values_without_warning }
 }
 
 /// The names of the flags that no etcd has.

@@ -52,7 +52,8 @@ fn resets_when_removed(
 
 /// Reads `--require-empty-archive`: whether a cluster refuses to begin without data while its archive has a backup.
 fn requires_empty_archive(settings: &FlagValues) -> Result<bool, ConfigFailure> {
-    let has_archive = settings.is_given("archive-url") || settings.is_given("archive-dir");
+    let has_archive = settings.is_set_and_not_empty("archive-url")
+        || settings.is_set_and_not_empty("archive-dir");
     settings.read("require-empty-archive", |text| match values::boolean(text)? {
         true if !has_archive => Err("it needs --archive-url or --archive-dir".to_owned()),
         is_required => Ok(is_required),

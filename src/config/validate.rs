@@ -199,10 +199,9 @@ fn addresses_conflict(one: &ListenAddress, other: &ListenAddress) -> bool {
     let (ListenAddress::Tcp(one), ListenAddress::Tcp(other)) = (one, other) else {
         return one == other;
     };
-    let one_ip = one.ip();
-    let other_ip = other.ip();
-    let has_wildcard = one_ip.is_unspecified() || other_ip.is_unspecified();
-    let ips_overlap = one_ip == other_ip || has_wildcard && one_ip.is_ipv4() == other_ip.is_ipv4();
+    let has_wildcard = one.ip().is_unspecified() || other.ip().is_unspecified();
+    // IPv4 and IPv6 never conflict: if both have a URL with one port, the member binds `[::]` with `IPV6_V6ONLY`.
+    let ips_overlap = one.ip() == other.ip() || has_wildcard && one.is_ipv4() == other.is_ipv4();
     // Port 0 never conflicts, because the kernel chooses a free port.
     one.port() == other.port() && one.port() != 0 && ips_overlap
 }

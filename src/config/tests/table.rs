@@ -81,8 +81,10 @@ fn the_table_has_every_flag_once() {
 #[test]
 fn defaults_and_harmless_values_are_valid() {
     for flag in FLAGS {
-        let given =
-            flag.harmless_values.iter().chain(Some(&flag.default).filter(|text| !text.is_empty()));
+        let given = flag
+            .values_without_warning
+            .iter()
+            .chain(Some(&flag.default).filter(|text| !text.is_empty()));
         for value in given {
             let normal = flag.kind.check_syntax(value).unwrap_or_else(|reason| {
                 panic!("--{} rejects its own value {value:?}: {reason}", flag.name)
@@ -162,7 +164,7 @@ fn refused_flags_give_an_error_with_the_reason() {
 #[test]
 fn harmless_values_give_no_warning() {
     for flag in FLAGS {
-        for value in flag.harmless_values {
+        for value in flag.values_without_warning {
             let (_, warnings) = run(&format!("--{}={value}", flag.name), &[]);
             assert_eq!(warnings, Vec::<String>::new(), "--{}={value}", flag.name);
         }
@@ -215,6 +217,6 @@ fn sample(flag: &Flag) -> String {
         FlagKind::Urls => &["http://127.0.0.1:7"],
         FlagKind::Choice(words) | FlagKind::Choices(words) => words,
     };
-    let value = candidates.iter().find(|value| !flag.harmless_values.contains(value));
+    let value = candidates.iter().find(|value| !flag.values_without_warning.contains(value));
     (*value.unwrap_or_else(|| panic!("--{} has only harmless values", flag.name))).to_owned()
 }
