@@ -171,6 +171,7 @@ impl<'a> KeyValue<'a> {
     }
 }
 
+/// Takes a length-delimited protobuf value from the start of `message`. `None` if it is truncated.
 fn take_bytes<'a>(message: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(decode_varint(message).ok()?).ok()?;
     message.split_off(..length)

@@ -139,6 +139,7 @@ impl Conversion {
         let has_missed_nothing =
             copied.compacted_revision <= self.complete_revision || has_no_new_compaction;
         if !has_missed_nothing || copied.revision < self.complete_revision {
+            // Pass on the keys that are known to name a missing lease (orphans), so that the next attempt gives them none.
             return Err(ConversionFailure::Outdated(self.loader.orphans().clone()));
         }
         self.compacted_revision = copied.compacted_revision;

@@ -61,7 +61,8 @@ pub fn restore(database: &Database, store: &mut Store) -> Result<(), EtcdFileErr
     Ok(store.restore_history(&history)?)
 }
 
-/// The keys and values of Urd's bucket `urdHistory` in a snapshot of `view`. `None` if its data have no origin and timeline.
+/// The keys and values of Urd's bucket `urdHistory` in a snapshot of `view`. The history, which the store keeps with its members,
+/// has the random ids that identify a cluster's data across restores. `None` if the data have no such ids.
 pub(super) fn entries(view: &View) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
     Some(vec![
         (HISTORY.to_vec(), view.members().history()?.encode()),

@@ -28,8 +28,9 @@ pub fn split(file: &[u8]) -> (&[u8], Option<&[u8; SHA256_OUTPUT_LEN]>) {
     }
 }
 
+/// Whether the file has a SHA-256 after the database, as a snapshot from etcd's API does.
 pub fn has_hash(database: &Database) -> bool {
-    split(database.file_bytes()).1.is_some()
+    matches!(split(database.file_bytes()), (_database, Some(_hash)))
 }
 
 /// Checks the hash at the end of a snapshot. Reads the whole file.

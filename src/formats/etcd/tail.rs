@@ -62,8 +62,9 @@ pub fn translate(
     Ok(Some(WalEntry { kind: WalEntry::REQUEST, term, index, data: data.into() }))
 }
 
-/// Whether etcd must repeat a request that the store has accepted. `has_changed_keys`: its entry has made a revision. etcd
-/// publishes the names of members again, and a lease without a checkpoint gets its whole TTL. An expiry becomes revocations.
+/// Whether a request that Urd's store has accepted must be in the log that is written for a return to etcd. `has_changed_keys`:
+/// its entry has made a revision. The caller writes revocations in place of an expiry. A lease without a checkpoint gets its
+/// whole TTL, etcd publishes its members again, and `Identify` records ids that only Urd has.
 fn is_needed_in_etcd(command: &Command, has_changed_keys: bool) -> bool {
     match command {
         Command::DeleteRange(_) | Command::Txn(_) | Command::CompressedTxn(_) => has_changed_keys,

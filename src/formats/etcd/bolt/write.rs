@@ -35,6 +35,8 @@ const KIND_FREE_LIST: u16 = 0x10;
 const FREE_LIST_PAGE: u64 = 2;
 const ROOT_PAGE: u64 = 3;
 const FIRST_BRANCH_PAGE: u64 = 4;
+/// The flags of a leaf element that is a plain key, and not a bucket.
+const NO_FLAGS: u32 = 0;
 
 /// The size of a leaf, measured before its entries are written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,7 +114,8 @@ struct Child<'a> {
 }
 
 impl Trees {
-    /// Numbers the leaves from the page `first_leaf` on, and writes the branches above them.
+    /// Numbers the leaves from the page `first_leaf` on, and writes the branches above them. The branches precede the leaves in
+    /// the file: their numbers follow from `FIRST_BRANCH_PAGE` and their offsets in `branches`.
     fn new(buckets: &[NewBucket<'_>], first_leaf: u64) -> Self {
         let mut trees = Self { branches: BytesMut::new(), roots: Vec::new(), end_page: first_leaf };
         for bucket in buckets {
@@ -150,7 +153,8 @@ fn write_meta(out: &mut BytesMut, number: u64, page_count: u64) {
 
 /// Writes the root bucket, a leaf that lists all buckets. `roots` has their root pages: `None` for an empty, inline bucket.
 fn write_root(out: &mut BytesMut, buckets: &[NewBucket<'_>], roots: &[Option<u64>]) {
-    let mut page = LeafPage::begin_with(out, ROOT_PAGE, buckets.len(), 1);
+    let page_count = 1;
+    let mut page = LeafPage::begin_with(out, ROOT_PAGE, buckets.len(), page_count);
     for (bucket, root) in buckets.iter().zip(roots) {
         page.push_entry(FLAG_BUCKET, bucket.name.as_bytes(), |value| {
             // A bucket's value is its root page and its sequence. Root page 0 means that the page follows inline.
@@ -235,7 +239,7 @@ impl<'a> LeafPage<'a> {
 
     /// Adds an entry, in the order of the keys. `write_value` appends its value to the buffer.
     pub fn push(&mut self, key: &[u8], write_value: impl FnOnce(&mut BytesMut)) {
-        self.push_entry(0, key, write_value);
+        self.push_entry(NO_FLAGS, key, write_value);
     }
 
     /// Appends a key and its value to the leaf, and fills in the element header that was reserved for them.

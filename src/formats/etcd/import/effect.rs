@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use prost::Message;
 use prost::bytes::Bytes;
-use urd_base::limits::V2_HISTORY_EVENTS_DEFAULT as HISTORY;
+use urd_base::limits::V2_HISTORY_EVENTS_DEFAULT;
 use urd_proto::etcdserverpb::{
     Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
@@ -47,7 +47,7 @@ impl EntryEffect {
 
     /// Encodes this effect of an entry of etcd's log as the batch of an Urd entry. `previous_index` is the raft index before the
     /// entry.
-    pub(super) fn into_batch(mut self, previous_index: u64) -> Bytes {
+    pub(super) fn into_batch_after_index(mut self, previous_index: u64) -> Bytes {
         // A checkpoint needs the index at which the leader read the TTLs. etcd does not record it, so take the latest possible.
         if let Some(Command::LeaseCheckpoints(request)) = &mut self.command {
             request.as_of = previous_index;
@@ -79,19 +79,20 @@ pub(super) struct EntryDecoder {
     /// The members as of the last decoded entry.
     pub(super) members: EtcdMembers,
     /// The time from which the remaining TTLs in v2's events count, in nanoseconds of Unix time.
-    pub(super) now: i64,
+    pub(super) now_unix_nanos: i64,
     /// The salt with which the passwords in entries are hashed.
     pub(super) salt: [u8; 8],
     pub(super) is_before_3_5: bool,
     /// Index of the last raft entry that etcd applied to its database. v3 requests up to that index are skipped.
     pub(super) consistent_index: u64,
     /// Whether v2's data are imported. If false, no entry of etcd's log changes v2's keys or v2's index.
-    pub(super) has_v2: bool,
-    pub(super) learners: Option<LearnerLimit>,
+    pub(super) imports_v2_keys: bool,
+    pub(super) learner_limit: Option<LearnerLimit>,
 }
 
 impl EntryDecoder {
-    /// Translates the next entry of etcd's log into its effect on Urd's store. Drops changes of v2's data unless `has_v2`.
+    /// Translates the next entry of etcd's log into its effect on Urd's store. Drops changes of v2's data unless
+    /// `imports_v2_keys`.
     pub(super) fn decode(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
         let mut effect = match entry.kind {
             WalEntry::CONF_CHANGE => self.change_members(entry)?,
@@ -99,7 +100,7 @@ impl EntryDecoder {
             _ if entry.data.is_empty() => EntryEffect::default(),
             _ => self.decode_request(entry)?,
         };
-        if !self.has_v2 {
+        if !self.imports_v2_keys {
             effect.v2_changes = 0;
             effect.command.take_if(|it| matches!(it, Command::V2(_) | Command::V2Expiry(_)));
         }
@@ -119,7 +120,9 @@ impl EntryDecoder {
             EntryContent::Attributes(request) => {
                 return Ok(EntryEffect::of_attributes(self.members.set_attributes(request)));
             }
-            EntryContent::V2(request) => request.change(self.now, HISTORY),
+            EntryContent::V2(request) => {
+                request.change(self.now_unix_nanos, V2_HISTORY_EVENTS_DEFAULT)
+            }
             EntryContent::ClusterVersion => V2Effect::ClusterVersion,
             EntryContent::None => V2Effect::None,
         };
@@ -128,11 +131,12 @@ impl EntryDecoder {
             V2Effect::Expire(cutoff) => EntryEffect::of(Command::V2Expiry(Expiry {
                 cutoff,
                 nodes_max: u64::MAX,
-                history: HISTORY,
+                history: V2_HISTORY_EVENTS_DEFAULT,
             })),
             V2Effect::Attributes { member, json } => {
                 EntryEffect::of_attributes(self.members.set_attributes_from_json(member, &json))
             }
+            // etcd keeps the cluster version in its v2 store, so setting it raises v2's index.
             V2Effect::ClusterVersion => EntryEffect { v2_changes: 1, ..EntryEffect::default() },
             V2Effect::None => EntryEffect::default(),
         })
@@ -178,7 +182,7 @@ impl EntryDecoder {
     /// and then rejects it. A first learner passes. For others the database's members decide, or the limit if etcd had not
     /// applied the entry yet.
     fn admits_learner(&self, id: u64, index: u64) -> bool {
-        let Some(LearnerLimit { max, accepted: ids_in_database }) = &self.learners else {
+        let Some(LearnerLimit { max, accepted: ids_in_database }) = &self.learner_limit else {
             return true;
         };
         let learner_count =

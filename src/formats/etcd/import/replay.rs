@@ -49,8 +49,8 @@ pub struct Replay<'a> {
 #[derive(Clone, Debug)]
 pub(super) struct Resumption {
     /// Whether to import v2's keys and index from etcd's `.snap` file and WAL. If false, the store's v2 data stay unchanged.
-    pub(super) has_v2: bool,
-    pub(super) learners: LearnerLimit,
+    pub(super) imports_v2_keys: bool,
+    pub(super) learner_limit: LearnerLimit,
     /// The removed members in etcd's bbolt database. Left empty if the `.snap` file or the WAL gives the whole membership.
     pub(super) known_removed: BTreeSet<u64>,
 }
@@ -64,16 +64,21 @@ pub struct Continuation {
 }
 
 impl<'a> Replay<'a> {
-    /// Loads v2's keys and applies etcd's whole WAL to `store`, which already has the content of etcd's bbolt database. The
-    /// remaining TTLs in v2's events are computed from `now`, in nanoseconds of Unix time.
-    pub fn apply(self, store: &mut Store, now: i64) -> Result<ReplayReport, ImportError> {
+    /// Loads v2's keys from the `.snap` file, whose index is `self.begin`, and applies all later entries of etcd's WAL to
+    /// `store`, which already has the content of etcd's bbolt database. The TTLs in v2's events count from `now_unix_nanos`.
+    pub fn apply(
+        self,
+        store: &mut Store,
+        now_unix_nanos: i64,
+    ) -> Result<ReplayReport, ImportError> {
         let entries = self.entries_to_replay()?;
         // Operators compare members by their last entries. Failed campaigns raise the hard state's term, so it is the last
         // resort.
         let term = self.log.term(self.begin).unwrap_or(self.log.state.term);
         let before = Position { index: self.begin, term };
         let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
-        let mut import = self.begin_import(store, now, None)?;
+        // `None`: the data go to a new cluster, so nothing of etcd's cluster is resumed.
+        let mut import = self.begin_import(store, now_unix_nanos, None)?;
         for entry in entries {
             import.apply(entry)?;
         }
@@ -86,11 +91,12 @@ impl<'a> Replay<'a> {
     }
 
     /// Applies the entries of etcd's log that are known to be committed to `store`, and returns the others in Urd's format. The
-    /// store also gets etcd's members, and the index and term of the last applied entry.
+    /// store also gets etcd's members, and the index and term of the last applied entry. `resumption` says how to
+    /// treat v2's keys, learners and removed members.
     pub(super) fn resume(
         self,
         store: &mut Store,
-        now: i64,
+        now_unix_nanos: i64,
         resumption: Resumption,
     ) -> Result<Continuation, ImportError> {
         let entries = self.entries_to_replay()?;
@@ -102,19 +108,19 @@ impl<'a> Replay<'a> {
         let (to_apply, tail) = entries.split_at(last_to_apply.map_or(0, |position| position + 1));
         let index = to_apply.last().map_or(self.begin, |entry| entry.index);
         let term = self.term_at(index)?;
-        let mut import = self.begin_import(store, now, Some(resumption))?;
+        let mut import = self.begin_import(store, now_unix_nanos, Some(resumption))?;
         for entry in to_apply {
             import.apply(entry)?;
         }
 
         let EtcdMembers { members, removed } = &import.decoder.members;
-        let removed = removed.iter().filter(|id| !members.contains_key(id));
-        let removed: Vec<_> = removed.map(|id| MemberId(*id)).collect();
+        let removed: Vec<_> =
+            removed.iter().filter(|id| !members.contains_key(id)).map(|id| MemberId(*id)).collect();
         let members: Vec<_> = members.values().map(to_member_message).collect();
         import.store.continue_cluster(&members, &removed, Index(index), Term(term))?;
 
         let tail = tail.iter().map(|entry| {
-            let batch = import.decode(entry)?.into_batch(entry.index - 1);
+            let batch = import.decode(entry)?.into_batch_after_index(entry.index - 1);
             Ok((Position { index: entry.index, term: entry.term }, batch))
         });
         Ok(Continuation { state, tail: tail.collect::<Result<_, ImportError>>()? })
@@ -124,8 +130,7 @@ impl<'a> Replay<'a> {
     pub(super) fn end(&self) -> Result<(HardState, Position), ImportError> {
         // The entries that the database or the `.snap` file has are committed, even if the log's hard state lags.
         let commit = self.log.state.commit.max(self.consistent_index).max(self.begin);
-        let term = self.term_at(commit)?;
-        let mut last = Position { index: commit, term };
+        let mut last = Position { index: commit, term: self.term_at(commit)? };
         for entry in self.entries_to_replay()?.into_iter().filter(|entry| entry.index > commit) {
             if entry.term < last.term {
                 return Err(ImportError::entry(
@@ -170,24 +175,34 @@ impl<'a> Replay<'a> {
     fn begin_import(
         self,
         store: &mut Store,
-        now: i64,
+        now_unix_nanos: i64,
         resumption: Option<Resumption>,
     ) -> Result<Import<'_>, ImportError> {
         let Self { log, snapshot, consistent_index, known_members, is_before_3_5, .. } = self;
-        let (has_v2, learners, removed) = match resumption {
-            Some(it) => (it.has_v2, Some(it.learners), it.known_removed),
+        let (imports_v2_keys, learner_limit, removed) = match resumption {
+            Some(it) => (it.imports_v2_keys, Some(it.learner_limit), it.known_removed),
+            // A new cluster gets all of v2's keys, and does not keep etcd's members.
             None => (true, None, BTreeSet::new()),
         };
         let members = EtcdMembers { removed, ..EtcdMembers::default() };
         // All members must compute the same password hashes, so the salt is the cluster id.
         let salt = log.owner.cluster.to_be_bytes();
-        let decoder =
-            EntryDecoder { members, now, salt, is_before_3_5, consistent_index, has_v2, learners };
+        let decoder = EntryDecoder {
+            members,
+            now_unix_nanos,
+            salt,
+            is_before_3_5,
+            consistent_index,
+            imports_v2_keys,
+            learner_limit,
+        };
         let mut import = Import { store, decoder, v3_entries: 0 };
         match snapshot {
             Some(snapshot) => import.load_v2(&snapshot.data)?,
             // Without a `.snap` file, v2's store begins empty.
-            None if has_v2 => drop(import.store.v2_importer().begin(0, Counts::default())?),
+            None if imports_v2_keys => {
+                import.store.v2_importer().begin(0, Counts::default())?;
+            }
             None => {}
         }
         for member in known_members {
@@ -207,15 +222,17 @@ struct Import<'a> {
 impl Import<'_> {
     /// Loads v2's keys, events and members from the JSON of a `.snap` file.
     fn load_v2(&mut self, json: &[u8]) -> Result<(), ImportError> {
-        let V2Contents { index, events, counts, root } =
+        let V2Contents { index, events, counts: request_counts, root } =
             V2Contents::read(json).map_err(ImportError::V2)?;
-        if self.decoder.has_v2 {
-            // Each added event raises v2's index by one, so begin that far below the final index.
+        if self.decoder.imports_v2_keys {
+            // Each added event raises v2's index by one, so begin that far below the final index. `begin` returns false if the
+            // index is too large.
             let index_before_events = index.saturating_sub(events.len() as u64);
-            if !self.store.v2_importer().begin(index_before_events, counts)? {
+            if !self.store.v2_importer().begin(index_before_events, request_counts)? {
                 return Err(ImportError::V2(MalformedV2::new(format!("its index is {index}"))));
             }
             for event in events {
+                // `None` is a change that clients cannot see.
                 let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
                 self.store.v2_importer().add_event(event, refresh)?;
             }
@@ -226,7 +243,9 @@ impl Import<'_> {
     /// Imports a node of etcd's v2 store. Keys, users and roles go to Urd's store; etcd's own nodes update the tracked members.
     fn import_node(&mut self, node: EventNode) -> Result<(), ImportError> {
         match NodeSpace::of(&node.key) {
-            Some(NodeSpace::Store(path)) if path.is_root() || !self.decoder.has_v2 => Ok(()),
+            Some(NodeSpace::Store(path)) if path.is_root() || !self.decoder.imports_v2_keys => {
+                Ok(())
+            }
             Some(NodeSpace::Store(path)) => {
                 let key = path.as_str().to_owned();
                 if self.store.v2_importer().put_node(&EventNode { key, ..node })? {
@@ -264,14 +283,14 @@ impl Import<'_> {
                 | Command::MemberUpdate(_)
                 | Command::MemberPublish(_),
             ) => {
-                // An event that clients cannot see only raises v2's index.
+                // An event that clients cannot see (`None`), and that is no TTL refresh (`false`), only raises v2's index.
                 for _ in 0..effect.v2_changes {
                     self.store.v2_importer().add_event(None, false)?;
                 }
             }
             Some(_) => {
                 let applied = self.store.applied();
-                let batch = Batch::decode(effect.into_batch(applied.0))
+                let batch = Batch::decode(effect.into_batch_after_index(applied.0))
                     .map_err(|error| ImportError::entry(entry.index, error))?;
                 self.store.apply(applied.next(), self.store.term(), &batch)?;
                 self.v3_entries += 1;

@@ -154,7 +154,8 @@ impl EntryContent {
     }
 }
 
-/// Encodes a request about keys, leases or alarms as the data of an entry of etcd. `None` for other requests.
+/// Encodes a request about keys, leases or alarms as the data of an entry of etcd. `None` for other requests, and for compressed
+/// ones, which the caller must decompress first.
 pub fn encode(command: &Command, caller: Option<&Caller>) -> Option<Vec<u8>> {
     let header_of = |it: &Caller| Header { user: it.user.to_string(), auth_revision: it.revision };
     // Write a header even without a caller: etcd 3.4 needs one in every request.
@@ -256,6 +257,7 @@ impl Hashing<'_> {
         let must_hash = match (password.is_empty(), hashed.is_empty()) {
             (false, true) => true,
             (true, false) => false,
+            // etcd up to 3.4 knows only the field with the password. Later releases prefer the hash.
             (true, true) | (false, false) => self.is_before_3_5,
         };
         if !must_hash {

@@ -83,8 +83,8 @@ impl EtcdFiles {
         // Entries applied to etcd's database are committed, even beyond the commit index in its log: etcd may have stopped after
         // it logged a snapshot, and before it logged the matching hard state.
         let commit_index = self.log.state.commit.max(self.consistent_index);
-        let positions = self.log.snapshots.iter().filter(|position| position.index <= commit_index);
-        let positions: Vec<_> = positions.copied().collect();
+        let positions: Vec<_> =
+            self.log.snapshots.iter().copied().filter(|it| it.index <= commit_index).collect();
         let (snapshot, mut damaged) = snap::newest(snap_dir, &positions)?;
         self.snapshot = snapshot;
         if let Some(snapshot) = &self.snapshot {
@@ -94,7 +94,7 @@ impl EtcdFiles {
         // Without a `.snap` file the log must begin at entry 1, unless the cluster's version has no v2 API.
         match self.log.entries_after(0) {
             Ok(_) => {}
-            Err(EtcdWalError::Entry { .. }) if self.is_without_v2()? => {
+            Err(EtcdWalError::Entry { .. }) if self.is_3_6_or_later()? => {
                 self.replay_after = self.consistent_index;
             }
             Err(EtcdWalError::Entry { found: first, .. }) => {
@@ -107,14 +107,13 @@ impl EtcdFiles {
 
     /// Switches to the `.snap.db` file that the leader sent, if etcd stopped before it replaced its database with that file.
     fn switch_to_received_database(&mut self, snap_dir: &Path) -> Result<(), ImportError> {
-        let database_index = self.consistent_index;
         let snapshot_index = self.replay_after;
-        if database_index >= snapshot_index {
+        if self.consistent_index >= snapshot_index {
             return Ok(());
         }
         let path = snap_dir.join(format!("{snapshot_index:016x}.snap.db"));
         if !path.exists() {
-            return match database_index {
+            return match self.consistent_index {
                 // The cluster has only had v2 keys, so its database may be older than the `.snap` file.
                 0 => Ok(()),
                 found => Err(ImportError::Lags {
@@ -131,23 +130,25 @@ impl EtcdFiles {
         Ok(())
     }
 
-    /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must already be imported.
+    /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must already be imported. The TTLs in
+    /// v2's events count from `now_unix_nanos`.
     pub fn replay_log_into(
         &self,
         store: &mut Store,
-        now: i64,
+        now_unix_nanos: i64,
     ) -> Result<ReplayReport, ImportError> {
+        // The database must list the member that wrote the log. The closure accepts no other member in its place.
         self.check_same_cluster(|_| false)?;
-        self.replay()?.apply(store, now)
+        self.replay()?.apply(store, now_unix_nanos)
     }
 
     /// Prepares `store` to replace this etcd member in its cluster: adds the committed log entries, the members and the raft
-    /// position. etcd's database must already be imported into `store`. `learners_max` is the flag `--max-learners`. `now` is the
-    /// time from which the TTLs in v2's events count, in nanoseconds of Unix time.
+    /// position. etcd's database must already be imported into `store`. `learners_max` is the flag `--max-learners`.
+    /// `now_unix_nanos` is the time from which the TTLs in v2's events count.
     pub fn resume(
         &self,
         store: &mut Store,
-        now: i64,
+        now_unix_nanos: i64,
         learners_max: u64,
     ) -> Result<Continuation, ImportError> {
         let removed = self.member_ids(&[buckets::MEMBERS_REMOVED])?;
@@ -159,23 +160,31 @@ impl EtcdFiles {
             self.cluster_version()? == NO_VERSION && self.bucket(buckets::URD)?.is_some();
         let resumption = Resumption {
             // Ignore the v2 store of etcd 3.6 and later: it is made anew for each `.snap` file, so members' v2 indexes differ.
-            has_v2: !self.is_without_v2()? && !is_urd_backup,
-            learners: LearnerLimit { max: learners_max, accepted },
-            known_removed: if self.lacks_log_start() { removed } else { BTreeSet::new() },
+            imports_v2_keys: !self.is_3_6_or_later()? && !is_urd_backup,
+            learner_limit: LearnerLimit { max: learners_max, accepted },
+            // The replay finds the removed members itself, unless the log's start is gone and no `.snap` file replaces it.
+            known_removed: if self.takes_members_from_database() {
+                removed
+            } else {
+                BTreeSet::new()
+            },
         };
-        let continuation = self.replay()?.resume(store, now, resumption)?;
+        let continuation = self.replay()?.resume(store, now_unix_nanos, resumption)?;
         // To check that etcd's database and log are of one cluster, accept any member that both name: a member that has just
-        // joined may not be in its own database yet.
+        // joined may not be in its own database yet. That proves nothing if the replay took its members from the database.
         let is_in_log = |id| store.members().get(id).is_some() || store.members().is_removed(id);
-        self.check_same_cluster(|id| !self.lacks_log_start() && is_in_log(MemberId(id)))?;
+        self.check_same_cluster(|id| {
+            !self.takes_members_from_database() && is_in_log(MemberId(id))
+        })?;
         Ok(continuation)
     }
 
     /// Fails if etcd's database and log are of different clusters: the database lists neither the member that wrote the log, nor
     /// any member id for which `is_in_log` is true.
     fn check_same_cluster(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), ImportError> {
-        // Accept any members in a database that has applied no log entry yet: a restore by etcd 3.4 keeps the old cluster's.
-        if self.consistent_index <= self.replay_after && !self.lacks_log_start() {
+        // Accept any members in a database that has applied no entry after the `.snap` file (`replay_after`): a restore by etcd
+        // 3.4 keeps the old cluster's. But check them if the replay has no other source of members.
+        if self.consistent_index <= self.replay_after && !self.takes_members_from_database() {
             return Ok(());
         }
         let ids = self.member_ids(&[buckets::MEMBERS, buckets::MEMBERS_REMOVED])?;
@@ -200,7 +209,7 @@ impl EtcdFiles {
             snapshot: self.snapshot.clone(),
             begin: self.replay_after,
             consistent_index: self.consistent_index,
-            known_members: if self.lacks_log_start() {
+            known_members: if self.takes_members_from_database() {
                 self.members_in_database()?
             } else {
                 Vec::new()
@@ -210,7 +219,7 @@ impl EtcdFiles {
     }
 
     /// Whether etcd's log lacks its first entries and no `.snap` file replaces them. Then the members come from the database.
-    fn lacks_log_start(&self) -> bool {
+    fn takes_members_from_database(&self) -> bool {
         self.replay_after > 0 && self.snapshot.is_none()
     }
 
@@ -246,7 +255,8 @@ impl EtcdFiles {
         Ok(ids)
     }
 
-    fn is_without_v2(&self) -> Result<bool, ImportError> {
+    /// Whether the cluster version is that of an etcd without the v2 API.
+    fn is_3_6_or_later(&self) -> Result<bool, ImportError> {
         Ok(self.cluster_version()? >= FIRST_WITHOUT_V2)
     }
 

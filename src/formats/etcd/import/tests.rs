@@ -126,8 +126,9 @@ fn resume(log: &EtcdLog, consistent_index: u64, accepted: &[u64]) -> (Store, Con
     let known_members = Vec::new();
     let is_before_3_5 = false;
     let replay = Replay { log, snapshot, begin: 0, consistent_index, known_members, is_before_3_5 };
-    let learners = LearnerLimit { max: 1, accepted: accepted.iter().copied().collect() };
-    let resumption = Resumption { has_v2: true, learners, known_removed: BTreeSet::new() };
+    let learner_limit = LearnerLimit { max: 1, accepted: accepted.iter().copied().collect() };
+    let resumption =
+        Resumption { imports_v2_keys: true, learner_limit, known_removed: BTreeSet::new() };
     let mut store = Store::new();
     let continuation = replay.resume(&mut store, 0, resumption).unwrap();
     (store, continuation)

@@ -63,14 +63,16 @@ struct StoredEventNode {
 
 impl Hub {
     /// etcd's ring buffer of `capacity` events, with `events` from its front on. The newest one has the v2 index `last_index`.
-    pub(super) fn new(
-        mut events: Vec<Option<StoredEvent>>,
-        last_index: u64,
-        capacity: usize,
-    ) -> Self {
+    pub(super) fn new(events: Vec<StoredEvent>, last_index: u64, capacity: usize) -> Self {
         let size = events.len();
-        events.resize_with(capacity, || None);
-        let queue = Queue { events, size, front: 0, back: size % capacity, capacity };
+        let slots = events.into_iter().map(Some).chain(std::iter::repeat_with(|| None));
+        let queue = Queue {
+            events: slots.take(capacity).collect(),
+            size,
+            front: 0,
+            back: size % capacity,
+            capacity,
+        };
         let start_index = last_index + 1 - size as u64;
         Self { event_history: History { queue, start_index, last_index } }
     }
@@ -95,7 +97,7 @@ impl Hub {
 }
 
 impl StoredEvent {
-    /// Converts a v2 event to etcd's form. An event that is hidden from clients gets the key `/0`, etcd's internal directory.
+    /// Converts a v2 event to its form in the JSON of etcd's `.snap` file.
     pub(super) fn new(event: &V2Event, refresh: IsRefresh) -> Self {
         Self {
             action: event.action.name().to_owned(),

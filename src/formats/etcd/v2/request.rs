@@ -67,8 +67,8 @@ impl EtcdV2Request {
         Self::decode(data).ok().filter(|request| methods.contains(&request.method.as_str()))
     }
 
-    /// Converts etcd's v2 request to the change that Urd applies. `now` is the time from which v2 watch events compute their
-    /// remaining TTLs, and `history` is the number of such events to keep.
+    /// Converts etcd's v2 request to the change that Urd applies. `now` is the Unix time in nanoseconds from which v2 watch
+    /// events compute their remaining TTLs, and `history` is the number of such events to keep.
     pub fn change(self, now: i64, history: u64) -> V2Effect {
         if self.method == "SYNC" {
             return V2Effect::Expire(self.time);
@@ -84,6 +84,7 @@ impl EtcdV2Request {
             return V2Effect::None;
         };
         V2Effect::Store(V2Request {
+            // Urd may reject a guest, a client without a v3 login. etcd has authorized this request already.
             is_guest: false,
             action: action.into(),
             // The store keeps v2's users and roles below `2/`, and keys below `/`. A request omits the `2`, and sets `auth`.

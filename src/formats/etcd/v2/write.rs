@@ -47,7 +47,7 @@ fn event_history(view: &View) -> Checked<Hub> {
     let first_index = (index + 1).saturating_sub(CAPACITY).max(view.v2_first_event());
     let mut events = Vec::new();
     let outcome = view.v2_for_each_event(first_index, usize::MAX, |stored| {
-        events.push(Some(StoredEvent::new(&stored.event(), stored.is_refresh())));
+        events.push(StoredEvent::new(&stored.event(), stored.is_refresh()));
         true
     })?;
     assert!(outcome.is_ok(), "invariant: the events from the first one on are kept");

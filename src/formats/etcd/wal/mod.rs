@@ -23,7 +23,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use prost::{DecodeError, Message};
+use prost::Message;
 use thiserror::Error;
 
 use self::message::{HardState, Owner, Position, WalEntry, WalRecord};
@@ -114,7 +114,7 @@ impl EtcdLog {
     }
 
     /// The member id and the cluster id at the beginning of the newest WAL file in `directory`. The etcd that writes it may be
-    /// running.
+    /// running. `None` if the ids are not written yet, or cannot be read.
     pub fn owner(directory: &Path) -> Option<Owner> {
         const BEGINNING_BYTES: u64 = 4096;
         let path = list_files(directory, |name| sequence_number(name).is_some()).ok()?.pop()?;
@@ -123,9 +123,9 @@ impl EtcdLog {
         File::open(path).ok()?.take(BEGINNING_BYTES).read_to_end(&mut beginning).ok()?;
         let mut log = Self::default();
         let is_last = true;
-        // Only the first records matter, so an error in a later one is ignored.
+        // Ignore errors, since the last record may be cut off. After an error before the ids, they stay 0.
         log.read_file(is_last, "", &beginning.into()).ok();
-        Some(log.owner)
+        Some(log.owner).filter(|owner| owner.member != 0)
     }
 
     /// Reads etcd's WAL from `files`: the name and the bytes of each, sorted by name.
@@ -220,26 +220,27 @@ impl EtcdLog {
         if u64::from(checksum) != record.checksum {
             return Err("a record has a wrong checksum");
         }
-        if !self.add_record(record.kind, data).is_ok_and(|is_valid| is_valid) {
-            return Err(NOT_READABLE);
-        }
+        self.add_record(record.kind, data).ok_or(NOT_READABLE)?;
         self.checksum = checksum;
         Ok(())
     }
 
-    /// Decodes a WAL record and adds it to the log. Returns false for an unknown kind, or metadata of another member or cluster.
-    fn add_record(&mut self, kind: u64, data: Bytes) -> Result<bool, DecodeError> {
+    /// Decodes a WAL record and adds it to the log. `None` if it is malformed, of an unknown kind, or the metadata of another
+    /// member or cluster.
+    fn add_record(&mut self, kind: u64, data: Bytes) -> Option<()> {
         match kind {
             OWNER => {
-                let previous_owner = std::mem::replace(&mut self.owner, Owner::decode(data)?);
-                return Ok(previous_owner == Owner::default() || previous_owner == self.owner);
+                let previous_owner = std::mem::replace(&mut self.owner, Owner::decode(data).ok()?);
+                if previous_owner != Owner::default() && previous_owner != self.owner {
+                    return None;
+                }
             }
-            ENTRY => self.entries.push(WalEntry::decode(data)?),
-            STATE => self.state = HardState::decode(data)?,
-            SNAPSHOT => self.snapshots.push(Position::decode(data)?),
-            _ => return Ok(false),
+            ENTRY => self.entries.push(WalEntry::decode(data).ok()?),
+            STATE => self.state = HardState::decode(data).ok()?,
+            SNAPSHOT => self.snapshots.push(Position::decode(data).ok()?),
+            _ => return None,
         }
-        Ok(true)
+        Some(())
     }
 }
 

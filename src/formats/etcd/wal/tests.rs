@@ -122,3 +122,13 @@ fn missing_files_and_entries_are_reported() {
     fs::write(directory.path().join("0.tmp"), "").unwrap();
     assert!(matches!(EtcdLog::open(directory.path()), Err(EtcdWalError::Missing(_))));
 }
+
+#[test]
+fn a_log_has_no_owner_until_its_ids_are_written() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join(file_name(0, 0));
+    fs::write(&path, "").unwrap();
+    assert_eq!(EtcdLog::owner(directory.path()), None);
+    fs::write(&path, EtcdLogWriter::new(OWNER).finish()).unwrap();
+    assert_eq!(EtcdLog::owner(directory.path()), Some(OWNER));
+}

@@ -39,7 +39,7 @@ pub struct EtcdLogWriter {
 }
 
 impl EtcdLogWriter {
-    /// Begins the first file of a log.
+    /// Begins the first file of a log, where the running checksum starts at 0.
     pub fn new(owner: Owner) -> Self {
         Self::continuing(0, owner)
     }
