@@ -134,7 +134,7 @@ impl ArchiverThread {
             ArchiveDestination::Directory(path, opened) => {
                 let Some(directory) = self.open_with_retries(&path, opened) else { return };
                 // Without a saved progress, use the newest file that this member wrote there with a release up to 0.2.0.
-                self.settings.progress = saved_progress.or(directory.newest_own_numbered);
+                self.settings.progress = saved_progress.or(directory.newest_own_legacy);
                 Box::new(directory)
             }
         };
@@ -182,8 +182,9 @@ impl ArchiverThread {
         }
     }
 
-    /// Saves the name of `progress`, the newest archive file with this member's own entries, unless it is `saved_progress`
-    /// already. A failure is ignored: at worst, the member begins a new series of files after a restart.
+    /// Saves the name of `progress`, the newest archive file that matches this member's raft log, unless it is `saved_progress`
+    /// already. `None` means that no file is known to match. A failure is ignored: at worst, the member begins a new chain of
+    /// files after a restart.
     fn save_progress(
         &self,
         progress: Option<ArchiveFile>,
@@ -192,8 +193,8 @@ impl ArchiverThread {
         match progress {
             _ if progress == *saved_progress => return,
             Some(progress) => fs::write(&self.options.progress, progress.name() + "\n").ok(),
-            // Keep the name of a file of releases up to 0.2.0: it shows that such files are this cluster's.
-            None if saved_progress.is_some_and(|file| file.is_numbered()) => return,
+            // Files of releases up to 0.2.0 cannot be matched. Only the saved name records that this member has written them.
+            None if saved_progress.is_some_and(|file| file.is_legacy()) => return,
             // The saved name belongs to data that were replaced. It must not be trusted once the new data have passed its index.
             None => fs::remove_file(&self.options.progress).ok(),
         };

@@ -6,9 +6,9 @@ use std::io;
 use std::path::Path;
 
 pub use super::file_name::{
-    ArchiveFile, ArchiveFileKind, Moment, SeriesDescent, SeriesId, Standing, UNNAMED,
+    ArchiveFile, ArchiveFileKind, Moment, RestorePriority, SeriesDescent, SeriesId, UNNAMED,
 };
-pub use super::link::EntryLink;
+pub use super::link::EntryHash;
 use super::series::sort_key;
 pub use super::series::{NotArchived, RestorableSpan, RestoreFiles, RestoreTarget, Series};
 
@@ -34,10 +34,10 @@ impl Catalogue {
         }
     }
 
-    /// Removes the files of the series `id` for which `is_kept` is false.
-    pub(super) fn retain(&mut self, id: SeriesId, is_kept: impl FnMut(&ArchiveFile) -> bool) {
+    /// Removes the files of the series `id` for which `is_gone` is true.
+    pub(super) fn remove_files_of(&mut self, id: SeriesId, is_gone: impl Fn(&ArchiveFile) -> bool) {
         let Some(series) = self.0.get_mut(&id) else { return };
-        series.files.retain(is_kept);
+        series.files.retain(|file| !is_gone(file));
         if series.files.is_empty() {
             self.0.remove(&id);
         }

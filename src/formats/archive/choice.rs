@@ -1,18 +1,18 @@
 //! Chooses the series that a restore takes.
 //!
-//! 1. Only the series with the highest [`Standing`] are candidates. So a cluster that is empty, or that no client has written to
-//!    since it came into the archive, hides nothing. The exception is one that has brought later entries of its parent.
+//! 1. Only the series with the highest [`RestorePriority`] are candidates. So a cluster that is empty, or that no client has
+//!    written to since it came into the archive, hides nothing. The exception is one that has later entries of its parent.
 //! 2. A candidate replaces its ancestors, except for those that went on after it began.
 //! 3. If more than one candidate is left, the user must name one.
 //!
-//! A user knows a series as a timeline. Its name is `TIMELINE-NUMBER`, or only `TIMELINE`. `TIMELINE-NUMBER-LINK` names the
-//! part of it that ends with the file of that link.
+//! A user knows a series as a timeline. Its name is `TIMELINE-NUMBER`, or only `TIMELINE`. `TIMELINE-NUMBER-HASH` names the
+//! part of it that ends with the file of that hash.
 
 use std::collections::BTreeSet;
 
 use super::catalogue::Catalogue;
-use super::file_name::{ArchiveFile, SeriesId, Standing, UNNAMED};
-use super::link::EntryLink;
+use super::file_name::{ArchiveFile, RestorePriority, SeriesId, UNNAMED};
+use super::link::EntryHash;
 use super::series::{NotArchived, RestorableSpan, RestoreFiles, RestoreTarget, Series};
 
 /// The series that a restore takes.
@@ -25,9 +25,9 @@ pub struct SeriesChoice<'a> {
     pub skipped: Vec<String>,
 }
 
-/// Chooses the series (the files of one timeline that continue each other) that a restore takes. `name` is the user's `TIMELINE`,
-/// `TIMELINE-NUMBER`, or `TIMELINE-NUMBER-LINK`, which ends the series at the file with that hash. Fails unless exactly one
-/// candidate is left.
+/// Chooses the series (chain of archive files) that a restore takes. `name` is the user's `TIMELINE`, `TIMELINE-NUMBER`, or
+/// `TIMELINE-NUMBER-HASH`, which ends the series at the file with that hash; `None` matches all. Among the matches, one that
+/// clients have written to wins, and a restored cluster wins over its stopped source. Fails unless exactly one is left.
 pub fn choose<'a>(
     catalogue: &'a Catalogue,
     name: Option<&str>,
@@ -37,12 +37,12 @@ pub fn choose<'a>(
         return Err(NotArchived::Nothing);
     }
     let unknown_name_error = || {
-        needs_name_error(
+        ask_for_timeline_error(
             format!("the archive has no timeline {:?}", name.unwrap_or_default()),
             &all_series,
         )
     };
-    let (name, link) = name.map(split_link).unzip();
+    let (name, hash) = name.map(split_hash).unzip();
     let matches_name = |series: &&Series| {
         let id = series.id();
         name.is_none_or(|name| name == id.to_string() || name == id.timeline.to_string())
@@ -53,12 +53,12 @@ pub fn choose<'a>(
         [only] => only,
         ref several => {
             let reason = format!("the archive has {} timelines that may be meant", several.len());
-            return Err(needs_name_error(reason, several));
+            return Err(ask_for_timeline_error(reason, several));
         }
     };
     let ancestors = ancestors(&all_series, chosen);
-    let series = match link.flatten() {
-        Some(link) => chosen.up_to(link).ok_or_else(unknown_name_error)?,
+    let series = match hash.flatten() {
+        Some(hash) => chosen.up_to(hash).ok_or_else(unknown_name_error)?,
         None => chosen.clone(),
     };
     let skipped =
@@ -66,58 +66,61 @@ pub fn choose<'a>(
     Ok(SeriesChoice { series, ancestors, skipped })
 }
 
-/// Splits a timeline's name `TIMELINE-NUMBER-LINK` before LINK, the hash of a file's last entry. Other names have no link.
-fn split_link(name: &str) -> (&str, Option<EntryLink>) {
-    if let Some((series, link)) = name.rsplit_once('-')
+/// Splits a timeline's name `TIMELINE-NUMBER-HASH` before HASH, the hash of a file's last entry. Other names have no hash.
+fn split_hash(name: &str) -> (&str, Option<EntryHash>) {
+    if let Some((series, hash)) = name.rsplit_once('-')
         && series.contains('-')
-        && let Ok(link) = u64::from_str_radix(link, 16)
+        && let Ok(hash) = u64::from_str_radix(hash, 16)
     {
-        return (series, Some(EntryLink(link)));
+        return (series, Some(EntryHash(hash)));
     }
     (name, None)
 }
 
-/// Whether a restore that names no timeline gives the data of the series `id`. Unless its standing is `Used`, no client has
-/// written to a series.
+/// Whether a restore without `--timeline` gives the data of the series (chain of archive files) `id`. Unless its priority is
+/// `Used`, no client has written to a series.
 pub(super) fn is_default(catalogue: &Catalogue, id: SeriesId) -> bool {
     let all_series = catalogue.series();
     let Some(series) = catalogue.get(id) else { return false };
+    // The second argument has the series that match the user's name: without a name, all.
     match candidates(&all_series, &all_series)[..] {
         [default_series] if default_series.id() == id => true,
         // Until its first write, a cluster that was restored from the newest state has the data of its parent.
         [default_series] => {
-            series.newest().standing != Standing::Used && begins_at_end_of(series, default_series)
+            series.newest().restore_priority != RestorePriority::Used
+                && begins_at_end_of(series, default_series)
         }
         _ => false,
     }
 }
 
-/// Whether the timeline of `series` has branched off `parent` at or after that one's last archived entry, and so has all its
+/// Whether the chain of archive files `series` has branched off `parent` at or after that one's last entry, and so has all its
 /// data.
 fn begins_at_end_of(series: &Series, parent: &Series) -> bool {
-    let parent_end = parent.newest().end.index;
+    // `is_parent` also holds without a branch, within one timeline. `descent` then has no parent and no branch index.
     is_parent(parent, series)
-        && series
-            .descent()
-            .is_some_and(|descent| descent.parent.is_some() && descent.branch >= parent_end)
+        && series.descent().is_some_and(|descent| {
+            descent.parent.is_some() && descent.branch >= parent.newest().end.index
+        })
 }
 
-/// The series in `among` that a restore may take: those with the highest standing (empty, not written to by clients, or used),
-/// without those that a descendant has replaced. `all` has all series of the archive, oldest first.
-fn candidates<'a>(all: &[&'a Series], among: &[&'a Series]) -> Vec<&'a Series> {
-    let effective_standing = |series: &Series| match series.newest().standing {
+/// The series (chains of archive files) in `matching` that a restore may take: those with the highest priority, unless they are
+/// replaced. A series that began with the data of another one, its parent, replaces the ancestors that had ended by then. `all`
+/// has all series of the archive, oldest first.
+fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series> {
+    let effective_priority = |series: &Series| match series.newest().restore_priority {
         // A series that alone has the last entries of its parent counts as used.
-        Standing::Unused if has_entries_beyond_parent(all, series) => Standing::Used,
-        standing => standing,
+        RestorePriority::Unused if has_entries_beyond_parent(all, series) => RestorePriority::Used,
+        priority => priority,
     };
-    let highest_standing = among.iter().map(|series| effective_standing(series)).max();
-    let top_ranked: Vec<&Series> = among
+    let highest_priority = matching.iter().map(|series| effective_priority(series)).max();
+    let top_ranked: Vec<&Series> = matching
         .iter()
         .copied()
-        .filter(|series| Some(effective_standing(series)) == highest_standing)
+        .filter(|series| Some(effective_priority(series)) == highest_priority)
         .collect();
     // If all are empty, take the newest.
-    if highest_standing == Some(Standing::Empty) {
+    if highest_priority == Some(RestorePriority::Empty) {
         return top_ranked.last().copied().into_iter().collect();
     }
     let mut replaced = Vec::new();
@@ -131,8 +134,9 @@ fn candidates<'a>(all: &[&'a Series], among: &[&'a Series]) -> Vec<&'a Series> {
     if not_replaced.is_empty() { top_ranked } else { not_replaced }
 }
 
-/// Which of two related series the other one has replaced. Of two with one raft log, that is the one that ends earlier. Otherwise
-/// it is the ancestor, or `None` if the ancestor went on after its descendant began.
+/// Which of two chains of archive files is obsolete, if `descendant` began with data of `ancestor`: the ancestor, or `None` if it
+/// went on afterwards. But during an upgrade, old and new leaders archive one raft log to two chains: then the one that ends
+/// earlier is obsolete.
 fn replaced_one(ancestor: &Series, descendant: &Series) -> Option<SeriesId> {
     let ancestor_end = ancestor.newest().end;
     match share_raft_log(ancestor, descendant) {
@@ -142,7 +146,8 @@ fn replaced_one(ancestor: &Series, descendant: &Series) -> Option<SeriesId> {
     }
 }
 
-/// Whether the timeline of `series` branched off after its parent's last archived entry, so that it alone has those in between.
+/// Whether the chain of archive files `series` began with data that are newer than the last file of the cluster that they came
+/// from (its parent). Then only the snapshots of `series` have the changes in between.
 fn has_entries_beyond_parent(all_series: &[&Series], series: &Series) -> bool {
     let Some(descent) = series.descent() else { return false };
     let is_branched_from = |parent: &&&Series| {
@@ -153,28 +158,31 @@ fn has_entries_beyond_parent(all_series: &[&Series], series: &Series) -> bool {
     parent_ends.max().is_some_and(|end| end < descent.branch)
 }
 
-/// Whether both series come from one cluster's raft log. During an upgrade from a release up to 0.2.0, leaders of both releases
-/// take turns, and each release writes its own kind of names.
+/// Whether two related chains of archive files are of one cluster that is being upgraded. Its leaders of releases up to 0.2.0
+/// write `LEGACY`. Its later leaders write the timeline `UNNAMED`, since the cluster has no timeline id yet.
 fn share_raft_log(ancestor: &Series, series: &Series) -> bool {
-    ancestor.id() == SeriesId::NUMBERED && series.id().timeline == UNNAMED
+    ancestor.id() == SeriesId::LEGACY && series.id().timeline == UNNAMED
 }
 
-/// Whether the series `child` descends from the older series `parent`: it has branched off that timeline, has the same timeline,
-/// or was begun by a member that had applied the last entry of `parent`.
+/// Whether the chain of archive files `child` began with data of the older chain `parent`: it branched off the parent's timeline,
+/// has the same one, or was begun by a member that had applied the parent's last entry. A cluster's data get a new timeline id at
+/// each restore, and keep their origin id.
 fn is_parent(parent: &Series, child: &Series) -> bool {
     let parent_id = parent.id();
     let descent = child.descent().unwrap_or_default();
     let has_branched_off = match descent.parent {
-        // Data of etcd or of an earlier release have the placeholder timeline `UNNAMED`, or numbered names.
-        Some(UNNAMED) => parent_id == SeriesId::NUMBERED || parent_id.timeline == UNNAMED,
+        // Data of etcd or of an earlier release have the placeholder timeline `UNNAMED`, or legacy names.
+        Some(UNNAMED) => parent_id == SeriesId::LEGACY || parent_id.timeline == UNNAMED,
         Some(timeline) => parent_id.timeline == timeline && parent_id.origin == child.id().origin,
         None => false,
     };
-    // The numbered files of releases up to 0.2.0 count as older than any other series.
-    let is_older = parent_id == SeriesId::NUMBERED || parent.began_at() < child.began_at();
+    // The legacy files of releases up to 0.2.0 count as older than any other series.
+    let is_older = parent_id == SeriesId::LEGACY || parent.began_at() < child.began_at();
     parent_id != child.id()
         && is_older
-        && (has_branched_off || descent.follows(parent_id) || parent_id.has_timeline_of(child.id()))
+        && (has_branched_off
+            || descent.continues(parent_id)
+            || parent_id.has_timeline_of(child.id()))
 }
 
 /// The series in `all` that `series` descends from, in the order of `all`.
@@ -192,10 +200,10 @@ fn ancestors<'a>(all: &[&'a Series], series: &'a Series) -> Vec<&'a Series> {
     all.iter().copied().filter(|series| ancestor_ids.contains(&series.id())).collect()
 }
 
-/// A sentence that tells the user why a restore of the series `chosen` leaves out the data of `other`. `None` for `chosen`
-/// itself, and for its `ancestors`, except for a parent that has entries after the branch.
+/// Tells the user why a restore of `chosen` leaves out `other`. Both are chains of archive files, which users know as timelines.
+/// `None` for `chosen` itself and for the `ancestors` of its data, except for a parent with entries after the branch.
 fn why_skipped(other: &Series, chosen: &Series, ancestors: &[&Series]) -> Option<String> {
-    let reason = match other.newest().standing {
+    let reason = match other.newest().restore_priority {
         _ if other.id() == chosen.id() => return None,
         _ if ancestors.iter().any(|ancestor| ancestor.id() == other.id()) => {
             let descent = chosen.descent()?;
@@ -205,9 +213,10 @@ fn why_skipped(other: &Series, chosen: &Series, ancestors: &[&Series]) -> Option
             }
             "its last entries come after the branch"
         }
-        Standing::Empty => "it is empty",
-        Standing::Unused => "no client has written to it since it came into this archive",
-        Standing::Used => "another timeline has replaced it",
+        RestorePriority::Empty => "it is empty",
+        RestorePriority::Unused => "no client has written to it since it came into this archive",
+        // With the highest priority, it can only have lost to a chain that carries on its data.
+        RestorePriority::Used => "another timeline has replaced it",
     };
     Some(format!("skipped the timeline {}: {reason}", describe(other)))
 }
@@ -217,7 +226,8 @@ fn describe(series: &Series) -> String {
     format!("{} (up to revision {} of {})", series.id(), end.revision, end.time)
 }
 
-pub(super) fn needs_name_error(reason: String, series: &[&Series]) -> NotArchived {
+/// The error that asks the user to choose one of `series` with `--timeline`.
+pub(super) fn ask_for_timeline_error(reason: String, series: &[&Series]) -> NotArchived {
     NotArchived::NeedsName { reason, timelines: series.iter().map(|it| describe(it)).collect() }
 }
 
@@ -244,7 +254,8 @@ impl SeriesChoice<'_> {
                 series = ancestor;
             }
         }
-        // An ancestor has no state for a time after its end: the cluster may have had others until the next series began.
+        // The data between an ancestor's end and the next series are unknown, but its `plan` would return its last state. Ask the
+        // chosen series instead, which reports that the time is not archived.
         let is_ancestor = series.id() != self.series.id();
         if let RestoreTarget::Time(time) = target
             && is_ancestor
@@ -255,20 +266,22 @@ impl SeriesChoice<'_> {
         match series.plan(target, newest_at_shutdown.filter(|file| file.series == series.id())) {
             Err(NotArchived::Nothing) if !self.ancestors.is_empty() => {
                 let reason = format!("the newest timeline, {}, has no complete base", series.id());
-                Err(needs_name_error(reason, &self.ancestors))
+                Err(ask_for_timeline_error(reason, &self.ancestors))
             }
             planned => planned,
         }
     }
 
-    /// The restorable ranges of the ancestors and of the series, oldest first. Omits a range whose last entry a later file covers
-    /// without continuing it, as after two simultaneous uploads, unless it is the newest of its series.
+    /// The restorable ranges of the chosen series (chain of archive files) and of the earlier ones that its data came from,
+    /// oldest first. Omits a range whose last entry a later file covers without continuing it, as after two simultaneous uploads,
+    /// unless it is the newest of its series.
     pub fn spans(&self) -> Vec<RestorableSpan> {
         let mut all_spans = Vec::new();
         for series in self.ancestors.iter().copied().chain([&self.series]) {
             let mut spans = series.spans();
             let newest = spans.pop();
-            all_spans.extend(spans.into_iter().filter(|span| series.rival_of(span).is_none()));
+            all_spans
+                .extend(spans.into_iter().filter(|span| series.overlapping_file(span).is_none()));
             all_spans.extend(newest);
         }
         all_spans

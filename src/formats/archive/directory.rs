@@ -54,8 +54,8 @@ struct Record {
 #[derive(Debug)]
 pub struct ArchiveDirectory {
     path: PathBuf,
-    /// The newest numbered file, if this member wrote to the directory last.
-    pub(super) newest_own_numbered: Option<ArchiveFile>,
+    /// The newest legacy file, if this member wrote to the directory last.
+    pub(super) newest_own_legacy: Option<ArchiveFile>,
     /// The open file `archive.lock`. Dropping it unlocks the directory.
     _lock: File,
 }
@@ -95,13 +95,13 @@ impl ArchiveDirectory {
         output::remove_drafts(path).map_err(unusable("remove incomplete files from"))?;
         // The file `last` names the newest archive file of a stopped member. It would be stale while this one runs.
         last::remove(path).map_err(unusable("remove the file `last` from"))?;
-        // Files of releases up to 0.2.0 have numbered names, which do not show their writer. `owner.json` does.
-        let mut newest_own_numbered = None;
+        // Files of releases up to 0.2.0 have legacy names, which do not show their writer. `owner.json` does.
+        let mut newest_own_legacy = None;
         if former_owner == Some(owner) {
             let catalogue = Catalogue::read(path).map_err(unusable("list"))?;
-            newest_own_numbered = catalogue.get(SeriesId::NUMBERED).map(|series| *series.newest());
+            newest_own_legacy = catalogue.get(SeriesId::LEGACY).map(|series| *series.newest());
         }
-        Ok(Self { path: path.to_owned(), newest_own_numbered, _lock: lock })
+        Ok(Self { path: path.to_owned(), newest_own_legacy, _lock: lock })
     }
 
     /// Lists the archive files in `scope` with their sizes in bytes. Skips a file that is removed meanwhile.
@@ -124,7 +124,7 @@ impl ArchiveDirectory {
 }
 
 impl ArchiveStorage for ArchiveDirectory {
-    fn is_shared(&self) -> bool {
+    fn is_shared_by_members(&self) -> bool {
         false
     }
 

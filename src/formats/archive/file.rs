@@ -1,7 +1,7 @@
 //! The bytes of an archive's files. Little-endian.
 //!
 //! ```text
-//! head     magic 8 ("urd-arch") | format 4 | kind 4 (1 log, 2 base) | cluster 8 | member 8 | tag 8
+//! head     magic 8 ("urd-arch") | format 4 | kind 4 (1 log, 2 base) | cluster 8 | member 8 | identifier 8
 //!          | first entry 8 | crc 4
 //! base     head, then the chunks of the engine's stream, each after its length 4; it has its own checksums
 //! log      head, records, end
@@ -9,8 +9,8 @@
 //! end      magic 8 ("urd-aend") | records 8 | index 8 | term 8 | revision 8 | time 8 | crc 4
 //! ```
 //!
-//! Files have format 3: the tag is the link in the file's name, and the member is 0. A file with a numbered name has that number
-//! as its tag, and format 1 or 2. A base of format 1 has the stream of release 0.1.0.
+//! Files have format 3: the identifier is the last hash in the file's name, and the member is 0. A file with a legacy name has
+//! its timeline as its identifier, and format 1 or 2. A base of format 1 has the stream of release 0.1.0.
 //!
 //! A record's revision is 0 if it is not known. Each checksum covers all other bytes of its part. Revision and time are those
 //! after the entry. Files are written under another name, made durable, and renamed (`output`).
@@ -118,10 +118,10 @@ fn kind_number(kind: ArchiveFileKind) -> u32 {
     }
 }
 
-/// The number that ties a file's head to its name: the hash (link) of its last entry, or the number in a name of releases up to
+/// The number that ties a file's head to its name: the hash of its last entry, or the number in a name of releases up to
 /// 0.2.0.
-fn head_tag(file: &ArchiveFile) -> u64 {
-    if file.is_numbered() { file.number } else { file.link.0 }
+fn identifier_in_name(file: &ArchiveFile) -> u64 {
+    if file.is_legacy() { file.legacy_timeline } else { file.end_hash.0 }
 }
 
 /// Joins the fields of a file's head or end, and appends their checksum.
@@ -141,8 +141,8 @@ fn has_valid_checksum(bytes: &[u8]) -> bool {
 /// Encodes the header of an archive file. It repeats parts of the name, so that a reader notices a file with a wrong name.
 pub(super) fn encode_head(owner: ArchiveOwner, file: &ArchiveFile) -> Vec<u8> {
     let kind = kind_number(file.kind).to_le_bytes();
-    let numbers =
-        [owner.cluster.0, owner.member.0, head_tag(file), file.first_index.0].map(u64::to_le_bytes);
+    let numbers = [owner.cluster.0, owner.member.0, identifier_in_name(file), file.first_index.0]
+        .map(u64::to_le_bytes);
     with_checksum(&[&MAGIC, &FORMAT.to_le_bytes(), &kind, numbers.as_flattened()])
 }
 
@@ -152,7 +152,7 @@ pub(super) fn decode_head(
     file: &ArchiveFile,
     path: &Path,
 ) -> Result<ArchiveOwner, ArchiveFileError> {
-    // Offsets: magic 0, format 8, kind 12, cluster 16, member 24, tag 32, first index 40, CRC 48.
+    // Offsets: magic 0, format 8, kind 12, cluster 16, member 24, identifier from the name 32, first index 40, CRC 48.
     if !head.starts_with(&MAGIC) {
         return Err(ArchiveFileError::damaged(path, "it does not begin as a file of an archive"));
     }
@@ -168,7 +168,7 @@ pub(super) fn decode_head(
         return Err(ArchiveFileError::damaged(path, "the checksum of its head is wrong"));
     }
     let from_head = (u32_at(head, 12), u64_at(head, 32), Index(u64_at(head, 40)));
-    if from_head != (kind_number(file.kind), head_tag(file), file.first_index) {
+    if from_head != (kind_number(file.kind), identifier_in_name(file), file.first_index) {
         return Err(ArchiveFileError::damaged(path, "its head does not fit its name"));
     }
     Ok(ArchiveOwner { cluster: ClusterId(u64_at(head, 16)), member: MemberId(u64_at(head, 24)) })
@@ -208,8 +208,8 @@ fn decode_moment(bytes: &[u8]) -> Option<(Moment, Term)> {
     Some((Moment { index: Index(index), revision, time: UtcTime(time) }, Term(term)))
 }
 
-/// The length of the batch after the head of a record.
-pub(super) fn batch_length(head: &[u8; RECORD_HEAD_BYTES]) -> u32 {
+/// The size of the raft entry's data, which follow the head of its record in a log file.
+pub(super) fn payload_bytes(head: &[u8; RECORD_HEAD_BYTES]) -> u32 {
     u32_at(head, 0)
 }
 
@@ -220,7 +220,7 @@ pub(super) fn decode_record(
 ) -> Option<ArchivedEntry> {
     // Offsets in the head: length of the batch 0, CRC 4, then index, term, revision and time from 8 on.
     let (moment, term) = decode_moment(&head[8..])?;
-    if u32_at(head, 4) != record_crc(batch_length(head), &head[8..], &batch) {
+    if u32_at(head, 4) != record_crc(payload_bytes(head), &head[8..], &batch) {
         return None;
     }
     Some(ArchivedEntry { moment, term, batch: batch.into() })

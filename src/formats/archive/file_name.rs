@@ -1,17 +1,17 @@
 //! The names of an archive's files. Every decision about an archive follows from them, so a listing needs no private key.
 //!
 //! ```text
-//! log     SERIES-END-first-KEYS-STANDING-previous.log
-//! base    SERIES-END-first-KEYS-STANDING-previous-parent-branch-followed-began.base
+//! log     SERIES-END-first-KEYS-PRIORITY-previous.log
+//! base    SERIES-END-first-KEYS-PRIORITY-previous-parent-branch-continued-began.base
 //! SERIES  origin-timeline-number                     hexadecimal
-//! END     index-revision-time-term-link              after the last entry
+//! END     index-revision-time-term-hash              after the last entry
 //! ```
 //!
-//! The fields of [`ArchiveFile`] explain each part. Releases up to 0.2.0 wrote *numbered* names, which are still read:
+//! The fields of [`ArchiveFile`] explain each part. Releases up to 0.2.0 wrote *legacy* names, which are still read:
 //!
 //! ```text
 //! 0001-000000012346-000000012399-000000005054-20260301T120010.000Z.log
-//! number   first        index       revision     time
+//! timeline first        index       revision     time
 //! ```
 //!
 //! A file gets its name once it is complete and durable.
@@ -23,7 +23,7 @@ use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
 
-use super::link::EntryLink;
+use super::link::EntryHash;
 use super::time::UtcTime;
 
 const BASE: &str = "base";
@@ -60,16 +60,17 @@ pub struct Moment {
 pub struct SeriesId {
     pub origin: Origin,
     pub timeline: Timeline,
-    /// A random number. It is 0 only in [`SeriesId::NUMBERED`].
+    /// A random number. It is 0 only in [`SeriesId::LEGACY`].
     pub number: u32,
 }
 
 impl SeriesId {
-    /// All files with numbered names.
-    pub const NUMBERED: Self = Self { origin: Origin(0), timeline: Timeline(0), number: 0 };
+    /// All files of releases up to 0.2.0.
+    pub const LEGACY: Self = Self { origin: Origin(0), timeline: Timeline(0), number: 0 };
 
-    /// The id of the series `number` for data with the origin and the timeline in `history`. Data without a history, or whose
-    /// timeline is still pending, get the timeline `UNNAMED`.
+    /// The id of a chain of archive files: the random ids of a cluster's data (origin) and of their branch since the last restore
+    /// (timeline), and `number`. The timeline is `UNNAMED` if the data have no such ids, or if the members have not agreed on one
+    /// after a restore (`PENDING`).
     pub fn of(history: Option<&ClusterHistory>, number: u32) -> Self {
         match history {
             Some(ClusterHistory { origin, timeline, .. }) if *timeline != Timeline::PENDING => {
@@ -84,7 +85,8 @@ impl SeriesId {
         self.origin == other.origin && self.timeline == other.timeline
     }
 
-    /// Whether the series has the origin and the timeline of data with this `history`.
+    /// Whether this chain of archive files is for data with the ids in `history`. That is `None` for a cluster that etcd or an
+    /// earlier release has formed.
     pub(super) fn belongs_to(self, history: Option<&ClusterHistory>) -> bool {
         self == Self::of(history, self.number)
     }
@@ -94,32 +96,34 @@ impl SeriesId {
         format!("{}-{}-{:08x}-", self.origin, self.timeline, self.number)
     }
 
-    /// A text that sorts before the names of its files that end at `index` or later, and after the names of its other files.
-    pub fn name_bound(self, index: Index) -> String {
+    /// The start of the name of a file that ends at the raft index `index`. It sorts before the files that end there or later,
+    /// and after the others. The stored names limit this order to indexes below 10^12.
+    pub fn name_up_to_index(self, index: Index) -> String {
         format!("{}{:012}", self.name_prefix(), index.0)
     }
 }
 
 impl Default for SeriesId {
+    /// The id for files whose names have none: those of releases up to 0.2.0.
     fn default() -> Self {
-        Self::NUMBERED
+        Self::LEGACY
     }
 }
 
-/// Writes the name by which a user chooses the series.
+/// Writes the value of `--timeline` by which a user chooses this chain of archive files.
 impl fmt::Display for SeriesId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The files of releases up to 0.2.0 have no timeline, so their series has a fixed name.
-        if *self == Self::NUMBERED {
+        // The files of releases up to 0.2.0 have no such ids.
+        if *self == Self::LEGACY {
             return f.write_str("earlier");
         }
         write!(f, "{}-{:08x}", self.timeline, self.number)
     }
 }
 
-/// How much speaks for a series as the default of a restore. Only the series with the highest standing are candidates.
+/// How much speaks for a series as the default of a restore. Only the series with the highest priority are candidates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum RestorePriority {
     /// The cluster has no data of clients.
     Empty,
     /// The cluster has brought its data into an archive with other data, and no client has written since.
@@ -129,10 +133,10 @@ pub enum Standing {
     Used,
 }
 
-impl Standing {
+impl RestorePriority {
     const ALL: [Self; 3] = [Self::Empty, Self::Unused, Self::Used];
 
-    /// The letter for this standing in a file's name.
+    /// The letter in a file's name: the cluster is empty, has data but no new writes of clients, or is in use.
     fn letter(self) -> &'static str {
         match self {
             Self::Empty => "e",
@@ -150,24 +154,25 @@ pub struct SeriesDescent {
     /// The parent's last entry that the series' timeline has too.
     pub branch: Index,
     /// The number of another series whose last entry the first member of this series had applied, or 0.
-    pub followed_number: u32,
+    pub continued_series_number: u32,
     /// When the series began.
     pub began_at: UtcTime,
 }
 
 impl SeriesDescent {
-    /// Whether the member that began this series had applied the last entry of the series `other`.
-    pub(super) fn follows(&self, other: SeriesId) -> bool {
-        self.followed_number != 0 && self.followed_number == other.number
+    /// Whether the member that began this series (chain of archive files) had applied the last entry of `other`. The number is 0
+    /// if there was no such series.
+    pub(super) fn continues(&self, other: SeriesId) -> bool {
+        self.continued_series_number != 0 && self.continued_series_number == other.number
     }
 }
 
-/// A file of an archive, as its name describes it. A numbered name has only `number`, `kind`, `first_index` and `end`.
+/// A file of an archive, as its name describes it. A legacy name has only `legacy_timeline`, `kind`, `first_index` and `end`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveFile {
     pub series: SeriesId,
-    /// In a numbered name, the file's branch of history, from 1. Otherwise 0.
-    pub number: u64,
+    /// In a legacy name, the number of the file's timeline (branch of history), from 1. Otherwise 0.
+    pub legacy_timeline: u64,
     pub kind: ArchiveFileKind,
     /// Index of a log's first entry. For a base after a gap, the first entry that is missing; for other bases, `end.index`.
     pub first_index: Index,
@@ -175,58 +180,60 @@ pub struct ArchiveFile {
     pub end: Moment,
     /// The term of the last entry.
     pub term: Term,
-    /// The link of the last entry.
-    pub link: EntryLink,
-    /// The link of the file that this one continues. A base has one only after a gap; otherwise it is 0.
-    pub previous_link: EntryLink,
+    /// The hash of the last entry.
+    pub end_hash: EntryHash,
+    /// The hash of the file that this one continues. A base has one only after a gap; otherwise it is 0.
+    pub previous_hash: EntryHash,
     /// A checksum of the public keys for which the file is encrypted, or 0 if it is not encrypted.
     pub public_keys_checksum: u32,
-    pub standing: Standing,
+    pub restore_priority: RestorePriority,
     /// Only a base has one.
     pub descent: SeriesDescent,
 }
 
 impl ArchiveFile {
-    /// Whether a release up to 0.2.0 has written the file. Its name then has a number in place of a timeline and of links.
-    pub fn is_numbered(&self) -> bool {
-        self.series == SeriesId::NUMBERED
+    /// Whether a release up to 0.2.0 has written the file.
+    pub fn is_legacy(&self) -> bool {
+        self.series == SeriesId::LEGACY
     }
 
-    /// The file's name, which has all its fields, so that a listing alone describes an archive. A link is a hash that identifies
-    /// an entry. A numbered file has the shorter form of releases up to 0.2.0.
+    /// The file's name, which has all its fields, so that a listing alone describes an archive. A legacy file has the shorter
+    /// form of releases up to 0.2.0.
     pub fn name(&self) -> String {
         let Self {
             series,
-            number,
+            legacy_timeline,
             first_index,
             term,
-            link,
-            previous_link,
+            end_hash,
+            previous_hash,
             public_keys_checksum,
             ..
         } = self;
-        let index = self.end.index;
-        let revision = self.end.revision.0;
-        let time = self.end.time.compact();
-        if self.is_numbered() {
+        let Moment { index, revision: Revision(revision), time } = self.end;
+        let time = time.compact();
+        if self.is_legacy() {
             let kind = if self.kind == ArchiveFileKind::Base { BASE } else { LOG };
             return format!(
-                "{number:04}-{:012}-{:012}-{revision:012}-{time}.{kind}",
+                "{legacy_timeline:04}-{:012}-{:012}-{revision:012}-{time}.{kind}",
                 first_index.0, index.0
             );
         }
-        let standing = self.standing.letter();
-        let series_and_index = series.name_bound(index);
+        let priority = self.restore_priority.letter();
+        let series_and_index = series.name_up_to_index(index);
         let common = format!(
-            "{series_and_index}-{revision}-{time}-{term}-{link}-{first_index}-{public_keys_checksum:x}-{standing}"
+            "{series_and_index}-{revision}-{time}-{term}-{end_hash}-{first_index}-{public_keys_checksum:x}-{priority}"
         );
         match self.kind {
-            ArchiveFileKind::Log => format!("{common}-{previous_link}.{LOG}"),
+            ArchiveFileKind::Log => format!("{common}-{previous_hash}.{LOG}"),
             ArchiveFileKind::Base => {
-                let SeriesDescent { parent, branch, followed_number, began_at } = self.descent;
+                // A snapshot also names the ancestry of its series (chain of files): the parent timeline, the raft index of the
+                // branch from it, and the series that this one continues.
+                let SeriesDescent { parent, branch, continued_series_number, began_at } =
+                    self.descent;
                 let parent = parent.map_or(0, |parent| parent.0);
                 format!(
-                    "{common}-{previous_link}-{parent:x}-{branch}-{followed_number:x}-{}.{BASE}",
+                    "{common}-{previous_hash}-{parent:x}-{branch}-{continued_series_number:x}-{}.{BASE}",
                     began_at.compact()
                 )
             }
@@ -242,8 +249,8 @@ impl ArchiveFile {
             _ => return None,
         };
         let fields = || NameFields(stem.split('-'));
-        // Try the numbered form of releases up to 0.2.0, and then the current form.
-        let file = fields().parse_numbered(kind).or_else(|| fields().parse_linked(kind))?;
+        // Try the legacy form of releases up to 0.2.0, and then the current form.
+        let file = fields().parse_legacy(kind).or_else(|| fields().parse_current(kind))?;
         // A file is opened by the name that `name()` makes from its fields, so no other spelling is accepted.
         if file.first_index > file.end.index || file.name() != name {
             return None;
@@ -279,9 +286,10 @@ impl NameFields<'_> {
         Some(Moment { index, revision, time: self.next_time()? })
     }
 
-    fn next_standing(&mut self) -> Option<Standing> {
+    /// Parses the letter that ranks the file's data when a restore has to choose among several clusters.
+    fn next_priority(&mut self) -> Option<RestorePriority> {
         let letter = self.0.next()?;
-        Standing::ALL.into_iter().find(|it| it.letter() == letter)
+        RestorePriority::ALL.into_iter().find(|it| it.letter() == letter)
     }
 
     /// Parses the fields `origin-timeline-number`.
@@ -294,40 +302,42 @@ impl NameFields<'_> {
         })
     }
 
-    /// Parses the fields `parent-branch-followed-began`, which say where a series comes from.
+    /// Parses the ancestry of a series (chain of archive files): its parent timeline, the raft index of the branch from that, the
+    /// series that it continues, and its start time.
     fn next_descent(&mut self) -> Option<SeriesDescent> {
         Some(SeriesDescent {
             parent: Timeline::unless_zero(self.next_hexadecimal()?),
             branch: Index(self.next_decimal()?),
-            followed_number: self.next_hexadecimal_u32()?,
+            continued_series_number: self.next_hexadecimal_u32()?,
             began_at: self.next_time()?,
         })
     }
 
-    /// Parses a name of releases up to 0.2.0: `number-first-index-revision-time`. A base's first entry must be its last.
-    fn parse_numbered(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
-        let number = self.next_decimal()?;
+    /// Parses a name of releases up to 0.2.0: `timeline-first-index-revision-time`. Only a log covers several raft indexes; a
+    /// snapshot has one.
+    fn parse_legacy(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
+        let legacy_timeline = self.next_decimal()?;
         let first_index = Index(self.next_decimal()?);
         let end = self.next_moment()?;
         if kind != ArchiveFileKind::Log && first_index != end.index {
             return None;
         }
-        Some(ArchiveFile { number, kind, first_index, end, ..ArchiveFile::default() })
+        Some(ArchiveFile { legacy_timeline, kind, first_index, end, ..ArchiveFile::default() })
     }
 
-    /// Parses a name in the current form of `ArchiveFile::name`. It has links: hashes of the file's last entry and of the entry
-    /// that the file continues. The descent, which only a base (a snapshot) has, says where its series comes from.
-    fn parse_linked(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
+    /// Parses a name in the current form of `ArchiveFile::name`. It begins with the id of the series, the chain of files that it
+    /// is part of. Only a base (a snapshot) also names that chain's ancestry (`descent`).
+    fn parse_current(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
         // The fields are in the order of the name.
         Some(ArchiveFile {
             series: self.next_series()?,
             end: self.next_moment()?,
             term: Term(self.next_decimal()?),
-            link: EntryLink(self.next_hexadecimal()?),
+            end_hash: EntryHash(self.next_hexadecimal()?),
             first_index: Index(self.next_decimal()?),
             public_keys_checksum: self.next_hexadecimal_u32()?,
-            standing: self.next_standing()?,
-            previous_link: EntryLink(self.next_hexadecimal()?),
+            restore_priority: self.next_priority()?,
+            previous_hash: EntryHash(self.next_hexadecimal()?),
             descent: match kind {
                 ArchiveFileKind::Base => self.next_descent()?,
                 ArchiveFileKind::Log => SeriesDescent::default(),

@@ -7,8 +7,8 @@ use urd_base::ids::Index;
 use urd_base::limits::MIB;
 
 use super::file::{
-    ArchiveFileError, ArchiveOwner, ArchivedEntry, END_BYTES, HEAD_BYTES, LogTrailer, batch_length,
-    decode_end, decode_head, decode_record,
+    ArchiveFileError, ArchiveOwner, ArchivedEntry, END_BYTES, HEAD_BYTES, LogTrailer, decode_end,
+    decode_head, decode_record, payload_bytes,
 };
 use super::file_name::ArchiveFile;
 
@@ -149,7 +149,7 @@ impl LogReader {
         }
         self.records_left -= 1;
         let head = self.source.read_array()?;
-        let batch = self.source.read_bytes(batch_length(&head))?;
+        let batch = self.source.read_bytes(payload_bytes(&head))?;
         let record =
             decode_record(&head, batch).filter(|record| record.moment.index == self.next_index);
         let damaged =

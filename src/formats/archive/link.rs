@@ -1,9 +1,9 @@
-//! The link of an entry: a number that shows whether two members have the same log up to that entry.
+//! The hashes of entries, which link the files of an archive. One shows whether two members have the same log up to its entry.
 //!
 //! Two copies of a data directory have the same timeline, and use the same indexes and terms for different entries. But each
 //! proposal has an id with a random number of the process that made it, and that process belongs to one copy. So members that
-//! have the same proposal at an index have the same log up to there. The link is a hash of that id and of the entry. An entry
-//! without a proposal, such as a leader's first one, has a hash of the link before it instead.
+//! have the same proposal at an index have the same log up to there. The hash covers that id and the entry. An entry
+//! without a proposal, such as a leader's first one, takes the hash of the previous entry instead.
 //!
 //! A copy of a running process, as in a snapshot of a VM's memory, repeats the ids. Then only the entry's bytes differ.
 
@@ -12,36 +12,39 @@ use std::fmt;
 use urd_base::ids::{Index, Term};
 use urd_base::random::SplitMix64;
 
-/// The bit of a link that was made up, or follows from one that was.
-const MADE_UP: u64 = 1;
+/// Marks a random placeholder for an unknown hash, and all hashes that are derived from one.
+const PLACEHOLDER_BIT: u64 = 1;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EntryLink(pub u64);
+pub struct EntryHash(pub u64);
 
-impl EntryLink {
-    /// A random link, for a base whose last entry the member no longer has in its log.
-    pub(super) fn made_up(random: u64) -> Self {
-        Self(random | MADE_UP)
+impl EntryHash {
+    /// A random value, marked as such, in place of the hash of an entry that the member no longer has in its log.
+    pub(super) fn placeholder(random: u64) -> Self {
+        Self(random | PLACEHOLDER_BIT)
     }
 
-    /// The link of an entry that has a proposal. `proposal` is the result of [`hash_proposal`].
+    /// The hash of a raft entry whose proposal id has the [`hash_proposal`] `proposal`. The cleared bit distinguishes it from the
+    /// random placeholder for an unknown hash.
     pub(super) fn of_proposal(proposal: u64, index: Index, term: Term, batch: &[u8]) -> Self {
-        Self(hash([proposal, index.0, term.0, crc32fast::hash(batch).into()]) & !MADE_UP)
+        Self(hash([proposal, index.0, term.0, crc32fast::hash(batch).into()]) & !PLACEHOLDER_BIT)
     }
 
-    /// The link of the next entry, which has no proposal.
+    /// The hash of the next raft entry, if that has no proposal id: this hash takes the place of the id. If this one is only a
+    /// random placeholder for an unknown hash, the result is marked as one too.
     pub(super) fn next(self, index: Index, term: Term, batch: &[u8]) -> Self {
-        Self(Self::of_proposal(self.0, index, term, batch).0 | (self.0 & MADE_UP))
+        Self(Self::of_proposal(self.0, index, term, batch).0 | (self.0 & PLACEHOLDER_BIT))
     }
 
-    /// Whether two links (hashes of an entry) for one index prove that the logs differ. A link that was made up proves nothing.
+    /// Whether two hashes for one raft index prove that the logs differ. A placeholder, which a member draws at random for an
+    /// entry that it no longer has, proves nothing.
     pub(super) fn contradicts(self, other: Self) -> bool {
-        self != other && (self.0 | other.0) & MADE_UP == 0
+        self != other && (self.0 | other.0) & PLACEHOLDER_BIT == 0
     }
 }
 
 /// Writes 16 hexadecimal digits.
-impl fmt::Display for EntryLink {
+impl fmt::Display for EntryHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }

@@ -114,8 +114,8 @@ impl FileTransfer for DraftFile {
         }
     }
 
-    /// After a failed write or sync, the content of the file is not known.
-    fn can_repeat(&self) -> bool {
+    /// A part cannot be written again: after a failed write or sync, the content of the file is not known.
+    fn can_resend_failed_part(&self) -> bool {
         false
     }
 }

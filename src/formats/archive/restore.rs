@@ -48,7 +48,8 @@ pub struct Restored<D: Disk> {
     pub owner: ArchiveOwner,
 }
 
-/// The files that restore `target`: a base snapshot, and the logs after it.
+/// The files that restore `target`: a snapshot and the logs after it, of the branch of history that is chosen in `archive`. The
+/// name of the file that was newest at the member's shutdown reveals whether the last files were lost.
 pub fn plan(archive: &ArchiveSource, target: RestoreTarget) -> Result<RestoreFiles, RestoreError> {
     Ok(archive.choice()?.plan(target, archive.newest_at_shutdown())?)
 }

@@ -1,7 +1,7 @@
 //! The files of one series, and the moments that can be restored from them.
 //!
 //! A [`RestorableSpan`] is a base with the logs that follow it without a gap: each moment in it can be restored. A log follows a
-//! file only if it names that file's link. So a span never mixes the entries of two clusters, even if both have uploaded at once.
+//! file only if it names that file's hash. So a span never mixes the entries of two clusters, even if both have uploaded at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -9,8 +9,10 @@ use std::fmt::Display;
 use thiserror::Error;
 use urd_base::ids::{Index, Revision};
 
-use super::file_name::{ArchiveFile, ArchiveFileKind, Moment, SeriesDescent, SeriesId, Standing};
-use super::link::EntryLink;
+use super::file_name::{
+    ArchiveFile, ArchiveFileKind, Moment, RestorePriority, SeriesDescent, SeriesId,
+};
+use super::link::EntryHash;
 use super::time::UtcTime;
 
 /// The point in the store's history that a restore must reach.
@@ -82,8 +84,12 @@ impl RestorableSpan {
         &self,
         is_before: impl Fn(Moment) -> bool,
     ) -> RestoreFiles {
-        let base = self.bases.iter().rev().find(|base| is_before(base.end));
-        let base = base.copied().unwrap_or(self.oldest_base());
+        let base = self
+            .bases
+            .iter()
+            .rfind(|base| is_before(base.end))
+            .copied()
+            .unwrap_or(self.oldest_base());
         RestoreFiles { base, logs: self.logs_after(&base).to_vec() }
     }
 }
@@ -133,38 +139,39 @@ fn format_ranges(spans: &[(impl Display, impl Display)]) -> String {
     spans.join(", ")
 }
 
-/// An entry's index and link. A file ends with such an entry, and a log continues after one.
+/// An entry's index and hash. A file ends with such an entry, and a log continues after one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct EntryId {
     index: Index,
-    link: EntryLink,
+    hash: EntryHash,
 }
 
 fn last_entry_of(file: &ArchiveFile) -> EntryId {
-    EntryId { index: file.end.index, link: file.link }
+    EntryId { index: file.end.index, hash: file.end_hash }
 }
 
 /// The entry that `log` continues.
 fn entry_before(log: &ArchiveFile) -> EntryId {
-    EntryId { index: Index(log.first_index.0.saturating_sub(1)), link: log.previous_link }
+    EntryId { index: Index(log.first_index.0.saturating_sub(1)), hash: log.previous_hash }
 }
 
 /// The sort key of files. A log sorts before a base snapshot that ends with the same entry.
 pub(super) type FileOrder =
-    (u64, Index, ArchiveFileKind, UtcTime, EntryLink, Index, EntryLink, u32, Standing);
+    (u64, Index, ArchiveFileKind, UtcTime, EntryHash, Index, EntryHash, u32, RestorePriority);
 
-/// The key by which the files of a series are sorted: mainly by the last entry. It also identifies a file within its series.
+/// Sorts the files of one chain by their last entries. Before that comes `legacy_timeline`, which is 0 except in files of
+/// releases up to 0.2.0. The other fields of the name break ties, so that the key identifies a file.
 pub(super) fn sort_key(file: &ArchiveFile) -> FileOrder {
     (
-        file.number,
+        file.legacy_timeline,
         file.end.index,
         file.kind,
         file.end.time,
-        file.link,
+        file.end_hash,
         file.first_index,
-        file.previous_link,
+        file.previous_hash,
         file.public_keys_checksum,
-        file.standing,
+        file.restore_priority,
     )
 }
 
@@ -189,10 +196,9 @@ impl Series {
     }
 
     /// Where the series comes from, as the name of its oldest base (a snapshot) records it. `None` if it has no base, or has the
-    /// numbered names of releases up to 0.2.0.
+    /// legacy names of releases up to 0.2.0.
     pub fn descent(&self) -> Option<SeriesDescent> {
-        let base =
-            self.files.iter().find(|it| it.kind == ArchiveFileKind::Base && !it.is_numbered());
+        let base = self.files.iter().find(|it| it.kind == ArchiveFileKind::Base && !it.is_legacy());
         base.map(|base| base.descent)
     }
 
@@ -206,8 +212,8 @@ impl Series {
     /// it without a gap, and ends with a file that no log continues.
     pub fn spans(&self) -> Vec<RestorableSpan> {
         // The files of releases up to 0.2.0 have no hashes of entries, by which the other files are chained.
-        if self.newest().is_numbered() {
-            return self.numbered_spans();
+        if self.newest().is_legacy() {
+            return self.legacy_spans();
         }
         let restorable = RestorableFiles::of(&self.files);
         let file_ends: BTreeSet<EntryId> =
@@ -217,9 +223,9 @@ impl Series {
         file_ends.difference(&continued).map(|end| restorable.span_to(*end)).collect()
     }
 
-    /// The part of the series that leads to the file whose last entry has the hash `link`. `None` if that cannot be restored.
-    pub(super) fn up_to(&self, link: EntryLink) -> Option<Self> {
-        let last_entry = last_entry_of(self.files.iter().find(|file| file.link == link)?);
+    /// The part of the series that leads to the file whose last entry has this `hash`. `None` if that cannot be restored.
+    pub(super) fn up_to(&self, hash: EntryHash) -> Option<Self> {
+        let last_entry = last_entry_of(self.files.iter().find(|file| file.end_hash == hash)?);
         let restorable = RestorableFiles::of(&self.files);
         if !restorable.can_restore(last_entry) {
             return None;
@@ -230,19 +236,19 @@ impl Series {
         Some(Self { files })
     }
 
-    /// A file that covers the last index of `span`, but ends with another entry (its `link`, a hash, differs), and so does not
+    /// A file that covers the last index of `span`, but ends with another entry (the hash differs), and so does not
     /// continue `span`. Two members have then uploaded at the same moment.
-    pub fn rival_of(&self, span: &RestorableSpan) -> Option<&ArchiveFile> {
+    pub fn overlapping_file(&self, span: &RestorableSpan) -> Option<&ArchiveFile> {
         let last_file = span.newest();
         self.files.iter().rfind(|other| {
-            other.link != last_file.link
+            other.end_hash != last_file.end_hash
                 && (other.first_index..=other.end.index).contains(&last_file.end.index)
         })
     }
 
-    /// The restorable ranges among the numbered files of releases up to 0.2.0. Their names have no hashes of entries, so files
-    /// with the same number follow each other by their indexes alone.
-    fn numbered_spans(&self) -> Vec<RestorableSpan> {
+    /// The restorable ranges among the legacy files of releases up to 0.2.0. Their names have no hashes of entries, so files
+    /// of one timeline follow each other by their indexes alone.
+    fn legacy_spans(&self) -> Vec<RestorableSpan> {
         let mut spans: Vec<RestorableSpan> = Vec::new();
         for (position, base) in self.files.iter().enumerate() {
             if base.kind != ArchiveFileKind::Base {
@@ -250,7 +256,7 @@ impl Series {
             }
             // A base (a snapshot) within the previous range joins it. Any other begins a range, with the logs that follow it.
             if let Some(span) = spans.last_mut()
-                && span.oldest_base().number == base.number
+                && span.oldest_base().legacy_timeline == base.legacy_timeline
                 && span.end().index >= base.end.index
             {
                 span.bases.push(*base);
@@ -259,9 +265,9 @@ impl Series {
             let mut logs = Vec::new();
             let mut end_index = base.end.index;
             for log in self.files.iter().skip(position) {
-                let is_log_of_branch =
-                    log.kind == ArchiveFileKind::Log && log.number == base.number;
-                if is_log_of_branch
+                let is_log_of_timeline =
+                    log.kind == ArchiveFileKind::Log && log.legacy_timeline == base.legacy_timeline;
+                if is_log_of_timeline
                     && log.first_index <= end_index.next()
                     && log.end.index > end_index
                 {
@@ -320,22 +326,25 @@ impl Series {
         let listed = *self.newest();
         let newest = newest_at_shutdown
             .map_or(listed, |recorded| std::cmp::max_by_key(listed, recorded, sort_key));
-        // A file's `number` is its branch of history in releases up to 0.2.0, and otherwise 0.
-        if (newest.number, newest.end.index) > (newest_span.oldest_base().number, reached.index) {
+        // `legacy_timeline` is 0 except in files of releases up to 0.2.0.
+        if (newest.legacy_timeline, newest.end.index)
+            > (newest_span.oldest_base().legacy_timeline, reached.index)
+        {
             return Err(NotArchived::Incomplete { reached, newest: Box::new(newest) });
         }
         Ok(())
     }
 
-    /// The newest of this series' restorable `spans` that has `revision`, within the newest branch of history that has it.
+    /// The newest of the restorable ranges `spans` that has `revision`. Files of releases up to 0.2.0 may be of several timelines
+    /// (branches of history) that use the same revision: only the newest of those counts.
     fn span_with_revision<'a>(
         &self,
         spans: &'a [RestorableSpan],
         revision: Revision,
     ) -> Result<&'a RestorableSpan, NotArchived> {
-        let branch_number = self.branch_number_at(revision);
+        let legacy_timeline = self.legacy_timeline_at(revision);
         let has_target = |span: &&RestorableSpan| {
-            Some(span.oldest_base().number) == branch_number
+            Some(span.oldest_base().legacy_timeline) == legacy_timeline
                 && (span.begin().revision..=span.end().revision).contains(&revision)
         };
         spans.iter().rfind(has_target).ok_or_else(|| NotArchived::Revision {
@@ -344,15 +353,16 @@ impl Series {
         })
     }
 
-    /// The highest `ArchiveFile::number`, a branch of history in releases up to 0.2.0, whose files span `revision`, even if some
-    /// are missing: files with lower numbers have other data at that revision.
-    fn branch_number_at(&self, revision: Revision) -> Option<u64> {
-        let mut branches = self.files.chunk_by(|one, other| one.number == other.number);
-        let branch = branches.rfind(|files| {
+    /// The newest timeline whose files span `revision`, even if some are missing: older ones have other data at that revision.
+    /// Releases up to 0.2.0 numbered the branches of a cluster's history this way. All later files have the number 0.
+    fn legacy_timeline_at(&self, revision: Revision) -> Option<u64> {
+        let mut timelines =
+            self.files.chunk_by(|one, other| one.legacy_timeline == other.legacy_timeline);
+        let timeline = timelines.rfind(|files| {
             files.iter().any(|file| file.end.revision <= revision)
                 && files.iter().any(|file| file.end.revision >= revision)
         });
-        Some(branch?.first()?.number)
+        Some(timeline?.first()?.legacy_timeline)
     }
 }
 
@@ -383,8 +393,8 @@ impl<'a> RestorableFiles<'a> {
         self.logs.contains_key(&entry) || self.bases.contains_key(&entry)
     }
 
-    /// The restorable range that ends at `entry`, the index and hash of an entry. Follows the logs backwards, and collects the
-    /// bases on the way. A restorable file must end at `entry`.
+    /// The restorable range that ends at `entry`, where a restorable file must end. Follows the logs backwards, and collects the
+    /// bases (snapshots) on the way. An entry may have several, for example after a change of the encryption keys.
     fn span_to(&self, mut entry: EntryId) -> RestorableSpan {
         let mut span = RestorableSpan { bases: Vec::new(), logs: Vec::new() };
         loop {

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::bucket::{BucketAddress, BucketListing, PrivateKey, read_identities};
-use super::catalogue::{ArchiveFile, Catalogue, NotArchived, RestorableSpan, Standing};
-use super::choice::{SeriesChoice, choose, needs_name_error};
+use super::catalogue::{ArchiveFile, Catalogue, NotArchived, RestorableSpan, RestorePriority};
+use super::choice::{SeriesChoice, ask_for_timeline_error, choose};
 use super::file::{ArchiveFileError, ArchiveOwner};
 use super::input::ArchiveReader;
 use super::last;
@@ -66,7 +66,8 @@ impl ArchiveSource {
         Self { backend: Backend::Memory(files, catalogue), recorded_newest: None, timeline: None }
     }
 
-    /// Reads the timeline with this name instead of the default.
+    /// Sets the user's `--timeline`, which selects one cluster, or one branch of its history, in the archive. With `None`, a
+    /// restore takes the branch that clients have written to and that no other has replaced.
     #[must_use]
     pub fn with_timeline(self, timeline: Option<String>) -> Self {
         Self { timeline, ..self }
@@ -78,27 +79,28 @@ impl ArchiveSource {
         let catalogue = self.catalogue();
         let choice = choose(catalogue, self.timeline.as_deref())?;
         if let Some(newest) = self.newest_at_shutdown()
-            && newest.standing == Standing::Used
+            && newest.restore_priority == RestorePriority::Used
             && catalogue.get(newest.series).is_none()
             && self.timeline.is_none()
         {
             let reason =
                 format!("the archive lacks a file, {}, and its whole timeline", newest.name());
-            return Err(needs_name_error(reason, &catalogue.series()));
+            return Err(ask_for_timeline_error(reason, &catalogue.series()));
         }
         Ok(choice)
     }
 
-    /// The newest range that a restore can take. `None` if there is none, or if it needs the name of a timeline.
+    /// The newest restorable range in the chain of files that a restore would choose. `None` if there is no such range, or if the
+    /// user has to choose among the archive's chains.
     pub fn newest_span(&self) -> Option<RestorableSpan> {
         self.choice().ok()?.series.spans().pop()
     }
 
     /// The newest file as the member recorded it when it stopped, which a restore of the newest state must reach. `None` also if
-    /// the user's timeline name has a third part, a link: that asks for an earlier state.
+    /// `--timeline` has the form `TIMELINE-NUMBER-HASH`: the user then wants the restore to end at the file with that hash.
     pub(super) fn newest_at_shutdown(&self) -> Option<ArchiveFile> {
-        let has_link = self.timeline.as_ref().is_some_and(|name| name.split('-').count() > 2);
-        if has_link { None } else { self.recorded_newest }
+        let has_hash = self.timeline.as_ref().is_some_and(|name| name.split('-').count() > 2);
+        if has_hash { None } else { self.recorded_newest }
     }
 
     /// The files that the archive had when it was opened.

@@ -37,6 +37,7 @@ pub struct ArchiveStatus {
 }
 
 impl ArchiveStatus {
+    /// Records when the archiver has started. Until it has a restorable file, the metric of the archive's age counts from then.
     pub(super) fn start(&self, time: UtcTime) {
         self.started_ms.store(time.0, Relaxed);
         self.complete_until_ms.store(time.0, Relaxed);

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use serde::Serialize;
 use urd_formats::archive::ArchiveSource;
 use urd_formats::archive::catalogue::{
-    NotArchived, RestorableSpan, Series, SeriesId, Standing, UNNAMED,
+    NotArchived, RestorableSpan, RestorePriority, Series, SeriesId, UNNAMED,
 };
 use urd_formats::archive::restore::check_files;
 
@@ -44,24 +44,25 @@ impl ListedRange {
         let to_range = |span: &RestorableSpan| {
             let newest_file = span.newest();
             // A side branch: two members have uploaded at once, and the other member's file goes past this range. Its name
-            // includes the hash of its last entry (`link`), so that `--timeline` can select it.
-            let is_side_branch = Some(span) != spans.last() && series.rival_of(span).is_some();
+            // includes the hash of its last entry, so that `--timeline` can select it.
+            let is_side_branch =
+                Some(span) != spans.last() && series.overlapping_file(span).is_some();
             Self {
                 first_revision: span.begin().revision.0,
                 last_revision: newest_file.end.revision.0,
                 first_time: span.begin().time.to_string(),
                 last_time: newest_file.end.time.to_string(),
-                // Files of releases up to 0.2.0 number their timelines from 1. In later files `number` is 0.
-                timeline: timelines_before + newest_file.number.max(1),
+                // Files of releases up to 0.2.0 number their timelines from 1. In later files `legacy_timeline` is 0.
+                timeline: timelines_before + newest_file.legacy_timeline.max(1),
                 name: if is_side_branch {
-                    format!("{id}-{}", newest_file.link)
+                    format!("{id}-{}", newest_file.end_hash)
                 } else {
                     id.to_string()
                 },
                 origin: if id.origin.0 == 0 { None } else { Some(id.origin.to_string()) },
                 parent: descent.parent.map(|parent| match parent {
                     // The series continues files of a release up to 0.2.0, which name no timeline.
-                    UNNAMED => SeriesId::NUMBERED.to_string(),
+                    UNNAMED => SeriesId::LEGACY.to_string(),
                     parent => parent.to_string(),
                 }),
                 branch_index: descent.parent.map(|_| descent.branch.0),
@@ -82,11 +83,11 @@ impl ListedRange {
             heading += &format!(", branched from {parent} after entry {index}");
         }
         heading
-            + match series.newest().standing {
+            + match series.newest().restore_priority {
                 _ if self.is_default => " (default)",
-                Standing::Empty => " (empty)",
-                Standing::Unused => " (no writes yet)",
-                Standing::Used => "",
+                RestorePriority::Empty => " (empty)",
+                RestorePriority::Unused => " (no writes yet)",
+                RestorePriority::Used => "",
             }
     }
 }

@@ -8,15 +8,16 @@ use crate::archive::file::ArchiveFileError;
 use crate::archive::input::Input;
 use crate::archive::uploader::ArchiveStorage;
 
-const ABSENT: &str =
+const BUILT_WITHOUT_BUCKETS: &str =
     "this binary has no support for buckets: build it without --no-default-features";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BucketAddress {}
 
 impl BucketAddress {
+    /// Refuses every URL: this build lacks the feature `buckets`.
     pub fn parse(_: &str) -> Result<Self, String> {
-        Err(ABSENT.to_owned())
+        Err(BUILT_WITHOUT_BUCKETS.to_owned())
     }
 }
 
@@ -31,10 +32,12 @@ impl fmt::Display for BucketAddress {
 pub struct Recipients;
 
 impl Recipients {
+    /// Refuses any public key of `--archive-recipient`: only buckets are encrypted, and this build lacks them.
     pub fn parse(keys: &[String]) -> Result<Self, String> {
-        if keys.is_empty() { Ok(Self) } else { Err(ABSENT.to_owned()) }
+        if keys.is_empty() { Ok(Self) } else { Err(BUILT_WITHOUT_BUCKETS.to_owned()) }
     }
 
+    /// Whether there are no public keys to encrypt for. A build without buckets accepts none.
     pub fn is_empty(&self) -> bool {
         true
     }
@@ -42,8 +45,9 @@ impl Recipients {
 
 pub(super) enum PrivateKey {}
 
+/// Refuses a file of private keys: only buckets are encrypted, and this build lacks them.
 pub(super) fn read_identities(path: &Path) -> Result<Vec<PrivateKey>, ArchiveFileError> {
-    Err(ArchiveFileError::io("use", path)(io::Error::other(ABSENT)))
+    Err(ArchiveFileError::io("use", path)(io::Error::other(BUILT_WITHOUT_BUCKETS)))
 }
 
 pub(super) struct BucketListing {
@@ -66,6 +70,7 @@ impl BucketListing {
     }
 }
 
+/// Cannot be called: in a build without buckets, `BucketAddress` has no values.
 pub(super) fn storage(address: BucketAddress, _: Recipients) -> Box<dyn ArchiveStorage> {
     match address {}
 }

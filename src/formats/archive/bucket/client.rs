@@ -77,7 +77,7 @@ struct ListingPage {
 /// An S3 request before it is signed.
 struct S3Request<'a> {
     /// The verb for error messages, such as "upload".
-    action: &'static str,
+    error_verb: &'static str,
     name: &'a str,
     /// The object's name with the archive's prefix.
     key: String,
@@ -122,14 +122,14 @@ impl BucketClient {
             .map_err(ArchiveFileError::io("use", &address.object_url("")))
     }
 
-    /// A request for the object `name`, without a header and without a body.
+    /// A request for the object `name`, without a header and a body. Error messages call it `error_verb`, such as "read".
     fn request<'a>(
         &self,
-        action: &'static str,
+        error_verb: &'static str,
         name: &'a str,
         method: &'static str,
     ) -> S3Request<'a> {
-        S3Request { action, name, key: self.object_key(name), method, header: None, body: &[] }
+        S3Request { error_verb, name, key: self.object_key(name), method, header: None, body: &[] }
     }
 
     /// A PUT with `Content-MD5`, which the object store verifies. Buckets with object locks require it.
@@ -208,7 +208,8 @@ impl BucketClient {
         Ok(self.list(name, None)?.into_iter().find(|object| object.name == name))
     }
 
-    /// Downloads a byte range of the object `name`, or less if the object ends earlier. `range` must not be empty.
+    /// Downloads a byte range of the object `name`, which must not be empty. The result begins at `range.start`. It is shorter if
+    /// the object ends earlier, and is the whole object if the store ignores a range from 0: callers must accept any length.
     pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, ArchiveFileError> {
         let header = Some(("range", format!("bytes={}-{}", range.start, range.end - 1)));
         let request = S3Request { header, ..self.request("read", name, "GET") };
@@ -334,7 +335,7 @@ impl BucketClient {
 
     fn invalid_response(&self, request: &S3Request<'_>, what: &str) -> ArchiveFileError {
         let reason = io::Error::other(self.server.invalid_response(what));
-        ArchiveFileError::io(request.action, &self.address.object_url(request.name))(reason)
+        ArchiveFileError::io(request.error_verb, &self.address.object_url(request.name))(reason)
     }
 
     /// Signs and sends a request, with retries, and gives a successful response to `parse_response`. An error of that function
@@ -359,8 +360,10 @@ impl BucketClient {
             parse_response(answer)
                 .map_err(|what| FailedAttempt::transient(self.server.invalid_response(&what)))
         });
-        outcome
-            .map_err(ArchiveFileError::io(request.action, &self.address.object_url(request.name)))
+        outcome.map_err(ArchiveFileError::io(
+            request.error_verb,
+            &self.address.object_url(request.name),
+        ))
     }
 
     /// Decides by S3's error code whether a refused request is retried, and adds advice to the error text. Discards temporary

@@ -44,7 +44,7 @@ impl Bucket {
 }
 
 impl ArchiveStorage for Bucket {
-    fn is_shared(&self) -> bool {
+    fn is_shared_by_members(&self) -> bool {
         true
     }
 
@@ -63,6 +63,7 @@ impl ArchiveStorage for Bucket {
 
     /// Uploads a whole file, encrypted if there are recipients. Returns the object's size in bytes.
     fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, ArchiveFileError> {
+        // An expected size of 0 selects the smallest parts, which suffice for a file that is in memory.
         let mut upload = Upload::begin(self.client()?.clone(), &self.recipients, file, 0);
         upload.write(bytes);
         upload.finish()
@@ -165,7 +166,8 @@ impl FileTransfer for BackgroundUpload {
         outcome
     }
 
-    fn can_repeat(&self) -> bool {
+    /// The uploading thread keeps the bytes of a failed part, so it can send them again.
+    fn can_resend_failed_part(&self) -> bool {
         true
     }
 }

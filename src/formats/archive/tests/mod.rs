@@ -20,7 +20,7 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::ArchiveStatus;
 use super::catalogue::{
-    ArchiveFile, ArchiveFileKind, Catalogue, EntryLink, Moment, NotArchived, RestoreTarget,
+    ArchiveFile, ArchiveFileKind, Catalogue, EntryHash, Moment, NotArchived, RestoreTarget,
     SeriesId,
 };
 use super::choice::choose;
@@ -370,31 +370,36 @@ fn a_newer_format_is_reported() {
     assert!(error.contains("archive format 9"), "{error}");
 }
 
-fn numbered_file(kind: ArchiveFileKind, first: u64, last: u64) -> ArchiveFile {
+fn legacy_file(kind: ArchiveFileKind, first: u64, last: u64) -> ArchiveFile {
     let time = UtcTime(last * 1000);
     let end = Moment { index: Index(last), revision: Revision(last.cast_signed()), time };
-    ArchiveFile { number: 1, kind, first_index: Index(first), end, ..ArchiveFile::default() }
+    ArchiveFile {
+        legacy_timeline: 1,
+        kind,
+        first_index: Index(first),
+        end,
+        ..ArchiveFile::default()
+    }
 }
 
 #[test]
 fn names_are_read_back() {
-    for file in [
-        numbered_file(ArchiveFileKind::Base, 7, 7),
-        numbered_file(ArchiveFileKind::Log, 1, 1 << 33),
-    ] {
+    for file in
+        [legacy_file(ArchiveFileKind::Base, 7, 7), legacy_file(ArchiveFileKind::Log, 1, 1 << 33)]
+    {
         assert_eq!(ArchiveFile::parse(&file.name()), Some(file));
     }
-    let name = numbered_file(ArchiveFileKind::Log, 8, 9).name();
+    let name = legacy_file(ArchiveFileKind::Log, 8, 9).name();
     for wrong in ["", "a.log", &name[1..], &name.replace("-000000000008", "-000000000010")] {
         assert_eq!(ArchiveFile::parse(wrong), None, "{wrong}");
     }
     let series = SeriesId::of(None, 0xab);
     let linked = ArchiveFile {
         series,
-        number: 0,
-        link: EntryLink(6),
-        previous_link: EntryLink(4),
-        ..numbered_file(ArchiveFileKind::Log, 8, 9)
+        legacy_timeline: 0,
+        end_hash: EntryHash(6),
+        previous_hash: EntryHash(4),
+        ..legacy_file(ArchiveFileKind::Log, 8, 9)
     };
     let expected = "0000000000000000-0000000000000001-000000ab-000000000009-9-19700101T000009.000Z-0-\
                     0000000000000006-8-0-u-0000000000000004.log";
@@ -407,10 +412,10 @@ fn names_are_read_back() {
 #[test]
 fn a_missing_file_is_not_taken_for_the_end() {
     let all = [
-        numbered_file(ArchiveFileKind::Base, 1, 1),
-        numbered_file(ArchiveFileKind::Log, 2, 4),
-        numbered_file(ArchiveFileKind::Log, 5, 6),
-        numbered_file(ArchiveFileKind::Log, 7, 9),
+        legacy_file(ArchiveFileKind::Base, 1, 1),
+        legacy_file(ArchiveFileKind::Log, 2, 4),
+        legacy_file(ArchiveFileKind::Log, 5, 6),
+        legacy_file(ArchiveFileKind::Log, 7, 9),
     ];
     for missing in 1..all.len() {
         let catalogue: Catalogue = all.into_iter().filter(|file| *file != all[missing]).collect();
@@ -430,7 +435,7 @@ fn a_missing_file_is_not_taken_for_the_end() {
     }
 
     // A second timeline lacks its first log, or its base. The first one has the same revisions, with other data.
-    let second = all.map(|file| ArchiveFile { number: 2, ..file });
+    let second = all.map(|file| ArchiveFile { legacy_timeline: 2, ..file });
     for left in [[second[0], second[2]], [second[1], second[2]]] {
         let catalogue: Catalogue = all.into_iter().chain(left).collect();
         let catalogue = choose(&catalogue, None).unwrap();

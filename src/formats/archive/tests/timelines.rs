@@ -4,8 +4,8 @@ use urd_base::history::{Origin, Timeline};
 use urd_base::ids::{Index, Revision};
 
 use crate::archive::catalogue::{
-    ArchiveFile, ArchiveFileKind, Catalogue, EntryLink, Moment, NotArchived, RestoreTarget,
-    SeriesDescent, SeriesId, Standing, UNNAMED,
+    ArchiveFile, ArchiveFileKind, Catalogue, EntryHash, Moment, NotArchived, RestorePriority,
+    RestoreTarget, SeriesDescent, SeriesId, UNNAMED,
 };
 use crate::archive::choice::choose;
 use crate::archive::time::UtcTime;
@@ -16,7 +16,7 @@ fn series(
     parent: u64,
     since: u64,
     until: u64,
-    standing: Standing,
+    restore_priority: RestorePriority,
 ) -> Vec<ArchiveFile> {
     let series = SeriesId { origin: Origin(1), timeline: Timeline(timeline), number: since as u32 };
     let end = |at: u64| Moment {
@@ -24,7 +24,7 @@ fn series(
         revision: Revision(at.cast_signed()),
         time: UtcTime(at),
     };
-    let common = ArchiveFile { series, standing, ..ArchiveFile::default() };
+    let common = ArchiveFile { series, restore_priority, ..ArchiveFile::default() };
     let descent = SeriesDescent {
         parent: Timeline::unless_zero(parent),
         began_at: UtcTime(since),
@@ -34,7 +34,7 @@ fn series(
         kind: ArchiveFileKind::Base,
         first_index: Index(since),
         end: end(since),
-        link: EntryLink(2),
+        end_hash: EntryHash(2),
         descent,
         ..common
     };
@@ -43,15 +43,15 @@ fn series(
         ArchiveFile {
             first_index: Index(since + 1),
             end: end(until),
-            previous_link: EntryLink(2),
-            link: EntryLink(4),
+            previous_hash: EntryHash(2),
+            end_hash: EntryHash(4),
             ..common
         },
     ]
 }
 
 fn used(timeline: u64, parent: u64, since: u64, until: u64) -> Vec<ArchiveFile> {
-    series(timeline, parent, since, until, Standing::Used)
+    series(timeline, parent, since, until, RestorePriority::Used)
 }
 
 /// The last index that a restore reaches, or the number of timelines that it offers.
@@ -67,8 +67,8 @@ fn newest(all: &[Vec<ArchiveFile>], name: Option<&str>) -> Result<u64, usize> {
 #[test]
 fn a_restore_takes_the_newest_descendant_or_asks() {
     let first = || used(10, 0, 1, 9);
-    let unused = |timeline, parent| series(timeline, parent, 11, 19, Standing::Unused);
-    let empty = |timeline, since| series(timeline, 0, since, since + 8, Standing::Empty);
+    let unused = |timeline, parent| series(timeline, parent, 11, 19, RestorePriority::Unused);
+    let empty = |timeline, since| series(timeline, 0, since, since + 8, RestorePriority::Empty);
     let mut later = unused(20, 10);
     later[0].descent.branch = Index(10);
     for (case, all, expected) in [
@@ -92,7 +92,8 @@ fn a_restore_takes_the_newest_descendant_or_asks() {
 
 #[test]
 fn a_name_chooses_a_timeline() {
-    let all = [used(10, 0, 1, 9), used(10, 0, 11, 19), series(20, 0, 21, 29, Standing::Empty)];
+    let all =
+        [used(10, 0, 1, 9), used(10, 0, 11, 19), series(20, 0, 21, 29, RestorePriority::Empty)];
     assert_eq!(newest(&all, Some("0000000000000014")), Ok(29));
     assert_eq!(newest(&all, Some("000000000000000a")), Ok(19));
     assert_eq!(newest(&all, Some("000000000000000a-00000001")), Ok(9));
@@ -119,13 +120,13 @@ fn a_moment_before_the_branch_comes_from_the_parent() {
 
 #[test]
 fn during_an_upgrade_the_release_with_the_later_entry_counts() {
-    let rename = |files: Vec<ArchiveFile>, series, number| -> Vec<ArchiveFile> {
-        files.into_iter().map(|file| ArchiveFile { series, number, ..file }).collect()
+    let rename = |files: Vec<ArchiveFile>, series, legacy_timeline| -> Vec<ArchiveFile> {
+        files.into_iter().map(|file| ArchiveFile { series, legacy_timeline, ..file }).collect()
     };
-    let numbered = |until| rename(used(10, 0, 1, until), SeriesId::NUMBERED, 1);
+    let legacy = |until| rename(used(10, 0, 1, until), SeriesId::LEGACY, 1);
     let unnamed = || rename(used(10, UNNAMED.0, 11, 19), SeriesId::of(None, 5), 0);
-    assert_eq!(newest(&[numbered(15), unnamed()], None), Ok(19));
-    assert_eq!(newest(&[numbered(25), unnamed()], None), Ok(25));
-    assert_eq!(newest(&[numbered(25), unnamed(), used(20, UNNAMED.0, 31, 39)], None), Ok(39));
-    assert_eq!(newest(&[numbered(25), used(20, 0, 31, 39)], None), Err(2));
+    assert_eq!(newest(&[legacy(15), unnamed()], None), Ok(19));
+    assert_eq!(newest(&[legacy(25), unnamed()], None), Ok(25));
+    assert_eq!(newest(&[legacy(25), unnamed(), used(20, UNNAMED.0, 31, 39)], None), Ok(39));
+    assert_eq!(newest(&[legacy(25), used(20, 0, 31, 39)], None), Err(2));
 }

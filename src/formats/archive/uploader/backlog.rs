@@ -1,4 +1,4 @@
-//! The newest applied entries and their links, in memory. Every member keeps the entries that the archive lacks, so any of them
+//! The newest applied entries and their hashes, in memory. Every member keeps the entries that the archive lacks, so any of them
 //! can go on uploading.
 
 use std::collections::VecDeque;
@@ -7,7 +7,7 @@ use urd_base::ids::Index;
 
 use super::inputs::{AppliedRecord, UploaderSizes};
 use crate::archive::file::ArchivedEntry;
-use crate::archive::link::EntryLink;
+use crate::archive::link::EntryHash;
 
 /// Estimated memory overhead of an entry, in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
@@ -16,33 +16,33 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 pub(super) struct UploadBacklog {
     sizes: UploaderSizes,
     records: VecDeque<ArchivedEntry>,
-    links: VecDeque<(Index, EntryLink)>,
+    entry_hashes: VecDeque<(Index, EntryHash)>,
     pub(super) memory_bytes: usize,
 }
 
 impl UploadBacklog {
     pub(super) fn new(sizes: UploaderSizes) -> Self {
-        Self { sizes, records: VecDeque::new(), links: VecDeque::new(), memory_bytes: 0 }
+        Self { sizes, records: VecDeque::new(), entry_hashes: VecDeque::new(), memory_bytes: 0 }
     }
 
-    /// Adds an applied entry with its link, the hash by which a member recognizes its entries in an archive. Ignores an entry
+    /// Adds an applied entry with its hash, by which a member recognizes its entries in an archive. Ignores an entry
     /// that is not newer than the known ones. Drops the oldest entries beyond `backlog_bytes`.
     pub(super) fn push(&mut self, AppliedRecord { record, proposal }: AppliedRecord) {
         let index = record.moment.index;
         let newest_record = self.records.back().map(|last| last.moment.index);
-        let newest_link = self.links.back().copied();
-        if newest_record.max(newest_link.map(|(link_index, _)| link_index)) >= Some(index) {
+        let newest_hash = self.entry_hashes.back().copied();
+        if newest_record.max(newest_hash.map(|(hash_index, _)| hash_index)) >= Some(index) {
             return;
         }
-        // An entry without a proposal id derives its link from that of the entry before, if that is known.
-        let link = match (proposal, newest_link) {
-            (Some(id), _) => Some(EntryLink::of_proposal(id, index, record.term, &record.batch)),
-            (None, Some((link_index, previous_link))) if link_index.next() == index => {
-                Some(previous_link.next(index, record.term, &record.batch))
+        // An entry without a proposal id derives its hash from that of the entry before, if that is known.
+        let hash = match (proposal, newest_hash) {
+            (Some(id), _) => Some(EntryHash::of_proposal(id, index, record.term, &record.batch)),
+            (None, Some((hash_index, previous_hash))) if hash_index.next() == index => {
+                Some(previous_hash.next(index, record.term, &record.batch))
             }
             (None, _) => None,
         };
-        self.links.extend(link.map(|link| (index, link)));
+        self.entry_hashes.extend(hash.map(|hash| (index, hash)));
         self.memory_bytes += record.batch.len() + ENTRY_OVERHEAD_BYTES;
         self.records.push_back(record);
         while self.memory_bytes > self.sizes.backlog_bytes {
@@ -50,12 +50,12 @@ impl UploadBacklog {
         }
     }
 
-    /// Drops the oldest entry. Links (hashes of entries) stay longer: up to `sizes.links` more of them than entries.
+    /// Drops the oldest entry. Hashes stay longer: up to `sizes.uploaded_hashes_max` more of them than entries.
     fn drop_oldest(&mut self) {
         self.memory_bytes -=
             self.records.pop_front().map_or(0, |it| it.batch.len() + ENTRY_OVERHEAD_BYTES);
-        while self.links.len() > self.records.len() + self.sizes.links {
-            self.links.pop_front();
+        while self.entry_hashes.len() > self.records.len() + self.sizes.uploaded_hashes_max {
+            self.entry_hashes.pop_front();
         }
     }
 
@@ -75,23 +75,23 @@ impl UploadBacklog {
             .map(|(record, _)| record)
     }
 
-    /// The link of the entry `index`: the hash that identifies it in the archive. `None` if it is not known.
-    pub(super) fn link(&self, index: Index) -> Option<EntryLink> {
+    /// The hash that identifies the entry `index` in the archive. `None` if it is not known.
+    pub(super) fn entry_hash(&self, index: Index) -> Option<EntryHash> {
         let position =
-            self.links.binary_search_by_key(&index, |(link_index, _)| *link_index).ok()?;
-        self.links.get(position).map(|(_, link)| *link)
+            self.entry_hashes.binary_search_by_key(&index, |(hash_index, _)| *hash_index).ok()?;
+        self.entry_hashes.get(position).map(|(_, hash)| *hash)
     }
 
-    /// Gives the entry `index` this `link`, the hash that identifies it in the archive, unless it has one. Then derives the
-    /// missing links of the entries after it, each from the link before.
-    pub(super) fn set_link_if_unknown(&mut self, mut index: Index, mut link: EntryLink) {
+    /// Gives the entry `index` this `hash`, unless it has one. Then derives the missing hashes of the entries after it, each from
+    /// the one before.
+    pub(super) fn set_hash_if_unknown(&mut self, mut index: Index, mut hash: EntryHash) {
         while let Err(position) =
-            self.links.binary_search_by_key(&index, |(link_index, _)| *link_index)
+            self.entry_hashes.binary_search_by_key(&index, |(hash_index, _)| *hash_index)
         {
-            self.links.insert(position, (index, link));
+            self.entry_hashes.insert(position, (index, hash));
             index = index.next();
             let Some(record) = self.starting_at(index).next() else { return };
-            link = link.next(index, record.term, &record.batch);
+            hash = hash.next(index, record.term, &record.batch);
         }
     }
 }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_without_a_proposal_has_a_link_only_after_another_link() {
+    fn an_entry_without_a_proposal_has_a_hash_only_after_another_hash() {
         let mut early = UploadBacklog::new(UploaderSizes::default());
         let mut late = UploadBacklog::new(UploaderSizes::default());
         early.push(entry(2, &[7; 24]));
@@ -130,9 +130,9 @@ mod tests {
             backlog.push(entry(3, &[]));
             backlog.push(entry(4, &[8; 24]));
         }
-        assert_eq!(late.link(Index(3)), None);
-        assert_eq!(late.link(Index(4)), early.link(Index(4)));
-        late.set_link_if_unknown(Index(2), early.link(Index(2)).unwrap());
-        assert_eq!(late.link(Index(3)), early.link(Index(3)));
+        assert_eq!(late.entry_hash(Index(3)), None);
+        assert_eq!(late.entry_hash(Index(4)), early.entry_hash(Index(4)));
+        late.set_hash_if_unknown(Index(2), early.entry_hash(Index(2)).unwrap());
+        assert_eq!(late.entry_hash(Index(3)), early.entry_hash(Index(3)));
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct BaseUpload {
     next_part: Vec<u8>,
     /// Whether the storage has seen `next_part`, so that it must stay as it is.
     is_part_offered: bool,
-    must_restart: bool,
+    has_failed_permanently: bool,
     last_progress_at: Duration,
     /// Failures of the current part.
     part_failures: u32,
@@ -46,7 +46,7 @@ impl BaseUpload {
             transfer,
             next_part: file::encode_head(owner, &file),
             is_part_offered: false,
-            must_restart: false,
+            has_failed_permanently: false,
             last_progress_at: now,
             part_failures: 0,
         }
@@ -61,7 +61,7 @@ impl BaseUpload {
     ) -> Result<Option<u64>, ArchiveFileError> {
         // Once the storage has seen a part, it must get the same bytes until it confirms them.
         if !self.is_part_offered {
-            self.fill_next_part(part_bytes).inspect_err(|_| self.must_restart = true)?;
+            self.fill_next_part(part_bytes).inspect_err(|_| self.has_failed_permanently = true)?;
             self.is_part_offered = true;
         }
         // The part is the last one if the export has ended.
@@ -80,8 +80,9 @@ impl BaseUpload {
                 // A part that keeps failing ends the upload, because the storage may have forgotten it.
                 let keeps_failing = self.part_failures >= PART_ATTEMPTS_MIN
                     && now >= self.last_progress_at + PART_RETRY_TIME_MAX;
-                self.must_restart =
-                    error.is_not_found() || keeps_failing || !self.transfer.can_repeat();
+                self.has_failed_permanently = error.is_not_found()
+                    || keeps_failing
+                    || !self.transfer.can_resend_failed_part();
                 Err(error)
             }
         }
@@ -109,8 +110,9 @@ impl BaseUpload {
         self.part_failures > 0
     }
 
-    /// Whether the base must begin again. Asked after an error.
+    /// Whether to abandon this upload of a snapshot after an error: retrying its part cannot help, or it has stalled. `now` and
+    /// `last_progress_at` are readings of the same monotonic clock.
     pub(super) fn should_give_up(&self, now: Duration) -> bool {
-        self.must_restart || now >= self.last_progress_at + STALL_TIME_MAX
+        self.has_failed_permanently || now >= self.last_progress_at + STALL_TIME_MAX
     }
 }

@@ -1,13 +1,13 @@
 //! Decides which files a member removes. They all belong to the series that it continues.
 //!
-//! Two copies of a cluster that upload at the same moment may both add to one series. So a file expires only if links lead back
+//! Two copies of a cluster that upload at the same moment may both add to one series. So a file expires only if hashes lead back
 //! to it from the member's own entries, and no span of the other copy needs it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ownership::LogEvidence;
 use crate::archive::file_name::{ArchiveFile, ArchiveFileKind};
-use crate::archive::link::EntryLink;
+use crate::archive::link::EntryHash;
 use crate::archive::series::{FileOrder, Series, sort_key};
 use crate::archive::time::UtcTime;
 
@@ -19,9 +19,9 @@ const FAILURES_MAX: u64 = 3;
 pub(super) struct Removals {
     waiting: VecDeque<ArchiveFile>,
     /// The expired files whose removal has failed, each with the value of `failure_count` after its last attempt.
-    failed_files: BTreeMap<FileOrder, u64>,
-    /// The links of the files that were last found expired. The files that led to them may be gone by now.
-    expired_own_links: BTreeSet<EntryLink>,
+    failure_order: BTreeMap<FileOrder, u64>,
+    /// The hashes of the files that were last found expired. The files that led to them may be gone by now.
+    expired_own_hashes: BTreeSet<EntryHash>,
     failure_count: u64,
 }
 
@@ -37,24 +37,27 @@ impl Removals {
         retention_start: UtcTime,
     ) -> Vec<ArchiveFile> {
         let spans = series.spans();
-        let Some(current_span) = spans.iter().find(|span| span.newest().link == newest.link) else {
+        let Some(current_span) =
+            spans.iter().find(|span| span.newest().end_hash == newest.end_hash)
+        else {
             return Vec::new();
         };
-        let own_links = self.own_links(series, evidence);
+        let own_hashes = self.own_hashes(series, evidence);
         let mut needed_by_other_copy = BTreeSet::new();
         let mut usable_bases = current_span.bases.clone();
         let mut repeated_uploads = BTreeSet::new();
         for span in spans.iter().filter(|span| *span != current_span) {
             let last_file = span.newest();
-            match series.rival_of(span) {
+            match series.overlapping_file(span) {
                 // Another copy of the cluster wrote the end of this range. Keep the files that restore it.
-                _ if !own_links.contains(&last_file.link) => {
+                _ if !own_hashes.contains(&last_file.end_hash) => {
                     needed_by_other_copy.extend(span.newest_files().iter().map(sort_key));
                 }
                 // A log of the current range has the last entry of this one again, so its last file is a repeated upload.
-                Some(rival) if current_span.logs.contains(rival) => {
+                Some(overlapping) if current_span.logs.contains(overlapping) => {
                     repeated_uploads.insert(sort_key(&last_file));
                 }
+                // A file outside of the current logs overlaps its end, so its bases must not make other files expire.
                 Some(_) => {}
                 None => usable_bases.extend(&span.bases),
             }
@@ -69,33 +72,34 @@ impl Removals {
             })
         };
         let is_expired = |file: &&ArchiveFile| {
-            let may_remove =
-                own_links.contains(&file.link) && !needed_by_other_copy.contains(&sort_key(file));
+            let may_remove = own_hashes.contains(&file.end_hash)
+                && !needed_by_other_copy.contains(&sort_key(file));
             may_remove && (precedes_needed_base(file) || repeated_uploads.contains(&sort_key(file)))
         };
         series.files().iter().filter(is_expired).copied().collect()
     }
 
-    /// The links (hashes of the last entries) of the files whose entries the member has applied. A file that an own file
-    /// continues is an own one too.
-    fn own_links(&self, series: &Series, evidence: &LogEvidence<'_>) -> BTreeSet<EntryLink> {
+    /// The end hashes of the files in `series` whose entries this member has applied (its own files). `evidence` compares a file
+    /// with the member's recent raft log. A file that an own file continues is an own one too.
+    fn own_hashes(&self, series: &Series, evidence: &LogEvidence<'_>) -> BTreeSet<EntryHash> {
         // Begin with the files that were found expired before: the later files that proved them to be own ones may be gone.
-        let mut links = self.expired_own_links.clone();
+        let mut hashes = self.expired_own_hashes.clone();
         for file in series.files().iter().rev() {
-            if links.contains(&file.link) || evidence.is_own(file) {
-                links.extend([file.link, file.previous_link]);
+            if hashes.contains(&file.end_hash) || evidence.has_applied(file) {
+                hashes.extend([file.end_hash, file.previous_hash]);
             }
         }
-        links
+        hashes
     }
 
-    /// Sets the expired files that wait for their removal. Those whose removal has failed before come last, so that they do not
-    /// hold up the others. `files` must be in the order of their series.
+    /// Sets the expired files that wait for their removal. Those whose removal has failed come last, the latest failure at the
+    /// end, so that they do not hold up the others. `files` must be sorted by `sort_key`.
     pub(super) fn set_waiting(&mut self, mut files: Vec<ArchiveFile>) {
-        self.failed_files.retain(|failed, _| files.binary_search_by_key(failed, sort_key).is_ok());
-        files.sort_by_cached_key(|file| self.failed_files.get(&sort_key(file)).copied());
-        // Remember that these files are the member's own, because the files that prove it may be removed first.
-        self.expired_own_links = files.iter().map(|file| file.link).collect();
+        self.failure_order.retain(|failed, _| files.binary_search_by_key(failed, sort_key).is_ok());
+        files.sort_by_cached_key(|file| self.failure_order.get(&sort_key(file)).copied());
+        // An old file is matched with this member's log through the chain of hashes in the later files. Those may be removed
+        // first, so remember the result.
+        self.expired_own_hashes = files.iter().map(|file| file.end_hash).collect();
         self.waiting = files.into();
     }
 
@@ -109,10 +113,10 @@ impl Removals {
 
     /// Records that the removal of `file` has failed. Returns true if no failed removal was on record before.
     pub(super) fn record_failure(&mut self, file: &ArchiveFile) -> bool {
-        let is_first_failure = self.failed_files.is_empty();
+        let is_first_failure = self.failure_order.is_empty();
         self.failure_count += 1;
         // The count orders the retries: the file whose failure is longest ago comes first.
-        self.failed_files.insert(sort_key(file), self.failure_count);
+        self.failure_order.insert(sort_key(file), self.failure_count);
         // After a few failures, remove nothing until the next check of the archive.
         if self.failure_count.is_multiple_of(FAILURES_MAX) {
             self.drop_waiting();

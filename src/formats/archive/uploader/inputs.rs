@@ -22,7 +22,7 @@ pub struct UploaderSettings {
     /// The longest time for which a member that has lost its leadership may still believe that it leads.
     pub stale_leadership_max: Duration,
     /// The newest file that this member knew to be its own when it last ran ([`Uploader::progress`](super::Uploader::progress)).
-    /// A numbered one shows that the numbered files are this cluster's.
+    /// A legacy one shows that the legacy files are this cluster's.
     pub progress: Option<ArchiveFile>,
     /// A random number, from which the ids of new series are drawn.
     pub seed: u64,
@@ -42,19 +42,21 @@ pub struct UploaderSizes {
     pub part_bytes: usize,
     /// Most bytes of entries in memory. Beyond it, the oldest are dropped, and the archive has a gap.
     pub backlog_bytes: usize,
-    /// Number of entries whose links stay in memory after their upload.
-    pub links: usize,
+    /// Number of entries whose hashes stay in memory after their upload.
+    pub uploaded_hashes_max: usize,
 }
 
 impl Default for UploaderSizes {
     fn default() -> Self {
         Self {
             log_bytes: 16 * MIB,
+            // A new snapshot (base) is due after this many log files, or after this many bytes of them if the last one is
+            // smaller.
             logs_max: 10_000,
             base_log_bytes: ARCHIVE_BASE_LOG_BYTES,
             part_bytes: 4 * MIB,
             backlog_bytes: 128 * MIB,
-            links: 1 << 16,
+            uploaded_hashes_max: 1 << 16,
         }
     }
 }

@@ -47,7 +47,7 @@ impl Inventory {
         for file in files.iter().filter(|file| is_gone(file)) {
             self.file_bytes.remove(&(series, sort_key(file)));
         }
-        self.catalogue.retain(series, |file| !is_gone(file));
+        self.catalogue.remove_files_of(series, is_gone);
     }
 
     pub(super) fn bytes_of(&self, file: &ArchiveFile) -> u64 {
@@ -56,8 +56,9 @@ impl Inventory {
 
     /// The newest base (a snapshot) and the logs after it that restore `file`, which ends its series. `None` if one is missing.
     pub(super) fn files_to_restore(&self, file: &ArchiveFile) -> Option<RestoreFiles> {
+        // A span is a range of files without a gap.
         let spans = self.catalogue.get(file.series)?.spans();
-        let span = spans.iter().find(|span| span.newest().link == file.link)?;
+        let span = spans.iter().find(|span| span.newest().end_hash == file.end_hash)?;
         Some(span.newest_files())
     }
 }

@@ -4,7 +4,7 @@
 //! In a bucket the leader uploads, and the other members list the new files to learn which entries to keep. The bucket is the
 //! only shared state. In a directory its one member uploads.
 //!
-//! - A member continues a series only if it has applied the last entry in it. The entry's link proves that. Otherwise it begins
+//! - A member continues a series only if it has applied the last entry in it. The entry's hash proves that. Otherwise it begins
 //!   another series, with a base. No name is used for two different files, so nothing is overwritten.
 //! - A member removes only files of the series that it continues, and only while a listing shows that it can be restored.
 //! - The metrics name a file that a listing shows to be restorable. They fall when a file vanishes.
@@ -16,7 +16,7 @@
 //! | `schedule` | when to list and to upload |
 //! | `backlog`, `inventory` | the entries that the archive lacks, and the files that it has |
 //! | `ownership` | which files are the member's own, and where it continues |
-//! | `standing` | what a file's name says about its series |
+//! | `priority` | what a file's name says about its series |
 //! | `base` | uploads a base in parts |
 //! | `expiry` | which files to remove |
 
@@ -26,8 +26,8 @@ mod expiry;
 mod inputs;
 mod inventory;
 mod ownership;
+mod priority;
 mod schedule;
-mod standing;
 mod steps;
 mod storage;
 mod uploads;

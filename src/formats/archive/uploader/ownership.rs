@@ -33,20 +33,21 @@ pub(super) enum ResumePoint {
 pub(super) struct LogEvidence<'a> {
     pub(super) view: &'a View,
     pub(super) backlog: &'a UploadBacklog,
-    /// The newest file that has been proven to be the member's own. The backlog may have forgotten its link.
+    /// The newest file that has been proven to be the member's own. The backlog may have forgotten its hash.
     pub(super) newest_own_file: Option<&'a ArchiveFile>,
 }
 
 impl LogEvidence<'_> {
-    /// Whether the member has applied the last entry of `file` (`Own`), may still get it (`Ahead`), or neither. The file's link,
-    /// a hash of that entry, decides if the member knows its link for that index. Numbered files, of releases up to 0.2.0, have
-    /// none.
+    /// Whether the member has applied the last entry of `file` (`Own`), may still get it (`Ahead`), or neither. The entry's hash
+    /// decides if the member knows it. Different hashes are no contradiction if one is a random placeholder for an unknown hash.
+    /// Legacy files, of releases up to 0.2.0, have none.
     fn judge_last_entry(&self, file: &ArchiveFile) -> Verdict {
-        let is_known_own = self.newest_own_file.is_some_and(|own_file| own_file.link == file.link);
-        match self.backlog.link(file.end.index) {
-            _ if file.is_numbered() => Verdict::Unproven,
-            Some(link) if link == file.link => Verdict::Own,
-            Some(link) if link.contradicts(file.link) => Verdict::Unproven,
+        let is_known_own =
+            self.newest_own_file.is_some_and(|own_file| own_file.end_hash == file.end_hash);
+        match self.backlog.entry_hash(file.end.index) {
+            _ if file.is_legacy() => Verdict::Unproven,
+            Some(hash) if hash == file.end_hash => Verdict::Own,
+            Some(hash) if hash.contradicts(file.end_hash) => Verdict::Unproven,
             _ if is_known_own => Verdict::Own,
             // Terms never fall in a log, so a later entry of an earlier term is one of another log.
             _ if file.end.index > self.view.applied() && file.term >= self.view.term() => {
@@ -57,7 +58,7 @@ impl LogEvidence<'_> {
     }
 
     /// Whether the member is known to have applied the last entry of `file`.
-    pub(super) fn is_own(&self, file: &ArchiveFile) -> bool {
+    pub(super) fn has_applied(&self, file: &ArchiveFile) -> bool {
         self.judge_last_entry(file) == Verdict::Own
     }
 
@@ -69,23 +70,25 @@ impl LogEvidence<'_> {
         all_series
     }
 
-    /// The member's newest own file in its timeline.
+    /// The newest archive file whose last entry the member has applied, among those of its cluster since the last restore (its
+    /// timeline).
     pub(super) fn find_newest_own(&self, catalogue: &Catalogue) -> Option<ArchiveFile> {
-        let newest = |series: &Series| series.files().iter().rfind(|it| self.is_own(it)).copied();
+        let newest =
+            |series: &Series| series.files().iter().rfind(|it| self.has_applied(it)).copied();
         self.series_of_own_timeline(catalogue)
             .into_iter()
             .filter_map(newest)
             .max_by_key(|file| file.end.index)
     }
 
-    /// Where the member may continue `series`: only after a file at its end whose last entry the member has applied.
-    /// `ArchiveAhead` if the member may still get that entry. Otherwise `NewSeries`: another copy of the data may be using this
-    /// one.
+    /// Where the member may continue the chain of archive files `series`: only after a file at its end whose last entry the
+    /// member has applied. `ArchiveAhead` if the member may still get that entry. Otherwise `NewSeries`, because another copy of
+    /// the cluster may be adding to `series`.
     pub(super) fn resume_point_in(&self, series: &Series) -> ResumePoint {
         let end_index = series.newest().end.index;
         let mut last_files =
             series.files().iter().rev().take_while(|file| file.end.index == end_index);
-        match last_files.find(|file| self.is_own(file)) {
+        match last_files.find(|file| self.has_applied(file)) {
             Some(own_file) => ResumePoint::After(*own_file),
             None if self.judge_last_entry(series.newest()) == Verdict::Ahead => {
                 ResumePoint::ArchiveAhead
@@ -113,8 +116,9 @@ impl LogEvidence<'_> {
         }
     }
 
-    /// Where the member's uploads continue while `base` (a snapshot) is being uploaded: after it, unless its series has another
-    /// end by now. `NewSeries` if the member has left that timeline. The series may have no file yet.
+    /// Where the member's uploads continue while `base` (a snapshot) is being uploaded to its series (chain of files). That is
+    /// after `base` if the series is empty, or ends with an earlier entry of this member's log. Otherwise the series' end
+    /// decides. `NewSeries` if the member's data have got other history ids meanwhile.
     pub(super) fn resume_point_after_base(
         &self,
         catalogue: &Catalogue,
@@ -140,7 +144,7 @@ impl LogEvidence<'_> {
                 .logs_after(base)
                 .iter()
                 .take_while(|log| log.public_keys_checksum == base.public_keys_checksum);
-            [base].into_iter().chain(logs).filter(|file| self.is_own(file)).last().copied()
+            [base].into_iter().chain(logs).filter(|file| self.has_applied(file)).last().copied()
         };
         let newest_in_span = |span: &RestorableSpan| {
             span.bases.iter().rev().find_map(|base| newest_own_from(span, base))

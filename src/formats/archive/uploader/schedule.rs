@@ -7,7 +7,7 @@ use urd_base::limits::{ARCHIVE_CHECK_INTERVAL, ARCHIVE_RETRY_MAX, ARCHIVE_RETRY_
 use super::inputs::UploaderSettings;
 
 /// Interval at which all files are listed, to notice other clusters.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(600);
+const FULL_LISTING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The work of a step. Each kind of listing includes those before it.
 #[derive(Clone, Copy, Debug)]
@@ -15,17 +15,17 @@ pub(super) struct DueWork {
     /// List the newest files, and upload the entries that the archive lacks.
     pub(super) uploads: bool,
     /// List the files that a restore needs, to notice that one has vanished.
-    pub(super) checks: bool,
+    pub(super) lists_restore_files: bool,
     /// List all files.
-    pub(super) surveys: bool,
+    pub(super) lists_all: bool,
 }
 
 /// The time at which each kind of work is due. At first all are.
 #[derive(Default)]
 pub(super) struct Schedule {
     next_upload_at: Duration,
-    next_check_at: Duration,
-    next_survey_at: Duration,
+    next_restore_files_listing_at: Duration,
+    next_full_listing_at: Duration,
     /// When the last work began.
     last_work_at: Duration,
     /// After an error, the time before which nothing is tried.
@@ -33,19 +33,19 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// The work that is due: an upload, a check (a listing of the files that a restore needs), or a survey (a listing of all
-    /// files). With `is_urgent`, an upload need not wait for its interval. `None` also during the pause after an error.
+    /// The uploads and listings that are due. With `is_urgent`, an upload need not wait for its interval. `None` also during the
+    /// pause after an error.
     pub(super) fn due_work(&self, now: Duration, is_urgent: bool) -> Option<DueWork> {
         if self.is_paused(now) {
             return None;
         }
-        let surveys = now >= self.next_survey_at;
+        let lists_all = now >= self.next_full_listing_at;
         let work = DueWork {
             uploads: now >= self.next_upload_at || is_urgent,
-            checks: now >= self.next_check_at || surveys,
-            surveys,
+            lists_restore_files: now >= self.next_restore_files_listing_at || lists_all,
+            lists_all,
         };
-        if work.uploads || work.checks { Some(work) } else { None }
+        if work.uploads || work.lists_restore_files { Some(work) } else { None }
     }
 
     /// Whether the pause after an error still lasts.
@@ -58,8 +58,7 @@ impl Schedule {
         now >= self.last_work_at + ARCHIVE_RETRY_MIN
     }
 
-    /// Schedules the next run of each kind of `work` that begins `now`. A check lists the files that a restore needs, a survey
-    /// all.
+    /// Schedules the next run of each kind of `work` that begins `now`.
     pub(super) fn record_start(
         &mut self,
         work: DueWork,
@@ -71,26 +70,26 @@ impl Schedule {
         if work.uploads {
             self.next_upload_at = now + settings.interval;
         }
-        if work.checks {
-            // Files expire after a check, so a short retention needs more of them.
+        if work.lists_restore_files {
+            // Files expire after such a listing, so a short retention needs more of them.
             let mut interval = ARCHIVE_CHECK_INTERVAL;
             if !settings.retention.is_zero() {
                 interval = interval.min(settings.retention.max(settings.interval));
             }
-            self.next_check_at = now + interval;
+            self.next_restore_files_listing_at = now + interval;
         }
-        if work.surveys {
-            self.next_survey_at = now + SURVEY_INTERVAL;
+        if work.lists_all {
+            self.next_full_listing_at = now + FULL_LISTING_INTERVAL;
         }
     }
 
-    /// Pauses all work after an error, for half an upload interval within limits. An upload and a check (a listing) are due
+    /// Pauses all work after an error, for half an upload interval within limits. An upload and a listing are due
     /// afterwards, because a failed upload may have stored its file or not.
     pub(super) fn record_error(&mut self, settings: &UploaderSettings, now: Duration) {
         self.retry_at =
             Some(now + (settings.interval / 2).clamp(ARCHIVE_RETRY_MIN, ARCHIVE_RETRY_MAX));
         self.next_upload_at = now;
-        self.next_check_at = now;
+        self.next_restore_files_listing_at = now;
     }
 
     /// Makes an upload due at `time` at the latest.
@@ -99,16 +98,18 @@ impl Schedule {
     }
 
     /// Makes an upload due at once, even after an error.
-    pub(super) fn upload_now(&mut self) {
+    pub(super) fn upload_without_pause(&mut self) {
         self.next_upload_at = Duration::ZERO;
         self.retry_at = None;
     }
 
-    pub(super) fn check_now(&mut self) {
-        self.next_check_at = Duration::ZERO;
+    /// Makes a listing of the files that a restore needs due at once.
+    pub(super) fn schedule_restore_files_listing(&mut self) {
+        self.next_restore_files_listing_at = Duration::ZERO;
     }
 
-    pub(super) fn survey_now(&mut self) {
-        self.next_survey_at = Duration::ZERO;
+    /// Makes a listing of the whole archive due at once.
+    pub(super) fn schedule_full_listing(&mut self) {
+        self.next_full_listing_at = Duration::ZERO;
     }
 }

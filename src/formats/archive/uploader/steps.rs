@@ -15,8 +15,8 @@ use super::expiry::Removals;
 use super::inputs::{AppliedRecord, UploaderInput, UploaderRole, UploaderSettings};
 use super::inventory::Inventory;
 use super::ownership::{LogEvidence, ResumePoint};
+use super::priority::ClientWrites;
 use super::schedule::{DueWork, Schedule};
-use super::standing::ClientWrites;
 use super::storage::{ArchiveStorage, ListingScope};
 use crate::archive::choice::is_default;
 use crate::archive::file::ArchiveFileError;
@@ -27,8 +27,8 @@ use crate::archive::time::UtcTime;
 /// The most expired files that one step removes.
 const REMOVALS_MAX: usize = 32;
 /// A follower that sees no new files looks for them in other series, once in this many listings.
-const LISTINGS_PER_SEARCH: u32 = 4;
-/// Entries before the recorded progress that a start asks for. Their links show which of the last files are repeated uploads.
+const LISTINGS_PER_FULL_ONE: u32 = 4;
+/// Entries before the recorded progress that a start asks for. Their hashes show which of the last files are repeated uploads.
 const EARLIER_ENTRIES: u64 = 1000;
 
 pub struct Uploader {
@@ -58,7 +58,7 @@ struct StepState {
     /// Since when the member has led while the archive was ahead of it.
     archive_ahead_since: Option<Duration>,
     /// Listings in a row that had no new file, although the archive lacked entries.
-    listings_without_progress: u32,
+    listings_without_new_file: u32,
 }
 
 impl Uploader {
@@ -84,7 +84,8 @@ impl Uploader {
         }
     }
 
-    /// The first entry that a start should pass to the uploader, as far as the member's log has it.
+    /// The first entry that a start should pass to the uploader, as far as the member's log has it. `progress` is the newest file
+    /// that was archived before. The hashes of some earlier entries are needed to recognize files that were uploaded twice.
     pub fn needed_at_start(progress: Option<&ArchiveFile>) -> Index {
         Index(progress.map_or(0, |it| it.end.index.0).saturating_sub(EARLIER_ENTRIES).max(1))
     }
@@ -103,6 +104,7 @@ impl Uploader {
     /// Takes the newly applied `entries`, and lists, uploads and removes archive files as far as that is due. `input` is the
     /// member's current state. Returns true while a base (a snapshot) is partly uploaded: call again soon.
     pub fn step(&mut self, input: &UploaderInput, entries: Vec<AppliedRecord>) -> bool {
+        // Track whether clients write during the terms that this process takes part in: a restore prefers such a cluster.
         self.client_writes.record_first_term(input);
         for entry in entries {
             self.client_writes.record(&entry.record);
@@ -137,7 +139,7 @@ impl Uploader {
     pub fn close(mut self, input: &UploaderInput) {
         let is_complete =
             self.newest_restorable.map_or(Index(0), |it| it.end.index) >= input.view.applied();
-        // A follower that lags cannot tell what the newest files have.
+        // A member that does not upload warns only after an error: the leader may have archived more than it can tell.
         if !is_complete && (self.is_uploader(input.role) || self.status.is_failing.load(Relaxed)) {
             let revision = self.newest_restorable.map_or(0, |it| it.end.revision.0);
             tracing::warn!(revision, "the last entries are not archived");
@@ -149,26 +151,28 @@ impl Uploader {
 
     /// Whether a member with this `role` uploads: the leader, or any member whose storage is not shared.
     fn is_uploader(&self, role: UploaderRole) -> bool {
-        role == UploaderRole::Leader || !self.storage.is_shared()
+        role == UploaderRole::Leader || !self.storage.is_shared_by_members()
     }
 
     /// Whether `file` is the newest restorable one, which the metrics name.
     fn is_restorable(&self, file: &ArchiveFile) -> bool {
-        self.newest_restorable.is_some_and(|it| it.series == file.series && it.link == file.link)
+        self.newest_restorable
+            .is_some_and(|it| it.series == file.series && it.end_hash == file.end_hash)
     }
 
+    /// The facts that show whether an archive file is this member's own, that is, ends with an entry that it has applied.
     pub(super) fn log_evidence<'a>(&'a self, view: &'a View) -> LogEvidence<'a> {
         LogEvidence { view, backlog: &self.backlog, newest_own_file: self.newest_own_file.as_ref() }
     }
 
-    /// Whether this member has written the archive's numbered files, with a release up to 0.2.0: its saved progress is such a
-    /// file. It has not if its raft log had an id from the first entry on (not `is_late`), or its data have branched off another
-    /// timeline.
-    pub(super) fn wrote_numbered_files(&self, view: &View) -> bool {
+    /// Whether this member has archived its current data with a release up to 0.2.0. The file that it recorded as archived in its
+    /// last run (`progress`) must have that release's form.
+    pub(super) fn wrote_legacy_files(&self, view: &View) -> bool {
         let members = view.members();
+        // Data of such a release have no log id, or got it after the upgrade (`is_late`). A parent shows a later restore.
         let may_predate_log_ids = members.log().is_none_or(|log| log.is_late)
             && members.history().is_none_or(|history| history.parent().is_none());
-        may_predate_log_ids && self.settings.progress.is_some_and(|progress| progress.is_numbered())
+        may_predate_log_ids && self.settings.progress.is_some_and(|progress| progress.is_legacy())
     }
 
     /// Adjusts the schedule when the member first has data, changes its raft role, or stops. A member that begins or ceases to be
@@ -179,25 +183,27 @@ impl Uploader {
             self.adopt_saved_progress(&input.view);
         }
         if former_role != Some(input.role) {
+            // End a leader's wait for an archive that is ahead of its log. An upload is due, after any pause for an error.
             self.step_state.archive_ahead_since = None;
             self.schedule.upload_by(input.now);
         }
         if former_role.is_some_and(|it| self.is_uploader(it) != self.is_uploader(input.role)) {
             self.base_upload = None;
             self.removals.drop_waiting();
-            // A new leader lists all files (a survey), unless it stops and has no time for that.
+            // A new leader lists all files, unless it stops and has no time for that.
             if input.role == UploaderRole::Leader && !input.is_ending {
-                self.schedule.survey_now();
+                self.schedule.schedule_full_listing();
             }
         }
         if input.is_ending && !self.step_state.has_seen_stop {
             self.step_state.has_seen_stop = true;
-            self.schedule.upload_now();
+            self.schedule.upload_without_pause();
         }
     }
 
-    /// Continues after `progress`, the newest archive file that the member knew to be its own when it last ran. Ignores it if the
-    /// member's data have been replaced since: they have another timeline, lack its last entry, or have another one there.
+    /// Continues after `progress`, the newest archive file that matched the member's log when it last ran. Ignores it if the
+    /// member's data have been replaced since: they have another timeline (an id that changes at a restore), lack its last entry,
+    /// or have an entry with another hash there.
     fn adopt_saved_progress(&mut self, view: &View) {
         let Some(progress) = self.settings.progress else { return };
         // `is_late`: the data got their timeline after an upgrade or a take-over, so their earlier files have none.
@@ -205,18 +211,19 @@ impl Uploader {
             || (progress.series.timeline == UNNAMED
                 && view.members().log().is_some_and(|it| it.is_late));
         let is_applied = progress.end.index <= view.applied() && progress.term <= view.term();
-        let own_link = self.backlog.link(progress.end.index);
+        let own_hash = self.backlog.entry_hash(progress.end.index);
         if is_same_timeline
             && is_applied
-            && own_link.is_none_or(|it| !it.contradicts(progress.link))
+            && own_hash.is_none_or(|it| !it.contradicts(progress.end_hash))
         {
-            self.backlog.set_link_if_unknown(progress.end.index, progress.link);
+            self.backlog.set_hash_if_unknown(progress.end.index, progress.end_hash);
             self.newest_own_file = Some(progress);
         }
     }
 
-    /// Whether so many entries wait that the interval is cut short. A member that cannot upload them, such as a follower, can
-    /// only list the archive to drop those that it has. It waits for twice as many bytes, and lists at most once a second.
+    /// Whether so many entries wait that `--archive-interval` is cut short. A member that cannot upload them, such as a follower,
+    /// or a leader that finds the archive ahead of its log, can only list the archive to drop those that it has. It waits for
+    /// twice as many bytes, and lists at most once a second.
     fn is_upload_urgent(&self, input: &UploaderInput) -> bool {
         let log_bytes = self.settings.sizes.log_bytes;
         let next_index = self.newest_own_file.map(|file| file.end.index.next());
@@ -266,8 +273,9 @@ impl Uploader {
             self.list_and_locate(input, work).inspect_err(|_| self.removals.drop_waiting())?;
         let uploaded = self.upload(input, resume_point, work);
         self.update_metrics(input);
-        // Files expire even if the upload has failed: the disk may be full.
-        if work.checks && self.is_uploader(input.role) && !input.is_ending {
+        // Files expire only after a listing has confirmed those that a restore needs. They do so even if the upload has failed:
+        // the disk may be full.
+        if work.lists_restore_files && self.is_uploader(input.role) && !input.is_ending {
             return uploaded.and(self.plan_removals(input));
         }
         uploaded
@@ -290,26 +298,28 @@ impl Uploader {
             self.inventory.refresh(&mut *self.storage, ListingScope::All)?;
             resume_point = self.find_resume_point(&input.view);
         }
-        // A follower whose entries do not appear counts its listings, so that it lists the other series now and then.
+        // Count the listings in which a follower finds no new file for its applied entries. The leader may have begun a new chain
+        // of files, so a few such listings lead to a full one.
         let lacks_progress = self.newest_own_file == former_newest
             && !self.is_uploader(input.role)
             && former_newest.is_some_and(|file| file.end.index < input.view.applied());
-        self.step_state.listings_without_progress =
-            if lacks_progress { self.step_state.listings_without_progress + 1 } else { 0 };
+        self.step_state.listings_without_new_file =
+            if lacks_progress { self.step_state.listings_without_new_file + 1 } else { 0 };
         Ok(resume_point)
     }
 
-    /// The files to list for `work`. An upload needs those from the member's newest own file on; a check, those from the base (a
-    /// snapshot) that restores that file; a survey, or any doubt, all. `None` if no other member can have added any.
+    /// The files to list for `work`. An upload needs those from the newest file that matches the member's log (`newest_own`) on,
+    /// and a restore those from the snapshot before it. In any doubt, all. `None` if no other member can have added any.
     fn listing_scope(&self, work: DueWork) -> Option<ListingScope> {
-        let is_searching =
-            (self.step_state.listings_without_progress + 1).is_multiple_of(LISTINGS_PER_SEARCH);
+        // If a follower keeps finding no new file, the leader may have begun another series (chain of files).
+        let suspects_new_series =
+            (self.step_state.listings_without_new_file + 1).is_multiple_of(LISTINGS_PER_FULL_ONE);
         let Some(newest_own) = self.newest_own_file else { return Some(ListingScope::All) };
-        if work.surveys || is_searching {
+        if work.lists_all || suspects_new_series {
             return Some(ListingScope::All);
         }
-        if !work.checks {
-            if !self.storage.is_shared() {
+        if !work.lists_restore_files {
+            if !self.storage.is_shared_by_members() {
                 return None;
             }
             return Some(ListingScope::From(newest_own.series, newest_own.end.index));
@@ -358,9 +368,9 @@ impl Uploader {
     }
 
     /// Records that the archive has the member's entries up to the end of `file`, and drops those entries from memory. If the
-    /// member lacks the hash (link) of the last one, it takes the file's.
+    /// member lacks the hash of the last one, it takes the file's.
     pub(super) fn record_archived(&mut self, file: ArchiveFile) {
-        self.backlog.set_link_if_unknown(file.end.index, file.link);
+        self.backlog.set_hash_if_unknown(file.end.index, file.end_hash);
         self.backlog.drop_until(file.end.index);
         self.newest_own_file = Some(file);
     }
@@ -414,8 +424,7 @@ impl Uploader {
         };
         let file = base.file;
         self.base_upload = None;
-        let timeline = file.series;
-        tracing::info!(index = %file.end.index, revision = %file.end.revision, bytes, %timeline, "archived a base");
+        tracing::info!(index = %file.end.index, revision = %file.end.revision, bytes, timeline = %file.series, "archived a base");
         self.inventory.add(file, bytes);
         // Logs that were uploaded meanwhile may reach further than the base.
         if self
@@ -425,13 +434,13 @@ impl Uploader {
             self.record_archived(file);
         }
         // Make a listing due, after which the files that this base replaces can expire.
-        self.schedule.check_now();
+        self.schedule.schedule_restore_files_listing();
         self.update_metrics(input);
         Ok(())
     }
 
-    /// Sets the metrics to the newest restorable file whose entries this member has applied. Warns if a restore would take that
-    /// file only when the user names its timeline.
+    /// Sets the metrics to the newest restorable file whose entries this member has applied. Warns if a restore without
+    /// `--timeline` would not take that file's chain (series), because the archive also has data of another cluster.
     fn update_metrics(&mut self, input: &UploaderInput) {
         self.newest_restorable = self.find_newest_restorable(&input.view);
         self.status.set_restorable(self.newest_restorable.map(|file| file.end));
@@ -445,7 +454,8 @@ impl Uploader {
         }
     }
 
-    /// The newest restorable file whose entries this member has applied: in the series that it continues, or else in any.
+    /// The newest restorable file whose entries this member has applied: in the series (chain of files) that it continues, or
+    /// else in any.
     fn find_newest_restorable(&self, view: &View) -> Option<ArchiveFile> {
         let catalogue = &self.inventory.catalogue;
         let evidence = self.log_evidence(view);
@@ -456,9 +466,10 @@ impl Uploader {
                 catalogue.series().into_iter().filter_map(|it| evidence.newest_restorable(it));
             newest = in_any_series.max_by_key(|file| file.end.index);
         }
-        // During an upgrade, a leader of the earlier release writes numbered files.
-        if self.wrote_numbered_files(view)
-            && let Some(span) = catalogue.get(SeriesId::NUMBERED).and_then(|it| it.spans().pop())
+        // If this member has archived with a release up to 0.2.0, a leader of that release may still add files. The end of their
+        // last gapless range (span) counts too.
+        if self.wrote_legacy_files(view)
+            && let Some(span) = catalogue.get(SeriesId::LEGACY).and_then(|it| it.spans().pop())
             && span.end().index <= view.applied()
         {
             return [span.newest()].into_iter().chain(newest).max_by_key(|file| file.end.index);
@@ -466,15 +477,17 @@ impl Uploader {
         newest
     }
 
-    /// Chooses the expired files, which later steps remove. Lists their whole series again before it trusts that choice.
+    /// Chooses the expired files, which later steps remove. While no removal is safe, it plans none, and keeps the record of
+    /// failed ones.
     fn plan_removals(&mut self, input: &UploaderInput) -> Result<(), ArchiveFileError> {
         self.removals.drop_waiting();
-        let Some(mut expired) = self.expired(input) else { return Ok(()) };
+        let Some(mut expired) = self.expired_if_safe(input) else { return Ok(()) };
         if let Some(first_expired) = expired.first() {
-            // Another copy of the cluster may have added a file that ends before those that the other listings cover.
+            // Routine listings cover only the newest files. List the whole series (chain of files), since another copy of the
+            // cluster may have added an earlier one.
             self.inventory
                 .refresh(&mut *self.storage, ListingScope::From(first_expired.series, Index(0)))?;
-            let Some(confirmed) = self.expired(input) else { return Ok(()) };
+            let Some(confirmed) = self.expired_if_safe(input) else { return Ok(()) };
             expired = confirmed;
         }
         self.removals.set_waiting(expired);
@@ -482,12 +495,13 @@ impl Uploader {
     }
 
     /// The files that are beyond the retention, as far as the last listings show. `None` unless a retention is set, and the
-    /// newest file with this member's own entries ends its series and can be restored.
-    fn expired(&self, input: &UploaderInput) -> Option<Vec<ArchiveFile>> {
+    /// newest file that matches this member's raft log (`newest_own`) ends its series (chain of files) and can be restored.
+    fn expired_if_safe(&self, input: &UploaderInput) -> Option<Vec<ArchiveFile>> {
         let retention_ms = u64::try_from(self.settings.retention.as_millis()).unwrap_or(u64::MAX);
         let newest_own = self.newest_own_file?;
         let series = self.inventory.catalogue.get(newest_own.series)?;
         let evidence = self.log_evidence(&input.view);
+        // Uploads resume only after the last file of a series, which `evidence` compares with the member's log.
         let ends_series =
             evidence.resume_point(&self.inventory.catalogue) == ResumePoint::After(newest_own);
         if retention_ms == 0 || !ends_series || !self.is_restorable(&newest_own) {
@@ -498,7 +512,7 @@ impl Uploader {
     }
 
     /// Removes up to `REMOVALS_MAX` expired files. A refused removal is no failure of the archive: the file stays, and is tried
-    /// again after a later check.
+    /// again when removals are next planned.
     fn remove_expired(&mut self) {
         let mut removed = Vec::new();
         while removed.len() < REMOVALS_MAX
@@ -506,6 +520,7 @@ impl Uploader {
         {
             if let Err(error) = self.storage.remove(&file) {
                 self.status.refused_removals.fetch_add(1, Relaxed);
+                // Warn only of the first failure.
                 if self.removals.record_failure(&file) {
                     tracing::warn!("an old file stays in the archive: {error}");
                 }

@@ -26,14 +26,14 @@ impl ListingScope {
     pub fn start_after(self) -> Option<String> {
         match self {
             Self::All => None,
-            Self::From(series, index) => Some(series.name_bound(index)),
+            Self::From(series, index) => Some(series.name_up_to_index(index)),
         }
     }
 }
 
 pub trait ArchiveStorage {
     /// Whether all members of the cluster use this storage. Then only the leader uploads.
-    fn is_shared(&self) -> bool;
+    fn is_shared_by_members(&self) -> bool;
 
     /// The [checksum of the public keys](ArchiveFile::public_keys_checksum) for which new files are encrypted.
     fn public_keys_checksum(&self) -> u32;
@@ -63,7 +63,7 @@ pub trait FileTransfer {
     fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError>;
 
     /// Whether a part may be sent again after an error.
-    fn can_repeat(&self) -> bool;
+    fn can_resend_failed_part(&self) -> bool;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,13 +7,13 @@ use urd_base::ids::MemberId;
 use urd_store::Checked;
 
 use super::base::BaseUpload;
-use super::inputs::UploaderInput;
-use super::standing::{self, NewSeriesEvidence};
+use super::inputs::{UploaderInput, UploaderSettings};
+use super::priority::{self, NewSeriesEvidence};
 use super::steps::Uploader;
 use crate::archive::catalogue::{Catalogue, RestoreFiles};
 use crate::archive::file::{self, ArchiveFileError, ArchiveOwner, ArchivedEntry};
 use crate::archive::file_name::{ArchiveFile, ArchiveFileKind, Moment, SeriesDescent, SeriesId};
-use crate::archive::link::EntryLink;
+use crate::archive::link::EntryHash;
 use crate::archive::time::UtcTime;
 
 impl Uploader {
@@ -30,8 +30,11 @@ impl Uploader {
         newest: ArchiveFile,
         are_logs_due: bool,
     ) -> Result<(), ArchiveFileError> {
-        let needs_base = self.base_upload.is_none() && self.needs_base(&newest, input.time);
-        if !are_logs_due && !needs_base {
+        // The logs go before a base, even if they are not due. Whether the base begins is decided after them.
+        let expects_base = self.base_upload.is_none()
+            && (!self.is_restorable_with_current_keys(&newest)
+                || self.is_base_due(&newest, input.time));
+        if !are_logs_due && !expects_base {
             return Ok(());
         }
         let newest = self.upload_logs(input, newest)?;
@@ -40,7 +43,7 @@ impl Uploader {
         if self.base_upload.is_some() || newest.end.index > input.view.applied() {
             return Ok(());
         }
-        // A stop has no time for a base that only saves space.
+        // A stop has no time for a base that only shortens restores and lets old files expire.
         let wants_base = !input.is_ending && self.is_base_due(&newest, input.time);
         if !has_gap && !wants_base && self.is_restorable_with_current_keys(&newest) {
             return Ok(());
@@ -59,19 +62,20 @@ impl Uploader {
         let mut base = self.describe_base(input, newest.series);
         // A restore takes the later one of two bases that end with the same entry.
         base.end.time = base.end.time.max(UtcTime(newest.end.time.0 + 1));
-        // The name also has the series' rank as the default of a restore (standing), and where the series comes from (descent).
-        base.standing = standing::of_base(newest, &input.view, &self.client_writes)?;
+        // The name records whether clients have written, since a restore prefers such a series (chain of files). It also repeats
+        // the series' ancestry (descent).
+        base.restore_priority = priority::of_base(newest, &input.view, &self.client_writes)?;
         let series = self.inventory.catalogue.get(newest.series);
         base.descent = match series.and_then(|series| series.descent()) {
             Some(descent) => descent,
             None => self.recompute_descent(input, newest.series),
         };
         if has_gap {
-            // The name records the first missing entry, and the hash (link) of the entry before it.
+            // The name records the first missing entry, and the hash of the entry before it.
             base.first_index = newest.end.index.next();
-            base.previous_link = newest.link;
+            base.previous_hash = newest.end_hash;
         } else {
-            base.link = newest.link;
+            base.end_hash = newest.end_hash;
         }
         self.begin_base(input, base)?;
         if has_gap {
@@ -79,10 +83,6 @@ impl Uploader {
             self.status.gaps.fetch_add(1, Relaxed);
         }
         Ok(())
-    }
-
-    fn needs_base(&self, newest: &ArchiveFile, time: UtcTime) -> bool {
-        !self.is_restorable_with_current_keys(newest) || self.is_base_due(newest, time)
     }
 
     /// Whether the archive has a base (a snapshot) and logs that restore `newest`, all encrypted for this member's current public
@@ -99,8 +99,7 @@ impl Uploader {
         let Some(RestoreFiles { base, logs }) = self.inventory.files_to_restore(newest) else {
             return false;
         };
-        let sizes = self.settings.sizes;
-        let retention = self.settings.retention;
+        let UploaderSettings { sizes, retention, .. } = self.settings;
         let log_bytes: u64 = logs.iter().map(|log| self.inventory.bytes_of(log)).sum();
         let base_age = Duration::from_millis(time.0.saturating_sub(base.end.time.0));
         log_bytes >= self.inventory.bytes_of(&base).max(sizes.base_log_bytes)
@@ -117,9 +116,9 @@ impl Uploader {
         let series = SeriesId::of(input.view.members().history(), number);
         let mut base = self.describe_base(input, series);
         let evidence = self.new_series_evidence(input, &self.inventory.catalogue);
-        // The name records where the series comes from (descent), and its rank as the default of a restore (standing).
+        // The name records the series' ancestry (descent), and its priority when a restore has to choose among several.
         base.descent = evidence.descent(input.time);
-        base.standing = evidence.standing(&base.descent)?;
+        base.restore_priority = evidence.restore_priority(&base.descent)?;
         let former_id = evidence
             .log
             .series_of_own_timeline(evidence.catalogue)
@@ -136,16 +135,16 @@ impl Uploader {
         Ok(())
     }
 
-    /// Where `series` comes from, judged from the other series as for a new one. Only the names of bases (snapshots) record that,
-    /// and those of `series` have all vanished, or were never completed.
+    /// The ancestry of the chain of files `series`, derived as for a new chain: from the member's log and the rest of the
+    /// archive. Only the names of snapshots record it, and those of `series` have all vanished, or were never completed.
     fn recompute_descent(&self, input: &UploaderInput, series: SeriesId) -> SeriesDescent {
         let mut other_series = self.inventory.catalogue.clone();
-        other_series.retain(series, |_| false);
+        other_series.remove_files_of(series, |_| true);
         self.new_series_evidence(input, &other_series).descent(input.time)
     }
 
-    /// The facts from which a member decides where a new series comes from, and how it ranks. `catalogue` has the archive's
-    /// files.
+    /// The facts from which a member decides which older data a new chain of archive files continues, and whether a restore
+    /// should prefer it. `catalogue` has the archive's files. Legacy files are those of releases up to 0.2.0.
     fn new_series_evidence<'a>(
         &'a self,
         input: &'a UploaderInput,
@@ -155,22 +154,23 @@ impl Uploader {
             log: self.log_evidence(&input.view),
             catalogue,
             client_writes: &self.client_writes,
-            wrote_numbered_files: self.wrote_numbered_files(&input.view),
+            wrote_legacy_files: self.wrote_legacy_files(&input.view),
         }
     }
 
-    /// Describes a base (a snapshot) of the member's view as a file of `series`. The caller sets `standing` and `descent`.
+    /// Describes a base (a snapshot) of the member's store as a file of the chain `series`. The caller adds the fields that
+    /// depend on the archive's other files.
     fn describe_base(&mut self, input: &UploaderInput, series: SeriesId) -> ArchiveFile {
         let index = input.view.applied();
-        // The name needs the link, a hash of the last entry. If the member does not know it, a random one takes its place.
-        self.backlog.set_link_if_unknown(index, EntryLink::made_up(self.random.draw()));
+        // The name needs the hash of the last entry. If the member does not know it, a random one takes its place.
+        self.backlog.set_hash_if_unknown(index, EntryHash::placeholder(self.random.draw()));
         ArchiveFile {
             series,
             kind: ArchiveFileKind::Base,
             first_index: index,
             end: Moment { index, revision: input.view.revision(), time: input.time },
             term: input.view.term(),
-            link: self.backlog.link(index).expect("invariant: it has just got one"),
+            end_hash: self.backlog.entry_hash(index).expect("invariant: it has just got one"),
             public_keys_checksum: self.storage.public_keys_checksum(),
             ..ArchiveFile::default()
         }
@@ -188,8 +188,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// Uploads the entries after `newest`, and returns the last file. Entries after the member's view wait, because they may
-    /// begin another timeline.
+    /// Uploads the entries after the file `newest`, and returns the last file. Entries that were applied after `input.view` was
+    /// taken wait for the next step: they may change the cluster's history ids, which are in the files' names.
     pub(super) fn upload_logs(
         &mut self,
         input: &UploaderInput,
@@ -205,7 +205,7 @@ impl Uploader {
     }
 
     /// The log file that continues the file `previous`, and its bytes: about `log_bytes` of entries, up to the member's view.
-    /// `None` if the backlog lacks the next entry, or the hash (link) of the last one.
+    /// `None` if the backlog lacks the next entry, or the hash of the last one.
     fn encode_next_log(
         &self,
         input: &UploaderInput,
@@ -230,17 +230,18 @@ impl Uploader {
             records.push(record);
         }
         let Some(last_record) = records.last() else { return Ok(None) };
-        let Some(link) = self.backlog.link(end.index) else { return Ok(None) };
+        let Some(end_hash) = self.backlog.entry_hash(end.index) else { return Ok(None) };
         let log = ArchiveFile {
             series: previous.series,
             kind: ArchiveFileKind::Log,
             first_index,
             end,
             term: last_record.term,
-            link,
-            previous_link: previous.link,
+            end_hash,
+            previous_hash: previous.end_hash,
             public_keys_checksum: self.storage.public_keys_checksum(),
-            standing: standing::of_log(previous, &records, &input.view)?,
+            // A restore prefers a cluster that has data, and that clients have written to.
+            restore_priority: priority::of_log(previous, &records, &input.view)?,
             ..ArchiveFile::default()
         };
         let mut bytes = Vec::with_capacity(file::HEAD_BYTES + records_bytes + file::END_BYTES);

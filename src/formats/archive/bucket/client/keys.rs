@@ -88,7 +88,7 @@ fn ini_value<'a>(text: &'a str, section: &str, name: &str) -> Option<&'a str> {
         .skip(1)
         .take_while(|line| !line.starts_with('['));
     let mut pairs = section_lines.filter_map(|line| line.split_once('='));
-    pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
 }
 
 #[cfg(test)]

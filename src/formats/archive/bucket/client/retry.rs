@@ -89,7 +89,8 @@ impl Retries {
         *self.0.lock() = Some(Pause { until, reason: reason.to_owned() });
     }
 
-    /// Sleeps for the rest of the pause that the server has asked for, if any. Fails at once if it lasts beyond `deadline`.
+    /// Sleeps for the rest of the pause that the server has asked for, if any. Fails at once if it ends after `deadline`, even if
+    /// it is over by now: the time for retries is then over too.
     fn wait_for_pause(&self, deadline: Instant) -> io::Result<()> {
         let pause = self.0.lock().clone();
         let Some(Pause { until, reason }) = pause else { return Ok(()) };

@@ -153,7 +153,7 @@ impl ArchiveChecks {
     ) -> Result<Option<DataDigest>, Violation> {
         let own: Vec<BucketFile> =
             files.iter().filter(|(it, _)| it.series == piece.series).cloned().collect();
-        let name = format!("{}-{}", piece.series, piece.link);
+        let name = format!("{}-{}", piece.series, piece.end_hash);
         let source = ArchiveSource::in_memory(own.clone()).with_timeline(Some(name));
         let Ok(files) = plan(&source, RestoreTarget::Newest) else { return Ok(None) };
         let used = [files.base]

@@ -69,12 +69,12 @@ struct Inner {
 #[derive(Clone)]
 pub struct MemoryBucket {
     inner: Rc<RefCell<Inner>>,
-    is_shared: bool,
+    is_shared_by_members: bool,
 }
 
 impl MemoryBucket {
-    /// Without `is_shared` it acts as a directory, which only one member at a time may use.
-    pub fn new(seed: u64, is_shared: bool) -> Self {
+    /// Without `is_shared_by_members` it acts as a directory, which only one member at a time may use.
+    pub fn new(seed: u64, is_shared_by_members: bool) -> Self {
         let inner = Inner {
             rng: Rng::with_seed(seed),
             now: Duration::ZERO,
@@ -87,7 +87,7 @@ impl MemoryBucket {
             connections: 0,
             report: BucketReport::default(),
         };
-        Self { inner: Rc::new(RefCell::new(inner)), is_shared }
+        Self { inner: Rc::new(RefCell::new(inner)), is_shared_by_members }
     }
 
     /// Sets the simulation's time. Call it before the steps of the agents.
@@ -212,8 +212,8 @@ impl Connection {
 }
 
 impl ArchiveStorage for Connection {
-    fn is_shared(&self) -> bool {
-        self.bucket.is_shared
+    fn is_shared_by_members(&self) -> bool {
+        self.bucket.is_shared_by_members
     }
 
     fn public_keys_checksum(&self) -> u32 {
@@ -224,7 +224,8 @@ impl ArchiveStorage for Connection {
         let prefix = scope.name_prefix();
         let bound = scope.start_after().unwrap_or_default();
         let mut listed: Vec<(ArchiveFile, u64)> = self.request(|inner| {
-            let comes_first = inner.faults.has_races && self.bucket.is_shared && inner.rng.bool();
+            let comes_first =
+                inner.faults.has_races && self.bucket.is_shared_by_members && inner.rng.bool();
             let is_listed = |(name, object): &(&String, &Object)| {
                 let is_later =
                     comes_first && object.created == inner.now && object.writer != self.id;
@@ -292,7 +293,7 @@ impl FileTransfer for Parts {
         self.connection.put(&self.piece, &whole).map(TransferProgress::Whole)
     }
 
-    fn can_repeat(&self) -> bool {
-        self.connection.bucket.is_shared
+    fn can_resend_failed_part(&self) -> bool {
+        self.connection.bucket.is_shared_by_members
     }
 }

@@ -55,7 +55,7 @@ impl BucketSimulation {
             base_log_bytes: 1 << 20,
             part_bytes: [1, 1 << 20][rng.usize(..2)],
             backlog_bytes: [1500, 1 << 20][rng.usize(..2)],
-            links: [2, 1000][rng.usize(..2)],
+            uploaded_hashes_max: [2, 1000][rng.usize(..2)],
         };
         let settings = UploaderSettings {
             interval: Duration::from_millis([200, 2000, 10_000][rng.usize(..3)]),

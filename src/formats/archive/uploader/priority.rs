@@ -1,4 +1,4 @@
-//! Decides the [`Standing`] of new files, and the [`SeriesDescent`] of a new series.
+//! Decides the [`RestorePriority`] of new files, and the [`SeriesDescent`] of a new series.
 
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_store::auth::{AuthRequest, ROOT};
@@ -9,7 +9,7 @@ use super::inputs::{UploaderInput, UploaderRole};
 use super::ownership::LogEvidence;
 use crate::archive::catalogue::Catalogue;
 use crate::archive::file::ArchivedEntry;
-use crate::archive::file_name::{ArchiveFile, SeriesDescent, SeriesId, Standing, UNNAMED};
+use crate::archive::file_name::{ArchiveFile, RestorePriority, SeriesDescent, SeriesId, UNNAMED};
 use crate::archive::series::Series;
 use crate::archive::time::UtcTime;
 
@@ -44,31 +44,38 @@ fn is_write(record: &ArchivedEntry) -> bool {
     Batch::decode(record.batch.clone()).is_ok_and(|batch| batch.commands().iter().any(changes_data))
 }
 
-/// The standing of a log file with `records`, which ranks its series as the default of a restore. It is that of `previous`, the
-/// file that the log continues, until a client writes: then it is `Used`.
+/// The priority of a log file with `records`, by which a restore chooses among the clusters in an archive. It is that of the file
+/// `previous` until a client writes: then it is `Used`, the highest. A write that leaves the store empty does not count, so that
+/// an empty cluster never wins over one with data.
 pub(super) fn of_log(
     previous: &ArchiveFile,
     records: &[ArchivedEntry],
     view: &View,
-) -> Checked<Standing> {
-    if previous.standing != Standing::Used && !is_store_empty(view)? && records.iter().any(is_write)
+) -> Checked<RestorePriority> {
+    if previous.restore_priority != RestorePriority::Used
+        && !is_store_empty(view)?
+        && records.iter().any(is_write)
     {
-        return Ok(Standing::Used);
+        return Ok(RestorePriority::Used);
     }
-    Ok(previous.standing)
+    Ok(previous.restore_priority)
 }
 
-/// The standing of a base (a snapshot) of `view`, which ranks its series as the default of a restore. It is that of `previous`,
-/// the file that the base continues, perhaps after a gap. It becomes `Used` if clients have changed the data since.
+/// The priority of a snapshot of `view`, by which a restore chooses among the clusters in an archive. It is that of the file
+/// `previous`, or `Used`, the highest, if clients have changed the data and the store is not empty.
 pub(super) fn of_base(
     previous: &ArchiveFile,
     view: &View,
     client_writes: &ClientWrites,
-) -> Checked<Standing> {
-    let has_changed = previous.standing == Standing::Empty
+) -> Checked<RestorePriority> {
+    let has_changed = previous.restore_priority == RestorePriority::Empty
         || view.revision() > previous.end.revision
-        || client_writes.has_write_since_start();
-    Ok(if has_changed && !is_store_empty(view)? { Standing::Used } else { previous.standing })
+        || client_writes.has_write_since_process_start();
+    Ok(if has_changed && !is_store_empty(view)? {
+        RestorePriority::Used
+    } else {
+        previous.restore_priority
+    })
 }
 
 /// The writes of clients that this process has seen.
@@ -99,7 +106,7 @@ impl ClientWrites {
     /// Whether a client has written in the first term in which this process had a leader, or in a later one. Writes of earlier
     /// terms were only replayed from the log. One of that first term counts even if it came before the process began.
     /// `newest_write` has the last term in which the archiver has seen a client's write.
-    fn has_write_since_start(&self) -> bool {
+    fn has_write_since_process_start(&self) -> bool {
         self.newest_write
             .zip(self.first_term)
             .is_some_and(|((term, _), first_term)| term >= first_term)
@@ -116,29 +123,32 @@ pub(super) struct NewSeriesEvidence<'a> {
     /// All files of the archive.
     pub(super) catalogue: &'a Catalogue,
     pub(super) client_writes: &'a ClientWrites,
-    /// Whether this member has archived to the numbered files, with an earlier release.
-    pub(super) wrote_numbered_files: bool,
+    /// Whether this member has archived to the legacy files, with an earlier release.
+    pub(super) wrote_legacy_files: bool,
 }
 
 impl NewSeriesEvidence<'_> {
-    /// Where a series that begins at `time` comes from: the timeline that the member's data have branched off, and the newest
-    /// series whose last entry the member has applied.
+    /// The ancestry of a series (chain of archive files) that begins at `time`: the timeline that the member's data have branched
+    /// off, as by a restore, and the newest series whose last entry the member has applied.
     pub(super) fn descent(&self, time: UtcTime) -> SeriesDescent {
         let view = self.log.view;
         let mut descent = SeriesDescent { began_at: time, ..SeriesDescent::default() };
         if let Some(branch) = view.members().history().and_then(|history| history.parent()) {
             descent.parent = Some(branch.parent);
             descent.branch = branch.index;
-        } else if self.wrote_numbered_files {
+        } else if self.wrote_legacy_files {
             // The member has archived with a release up to 0.2.0, whose files name no timeline.
             descent.parent = Some(UNNAMED);
             descent.branch = view.applied();
         }
         let all_series = self.catalogue.series();
-        let applied_series = all_series.iter().filter(|series| self.log.is_own(series.newest()));
-        let applied_series = applied_series.max_by_key(|series| series.newest().end.index);
-        descent.followed_number = applied_series.map_or(0, |series| series.id().number);
-        // The series must begin after all that its ancestors have by now, even if their clocks were ahead.
+        let applied_series = all_series
+            .iter()
+            .filter(|series| self.log.has_applied(series.newest()))
+            .max_by_key(|series| series.newest().end.index);
+        descent.continued_series_number = applied_series.map_or(0, |series| series.id().number);
+        // The series must begin after all files of its ancestors, even if their clocks were ahead. Any series with the same
+        // origin, the id that data keep through restores, may be one. The number 0 does not affect the origin.
         let origin = SeriesId::of(view.members().history(), 0).origin;
         for series in &all_series {
             if series.id().origin == origin || Self::is_named_in(&descent, series) {
@@ -149,37 +159,41 @@ impl NewSeriesEvidence<'_> {
         descent
     }
 
-    /// Whether `descent`, which says where a new series comes from, refers to `series`: as the timeline that it branched off, or
-    /// as the series that it follows. The numbered files of releases up to 0.2.0 count as the timeline `UNNAMED`.
+    /// Whether `descent`, the ancestry of a new chain of archive files, refers to the chain `series`: the new data were restored
+    /// from its branch of history (timeline), or continue its raft log. The files of releases up to 0.2.0 count as the timeline
+    /// `UNNAMED`.
     fn is_named_in(descent: &SeriesDescent, series: &Series) -> bool {
         match series.id() {
-            SeriesId::NUMBERED => descent.parent == Some(UNNAMED),
-            id => descent.parent == Some(id.timeline) || descent.follows(id),
+            SeriesId::LEGACY => descent.parent == Some(UNNAMED),
+            id => descent.parent == Some(id.timeline) || descent.continues(id),
         }
     }
 
-    /// The standing of a new series, which ranks it as the default of a restore. Data that come into an archive with other data
-    /// are `Unused`, and so hide nothing, unless clients have written since or they include all of a used series.
-    pub(super) fn standing(&self, descent: &SeriesDescent) -> Checked<Standing> {
+    /// The priority of a new series (chain of archive files) with the ancestry `descent`. A restore takes the series with the
+    /// highest one, `Used`. Data that come into an archive with other data are only `Unused`, unless clients have written since
+    /// this process started, or the data include all of a used series.
+    pub(super) fn restore_priority(&self, descent: &SeriesDescent) -> Checked<RestorePriority> {
         if is_store_empty(self.log.view)? {
-            return Ok(Standing::Empty);
+            return Ok(RestorePriority::Empty);
         }
         let all_series = self.catalogue.series();
-        let are_others_empty =
-            all_series.iter().all(|series| series.newest().standing == Standing::Empty);
-        let mut used_series =
-            all_series.iter().filter(|series| series.newest().standing == Standing::Used);
+        let are_others_empty = all_series
+            .iter()
+            .all(|series| series.newest().restore_priority == RestorePriority::Empty);
+        let mut used_series = all_series
+            .iter()
+            .filter(|series| series.newest().restore_priority == RestorePriority::Used);
         if are_others_empty
-            || self.client_writes.has_write_since_start()
+            || self.client_writes.has_write_since_process_start()
             || used_series.any(|it| self.includes_all_of(it, descent))
         {
-            return Ok(Standing::Used);
+            return Ok(RestorePriority::Used);
         }
-        Ok(Standing::Unused)
+        Ok(RestorePriority::Unused)
     }
 
-    /// Whether the member's data seem to include all of `series`, so that a restore of that one would lose writes. `descent` says
-    /// where the member's new series comes from.
+    /// Whether the member's data seem to supersede the chain of archive files `series`: they have all of it, and restoring
+    /// `series` instead would lose writes. `descent` is the ancestry of the member's data.
     fn includes_all_of(&self, series: &Series, descent: &SeriesDescent) -> bool {
         let view = self.log.view;
         let end = series.newest().end;
@@ -187,17 +201,19 @@ impl NewSeriesEvidence<'_> {
         if id.belongs_to(view.members().history()) {
             // Compare index and revision only if the member lacks that entry's hash. With a matching one it would continue the
             // series.
-            let is_link_unknown = self.log.backlog.link(end.index).is_none();
-            return is_link_unknown
+            let is_hash_unknown = self.log.backlog.entry_hash(end.index).is_none();
+            return is_hash_unknown
                 && view.applied() > end.index
                 && view.revision() >= end.revision;
         }
         // The member has applied the last entry of `series`.
-        if descent.follows(id) {
+        if descent.continues(id) {
             return true;
         }
         let branched_after_end = Self::is_named_in(descent, series) && descent.branch >= end.index;
+        // A restored copy has nothing to lose until a client writes. A member that has archived with a release up to 0.2.0 is no
+        // copy: it was upgraded.
         branched_after_end
-            && (self.wrote_numbered_files || self.client_writes.has_write_after(descent.branch))
+            && (self.wrote_legacy_files || self.client_writes.has_write_after(descent.branch))
     }
 }
