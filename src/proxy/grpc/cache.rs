@@ -15,6 +15,7 @@ use urd_rpc::Method;
 
 /// Largest number of cached responses, as in etcd's proxy.
 const RESPONSES_MAX: usize = 2048;
+/// Most bytes of the cached responses, together with the requests and tokens that are their keys.
 const BYTES_MAX: usize = 64 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// Number of recent writes that are remembered, so that a read which overlapped one of them is not cached.
@@ -122,7 +123,7 @@ impl Cache {
         }
         let MissedRead { key, key_range, .. } = read;
         self.remove(&key);
-        self.cached_bytes += message.len();
+        self.cached_bytes += entry_bytes(&key, message);
         let cached =
             CachedResponse { key_range, cached_at: Instant::now(), message: message.clone() };
         self.responses.insert(key.clone(), cached);
@@ -141,7 +142,7 @@ impl Cache {
 
     fn remove(&mut self, key: &CacheKey) {
         if let Some(cached) = self.responses.remove(key) {
-            self.cached_bytes -= cached.message.len();
+            self.cached_bytes -= entry_bytes(key, &cached.message);
             self.keys_by_age.retain(|other| other != key);
         }
     }
@@ -169,6 +170,11 @@ impl Cache {
     pub(super) fn len(&self) -> usize {
         self.responses.len()
     }
+}
+
+/// The bytes that a cached response and its key count towards [`BYTES_MAX`].
+fn entry_bytes((token, request): &CacheKey, response: &Bytes) -> usize {
+    token.as_ref().map_or(0, Bytes::len) + request.len() + response.len()
 }
 
 /// The key ranges that a request may write. Empty for a malformed request, which writes nothing.
@@ -249,5 +255,21 @@ mod tests {
         cache.invalidate(Method::Put, &put("a"));
         cache.insert_unless_stale(read, &Bytes::from_static(b"older than the write"));
         assert_eq!((cache.len(), cache.cached_bytes, cache.keys_by_age.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn requests_and_tokens_count_towards_the_size_limit() {
+        let mut cache = Cache::default();
+        let request = range(&"k".repeat(BYTES_MAX / 2), "", true);
+        for token in ["one", "two"] {
+            let CacheLookup::Miss(read) = cache.find(&Some(token.into()), &request) else {
+                panic!("no miss")
+            };
+            cache.insert_unless_stale(read, &Bytes::from_static(b"response"));
+            assert_eq!(cache.len(), 1);
+            assert_eq!(cache.cached_bytes, token.len() + request.len() + "response".len());
+        }
+        cache.invalidate(Method::LeaseRevoke, &Bytes::new());
+        assert_eq!(cache.cached_bytes, 0);
     }
 }
