@@ -122,7 +122,7 @@ async fn forward_renewals(
     renewals: mpsc::UnboundedReceiver<Renewal>,
 ) {
     let mut shared =
-        SharedRenewals { renewals, waiters_by_lease: BTreeMap::new(), broken_since: None };
+        SharedRenewals { renewals, waiters_by_lease: BTreeMap::new(), outage_since: None };
     while let Err(status) = shared.run_stream(&proxy, token.clone()).await {
         shared.handle_broken_stream(status);
         runtime::sleep(RECONNECT_PAUSE).await;
@@ -138,8 +138,8 @@ async fn forward_renewals(
 struct SharedRenewals {
     renewals: mpsc::UnboundedReceiver<Renewal>,
     waiters_by_lease: BTreeMap<LeaseId, Vec<oneshot::Sender<RenewalResult>>>,
-    /// The beginning of the cluster's outage. `None` after a response.
-    broken_since: Option<Instant>,
+    /// The beginning of the cluster's outage. `None` after a response, and while no renewal waits.
+    outage_since: Option<Instant>,
 }
 
 impl SharedRenewals {
@@ -170,25 +170,27 @@ impl SharedRenewals {
         }
     }
 
-    /// Passes a keep-alive response of the cluster to the clients that wait for its lease. Fails if it is malformed.
+    /// Passes a keep-alive response of the cluster to the clients that wait for its lease. Any response ends an outage of the
+    /// cluster. Fails if the response is malformed.
     fn deliver(&mut self, Raw(response): Raw) -> Result<(), Status> {
         let LeaseKeepAliveResponse { id, .. } = decode_response(response.clone())?;
-        self.broken_since = None;
+        self.outage_since = None;
         reply_to_all(self.waiters_by_lease.remove(&LeaseId(id)).unwrap_or_default(), &Ok(response));
         Ok(())
     }
 
     /// Fails the waiting renewals if the stream has ended with a permanent error, or after an outage of `OUTAGE_MAX`.
     fn handle_broken_stream(&mut self, status: Status) {
-        if self.waiters_by_lease.is_empty() {
-            self.broken_since = None;
-        }
-        let since = *self.broken_since.get_or_insert_with(Instant::now);
+        let since = *self.outage_since.get_or_insert_with(Instant::now);
         if !is_transient(&status) || since.elapsed() > OUTAGE_MAX {
             reply_to_all(
                 std::mem::take(&mut self.waiters_by_lease).into_values().flatten(),
                 &Err(status),
             );
+        }
+        // Without a waiting renewal, no response would show that the outage has ended.
+        if self.waiters_by_lease.is_empty() {
+            self.outage_since = None;
         }
     }
 }
@@ -201,5 +203,29 @@ fn reply_to_all(
     for reply in replies {
         // Ignore a failed send: the client that waited for this keep-alive response has disconnected.
         reply.send(result.clone()).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_is_timed_only_while_a_renewal_waits() {
+        let (_sender, renewals) = mpsc::unbounded_channel();
+        let mut shared =
+            SharedRenewals { renewals, waiters_by_lease: BTreeMap::new(), outage_since: None };
+        shared.handle_broken_stream(STREAM_ENDED);
+        assert_eq!(shared.outage_since, None);
+
+        let (reply, mut response) = oneshot::channel();
+        shared.waiters_by_lease.insert(LeaseId(1), vec![reply]);
+        shared.handle_broken_stream(STREAM_ENDED);
+        assert!(response.try_recv().is_err(), "the renewal waits");
+
+        *shared.outage_since.as_mut().unwrap() -= 2 * OUTAGE_MAX;
+        shared.handle_broken_stream(STREAM_ENDED);
+        assert_eq!(response.try_recv(), Ok(Err(STREAM_ENDED)));
+        assert_eq!(shared.outage_since, None);
     }
 }
