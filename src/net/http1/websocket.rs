@@ -149,6 +149,7 @@ async fn respond<S: Service>(
         // A method without a request stream takes only the first message.
         Body::Whole(poll_fn(|context| requests.poll_piece(context)).await.unwrap_or_default())
     };
+    // The gateway asks how busy the connection is. A websocket carries only this one call.
     served.respond(request.map(|()| body), Rc::new(OneAtATime)).await
 }
 
@@ -249,7 +250,8 @@ impl Socket<'_> {
                 false => self.protocol.flush(stream),
             };
             self.is_socket_full = !has_completed(flushed)?;
-            if has_response_ended {
+            // While the socket is full, `protocol` may still hold the last message and the close frame.
+            if has_response_ended && !self.is_socket_full {
                 return Err(ConnectionEnded);
             }
             // Loop again if the socket has just become writable. While it was full, the response body was not polled, so that
@@ -371,5 +373,59 @@ impl io::Write for Stream<'_, '_> {
 
     fn flush(&mut self) -> io::Result<()> {
         pending_to_would_block(self.transport.poll_send_buffered(self.context))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_lite::AsyncReadExt;
+    use futures_lite::future::zip;
+    use urd_runtime::{Executor, TcpStream};
+
+    use super::*;
+    use crate::transport::ClientStream;
+    use crate::{Bound, Connections, Options};
+
+    #[test]
+    fn the_last_message_waits_for_a_full_socket() {
+        Executor::new().unwrap().run(async {
+            let bound = Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+            let address = bound.local_address().unwrap();
+            let mut client =
+                TcpStream::connect_timeout(address, Duration::from_secs(60)).await.unwrap();
+            let stream = bound.listen().accept().await.unwrap().bind_to_executor();
+            let control = Rc::new(Control::default());
+            let connections = Connections::new(Options::default());
+            let transport =
+                ClientTransport::new(ClientStream::Plain(stream), connections, Rc::clone(&control));
+            // These bytes exceed the kernel's buffers.
+            transport.leave_unsent(vec![0; 16 << 20], 0);
+            let memory = Arc::new(MemoryBudget::default());
+            let mut socket = Socket {
+                transport: &transport,
+                protocol: WebSocketContext::new(Role::Server, None),
+                requests: Requests { queue: Rc::default(), control },
+                response: ResponseProgress::Begun(Body::Whole("last".into())),
+                is_sending_message: false,
+                partial_message_bytes: 0,
+                memory_charge: HeldMemory::new(Arc::clone(&memory)),
+                memory: &memory,
+                is_socket_full: false,
+            };
+            let serving = async {
+                let sending = transport.drive(|context| match socket.poll(context) {
+                    Ok(()) => Poll::Pending,
+                    Err(ConnectionEnded) => Poll::Ready(()),
+                });
+                sending.await;
+                poll_fn(|context| transport.poll_shutdown(context)).await.unwrap();
+            };
+            let mut received = Vec::new();
+            let ((), read) = zip(serving, client.read_to_end(&mut received)).await;
+            read.unwrap();
+            assert!(received.ends_with(b"\x81\x04last\x88\x00"), "a text and a close frame");
+        });
     }
 }
