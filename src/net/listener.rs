@@ -33,6 +33,20 @@ pub struct ListenerOptions {
 
 /// Pause before `accept` is retried after the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Errors after which the listener still works. Linux reports a new connection's pending network error as one of `accept(2)`.
+const RETRIED_ACCEPT_ERRORS: &[Errno] = &[
+    Errno::CONNABORTED,
+    Errno::INTR,
+    Errno::PERM,
+    Errno::PROTO,
+    Errno::NETDOWN,
+    Errno::NOPROTOOPT,
+    Errno::HOSTDOWN,
+    Errno::NONET,
+    Errno::HOSTUNREACH,
+    Errno::OPNOTSUPP,
+    Errno::NETUNREACH,
+];
 
 #[derive(Debug, Error)]
 pub enum BindError {
@@ -167,7 +181,7 @@ impl Listener {
                 Err(error) => error,
             };
             match error.raw_os_error().map(Errno::from_raw_os_error) {
-                Some(Errno::CONNABORTED | Errno::INTR | Errno::PROTO | Errno::PERM) => {}
+                Some(errno) if RETRIED_ACCEPT_ERRORS.contains(&errno) => {}
                 Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM) => {
                     if !has_warned {
                         has_warned = true;
