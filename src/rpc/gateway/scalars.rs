@@ -27,7 +27,8 @@ pub(super) enum JsonValue<'a> {
     Bare(Cow<'a, str>),
 }
 
-/// Appends `value` to `protobuf` as `field`. `None` if it is not a value of the field's type.
+/// Appends `value` to `protobuf` as `field`. `None` if it is not a value of the field's type. As in etcd, an unknown name of an
+/// enumeration is no error: it appends nothing, so the field keeps its default.
 pub(super) fn encode(field: &Field, value: JsonValue<'_>, protobuf: &mut Vec<u8>) -> Option<()> {
     use JsonValue::{Bare, Quoted};
     match (field.kind, value) {
@@ -84,7 +85,7 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
 fn parse_integer(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    if whole.is_empty() {
+    if !whole.ends_with(|last: char| last.is_ascii_digit()) {
         return None;
     }
     let fraction = fraction.trim_end_matches('0');
@@ -154,9 +155,20 @@ mod tests {
             assert_eq!(parse_integer(text), Some(number), "{text}");
         }
         let long = "9".repeat(50);
-        for text in
-            ["", "-", "1.5", "15e-1", ".-5e2", "1e", "1e99", "0.1e-2147483648", "0x10", &long]
-        {
+        for text in [
+            "",
+            "-",
+            "1.5",
+            "15e-1",
+            ".-5e2",
+            "-.5e1",
+            "+.5e1",
+            "1e",
+            "1e99",
+            "0.1e-2147483648",
+            "0x10",
+            &long,
+        ] {
             assert_eq!(parse_integer(text), None, "{text}");
         }
     }
