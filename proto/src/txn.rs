@@ -17,6 +17,8 @@ pub const DEPTH_MAX: usize = 512;
 /// The nesting depth at which a transaction exceeds prost's recursion limit, so that only [`decode`] accepts it.
 pub const PROST_REJECTED_DEPTH: usize = 50;
 
+/// The nesting depth of a transaction that is not inside another one.
+const OUTERMOST_DEPTH: usize = 0;
 /// Field number of `RequestOp.request_txn` and `ResponseOp.response_txn`.
 const NESTED_TXN_FIELD: u32 = 4;
 /// Field numbers of the lists of operations in `TxnRequest` and `TxnResponse`.
@@ -61,7 +63,8 @@ impl Nesting for TxnResponse {
     type Op = ResponseOp;
     const OPS_FIELDS: &[u32] = &[RESPONSES_FIELD];
 
-    fn ops(&mut self, _: u32) -> &mut Vec<ResponseOp> {
+    /// A response has only one list of operations, so the protobuf field number is not needed.
+    fn ops(&mut self, _field: u32) -> &mut Vec<ResponseOp> {
         &mut self.responses
     }
 
@@ -125,9 +128,10 @@ pub struct Census {
 }
 
 impl Census {
-    /// Measures an encoded `TxnRequest`. `None` if it is malformed: decoding it could still allocate much memory before failing.
+    /// Counts the operations and nesting levels of an encoded `TxnRequest`. `None` if it is malformed: decoding it could still
+    /// allocate much memory before failing.
     pub fn of_request(message: &[u8]) -> Option<Self> {
-        Self::of::<TxnRequest>(message, 0)
+        Self::of::<TxnRequest>(message, OUTERMOST_DEPTH)
     }
 
     /// Counts the compares, operations and nesting levels of an encoded transaction at level `depth`, without decoding it. `None`
@@ -171,7 +175,7 @@ pub fn decode<M: Nesting>(message: &Bytes) -> Result<M, DecodeError> {
         let mut txn = M::default();
         // prost's recursion limit rejects `PROST_REJECTED_DEPTH` or more levels. Only such a message is decoded again, without
         // that limit.
-        let census = Census::of::<M>(message, 0);
+        let census = Census::of::<M>(message, OUTERMOST_DEPTH);
         let is_deep =
             census.is_some_and(|census| (PROST_REJECTED_DEPTH..=DEPTH_MAX).contains(&census.depth));
         let is_decoded = is_deep && merge_txn(&mut txn, message.clone()).is_some();

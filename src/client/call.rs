@@ -61,7 +61,8 @@ pub struct EndpointConnection<T> {
 }
 
 impl<T> EndpointConnection<T> {
-    /// Wraps `channel`, a connection to `target`. Calls carry no auth token until one is set.
+    /// Wraps `channel`, a connection to `target`. Calls carry no auth token until one is set. `serial_number` is 0 until
+    /// `Failover` switches to this connection, and numbers it to distinguish it from earlier ones.
     pub fn new(target: T, channel: Channel, response_bytes_max: usize) -> EndpointConnection<T> {
         let grpc = Grpc::new(channel)
             .max_decoding_message_size(response_bytes_max)

@@ -41,6 +41,8 @@ pub const UNREACHABLE: &str = "etcd cannot be reached: ";
 
 /// Pause before the client tries again after a failure, such as when no endpoint was usable.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
+/// Responses of any size are accepted.
+const RESPONSE_BYTES_MAX: usize = usize::MAX;
 const UNTRUSTED_CA_REASON: &str = "its certificate is from a CA that is not trusted";
 const NO_RESPONSE: &str = "no response in time";
 /// End of the status text with which a learner refuses a request. Its code and its beginning differ between versions of etcd.
@@ -155,7 +157,7 @@ impl ServerPolicy {
         let channel = target.connector.clone().channel(endpoint).await;
         let channel = channel
             .map_err(|error| unusable_endpoint(self.add_ca_hint(root_cause_text(&error))))?;
-        let mut link = TargetLink::new(Arc::clone(target), channel, usize::MAX);
+        let mut link = TargetLink::new(Arc::clone(target), channel, RESPONSE_BYTES_MAX);
         link.metadata.token = self.fetch_token(&link).await?;
         let status = match link.status().await {
             Ok(status) => status,

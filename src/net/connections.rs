@@ -152,6 +152,8 @@ impl Connections {
         &self.options
     }
 
+    /// The shard's connections that delay their ACK of an HTTP/2 PING, so that gRPC clients do not ping after each small
+    /// response.
     pub(super) fn held_acks(&self) -> &Rc<HeldAcks> {
         &self.held_acks
     }
@@ -164,6 +166,7 @@ impl Connections {
         self.intake.get() == Intake::Draining
     }
 
+    /// Whether this member asks its gRPC clients, both connected and new ones, to use other members.
     pub(super) fn is_shedding(&self) -> bool {
         self.intake.get() == Intake::Shedding
     }
@@ -288,6 +291,7 @@ impl Connections {
 }
 
 impl Drop for Connections {
+    /// Wakes the task that checks timeouts, so that it ends. Without connections it would sleep forever.
     fn drop(&mut self) {
         self.clock_wakeup.set();
     }

@@ -54,6 +54,8 @@ pub(super) struct Control {
 }
 
 impl Control {
+    /// The timeout state of a connection that was just accepted, and is in its handshake phase. `tick` is the shard's current
+    /// time, in intervals between two checks of timeouts.
     pub(super) fn new(tick: u64) -> Self {
         Self {
             phase_since: Cell::new(tick),

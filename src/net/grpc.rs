@@ -129,7 +129,8 @@ impl GrpcDeframer {
         Self { bytes: BytesMut::new(), frame_encoding: None }
     }
 
-    pub(super) fn is_plain(&self) -> bool {
+    /// Whether the stream is the body of an ordinary HTTP request, which has no gRPC frames.
+    pub(super) fn is_plain_http(&self) -> bool {
         self.frame_encoding.is_none()
     }
 

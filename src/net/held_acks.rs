@@ -26,7 +26,8 @@ pub(super) struct HeldAcks {
 }
 
 impl HeldAcks {
-    /// Records that a connection holds an acknowledgement, which ages from the first such call on. Returns its age.
+    /// Records that a connection delays its ACK of an HTTP/2 PING, which makes a gRPC client ping less often. Returns the ACK's
+    /// age, counted from the first such call. The age decides whether the ACK waits, leaves with the next frame, or leaves alone.
     pub(super) fn hold(self: &Rc<Self>, control: &Rc<Control>) -> AckAge {
         let age = control.acks.age.get().unwrap_or(AckAge::New);
         control.acks.age.set(Some(age));

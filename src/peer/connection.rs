@@ -102,6 +102,7 @@ impl PeerFrameReader {
         if kind != PeerFrameKind::Hello {
             return Ok(None);
         }
+        // The sender's highest protocol version is in two bytes of the frame's head, which the deframer has kept.
         Ok(Some(Hello::decode(self.deframer.highest_version_bytes(), &body)?))
     }
 

@@ -200,12 +200,13 @@ impl Welcome {
     }
 }
 
-/// Reads the body of a CARD frame.
+/// Reads the body of a CARD frame, in which a member shows the id of its raft log, and the id of each member's disk as it knows
+/// them.
 pub(super) fn decode_card(body: &[u8]) -> Result<Card, MalformedFrame> {
     Card::decode(body).ok_or(MalformedFrame::Body("a card that is cut short or invalid"))
 }
 
-/// Reads the body of a CONDITION frame.
+/// Reads the body of a CONDITION frame, in which a member reports its health.
 pub(super) fn decode_condition(body: &[u8]) -> Result<Condition, MalformedFrame> {
     Condition::decode(body).ok_or(MalformedFrame::Body("a condition that is cut short"))
 }

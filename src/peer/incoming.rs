@@ -109,7 +109,7 @@ impl TransportState {
         match hello.purpose {
             ConnectionPurpose::Control | ConnectionPurpose::Bulk => {
                 let receiving = receive_messages(self, &peer, hello.purpose, &mut reader, &writer);
-                let serving = or(receiving, peer.wait_for_removal_or_invalid_handshake(self));
+                let serving = or(receiving, peer.wait_until_removed_or_incompatible(self));
                 if hello.purpose == ConnectionPurpose::Control {
                     peer.liveness.mark_connected_during(serving).await
                 } else {
@@ -119,13 +119,13 @@ impl TransportState {
             ConnectionPurpose::Snapshot => accept_snapshot(self, &peer, reader, writer).await,
             ConnectionPurpose::Request => {
                 let serving = serve_requests(self, Some(peer.id), &mut reader, &writer);
-                or(peer.wait_for_removal_or_invalid_handshake(self), serving).await
+                or(peer.wait_until_removed_or_incompatible(self), serving).await
             }
         }
     }
 
-    /// Decides whether to accept a connection. Two members first compare their cards: the id of the raft log, marks of its newest
-    /// terms, and the known disks of members. The disk of an accepted member is recorded durably.
+    /// Decides whether to accept a connection. Two members first exchange cards, which show whether they have the same raft log,
+    /// and know the same disk id for each member. The disk id of an accepted member is recorded durably.
     async fn admit(
         &self,
         peers: &RemotePeers,
@@ -154,6 +154,7 @@ impl TransportState {
         comparison.map_err(|mismatch| {
             (RefusalReason::History, self.report_mismatch(hello.from, mismatch))
         })?;
+        // `check_hello` has refused unknown members, so the peer is found.
         let Some(peer) = peers.get(hello.from) else { return Ok(()) };
         peer.record_disk(self, &card).await.map_err(|text| (RefusalReason::Busy, text))
     }
@@ -187,6 +188,7 @@ impl TransportState {
             return Err((RefusalReason::Cluster, text));
         }
         if hello.is_from_member() && self.options.member == MemberId(0) {
+            // With the reason `Stopping`, neither side logs a warning, and the member dials again later.
             return Err((RefusalReason::Stopping, "this process is not a member yet".to_owned()));
         }
         Ok(())

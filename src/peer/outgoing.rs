@@ -64,7 +64,7 @@ pub(super) async fn dial_as_non_member(
     hello: Hello,
     timeout: Duration,
 ) -> Result<(PeerFrameReader, PeerFrameWriter), ConnectionEnd> {
-    // A peer exchanges cards only with members, so the card here is empty.
+    // Only members are asked for a card with their log id and disk ids, so `Vec::new` serves as the card's encoder.
     let (reader, writer, reply) = handshake(address, identity, hello, &Vec::new, timeout).await?;
     reply.verdict.map_err(ConnectionEnd::Refused)?;
     Ok((reader, writer))
@@ -171,7 +171,8 @@ impl RemotePeer {
     fn record_control_failure(&self, shared: &TransportState, untried_addresses: usize) -> usize {
         if let Some(since) = self.liveness.outgoing_since.take() {
             self.traffic.borrow_mut().disconnects += 1;
-            // A peer that closes each connection at once must not be dialled in a tight loop.
+            // A peer that closes each connection at once must not be dialled in a tight loop. It does not count as gone either:
+            // that only speeds up a failover, and its silence is still noticed.
             let has_lasted = since.elapsed() >= limits::PEER_RETRY_MIN;
             return if has_lasted { self.addresses.borrow().len() } else { 0 };
         }
@@ -187,8 +188,8 @@ impl RemotePeer {
         self.is_removed.get() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
     }
 
-    /// Dials one of the peer's addresses, and checks its versions and its card, which must show the same raft log and disks as
-    /// this member's. `attempt` selects the address, round-robin.
+    /// Dials one of the peer's addresses, which `attempt` selects round-robin. Checks the peer's versions, and its card: both
+    /// members must have the same raft log, and know the same disk id for each member. Then stores the peer's disk id durably.
     pub(super) async fn connect(
         &self,
         shared: &TransportState,
@@ -213,7 +214,7 @@ impl RemotePeer {
         }
         let Welcome { supported_versions, leader_priority } =
             verdict.map_err(ConnectionEnd::Refused)?;
-        self.priority.set(leader_priority);
+        self.leader_priority.set(leader_priority);
         self.supported_versions.set(Some(supported_versions));
         shared.check_versions(self.id, supported_versions).map_err(ConnectionEnd::Broken)?;
         if let Err(mismatch) = comparison {
@@ -328,7 +329,8 @@ impl RemotePeer {
         }
     }
 
-    /// Writes the queued raft messages to the peer, many in one write, and sends a ping every `ping_interval`.
+    /// Writes the queued raft messages to the peer, many in one write, and sends a ping every `ping_interval`. The control
+    /// connection also reports changes of this member's health (its condition), and of the log id and disk ids that it knows.
     ///
     /// On the control connection, a ping joins other frames three times as often. So with each heartbeat, a follower finds out
     /// whether its leader still receives.
@@ -348,7 +350,7 @@ impl RemotePeer {
                 !queue.has_unwritten_messages.get(),
                 "invariant: one task writes a queue"
             );
-            self.check_handshake(shared)?;
+            self.check_still_compatible(shared)?;
             out.clear();
             if purpose == ConnectionPurpose::Control {
                 self.put_changed_reports(shared, &mut sent_condition, &mut out);
@@ -394,15 +396,16 @@ impl RemotePeer {
         }
     }
 
-    /// Appends this member's card (its log and known disks) and its condition (its health), each if it has changed, unless the
-    /// peer's release knows neither. `sent_condition` is the last one that this connection has carried.
+    /// Appends this member's card (the id of its raft log, and the id of each member's disk as it knows them) and its condition
+    /// (its health), each if it has changed. Only releases with `Feature::Histories` know these two frames. `sent_condition` is
+    /// the last one that this connection has carried.
     fn put_changed_reports(
         &self,
         shared: &TransportState,
         sent_condition: &mut Option<Condition>,
         out: &mut Vec<u8>,
     ) {
-        if self.cards.is_own_card_unsent.take() && self.supports(Feature::Histories) {
+        if self.history_check.is_own_card_unsent.take() && self.supports(Feature::Histories) {
             frame::put(out, PeerFrameKind::Card, |out| out.extend(shared.encode_card()));
         }
         if let Some(condition) = shared.condition.get()
@@ -413,8 +416,8 @@ impl RemotePeer {
         }
     }
 
-    /// Writes the queued requests until the peer is removed, or its handshake no longer holds. An idle connection gets pings, or
-    /// both sides would close it as silent.
+    /// Writes the queued requests until the peer is removed, or its release or its raft log turns out to be incompatible. An idle
+    /// connection gets pings, or both sides would close it as silent.
     async fn send_requests(
         &self,
         shared: &TransportState,
@@ -422,7 +425,7 @@ impl RemotePeer {
     ) -> Result<(), BrokenConnection> {
         let mut out = Vec::new();
         loop {
-            self.check_handshake(shared)?;
+            self.check_still_compatible(shared)?;
             out.clear();
             while out.len() < PEER_WRITE_BATCH_BYTES
                 && let Some(request) = self.requests.pop()

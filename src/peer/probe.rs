@@ -67,7 +67,9 @@ pub fn receive_chunks<'a>(
     (frames, None)
 }
 
-/// Decodes a frame's body by its kind, as a connection from member `from` to `to` would, and fails if it is invalid.
+/// Decodes a frame's body by its kind, as a connection from member `from` to `to` would, and fails if it is invalid. Some bodies
+/// are only validated, such as a CARD (log and disk ids) or a CONDITION (health). They yield `Received::Other`, whose number is
+/// only a label in the fuzzer's statistics.
 fn decode(
     kind: PeerFrameKind,
     body: Bytes,

@@ -24,10 +24,12 @@ pub trait DiskRecords {
 pub struct Anonymous;
 
 impl DiskRecords for Anonymous {
+    /// A process without records has no log id and no disk ids to show in a handshake.
     fn card(&self) -> Card {
         Card::default()
     }
 
+    /// Succeeds without storing the disk id from the peer's handshake: this process keeps no records.
     fn record_peer_disk(self: Rc<Self>, _: MemberId, _: &Card) -> DiskRecorded {
         Box::pin(async { Ok(()) })
     }

@@ -23,7 +23,7 @@ use super::shared::TransportState;
 
 /// How far the cards of this member and a peer are known to agree.
 #[derive(Default)]
-pub(super) struct Cards {
+pub(super) struct HistoryCheck {
     /// This member's card has changed since it was last sent on the control connection.
     pub(super) is_own_card_unsent: Cell<bool>,
     /// The cards have disagreed since the last handshake that succeeded.
@@ -42,12 +42,12 @@ pub(super) struct RemotePeer {
     pub(super) liveness: Liveness,
     /// The protocol versions that the peer's release understands, from its last handshake. `None` before the first one.
     pub(super) supported_versions: Cell<Option<VersionRange>>,
-    pub(super) priority: Cell<u32>,
-    pub(super) cards: Cards,
+    pub(super) leader_priority: Cell<u32>,
+    pub(super) history_check: HistoryCheck,
     /// The peer was removed. Its connections end when everything in the queues is written.
     pub(super) is_removed: Cell<bool>,
     /// Wakes the peer's incoming connections, so that they end if the peer was removed or its release is too old.
-    wake_incoming: Notify,
+    wake_incoming_connections: Notify,
     pub(super) logged_errors: LoggedErrors,
     /// Random numbers for the jitter of the pause before reconnecting to the peer.
     pub(super) jitter_source: RefCell<SplitMix64>,
@@ -65,10 +65,10 @@ impl RemotePeer {
             traffic: Rc::new(RefCell::new(PeerTraffic::new(id))),
             liveness: Liveness::default(),
             supported_versions: Cell::new(None),
-            priority: Cell::new(0),
-            cards: Cards::default(),
+            leader_priority: Cell::new(0),
+            history_check: HistoryCheck::default(),
             is_removed: Cell::new(false),
-            wake_incoming: Notify::new(),
+            wake_incoming_connections: Notify::new(),
             logged_errors: LoggedErrors::default(),
             jitter_source: RefCell::new(SplitMix64::new(seed ^ id.0)),
         })
@@ -125,33 +125,34 @@ impl RemotePeer {
     }
 
     /// Wakes the tasks that send raft messages to this peer, and those that receive its messages and requests. They end if the
-    /// peer was removed, its release is too old, or its card disagrees.
+    /// peer was removed, or its release or its raft log has turned out to be incompatible.
     pub(super) fn wake_connections(&self) {
         self.control_queue.wake_writer.notify_one();
         self.bulk_queue.wake_writer.notify_one();
-        self.wake_incoming.notify_waiters();
+        self.wake_incoming_connections.notify_waiters();
     }
 
-    /// Waits until the peer is removed (`Ok`), or its handshake no longer holds (`Err`).
-    pub(super) async fn wait_for_removal_or_invalid_handshake(
+    /// Waits until the peer is removed (`Ok`), or its release or its raft log turns out to be incompatible (`Err`).
+    pub(super) async fn wait_until_removed_or_incompatible(
         &self,
         shared: &TransportState,
     ) -> Result<(), BrokenConnection> {
         while !self.is_removed.get() {
-            self.check_handshake(shared)?;
-            self.wake_incoming.notified().await;
+            self.check_still_compatible(shared)?;
+            self.wake_incoming_connections.notified().await;
         }
         Ok(())
     }
 
-    /// Durably records the id of the peer's disk from its card, which agrees with this member's card. Await this before accepting
-    /// any message from the peer.
+    /// Durably records the id of the peer's disk from `card`, its description of itself in a handshake. The caller has checked
+    /// that both members have the same raft log, which clears an earlier mismatch. Await this before accepting any message from
+    /// the peer.
     pub(super) async fn record_disk(
         &self,
         shared: &TransportState,
         card: &Card,
     ) -> Result<(), String> {
-        self.cards.is_mismatched.set(false);
+        self.history_check.is_mismatched.set(false);
         let stored = Rc::clone(&shared.records).record_peer_disk(self.id, card).await;
         stored.map_err(|error| format!("cannot record the disk of member {}: {error}", self.id))
     }
@@ -163,15 +164,18 @@ impl RemotePeer {
         shared: &TransportState,
         mismatch: CardMismatch,
     ) -> String {
-        self.cards.is_mismatched.set(true);
+        self.history_check.is_mismatched.set(true);
         self.wake_connections();
         shared.report_mismatch(self.id, mismatch)
     }
 
-    /// Fails if the last handshake no longer holds: the peer's release is too old for the cluster version, or the two members'
-    /// cards have since shown different logs or disks.
-    pub(super) fn check_handshake(&self, shared: &TransportState) -> Result<(), BrokenConnection> {
-        if self.cards.is_mismatched.get() {
+    /// Fails if the peer has become incompatible since its handshake. Either the cluster version was raised beyond its release,
+    /// or the two members have found that they have different raft logs, or know different disk ids for the same member.
+    pub(super) fn check_still_compatible(
+        &self,
+        shared: &TransportState,
+    ) -> Result<(), BrokenConnection> {
+        if self.history_check.is_mismatched.get() {
             return Err(BrokenConnection::CardMismatch);
         }
         let Some(supported_versions) = self.supported_versions.get() else { return Ok(()) };

@@ -62,7 +62,8 @@ pub struct TransportOptions {
 }
 
 impl TransportOptions {
-    /// Options with the default limits. A dead outgoing connection ends within two election timeouts.
+    /// Options with the default limits. An outgoing connection ends if the peer sends nothing for `silence_max`, or reads nothing
+    /// for `stall_max`. `seed` is for the jitter of the pauses between attempts to connect.
     pub fn new(
         cluster: ClusterId,
         member: MemberId,
@@ -156,20 +157,22 @@ impl TransportState {
         Hello { supported_versions, cluster, from, to, purpose }
     }
 
-    /// The body of this member's CARD frame: the id of its raft log, the disks that it knows, and marks of its newest terms.
+    /// The body of this member's CARD frame, by which a peer checks that both have the same history. It has the id of the raft
+    /// log, a random number for each of the newest terms, and the known disk id of each member, this member's first.
     pub(super) fn encode_card(&self) -> Vec<u8> {
         let mut body = Vec::new();
         self.records.card().encode(self.options.member, &mut body);
         body
     }
 
-    /// Compares the card of `peer` with this member's.
+    /// Checks by `card`, which `peer` has sent, that both members have the same raft log, and know the same disk id for each
+    /// member.
     pub(super) fn compare_card(&self, peer: MemberId, card: &Card) -> Result<(), CardMismatch> {
         self.records.card().check(self.options.member, peer, card)
     }
 
-    /// Logs that this member and `peer` must not exchange messages, and records the conflict for the metrics. Returns a short
-    /// text for the refusal.
+    /// Logs that this member and `peer` must not exchange messages, because they disagree about the raft log or a member's disk
+    /// id. Records the conflict for the metrics. Returns a short text for the refusal.
     pub(super) fn report_mismatch(&self, peer: MemberId, mismatch: CardMismatch) -> String {
         let explanation = mismatch.explain(self.options.member, peer);
         if self.logged_errors.should_log(&explanation) {
@@ -177,9 +180,11 @@ impl TransportState {
         }
         self.records.conflict(peer, &explanation);
         match mismatch {
+            // One of the two runs on another disk than the other has recorded for it.
             CardMismatch::Disk { member, .. } => {
                 format!("member {member} is known with another disk")
             }
+            // In this order: different log ids, different entries in one log, and different disk ids for a third member.
             CardMismatch::History { .. }
             | CardMismatch::Fork { .. }
             | CardMismatch::Split { .. } => "the members have different histories".to_owned(),

@@ -7,11 +7,14 @@ use std::time::{Duration, Instant};
 use urd_base::durations::Attempts;
 use urd_base::traffic::PeerTraffic;
 
+/// Counts of snapshot transfers, with a histogram of their durations that has 10 buckets.
+type TransferCounters = Attempts<10>;
+
 /// A snapshot transfer in progress. It counts as failed if it is dropped without
 /// [`CountedTransfer::succeeded`].
 pub(super) struct CountedTransfer {
     traffic: Rc<RefCell<PeerTraffic>>,
-    select_counters: fn(&mut PeerTraffic) -> &mut Attempts<10>,
+    select_counters: fn(&mut PeerTraffic) -> &mut TransferCounters,
     started_at: Instant,
     duration_if_succeeded: Option<Duration>,
 }
@@ -21,7 +24,7 @@ impl CountedTransfer {
     /// the counters in `traffic`: for sent or for received snapshots.
     pub(super) fn begin(
         traffic: &Rc<RefCell<PeerTraffic>>,
-        select_counters: fn(&mut PeerTraffic) -> &mut Attempts<10>,
+        select_counters: fn(&mut PeerTraffic) -> &mut TransferCounters,
     ) -> Self {
         select_counters(&mut traffic.borrow_mut()).begin();
         Self {

@@ -28,6 +28,10 @@ use super::{incoming, refused, snapshot_sender};
 
 /// How long a shutdown, or the removal of a peer, waits until the messages queued for a peer are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a shutdown checks whether the queued messages are written.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the removal of a peer checks whether the messages queued for it are written.
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// This member's connections with its peers. Everything runs on the executor on which it was started.
 pub struct PeerTransport {
@@ -56,7 +60,7 @@ impl PeerTransport {
         let removed = known_peers.extract_if(.., |id, _| !peers.iter().any(|peer| peer.id == *id));
         for (_, peer) in removed {
             runtime::spawn_local(async move {
-                wait_for_flush(FLUSH_TIMEOUT / 20, || peer.has_sent_all()).await;
+                wait_for_flush(REMOVAL_POLL_INTERVAL, || peer.has_sent_all()).await;
                 peer.mark_removed();
             })
             .detach();
@@ -165,7 +169,7 @@ impl PeerTransport {
     /// again.
     pub fn show_card(&self) {
         for peer in self.peers.by_id.borrow().values() {
-            peer.cards.is_own_card_unsent.set(true);
+            peer.history_check.is_own_card_unsent.set(true);
             peer.control_queue.wake_writer.notify_one();
         }
     }
@@ -191,7 +195,7 @@ impl PeerTransport {
         Some(PeerConnection {
             age: peer.liveness.connected_since()?.elapsed(),
             understands: peer.supported_versions.get().map(|range| range.highest),
-            priority: peer.priority.get(),
+            priority: peer.leader_priority.get(),
             silence: peer.liveness.silence(),
             round_trip: peer.liveness.round_trip(),
             condition: peer.liveness.condition.get(),
@@ -224,7 +228,7 @@ impl PeerTransport {
     /// open until the executor ends.
     pub async fn stop(&self) {
         self.shared.is_stopping.set(true);
-        wait_for_flush(FLUSH_TIMEOUT / 100, || {
+        wait_for_flush(STOP_POLL_INTERVAL, || {
             let peers = self.peers.by_id.borrow();
             // Do not wait for a peer without a connection: its queue would not drain.
             peers
@@ -244,7 +248,7 @@ async fn wait_for_flush(poll_interval: Duration, is_flushed: impl Fn() -> bool) 
 }
 
 /// Sends one request to the member that listens at `address`. The caller need not be a member. An address with TLS needs
-/// `identity`.
+/// `identity`. `kind` is the request's type, which only the receiver's [`Handler::request`] interprets.
 ///
 /// # Errors
 /// Fails with a [`RequestError`] if there is no response, or if the member responds with an error.
@@ -255,6 +259,7 @@ pub async fn request_once(
     body: Bytes,
     timeout: Duration,
 ) -> Result<Bytes, RequestError> {
+    // The ids 0 mean that the sender is not a member, and accepts any member of any cluster.
     let hello = Hello {
         supported_versions: SUPPORTED_VERSIONS,
         cluster: ClusterId(0),

@@ -41,6 +41,7 @@ pub const CLIENTS_MAX: usize = 16;
 pub struct Count(AtomicU64);
 
 impl Count {
+    /// Only one thread writes the counter, so a load and a store suffice. They cost less than `fetch_add`.
     fn add(&self, amount: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_add(amount), Relaxed);
     }
@@ -107,6 +108,9 @@ pub struct CallCounters {
 }
 
 impl Default for CallCounters {
+    /// All counters are zero. A call's duration goes into two metrics with different buckets: gRPC's handling time (`durations`),
+    /// and etcd's request duration, which separates failed and successful calls. `clients` counts calls by the client's API
+    /// version, and `other_clients` those of the versions that find no free slot there.
     fn default() -> Self {
         Self {
             methods: std::array::from_fn(|_| MethodCounters {

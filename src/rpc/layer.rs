@@ -33,8 +33,8 @@ pub trait Layer: Sized + 'static {
     fn observe(&mut self, step: CallStep<'_>);
 
     /// The authenticated user of the call. By default, the one that the wrapped reply `inner` reports.
-    fn proven<'a>(&'a self, inner: &'a dyn Reply) -> Option<&'a Proven> {
-        inner.proven()
+    fn authenticated_user<'a>(&'a self, inner: &'a dyn Reply) -> Option<&'a Proven> {
+        inner.authenticated_user()
     }
 
     fn wrap(self, inner: Box<dyn Reply>) -> Box<dyn Reply> {
@@ -49,8 +49,8 @@ struct Wrapped<L, R: ?Sized> {
 }
 
 impl<L: Layer> Respond for Wrapped<L, dyn Reply> {
-    fn under_way(&self) -> usize {
-        self.inner.under_way()
+    fn unanswered_on_connection(&self) -> usize {
+        self.inner.unanswered_on_connection()
     }
 
     fn unary(mut self: Box<Self>, message: Encoded) {
@@ -63,8 +63,8 @@ impl<L: Layer> Respond for Wrapped<L, dyn Reply> {
         self.inner.fail(status);
     }
 
-    fn proven(&self) -> Option<&Proven> {
-        self.layer.proven(&*self.inner)
+    fn authenticated_user(&self) -> Option<&Proven> {
+        self.layer.authenticated_user(&*self.inner)
     }
 
     fn record(&mut self, event: CallEvent<'_>) {

@@ -80,7 +80,7 @@ mod tests {
     struct Seventh;
 
     impl Respond for Seventh {
-        fn under_way(&self) -> usize {
+        fn unanswered_on_connection(&self) -> usize {
             3
         }
 
@@ -88,7 +88,7 @@ mod tests {
 
         fn fail(self: Box<Self>, _: Status) {}
 
-        fn proven(&self) -> Option<&Proven> {
+        fn authenticated_user(&self) -> Option<&Proven> {
             None
         }
 
@@ -130,7 +130,7 @@ mod tests {
         let ends = std::rc::Rc::default();
         let observed = || Ends(std::rc::Rc::clone(&ends)).attach(Box::new(Seventh));
         let reply = observed();
-        assert_eq!((reply.connection(), reply.under_way()), (7, 3));
+        assert_eq!((reply.connection(), reply.unanswered_on_connection()), (7, 3));
         assert!(reply.cancelled() && reply.congested());
         reply.unary(Encoded::with_capacity(0));
         assert_eq!(ends.get(), 1);

@@ -41,7 +41,7 @@ pub enum CallEvent<'a> {
 /// Delivers the response to one request. Default methods only call required ones, so a wrapper need not forward them.
 pub trait Respond {
     /// Requests of the client's connection that have no response yet.
-    fn under_way(&self) -> usize;
+    fn unanswered_on_connection(&self) -> usize;
     /// Sends a message with status OK.
     fn unary(self: Box<Self>, message: Encoded);
     fn fail(self: Box<Self>, status: Status);
@@ -53,10 +53,10 @@ pub trait Respond {
     }
     /// The user that was authenticated when the call was admitted. `None` grants nothing: authentication is disabled, the request
     /// is anonymous or internal, or its method checks credentials later or never.
-    fn proven(&self) -> Option<&Proven>;
+    fn authenticated_user(&self) -> Option<&Proven>;
     /// The call's authenticated user, in the form in which the store checks permissions. `None` if no user was authenticated.
     fn caller(&self) -> Option<&Caller> {
-        self.proven().map(|proven| &proven.caller)
+        self.authenticated_user().map(|proven| &proven.caller)
     }
     /// Reports a step of the call to the audit log and to traces.
     fn record(&mut self, event: CallEvent<'_>);
@@ -82,7 +82,7 @@ pub trait Reply: Respond {
     /// The user for a read's permission check. Its auth revision is the one that its credentials name (`is_at_revision`), or else
     /// `current_revision`. `None` without authentication.
     fn caller_for_read(&self, current_revision: u64) -> Option<Caller> {
-        let Proven { caller, is_at_revision } = self.proven()?;
+        let Proven { caller, is_at_revision } = self.authenticated_user()?;
         let revision = if *is_at_revision { caller.revision } else { current_revision };
         Some(Caller { revision, ..caller.clone() })
     }
@@ -126,7 +126,7 @@ pub trait ReplyStream {
 struct Callback<F>(F);
 
 impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
-    fn under_way(&self) -> usize {
+    fn unanswered_on_connection(&self) -> usize {
         // An internal request has no client connection whose pending requests could be counted.
         0
     }
@@ -139,7 +139,8 @@ impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
         self.0(Err(status));
     }
 
-    fn proven(&self) -> Option<&Proven> {
+    /// Always `None`: the member makes this request itself, without a user.
+    fn authenticated_user(&self) -> Option<&Proven> {
         None
     }
 
@@ -158,8 +159,8 @@ struct CallbackFor<F> {
 }
 
 impl<F: FnOnce(Box<dyn Reply>, Result<Encoded, Status>)> Respond for CallbackFor<F> {
-    fn under_way(&self) -> usize {
-        self.reply.under_way()
+    fn unanswered_on_connection(&self) -> usize {
+        self.reply.unanswered_on_connection()
     }
 
     fn unary(self: Box<Self>, message: Encoded) {
@@ -170,8 +171,8 @@ impl<F: FnOnce(Box<dyn Reply>, Result<Encoded, Status>)> Respond for CallbackFor
         (self.then)(self.reply, Err(status));
     }
 
-    fn proven(&self) -> Option<&Proven> {
-        self.reply.proven()
+    fn authenticated_user(&self) -> Option<&Proven> {
+        self.reply.authenticated_user()
     }
 
     fn record(&mut self, _: CallEvent<'_>) {

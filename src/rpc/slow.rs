@@ -197,6 +197,8 @@ pub struct SlowCalls {
 }
 
 impl SlowCalls {
+    /// Creates a shard's reporter of slow calls. While a service sends a response (`is_answering`), a slow call waits in
+    /// `deferred_call`, so that the service can add the request's content to the warning.
     pub fn new(log: Arc<SlowLog>) -> Self {
         Self { log, is_answering: Cell::new(false), deferred_call: RefCell::default() }
     }

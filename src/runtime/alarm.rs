@@ -70,7 +70,8 @@ impl Alarm {
     pub(super) async fn wait(&self) {
         poll_fn(|context| self.poll_wait(context)).await;
         if self.is_timer_near.take() {
-            // The wait has ended without the timerfd, so tokio may not have polled the sockets. It does so during this yield.
+            // A timer was due so soon that `schedule` has ended the wait directly, without arming the timerfd. So tokio may not
+            // have polled the sockets. It does so during this yield.
             tokio::task::yield_now().await;
         }
     }

@@ -97,24 +97,24 @@ pub struct IoChoice {
     /// Why this process cannot use io_uring. `None` if it uses io_uring, or has not tried to.
     uring_error: Option<NoRing>,
     /// The features of io_uring that the rings use. `None` on epoll.
-    level: Option<RingLevel>,
+    uring_features: Option<RingLevel>,
 }
 
 impl IoChoice {
     /// io_uring if it works for so many executors, or else epoll.
-    fn best(executors: usize) -> Self {
+    fn best_for_executors(executors: usize) -> Self {
         check_rings(executors)
             .map_or_else(|uring_error| Self::epoll(Some(uring_error)), Self::uring)
     }
 
     /// Chooses io_uring, and enables it in `urd_wal` too.
-    fn uring(level: RingLevel) -> Self {
+    fn uring(features: RingLevel) -> Self {
         urd_wal::disk::ring::enable();
-        Self { io: Io::Uring, uring_error: None, level: Some(level) }
+        Self { io: Io::Uring, uring_error: None, uring_features: Some(features) }
     }
 
     fn epoll(uring_error: Option<NoRing>) -> Self {
-        Self { io: Io::Epoll, uring_error, level: None }
+        Self { io: Io::Epoll, uring_error, uring_features: None }
     }
 
     /// Advice for the operator on how to enable io_uring. `None` if it is in use.
@@ -132,8 +132,8 @@ impl IoChoice {
     fn log(&self) {
         let io = self.io;
         let advice = self.advice();
-        match (self.level, &self.uring_error) {
-            (Some(level), _) => tracing::info!(%io, uses = %level, "running on io_uring"),
+        match (self.uring_features, &self.uring_error) {
+            (Some(features), _) => tracing::info!(%io, uses = %features, "running on io_uring"),
             (None, None) => tracing::info!(%io, advice, "running on epoll"),
             (None, Some(_)) => {
                 tracing::warn!(%io, advice, "running on epoll, which is as durable as io_uring and about as fast");
@@ -151,7 +151,7 @@ static CHOICE: OnceLock<IoChoice> = OnceLock::new();
 /// `wanted` is io_uring, which this process cannot use.
 pub fn choose(wanted: Option<Io>, executors: usize) -> Result<(), NoRing> {
     let chosen = match wanted {
-        None => IoChoice::best(executors),
+        None => IoChoice::best_for_executors(executors),
         Some(Io::Uring) => IoChoice::uring(check_rings(executors)?),
         Some(Io::Epoll) => IoChoice::epoll(None),
     };
@@ -159,9 +159,9 @@ pub fn choose(wanted: Option<Io>, executors: usize) -> Result<(), NoRing> {
     Ok(())
 }
 
-/// Whether this process uses io_uring or epoll. If [`choose`] was not called, io_uring is used where possible.
+/// Whether this process uses io_uring or epoll. If [`choose`] was not called, io_uring is used if it works for one executor.
 pub fn choice() -> &'static IoChoice {
-    CHOICE.get_or_init(|| IoChoice::best(1))
+    CHOICE.get_or_init(|| IoChoice::best_for_executors(1))
 }
 
 /// Checks that io_uring works, by making as many rings as all executors need: some kernels count rings as a user's locked memory.

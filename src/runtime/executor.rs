@@ -89,7 +89,8 @@ impl Executor {
 
     /// Completes an executor with its thread for blocking work, which starts at its first use.
     fn from_parts(kind: ExecutorKind, timers: Rc<Timers>) -> Self {
-        // One thread that never ends, so the work stays in order and the thread keeps its priority.
+        // One thread that never ends: the work stays in order, and a scheduling priority that one job sets lasts for later ones.
+        // With an empty list of CPUs, the thread inherits the caller's.
         let blocking_pool = Rc::new(Pool::new("urd-blocking", 1, Vec::new()));
         Self { kind: Some(kind), timers, blocking_pool }
     }

@@ -37,6 +37,8 @@ enum TaskKind<T> {
 struct CancellationGuard;
 
 impl Drop for CancellationGuard {
+    /// Keeps the executor awake for one more round, in which glommio drops the future of a cancelled task. If the task has
+    /// completed or was detached, that round does no harm.
     fn drop(&mut self) {
         record_cancellation();
     }
@@ -66,6 +68,8 @@ fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Task<T> 
     if WAKERS.with_borrow(Option::is_none) {
         return Task(spawn_on_epoll(future));
     }
+    // The executor must not sleep while a task is runnable, which glommio does not report. `TrackedFuture` reports the task's
+    // wake-ups, and `CancellationGuard` its cancellation.
     Task(TaskKind::Uring(glommio::spawn_local(TrackedFuture::new(future)), CancellationGuard))
 }
 
@@ -163,7 +167,8 @@ impl<T> Future for Task<T> {
     }
 }
 
-/// The output of a joined task. If the task panicked, the panic continues in the caller.
+/// The output of a joined task. If the task panicked, the panic continues in the caller. The error is never a cancellation: only
+/// dropping or consuming its `Task` cancels a task, or the end of the executor.
 fn output_or_resume_panic<T>(joined: Result<T, JoinError>) -> T {
     joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }

@@ -23,7 +23,7 @@ pub async fn sleep(duration: Duration) {
     Timer::new(duration).await;
 }
 
-/// Completes at [`next_tick`].
+/// Completes at the next multiple of `interval` on a process-wide clock, so that periodic tasks share their wake-ups.
 pub async fn tick(interval: Duration) {
     Timer { timers: current(&TIMERS), deadline: next_tick(interval), id: None }.await;
 }

@@ -75,6 +75,7 @@ struct CounterGrowth {
 }
 
 impl CounterGrowth {
+    /// Whether applying entries has taken more than one disk read per `REVISIONS_PER_READ` revisions.
     fn has_frequent_reads(&self) -> bool {
         self.apply_reads > self.revisions / REVISIONS_PER_READ
     }
@@ -128,10 +129,14 @@ impl Pressure {
         }
     }
 
+    /// Whether there is memory pressure. `last_disk_read` is set by a burst of major page faults, and cleared once the disk was
+    /// not read for `QUIET_PERIOD`.
     fn is_on(&self) -> bool {
         self.last_disk_read.is_some()
     }
 
+    /// Whether to read the pages of entries' keys before the entries are applied. `last_frequent_reads` is set while applying
+    /// entries has often read the disk within the last `QUIET_PERIOD`.
     fn is_worth_prefetching(&self) -> bool {
         self.last_frequent_reads.is_some()
     }

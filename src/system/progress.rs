@@ -48,7 +48,8 @@ impl ShardProgress {
         self.age_of_oldest(self.shard_last_run_ms.iter(), now)
     }
 
-    /// How long before `now` the oldest of `times` was, in whole milliseconds.
+    /// How long before `now` the oldest of `times` was. They are milliseconds since `self.start`. Without any, returns the time
+    /// since `self.start`.
     fn age_of_oldest<'a>(
         &self,
         times: impl Iterator<Item = &'a AtomicU64>,

@@ -149,7 +149,8 @@ impl Stop {
         Ok(self.run_boxed_until_stopped(timeout, work)?.map(unbox_result))
     }
 
-    /// The part of [`Stop::run_until_stopped`] that does not depend on the type of the work, so that it is compiled once.
+    /// Runs `work` on a new thread, and waits for its output. `None` if it panics or takes longer than `timeout`. Fails with
+    /// [`SystemError::Stopped`] after a signal or a requested stop. The work is boxed so that this function is compiled once.
     fn run_boxed_until_stopped(
         &self,
         timeout: Duration,

@@ -119,7 +119,7 @@ impl<'a> DerReader<'a> {
         Some(self.read_value(tag)?.content)
     }
 
-    /// The content of an optional value. It is empty if the next value has another tag.
+    /// The content of an optional value with `tag`. Empty if the value is absent, and `None` if it is present but invalid DER.
     pub(super) fn read_content_or_empty(&mut self, tag: u8) -> Option<&'a [u8]> {
         if self.next_is(tag) { self.read_content(tag) } else { Some(&[]) }
     }
@@ -150,7 +150,7 @@ impl<'a> DerReader<'a> {
     }
 
     /// Reads a `BOOLEAN DEFAULT FALSE`: false if the next value is not a boolean. `None` if it is not encoded as DER requires.
-    pub(super) fn read_boolean(&mut self) -> Option<bool> {
+    pub(super) fn read_boolean_or_false(&mut self) -> Option<bool> {
         if !self.next_is(BOOLEAN) {
             return Some(false);
         }

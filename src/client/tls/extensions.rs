@@ -72,7 +72,7 @@ impl<'a> Extension<'a> {
         let mut fields = list.enter(SEQUENCE)?;
         Some(Self {
             id: fields.read_oid()?,
-            is_critical: fields.read_boolean()?,
+            is_critical: fields.read_boolean_or_false()?,
             value: fields.read_content(OCTET_STRING)?,
         })
     }
@@ -126,7 +126,7 @@ impl Extensions {
             }
             BASIC_CONSTRAINTS => {
                 let mut fields = value.enter(SEQUENCE)?;
-                self.is_ca = Some(fields.read_boolean()?);
+                self.is_ca = Some(fields.read_boolean_or_false()?);
                 if fields.next_is(INTEGER) {
                     self.path_length = Some(fields.read_i64(INTEGER)?.try_into().ok()?);
                 }

@@ -105,6 +105,7 @@ impl Loaded {
     /// Reads all TLS files of `settings`, and builds the configurations for incoming and outgoing connections.
     fn read(settings: &Settings) -> Result<Self, Error> {
         let provider = Arc::new(crypto_provider(&settings.cipher_suites));
+        // Collects the files with certificates, for reports of their expiry and defects. A CRL has no certificates.
         let mut files = Vec::new();
         let server_certificate =
             load_key_pair(settings.cert_file.as_deref(), settings.key_file.as_deref(), &mut files)?;

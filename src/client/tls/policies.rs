@@ -103,7 +103,8 @@ impl Policies {
     }
 }
 
-/// A constraint from its encoded number. Go ignores a negative one, and no chain is long enough for one beyond 32 bits.
+/// Converts the number in a policy constraint (RFC 5280's `SkipCerts`): how many certificates may follow in a chain before the
+/// constraint applies. `None` if it never applies: Go ignores a negative number, and no chain reaches one beyond 32 bits.
 fn to_countdown(certificates: i64) -> Option<u32> {
     certificates.try_into().ok()
 }

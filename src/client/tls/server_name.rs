@@ -163,7 +163,7 @@ pub(super) fn with_name_restored(messages: &[u8]) -> Cow<'_, [u8]> {
 /// SNI.
 pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock::new(|| {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
-        hash_provider: Box::leak(Box::new(Restoring(common.hash_provider))),
+        hash_provider: Box::leak(Box::new(OriginalHelloHash(common.hash_provider))),
         ..*common
     };
     let suites = aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().map(|suite| match *suite {
@@ -181,11 +181,12 @@ pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock:
 
 /// Wraps the TLS handshake's hash. Restores the SNI extension type that `hide_invalid_name` changed in the `ClientHello`, so that
 /// client and server hash the same bytes. Relies on `rustls` passing each `ClientHello` in one call.
-struct Restoring<T>(T);
+struct OriginalHelloHash<T>(T);
 
-impl Hash for Restoring<&'static dyn Hash> {
+impl Hash for OriginalHelloHash<&'static dyn Hash> {
+    /// Begins a handshake hash that covers the `ClientHello` as the client has sent it, even if its SNI was edited for `rustls`.
     fn start(&self) -> Box<dyn Context> {
-        Box::new(Restoring(self.0.start()))
+        Box::new(OriginalHelloHash(self.0.start()))
     }
 
     fn hash(&self, data: &[u8]) -> Output {
@@ -201,19 +202,22 @@ impl Hash for Restoring<&'static dyn Hash> {
     }
 }
 
-impl Context for Restoring<Box<dyn Context>> {
+impl Context for OriginalHelloHash<Box<dyn Context>> {
     fn fork_finish(&self) -> Output {
         self.0.fork_finish()
     }
 
+    /// Copies the handshake hash. The copy also hashes a `ClientHello` as the client has sent it, even if its SNI was edited.
     fn fork(&self) -> Box<dyn Context> {
-        Box::new(Restoring(self.0.fork()))
+        Box::new(OriginalHelloHash(self.0.fork()))
     }
 
     fn finish(self: Box<Self>) -> Output {
         self.0.finish()
     }
 
+    /// Hashes handshake messages as the client has sent them. An invalid server name (SNI) was given another extension type, so
+    /// that `rustls` accepts the `ClientHello`. That edit is undone here, because both sides must hash the same bytes.
     fn update(&mut self, data: &[u8]) {
         self.0.update(&with_name_restored(data));
     }

@@ -25,7 +25,11 @@ pub(super) fn host(uri: &str) -> Option<&str> {
     let authority = authority_and_path.split('/').next()?;
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let is_http = ["http", "https"].iter().any(|it| it.eq_ignore_ascii_case(scheme.unwrap_or("")));
-    if has_only_allowed(user, b"@%") && is_host(host, is_http) { Some(host) } else { None }
+    if has_only_authority_bytes_or(user, b"@%") && is_host(host, is_http) {
+        Some(host)
+    } else {
+        None
+    }
 }
 
 fn is_scheme(text: &str) -> bool {
@@ -46,7 +50,8 @@ fn is_allowed_unescaped(byte: u8, also_allowed: &[u8]) -> bool {
         || also_allowed.contains(&byte)
 }
 
-fn has_only_allowed(text: &str, also_allowed: &[u8]) -> bool {
+/// Whether `text` has only letters, digits, the punctuation that a URI's user and host both allow, and bytes of `also_allowed`.
+fn has_only_authority_bytes_or(text: &str, also_allowed: &[u8]) -> bool {
     text.bytes().all(|byte| is_allowed_unescaped(byte, also_allowed))
 }
 
@@ -54,7 +59,7 @@ fn has_only_allowed(text: &str, also_allowed: &[u8]) -> bool {
 /// `https`, the host may have colons, too.
 fn is_host(text: &str, is_http: bool) -> bool {
     let is_port = |port: &str| port.bytes().all(|digit| digit.is_ascii_digit());
-    if !has_only_allowed(text.strip_prefix('[').unwrap_or(text), b"]<>\"%") {
+    if !has_only_authority_bytes_or(text.strip_prefix('[').unwrap_or(text), b"]<>\"%") {
         return false;
     }
     if let Some(rest) = text.strip_prefix('[') {

@@ -113,13 +113,14 @@ impl CallObserver for AuditedCall {
     }
 
     /// Queues the audit record of a finished call. A small request is copied, and decoded later by the writer thread. A large one
-    /// is decoded here. A read-only request gets no line: `describe` returns `None` for it. A refused write gets one.
+    /// is decoded here. A read-only request gets no line: `describe` returns `None` for it. A failed call gets one with the
+    /// error, which does not prove that its write was not applied.
     fn ended(self, end: CallEnding<'_>) {
         let Self { log, actor, method, message } = self;
         let outcome = match end {
             CallEnding::Message(response) => AuditOutcome::from_response(response),
-            CallEnding::Status(status) => AuditOutcome::Refused(status.message.clone()),
-            CallEnding::Dropped => AuditOutcome::Refused("there was no response".into()),
+            CallEnding::Status(status) => AuditOutcome::Failed(status.message.clone()),
+            CallEnding::Dropped => AuditOutcome::Failed("there was no response".into()),
         };
         let request = if message.len() <= COPIED_BYTES_MAX {
             AuditedRequest::Call(method, Bytes::copy_from_slice(&message))

@@ -49,7 +49,7 @@ pub(super) fn append(lines: &mut String, record: &AuditRecord) {
         AuditOutcome::DoneV2(index) => {
             fields.unquoted("index", index);
         }
-        AuditOutcome::Refused(error) => {
+        AuditOutcome::Failed(error) => {
             fields.text("error", error);
         }
     }

@@ -45,7 +45,7 @@ pub(super) enum AuditOutcome {
     /// A v2 request has succeeded, with this v2 index after its change.
     DoneV2(u64),
     /// The request has failed with this error text.
-    Refused(Cow<'static, str>),
+    Failed(Cow<'static, str>),
 }
 
 impl AuditOutcome {
@@ -61,7 +61,7 @@ impl AuditOutcome {
     pub(super) fn response_prefix(&self) -> &[u8] {
         match self {
             Self::Done(prefix, length) => prefix.get(..*length).unwrap_or_default(),
-            Self::DoneV2(_) | Self::Refused(_) => &[],
+            Self::DoneV2(_) | Self::Failed(_) => &[],
         }
     }
 }

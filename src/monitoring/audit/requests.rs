@@ -45,7 +45,7 @@ impl AuditedV2Request {
         let outcome = if response.status().is_success() {
             AuditOutcome::DoneV2(v2_index(response.headers()))
         } else {
-            AuditOutcome::Refused(error_message(response))
+            AuditOutcome::Failed(error_message(response))
         };
         self.queue_record(outcome);
     }
@@ -61,7 +61,7 @@ impl AuditedV2Request {
 
 impl Drop for AuditedV2Request {
     fn drop(&mut self) {
-        self.queue_record(AuditOutcome::Refused("there was no response".into()));
+        self.queue_record(AuditOutcome::Failed("there was no response".into()));
     }
 }
 

@@ -113,7 +113,7 @@ fn a_transaction_has_the_writes_that_were_made() {
 fn a_malformed_request_has_a_line_without_fields() {
     for method in Method::ALL {
         let request = AuditedRequest::Call(*method, Bytes::from_static(b"\xff\xff\xff"));
-        let outcome = AuditOutcome::Refused("malformed".into());
+        let outcome = AuditOutcome::Failed("malformed".into());
         let mut text = String::new();
         line::append(&mut text, &AuditRecord::new(Actor::default(), request, outcome));
         let line: Value = serde_json::from_str(&text).unwrap();

@@ -20,6 +20,7 @@ pub struct StageHistograms {
 }
 
 impl Default for StageHistograms {
+    /// An empty histogram for each stage of a write: queue, log write, replication, apply and response.
     fn default() -> Self {
         Self { by_stage: [const { Histogram::new(&BOUNDS) }; 5] }
     }
@@ -57,7 +58,8 @@ fn quantile_since(histogram: &Histogram<24>, before: &Histogram<24>, fraction: f
 }
 
 impl Metrics {
-    /// A copy of the histograms of the stages. Two copies give the percentiles of the time between them.
+    /// A copy of the histograms of the time that writes spend in the queue, log write, replication, apply and response. Two
+    /// copies give the percentiles of the writes between them.
     pub fn stage_counts(&self) -> StageHistograms {
         self.stages.clone()
     }

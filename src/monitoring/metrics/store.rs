@@ -160,6 +160,7 @@ impl StoreMetrics {
         page.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", sent);
     }
 
+    /// Renders the metrics of compactions. Histograms print seconds, so the two in milliseconds are fed durations times 1000.
     fn render_compactions(&self, page: &mut MetricsPage) {
         let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
         let help =

@@ -146,6 +146,7 @@ impl Calls {
         metadata: CallMetadata,
         message: Bytes,
     ) -> Call {
+        // `parent` is the client's tracing span, and `version` the version of etcd's API that the client uses.
         let CallMetadata { needs_leader, token, is_from_gateway, parent, version } = metadata;
         let start = self.connections.statistics().count_call_start(method, version, message.len());
         self.mark_in_service(slot, message.len());
@@ -282,7 +283,7 @@ impl Calls {
 }
 
 impl ConnectionBacklog for Calls {
-    fn under_way(&self) -> usize {
+    fn unanswered_on_connection(&self) -> usize {
         self.requests_in_service.get()
     }
 
@@ -381,11 +382,12 @@ impl Respond for CallResponder {
         self.calls.session().respond_status(self.slot, StatusCode::OK, &status);
     }
 
-    fn under_way(&self) -> usize {
-        self.calls.under_way()
+    fn unanswered_on_connection(&self) -> usize {
+        self.calls.unanswered_on_connection()
     }
 
-    fn proven(&self) -> Option<&Proven> {
+    /// Always `None`: the connection checks no credentials. The layer that does so wraps this responder.
+    fn authenticated_user(&self) -> Option<&Proven> {
         None
     }
 

@@ -53,7 +53,7 @@ impl Flood {
 #[derive(Debug)]
 pub(super) struct FloodGuard {
     limits: FloodLimits,
-    second: u64,
+    shard_uptime_seconds: u64,
     idle_frames_in_second: u32,
     /// A leaky bucket of the client's RST_STREAM frames, which drains at `resets_per_second`.
     recent_resets: u32,
@@ -62,10 +62,11 @@ pub(super) struct FloodGuard {
 }
 
 impl FloodGuard {
+    /// Starts with full budgets of pings, of resets, and of idle frames, which carry no request (such as SETTINGS or PRIORITY).
     pub(super) fn new(limits: FloodLimits) -> Self {
         Self {
             limits,
-            second: 0,
+            shard_uptime_seconds: 0,
             idle_frames_in_second: 0,
             recent_resets: 0,
             last_ping_at: None,
@@ -74,11 +75,11 @@ impl FloodGuard {
     }
 
     /// Advances the time to `second`, which refills the client's budgets of resets and of frames without useful content.
-    pub(super) fn set_second(&mut self, second: u64) {
-        if second != self.second {
+    pub(super) fn refill_budgets(&mut self, second: u64) {
+        if second != self.shard_uptime_seconds {
             let seconds_passed =
-                u32::try_from(second.saturating_sub(self.second)).unwrap_or(u32::MAX);
-            self.second = second;
+                u32::try_from(second.saturating_sub(self.shard_uptime_seconds)).unwrap_or(u32::MAX);
+            self.shard_uptime_seconds = second;
             self.idle_frames_in_second = 0;
             self.recent_resets = self
                 .recent_resets
@@ -143,7 +144,7 @@ mod tests {
     fn idle_frames_have_a_budget_for_each_second() {
         let mut guard = FloodGuard::new(LIMITS);
         for second in 1..4 {
-            guard.set_second(second);
+            guard.refill_budgets(second);
             assert!((0..3).all(|_| guard.count_idle_frame().is_ok()));
         }
         assert_eq!(guard.count_idle_frame(), Err(Flood::Frames));
@@ -154,10 +155,10 @@ mod tests {
         let mut guard = FloodGuard::new(LIMITS);
         assert!((0..5).all(|_| guard.count_reset().is_ok()));
         for second in 1..4 {
-            guard.set_second(second);
+            guard.refill_budgets(second);
             assert!((0..2).all(|_| guard.count_reset().is_ok()));
         }
-        guard.set_second(1_000_000_000_000);
+        guard.refill_budgets(1_000_000_000_000);
         assert!((0..5).all(|_| guard.count_reset().is_ok()));
         assert_eq!(guard.count_reset(), Err(Flood::Resets));
     }

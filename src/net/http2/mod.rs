@@ -93,7 +93,7 @@ pub(super) async fn serve<S: Service>(
         requests_in_poll: 0,
         cached_now: None,
         // Send no frame until the first poll has checked whether this member sends new clients to other members.
-        greeting: Greeting::Withheld,
+        server_preface: ServerPreface::Withheld,
     };
     let end = poll_fn(|context| connection.poll(context)).await;
 
@@ -118,14 +118,14 @@ enum ConnectionEnd {
     Failed(Http2Failure),
 }
 
-/// How a connection began, with respect to the [shedding](Connections::set_shedding) of clients.
+/// Whether the server has sent its first SETTINGS frame, which it delays while it [sheds](Connections::set_shedding) clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Greeting {
+enum ServerPreface {
     /// The server sheds clients, and has sent no frame yet.
     Withheld,
     /// The client has sent a request without waiting. A GOAWAY would only make it connect again.
     ForcedByRequest,
-    Normal,
+    SentBeforeShedding,
 }
 
 struct Connection<'a, S> {
@@ -144,7 +144,7 @@ struct Connection<'a, S> {
     requests_in_poll: usize,
     /// The current time, cached for one poll of the connection's task. `None` until it is first needed.
     cached_now: Option<Instant>,
-    greeting: Greeting,
+    server_preface: ServerPreface,
 }
 
 /// The body of a non-gRPC request that is passed on as it arrives.
@@ -209,16 +209,17 @@ impl<S: Service> Connection<'_, S> {
         // A new one gets no frame before its first request, so that a gRPC client uses its other endpoints meanwhile.
         let sheds = self.connections.is_shedding() && self.served.scope.has_grpc();
         if !sheds {
-            self.greeting = Greeting::Normal;
+            self.server_preface = ServerPreface::SentBeforeShedding;
         }
-        let is_draining =
-            self.control.must_drain.get() || sheds && self.greeting == Greeting::Normal;
+        let is_draining = self.control.must_drain.get()
+            || sheds && self.server_preface == ServerPreface::SentBeforeShedding;
         let must_ping = self.control.must_ping.take();
         let mut session = self.calls.session();
         let allowance = Allowance::at_pressure(self.connections.options().memory.pressure());
         session.bounds.allowance = allowance;
         session.sender.bytes_max = allowance.send_buffer_bytes;
-        session.guard.set_second(self.connections.current_second());
+        // The flood guard allows the client so many resets and control frames per second.
+        session.guard.refill_budgets(self.connections.current_second());
         if is_draining {
             session.shut_down();
         }
@@ -302,12 +303,13 @@ impl<S: Service> Connection<'_, S> {
 
     /// Handles the head of a new request. `is_complete`: it has no body.
     fn on_request_head(&mut self, slot: usize, timeout: Option<Duration>, is_complete: bool) {
-        // A member that sends clients to other members sends no frame on a new connection, until a request forces it to.
-        if self.greeting == Greeting::Withheld {
-            self.greeting = Greeting::ForcedByRequest;
+        // A member that sheds clients withholds its SETTINGS: gRPC clients wait for them, and use other endpoints meanwhile.
+        // This client has not waited, so it is served.
+        if self.server_preface == ServerPreface::Withheld {
+            self.server_preface = ServerPreface::ForcedByRequest;
         }
         let has_grpc = self.served.scope.has_grpc();
-        let target = self.calls.session().take_early_target(slot, has_grpc);
+        let target = self.calls.session().take_target_before_body(slot, has_grpc);
         match target {
             // The request is an ordinary one, which starts when its whole body has arrived.
             None => self.await_body(slot, timeout, is_complete),
@@ -429,7 +431,8 @@ impl<S: Service> Connection<'_, S> {
         let request = Request::from_parts(parts, body);
         let served = Rc::clone(self.served);
         runtime::spawn_local(async move {
-            // Race the response with a reset of the stream, which yields `None`. `calls` is the request's backlog.
+            // Race the response with a reset of the stream, which yields `None`. From `calls`, the gateway learns how
+            // many requests and responses wait on this connection.
             let response =
                 async { Some(served.respond(request, Rc::<Calls>::clone(&calls)).await) };
             let cancelled =
@@ -485,16 +488,17 @@ impl<S: Service> Connection<'_, S> {
     /// Sends the frames that flow control and the socket allow. Returns true if calling `send` again would send more.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
         // While the member sends clients to other members, a new connection gets no frame before its first request.
-        if self.greeting == Greeting::Withheld {
+        if self.server_preface == ServerPreface::Withheld {
             return Ok(false);
         }
         let mut session = self.calls.session();
         session.write_waiting_streams();
         let sender = &mut session.sender;
-        if sender.holds_ack() && self.is_held_ack_due(sender) {
-            sender.write_held_ack();
+        // The ACK of a client's PING may be delayed, so that the client pings less often. `acks.age` times that delay.
+        if sender.holds_ping_ack() && self.is_ping_ack_due(sender) {
+            sender.write_held_ping_ack();
         }
-        if !sender.holds_ack() {
+        if !sender.holds_ping_ack() {
             self.control.acks.age.set(None);
         }
         match self.transport.poll_send_all(context, &mut sender.buffer, &mut sender.sent_bytes) {
@@ -506,9 +510,11 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Whether the acknowledgement of a ping, which `sender` holds back, is to be sent now. Lets it age until then.
-    fn is_held_ack_due(&self, sender: &Sender) -> bool {
-        if sender.may_fill_window() {
+    /// Whether to send the delayed ACK of a client's PING now. gRPC clients ping to size their receive window, and the delay
+    /// makes them ping less often. It ends once so much data was sent that the client may need a larger window, or as the ACK
+    /// ages.
+    fn is_ping_ack_due(&self, sender: &Sender) -> bool {
+        if sender.may_need_larger_window() {
             return true;
         }
         match self.connections.held_acks().hold(self.control) {

@@ -135,7 +135,7 @@ impl Probe {
         timeout: Option<Duration>,
         is_complete: bool,
     ) -> Option<Effect> {
-        match self.session.take_early_target(slot, Scope::Clients.has_grpc()) {
+        match self.session.take_target_before_body(slot, Scope::Clients.has_grpc()) {
             Some(RequestTarget::Refused(http_status, status)) => {
                 Some(self.refuse(slot, http_status, &status))
             }
@@ -170,7 +170,8 @@ impl Probe {
         }
     }
 
-    /// Passes a request to the fuzzer, which acts as the service. Its slot stays taken until the fuzzer responds.
+    /// Marks the request in `slot` as passed to the fuzzer, which acts as the service. The slot stays taken until the fuzzer
+    /// responds. `effect` describes the request to the fuzzer, and is returned for the caller to report.
     fn start(&mut self, slot: usize, effect: Effect) -> Effect {
         if let Some(stream) = self.session.streams.get_mut(slot) {
             stream.call.is_in_service = true;
@@ -178,7 +179,8 @@ impl Probe {
         effect
     }
 
-    /// Refuses a request whose body is invalid or too large.
+    /// Refuses a request whose body is invalid or too large, and returns the report of that for the fuzzer. Plain HTTP gets
+    /// filler bytes in place of an error page: only the framing is tested.
     fn refuse_body(&mut self, slot: usize, target: &RequestTarget, status: &Status) -> Effect {
         if matches!(target, RequestTarget::Http(_)) {
             self.respond_http(slot, ERROR_BODY_BYTES);
@@ -247,6 +249,7 @@ impl Probe {
         }
     }
 
+    /// Begins a graceful shutdown of the fuzzed connection with a GOAWAY. Open calls go on.
     pub fn shut_down(&mut self) {
         self.session.shut_down();
     }
@@ -254,9 +257,7 @@ impl Probe {
     /// Takes the encoded HTTP/2 frames that the server has written since this method was last called.
     pub fn sent(&mut self) -> Vec<u8> {
         self.session.write_waiting_streams();
-        let frames = std::mem::take(&mut self.session.sender.buffer);
-        self.session.sender.replace_buffer(Vec::new());
-        frames
+        self.session.sender.replace_buffer(Vec::new())
     }
 
     pub fn close(&mut self) {
@@ -282,6 +283,8 @@ impl Probe {
         assert!(session.streams.len() <= 2 * self.streams_max, "slots are bounded");
     }
 
+    /// Number of entries in the fuzzed connection's table of streams: the open ones, and closed ones whose call is not dropped
+    /// yet.
     pub fn slots(&self) -> usize {
         self.session.streams.len()
     }

@@ -211,7 +211,8 @@ impl Session {
         self.queued_bytes + self.sender.buffer.len() - self.sender.sent_bytes
     }
 
-    /// Ready when the stream can take the next message.
+    /// Ready when the stream can take the next message. A stream that waits only for the connection's capacity is in no queue:
+    /// the caller must arrange for [`Session::wake_all`], as `Calls::poll_ready` does.
     pub(super) fn poll_ready(
         &mut self,
         slot: usize,

@@ -38,7 +38,7 @@ const GRPC_ENTRIES_BYTES: usize =
 const NEWEST_ENTRY_INDEX: usize = STATIC_ENTRIES + 1;
 /// Bytes of data after which the acknowledgement of a ping is no longer held back. This is half of HTTP/2's default window:
 /// with less in use, gRPC's clients do not widen it.
-const UNMEASURED_BYTES_MAX: usize = 32 << 10;
+const WINDOW_GROWTH_BYTES_MIN: usize = 32 << 10;
 
 #[derive(Debug)]
 pub(super) struct Sender {
@@ -55,9 +55,9 @@ pub(super) struct Sender {
     /// Whether HEADERS, DATA or WINDOW_UPDATE were written since the client's last ping, so its next may be a bandwidth probe.
     expects_bandwidth_probe: bool,
     /// The payload of the ping whose acknowledgement is [held back](crate::held_acks).
-    held_ack: Option<[u8; 8]>,
+    held_ping_ack: Option<[u8; 8]>,
     /// Bytes of DATA that were written since the last acknowledgement of a ping.
-    data_bytes_since_ack: usize,
+    data_bytes_since_ping_ack: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +78,7 @@ struct HpackTable {
 }
 
 impl Sender {
+    /// An empty send buffer with HTTP/2's default window and HPACK table. No PING has arrived, so no ACK is being delayed.
     pub(super) fn new() -> Self {
         Self {
             buffer: Vec::new(),
@@ -87,8 +88,8 @@ impl Sender {
             hpack_table: HpackTable { bytes_max: TABLE_BYTES_DEFAULT, ..HpackTable::default() },
             last_data_frame: None,
             expects_bandwidth_probe: false,
-            held_ack: None,
-            data_bytes_since_ack: 0,
+            held_ping_ack: None,
+            data_bytes_since_ping_ack: 0,
         }
     }
 
@@ -98,35 +99,42 @@ impl Sender {
         std::mem::take(&mut self.expects_bandwidth_probe)
     }
 
-    /// Acknowledges a ping, after any earlier one. Holds the acknowledgement back if a little data has followed the last one.
+    /// Acknowledges a client's PING, after any earlier one. gRPC clients ping after data to size their receive window. If too
+    /// little data was sent for that to matter, the ACK waits for [`Sender::write_held_ping_ack`], so that the client pings less
+    /// often.
     pub(super) fn acknowledge_ping(&mut self, payload: [u8; 8]) {
-        self.write_held_ack();
-        self.held_ack = Some(payload);
-        if self.data_bytes_since_ack == 0 || self.may_fill_window() {
-            self.write_held_ack();
+        self.write_held_ping_ack();
+        self.held_ping_ack = Some(payload);
+        if self.data_bytes_since_ping_ack == 0 || self.may_need_larger_window() {
+            self.write_held_ping_ack();
         }
     }
 
-    pub(super) fn holds_ack(&self) -> bool {
-        self.held_ack.is_some()
+    /// Whether the ACK of a client's PING is being delayed, and is not in the send buffer yet.
+    pub(super) fn holds_ping_ack(&self) -> bool {
+        self.held_ping_ack.is_some()
     }
 
-    /// Whether so much data has followed the last acknowledgement of a ping that the client's next probe may widen its window.
-    pub(super) fn may_fill_window(&self) -> bool {
-        self.data_bytes_since_ack >= UNMEASURED_BYTES_MAX
+    /// Whether the client may need a larger receive window. A gRPC client decides that from the DATA bytes that arrive between
+    /// its PING and the ACK.
+    pub(super) fn may_need_larger_window(&self) -> bool {
+        self.data_bytes_since_ping_ack >= WINDOW_GROWTH_BYTES_MIN
     }
 
     /// Writes the acknowledgement of a ping, if one is held back.
-    pub(super) fn write_held_ack(&mut self) {
-        if let Some(payload) = self.held_ack.take() {
+    pub(super) fn write_held_ping_ack(&mut self) {
+        if let Some(payload) = self.held_ping_ack.take() {
             self.write_frame(kind::PING, flag::ACK, WHOLE_CONNECTION, &payload);
-            self.data_bytes_since_ack = 0;
+            self.data_bytes_since_ping_ack = 0;
         }
     }
 
-    pub(super) fn replace_buffer(&mut self, buffer: Vec<u8>) {
-        self.buffer = buffer;
+    /// Makes `buffer` the send buffer, and returns the old one, which must not be partly sent. New frames are appended to
+    /// `buffer`.
+    pub(super) fn replace_buffer(&mut self, buffer: Vec<u8>) -> Vec<u8> {
+        // Later data must not extend a DATA frame of the old buffer.
         self.last_data_frame = None;
+        std::mem::replace(&mut self.buffer, buffer)
     }
 
     /// Whether the send buffer has fewer unsent bytes than its limit.
@@ -205,7 +213,8 @@ impl Sender {
                 usize::try_from(self.connection_window.min(*stream_window)).unwrap_or_default();
             let rest = data.get(written..).unwrap_or_default();
             let piece_bytes = self.append_data(stream, rest.get(..window_bytes).unwrap_or(rest));
-            self.data_bytes_since_ack = self.data_bytes_since_ack.saturating_add(piece_bytes);
+            self.data_bytes_since_ping_ack =
+                self.data_bytes_since_ping_ack.saturating_add(piece_bytes);
             self.connection_window -= piece_bytes as i64;
             *stream_window -= piece_bytes as i64;
             written += piece_bytes;
@@ -350,7 +359,9 @@ impl Sender {
 
     /// Reserves the head of a HEADERS frame, and returns the frame's offset in the send buffer.
     fn begin_header_block(&mut self) -> usize {
+        // Later data must not extend a DATA frame that is no longer the buffer's last frame.
         self.last_data_frame = None;
+        // A gRPC client may react to a response with a PING that measures the bandwidth, and must not count as a flood.
         self.expects_bandwidth_probe = true;
         let frame_offset = self.buffer.len();
         self.buffer.extend_from_slice(&[0; HEAD_BYTES]);

@@ -575,7 +575,7 @@ impl Session {
     /// Takes the target (gRPC method or HTTP head) of a new request if it need not wait for the body: the request is refused, or
     /// its body is a stream. Without `has_grpc` every gRPC call is refused.
     #[inline]
-    pub(super) fn take_early_target(
+    pub(super) fn take_target_before_body(
         &mut self,
         slot: usize,
         has_grpc: bool,

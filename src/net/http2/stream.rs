@@ -203,8 +203,10 @@ impl Http2Stream {
     /// Registers the task to be woken when more of the request arrives.
     pub(super) fn wait_for_request(&mut self, context: &Context<'_>) {
         // The body of a non-gRPC request is read by another task than the one that sends the response.
-        let is_plain = self.request.streamed_body.as_ref().is_some_and(GrpcDeframer::is_plain);
-        let waker = if is_plain { &mut self.call.body_reader_waker } else { &mut self.call.waker };
+        let is_plain_http =
+            self.request.streamed_body.as_ref().is_some_and(GrpcDeframer::is_plain_http);
+        let waker =
+            if is_plain_http { &mut self.call.body_reader_waker } else { &mut self.call.waker };
         waker.register(context.waker());
     }
 

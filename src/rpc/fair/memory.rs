@@ -44,10 +44,11 @@ impl Default for MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Requests and responses may use `1 / PART` of the process's memory. The data need the rest.
-    const PART: u64 = 4;
+    /// Requests and responses may use `1 / LIMIT_DIVISOR` of the process's memory. The data need the rest.
+    const LIMIT_DIVISOR: u64 = 4;
 
-    /// The budget of a process that may use `limit` bytes in all.
+    /// The unused budget of a process that may use `limit` bytes in all. `until_call_end_bytes` is the part of `used_bytes` that
+    /// only the end of a call frees. `decoded_bytes`, the memory of decoded requests, is counted apart from `used_bytes`.
     pub fn new(limit: u64) -> Self {
         Self {
             process_limit_bytes: AtomicU64::new(limit),
@@ -59,16 +60,19 @@ impl MemoryBudget {
         }
     }
 
+    /// Sets the memory limit of the whole process, in bytes. The budget is a fixed fraction of it.
     pub fn set_limit(&self, limit: u64) {
         self.process_limit_bytes.store(limit, Relaxed);
     }
 
+    /// The memory limit of the whole process, in bytes. Requests and responses get only [`MemoryBudget::budget`] of it.
     pub fn limit(&self) -> u64 {
         self.process_limit_bytes.load(Relaxed)
     }
 
+    /// Bytes that all requests and responses may use together: a fixed fraction of the process's memory limit.
     pub fn budget(&self) -> usize {
-        usize::try_from(self.limit() / Self::PART).unwrap_or(usize::MAX)
+        usize::try_from(self.limit() / Self::LIMIT_DIVISOR).unwrap_or(usize::MAX)
     }
 
     pub fn used(&self) -> usize {

@@ -36,6 +36,8 @@ pub struct Turns {
 }
 
 impl Turns {
+    /// Creates a shard's scheduler of large reads. They wait in it for turns on the CPU, and get none while `memory` is
+    /// exhausted.
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, waiting_reads: RefCell::default(), read_queued: Signal::default() }
     }

@@ -36,7 +36,7 @@ pub fn body_bytes_max(message_bytes: usize) -> usize {
 /// The requests and responses that wait on a connection.
 pub trait ConnectionBacklog {
     /// Number of requests of the client's connection that have no response yet.
-    fn under_way(&self) -> usize;
+    fn unanswered_on_connection(&self) -> usize;
     /// Whether so many bytes are queued for the client's connection that a large response has to wait.
     fn congested(&self) -> bool;
 }
@@ -45,7 +45,8 @@ pub trait ConnectionBacklog {
 pub struct OneAtATime;
 
 impl ConnectionBacklog for OneAtATime {
-    fn under_way(&self) -> usize {
+    /// Only the request that is being served: the connection has one at a time.
+    fn unanswered_on_connection(&self) -> usize {
         1
     }
 

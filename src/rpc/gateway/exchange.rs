@@ -215,8 +215,8 @@ impl Drop for GatewayReply {
 }
 
 impl Respond for GatewayReply {
-    fn under_way(&self) -> usize {
-        self.backlog.under_way()
+    fn unanswered_on_connection(&self) -> usize {
+        self.backlog.unanswered_on_connection()
     }
 
     fn unary(self: Box<Self>, message: Encoded) {
@@ -228,7 +228,8 @@ impl Respond for GatewayReply {
         self.end(status);
     }
 
-    fn proven(&self) -> Option<&Proven> {
+    /// Always `None`: the gateway checks no credentials. The layer that does so wraps this reply.
+    fn authenticated_user(&self) -> Option<&Proven> {
         None
     }
 

@@ -50,6 +50,7 @@ impl JsonWriter {
         }
     }
 
+    /// Whether [`JsonWriter::write`] has produced the first byte of the JSON.
     pub(super) fn has_begun(&self) -> bool {
         self.has_begun
     }

@@ -36,9 +36,10 @@ struct Reader<'a> {
 struct JsonString<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'a> Reader<'a> {
-    /// Converts a JSON object to the fields of `message`, which lies within `depth` other messages. As in etcd, `null` means that
-    /// a field is not set, and unknown fields are ignored.
+    /// Converts a JSON object to the fields of `message`, and appends them to `self.protobuf`. The message lies within `depth`
+    /// others. As in etcd, `null` means that a field is not set, and unknown fields are ignored.
     fn convert_message(&mut self, message: &MessageType, depth: usize) -> Result<(), String> {
+        // Bound the recursion. The levels converted so far are already too many, so the service refuses the request.
         if depth > MESSAGE_DEPTH_MAX {
             return self.skip_value();
         }
@@ -197,6 +198,8 @@ struct OpenField {
 
 impl Output {
     /// Begins a length-delimited protobuf field: writes its key, and reserves one byte for the length, which `end_field` sets.
+    /// `extra_bytes` sums the bytes that longer lengths will add later. `end_field` adds its growth since now to this field's
+    /// length.
     fn begin_field(&mut self, field: u32) -> OpenField {
         encode_key(field, WireType::LengthDelimited, &mut self.bytes);
         self.bytes.push(0);

@@ -51,28 +51,31 @@ struct Fields {
 
 impl Fields {
     /// Appends `name:value` to the text.
-    fn always(mut self, name: &str, value: impl Display) -> Self {
+    fn add(mut self, name: &str, value: impl Display) -> Self {
         let space = if self.text.is_empty() { "" } else { " " };
         write!(self.text, "{space}{name}:{value}").expect("invariant: a String takes any text");
         self
     }
 
     /// Appends `name:value` to the text, unless the field has its default value.
-    fn add(self, name: &str, value: impl Display, is_default: bool) -> Self {
-        if is_default { self } else { self.always(name, value) }
+    fn add_unless(self, is_default: bool, name: &str, value: impl Display) -> Self {
+        if is_default { self } else { self.add(name, value) }
     }
 
+    /// Appends a field with the escaped beginning of `value`, unless that is empty.
     fn bytes(self, name: &str, value: &Bytes) -> Self {
         let begin = value.get(..TEXT_BYTES_MAX).unwrap_or(value);
-        self.add(name, format_args!("\"{}\"", begin.escape_ascii()), value.is_empty())
+        self.add_unless(value.is_empty(), name, format_args!("\"{}\"", begin.escape_ascii()))
     }
 
+    /// Appends a numeric field, unless it is 0.
     fn number(self, name: &str, value: i64) -> Self {
-        self.add(name, value, value == 0)
+        self.add_unless(value == 0, name, value)
     }
 
+    /// Appends a boolean field, unless it is false.
     fn flag(self, name: &str, value: bool) -> Self {
-        self.add(name, value, !value)
+        self.add_unless(!value, name, value)
     }
 }
 
@@ -80,7 +83,7 @@ impl Fields {
 fn put(request: &PutRequest) -> String {
     let fields = Fields::default()
         .bytes("key", &request.key)
-        .add("value_size", request.value.len(), request.value.is_empty())
+        .add_unless(request.value.is_empty(), "value_size", request.value.len())
         .number("lease", request.lease)
         .flag("prev_kv", request.prev_kv)
         .flag("ignore_value", request.ignore_value)
@@ -93,30 +96,30 @@ fn put(request: &PutRequest) -> String {
 fn range(request: &RangeRequest) -> String {
     let order = request.sort_order();
     let target = request.sort_target();
-    let fields = Fields::default()
+    Fields::default()
         .bytes("key", &request.key)
         .bytes("range_end", &request.range_end)
         .number("limit", request.limit)
         .number("revision", request.revision)
-        .add("sort_order", order.as_str_name(), order == SortOrder::None)
-        .add("sort_target", target.as_str_name(), target == SortTarget::Key)
+        .add_unless(order == SortOrder::None, "sort_order", order.as_str_name())
+        .add_unless(target == SortTarget::Key, "sort_target", target.as_str_name())
         .flag("serializable", request.serializable)
         .flag("keys_only", request.keys_only)
         .flag("count_only", request.count_only)
         .number("min_mod_revision", request.min_mod_revision)
         .number("max_mod_revision", request.max_mod_revision)
         .number("min_create_revision", request.min_create_revision)
-        .number("max_create_revision", request.max_create_revision);
-    fields.text
+        .number("max_create_revision", request.max_create_revision)
+        .text
 }
 
 /// A deletion as text for the log of slow requests, without the fields that have their default value.
 fn delete_range(request: &DeleteRangeRequest) -> String {
-    let fields = Fields::default()
+    Fields::default()
         .bytes("key", &request.key)
         .bytes("range_end", &request.range_end)
-        .flag("prev_kv", request.prev_kv);
-    fields.text
+        .flag("prev_kv", request.prev_kv)
+        .text
 }
 
 /// A transaction as text for the log of slow requests. The mix of `<>` and `{}` is that of etcd's log.
@@ -147,18 +150,19 @@ fn compare(compare: &Compare) -> String {
     let result = compare.result();
     let target = compare.target();
     let fields = Fields::default()
-        .add("result", result.as_str_name(), result == CompareResult::Equal)
-        .add("target", target.as_str_name(), target == CompareTarget::Version)
+        .add_unless(result == CompareResult::Equal, "result", result.as_str_name())
+        .add_unless(target == CompareTarget::Version, "target", target.as_str_name())
         .bytes("key", &compare.key);
     // The operand is written even if it is zero.
     let fields = match &compare.target_union {
-        Some(TargetUnion::Version(version)) => fields.always("version", version),
-        Some(TargetUnion::CreateRevision(it)) => fields.always("create_revision", it),
-        Some(TargetUnion::ModRevision(it)) => fields.always("mod_revision", it),
-        Some(TargetUnion::Value(value)) => fields.always("value_size", value.len()),
-        Some(TargetUnion::Lease(lease)) => fields.always("lease", lease),
+        Some(TargetUnion::Version(version)) => fields.add("version", version),
+        Some(TargetUnion::CreateRevision(it)) => fields.add("create_revision", it),
+        Some(TargetUnion::ModRevision(it)) => fields.add("mod_revision", it),
+        Some(TargetUnion::Value(value)) => fields.add("value_size", value.len()),
+        Some(TargetUnion::Lease(lease)) => fields.add("lease", lease),
         None => fields,
     };
+    // Add a trailing space, as etcd's log has after a compare.
     fields.bytes("range_end", &compare.range_end).text + " "
 }
 

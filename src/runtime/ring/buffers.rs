@@ -69,7 +69,7 @@ impl ReceiveBuffers {
         self.filled_count() < BUFFERS_MAX
     }
 
-    /// Adds buffers after a receive has found none, unless all are in use.
+    /// Adds buffers after a receive has found no free one, up to a total of `BUFFERS_MAX`.
     pub(super) fn grow(&self) {
         self.provide_new(ADDED_BUFFERS);
     }

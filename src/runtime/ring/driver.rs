@@ -83,7 +83,8 @@ impl RingExecutor {
         output
     }
 
-    /// Drops the tasks that are left.
+    /// Drops the detached tasks that are left. When a task's last waker is dropped, glommio schedules the task to drop its
+    /// future. So the executor must run meanwhile.
     pub(crate) fn drop_tasks(&self) {
         self.run(Box::pin(async { self.driver.wakers.clear() }));
     }
@@ -173,7 +174,7 @@ impl EventfdReader {
 }
 
 impl RequestOwner for EventfdReader {
-    fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _: u32) {
+    fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _flags: u32) {
         self.is_read_pending.set(false);
     }
 }

@@ -26,8 +26,9 @@ struct SingleRequest<T> {
 }
 
 impl<T> RequestOwner for SingleRequest<T> {
-    /// Keeps the request's result, and wakes the task that waits for it.
-    fn complete(self: Rc<Self>, _: &Ring, result: Result<usize, Errno>, _: u32) {
+    /// Keeps the request's result, and wakes the task that waits for it. Forgets the key by which the request could be cancelled,
+    /// because the ring may now reuse it.
+    fn complete(self: Rc<Self>, _: &Ring, result: Result<usize, Errno>, _flags: u32) {
         self.pending_key.set(None);
         self.result.set(Some(result));
         self.completed.set();

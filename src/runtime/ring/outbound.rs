@@ -115,7 +115,7 @@ impl Outbound {
 
 impl RequestOwner for Outbound {
     /// Handles the end of a send: continues with its unsent rest, or else with the queued bytes. Keeps an error for the writer.
-    fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, _: u32) {
+    fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, _flags: u32) {
         let state = &mut *self.state.borrow_mut();
         state.pending_send = None;
         let bytes_in_flight = std::mem::take(&mut state.bytes_in_flight);

@@ -89,7 +89,7 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    /// Makes a ring with the highest level that the kernel has.
+    /// Makes a ring with the newest set of io_uring features (`RingLevel`) that the kernel supports.
     pub(crate) fn new() -> io::Result<Self> {
         let best = Self::with_level(RingLevel::Multishot)
             .or_else(|_| Self::with_level(RingLevel::Cooperative));
@@ -123,6 +123,7 @@ impl Ring {
         })
     }
 
+    /// The set of io_uring features that this ring uses.
     pub(crate) fn level(&self) -> RingLevel {
         self.level
     }
@@ -195,13 +196,13 @@ impl Ring {
         self.fill_submission_queue();
         let uring = self.uring.borrow();
         if self.level == RingLevel::Basic {
-            submitted_count(uring.submit_and_wait(completions_min));
+            expect_submitted(uring.submit_and_wait(completions_min));
         } else {
             // Without the flag, the kernel reports the sleep as a wait for a disk.
             let mut flags = EnterFlags::empty();
             flags.set(EnterFlags::NO_IOWAIT, uring.params().is_feature_no_iowait());
             let arguments = SubmitArgs::new().timespec(&timeout);
-            submitted_count(uring.submitter().submit_with_args_and_flags(
+            expect_submitted(uring.submitter().submit_with_args_and_flags(
                 completions_min,
                 &arguments,
                 flags,
@@ -219,11 +220,12 @@ impl Ring {
         self.has_urgent_entries.get()
     }
 
-    /// Submits the queued requests by `io_uring_enter` with `flags`. Does not wait for completions.
+    /// Submits the queued requests by `io_uring_enter` with `flags`. Does not wait for completions. Panics at an error that is
+    /// not temporary.
     fn submit(&self, flags: EnterFlags) {
         let count = self.fill_submission_queue();
         // SAFETY: `queue` demands that the entries are valid. The call has no further argument.
-        submitted_count(unsafe {
+        expect_submitted(unsafe {
             self.uring.borrow().submitter().enter::<()>(count, 0, flags.bits(), None)
         });
     }
@@ -236,7 +238,7 @@ impl Ring {
             // SAFETY: `queue` demands that the entry is valid until it completes.
             if unsafe { uring.submission().push(entry) }.is_ok() {
                 queued_entries.pop_front();
-            } else if submitted_count(uring.submit()) == 0 {
+            } else if expect_submitted(uring.submit()) == 0 {
                 // The kernel takes nothing until completions are handled.
                 break;
             }
@@ -272,8 +274,9 @@ impl Ring {
     }
 }
 
-/// The number of requests that `io_uring_enter` has submitted. After the errors that are expected, a later call submits them.
-fn submitted_count(entered: io::Result<usize>) -> usize {
+/// The number of requests that `io_uring_enter` has submitted. 0 after a temporary error: a later call submits them. Panics after
+/// any other error.
+fn expect_submitted(entered: io::Result<usize>) -> usize {
     match entered.as_ref().map_err(Errno::from_io_error) {
         Ok(submitted) => *submitted,
         Err(Some(Errno::TIME | Errno::INTR | Errno::BUSY | Errno::AGAIN | Errno::NOMEM)) => 0,
@@ -287,7 +290,7 @@ fn submitted_count(entered: io::Result<usize>) -> usize {
 struct Timeout(Timespec);
 
 impl RequestOwner for Timeout {
-    fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _: u32) {}
+    fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _flags: u32) {}
 }
 
 impl Drop for Ring {

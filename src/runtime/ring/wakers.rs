@@ -106,7 +106,8 @@ impl Wakers {
     }
 }
 
-/// Records that glommio has scheduled a task without a wake-up, to drop it.
+/// Keeps the executor from sleeping after a task was cancelled. glommio must run that task once more to drop its future, and
+/// schedules it without the wakers that normally set `has_runnable_task`.
 pub(crate) fn record_cancellation() {
     with_wakers(|wakers| wakers.has_runnable_task.set(true));
 }
@@ -151,6 +152,8 @@ pub(crate) struct TrackedFuture<'a, T> {
 }
 
 impl<'a, T> TrackedFuture<'a, T> {
+    /// Wraps a task's future, so that the executor notices its wake-ups and does not sleep while it is runnable. The first poll
+    /// gives it a slot in the executor's table of wakers.
     pub(crate) fn new(future: Pin<Box<dyn Future<Output = T> + 'a>>) -> Self {
         Self { future, wakers: current(&WAKERS), slot_and_waker: None }
     }

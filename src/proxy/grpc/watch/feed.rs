@@ -162,8 +162,9 @@ impl Feed {
         }
     }
 
-    /// Records that the cluster has created this shared watch, at its `revision`. That happens again after each interruption.
-    /// Watchers without a start revision may join only once the watch has passed `caught_up_after`.
+    /// Records that the cluster has created this shared watch, at its `revision`. That happens again after each interruption, but
+    /// `is_confirmed` stays set from the first time. Watchers without a start revision may join only once the watch has passed
+    /// `caught_up_after`.
     pub(super) fn record_creation(&mut self, revision: Revision) {
         // A watch without a start revision begins after the revision of its creation.
         if self.first_revision.is_none() {
@@ -181,8 +182,10 @@ impl Feed {
     /// Whether this shared watch can serve a watcher that needs the events from revision `start` on, or [`FROM_NOW`].
     pub(super) fn can_serve(&self, start: Revision) -> bool {
         match (start, self.first_revision) {
+            // The watch also begins at the cluster's current revision, which is not known yet.
             (FROM_NOW, None) => true,
-            // A watcher without a start revision cannot share a watch that replays old events or begins in the future.
+            // The watch must neither replay old events nor wait for a future revision. `caught_up_after` is the cluster's
+            // revision when the watch was created or paused, or else its future start, which `next_revision` equals until then.
             (FROM_NOW, Some(_)) => self.is_confirmed && self.next_revision > self.caught_up_after,
             (start, first_revision) => {
                 first_revision.is_some_and(|first_revision| first_revision <= start)

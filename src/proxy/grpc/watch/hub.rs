@@ -140,7 +140,8 @@ impl ProxyWatchHub {
         ProxyWatchHub { namespace, ..ProxyWatchHub::default() }
     }
 
-    /// The numbers of clients' watchers and of the watches at the cluster that they share (feeds), for the metrics.
+    /// For the metrics: the numbers of clients' watchers, of the watches at the cluster that they share (feeds), and of the
+    /// responses with events that this sharing has spared the cluster.
     pub fn counts(&self) -> ProxyWatchCounts {
         ProxyWatchCounts {
             watchers: self.watchers.len(),
@@ -201,8 +202,9 @@ impl ProxyWatchHub {
         self.streams[stream].end_status.take()
     }
 
-    /// Creates a watcher on a client's stream, or refuses an invalid request. The caller has checked the permission. Watchers
-    /// with the same `Topic` (keys, options and user) share a watch at the cluster, a feed.
+    /// Creates a watcher on a client's stream, or refuses an invalid request. The caller has checked the permission, so
+    /// `check_create` gets no denial (`None`). Watchers share a watch at the cluster, a feed, if they have the same keys, options
+    /// and `upstream`, which is their user's stream to the cluster.
     pub fn create_watcher(&mut self, stream: usize, request: &WatchCreateRequest) {
         let range = WatchedRange::new(&request.key, &request.range_end);
         let ProxyWatchStream { watchers, id_next, .. } = &mut self.streams[stream];
@@ -281,6 +283,7 @@ impl ProxyWatchHub {
         *state = FeedState::Opening;
         *arriving = ArrivingEvents::default();
         let upstream = &mut self.upstreams[topic.upstream];
+        // The cluster confirms watches in the order of their requests. An item becomes `None` if its feed ends before that.
         upstream.unconfirmed_feeds.push_back(Some(feed_key));
         upstream.queue_request(RequestUnion::CreateRequest(topic.create_request(*next_revision)));
     }

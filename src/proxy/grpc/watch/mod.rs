@@ -244,7 +244,8 @@ async fn run_upstream_once(
             if proxy.users.borrow().token(identity) != token {
                 return Err(end);
             }
-            // End the clients' watch streams, so that they reconnect with new tokens.
+            // If the refused watch was running before the stream broke, end the clients' streams, so that they resume it with new
+            // tokens. The refusal of a new watch is passed to its clients below.
             if hub.is_resuming_feed(upstream_key) {
                 hub.end_streams(upstream_key, AffectedStreams::All, &end);
             }

@@ -210,7 +210,9 @@ impl ProxyWatchHub {
         self.buffered_bytes = self.buffered_bytes + feed.buffered_bytes() - bytes_before;
         if !has_space {
             // The shared watch's event buffer is full, and all its watchers lag. Stop watching the cluster until one catches up.
+            // The batch is dropped: the cluster sends it again when the watch resumes.
             self.cancel_at_cluster(feed_key);
+            // Watchers without a start revision must not join until the resumed watch has passed the current revision.
             self.feeds[feed_key].caught_up_after = Revision(self.header.revision);
             return;
         }

@@ -228,7 +228,7 @@ struct Caller {
 }
 
 impl Respond for Caller {
-    fn under_way(&self) -> usize {
+    fn unanswered_on_connection(&self) -> usize {
         1
     }
 
@@ -243,7 +243,7 @@ impl Respond for Caller {
         self.received.borrow_mut().end(status);
     }
 
-    fn proven(&self) -> Option<&Proven> {
+    fn authenticated_user(&self) -> Option<&Proven> {
         None
     }
 

@@ -168,7 +168,7 @@ impl Drop for ServiceEnd {
 }
 
 impl Respond for ServiceEnd {
-    fn under_way(&self) -> usize {
+    fn unanswered_on_connection(&self) -> usize {
         1
     }
 
@@ -181,7 +181,7 @@ impl Respond for ServiceEnd {
         self.finish(status);
     }
 
-    fn proven(&self) -> Option<&Proven> {
+    fn authenticated_user(&self) -> Option<&Proven> {
         None
     }
 
