@@ -58,7 +58,8 @@ impl IdentityClaim {
         self.is_first_start && self.running_members.is_none()
     }
 
-    /// Whether the directory has data with which `--force-new-cluster` can go on.
+    /// Whether the directory has data with which `--force-new-cluster` can go on. A member that has joined and still waits for
+    /// its first snapshot has none. Only such a member has fetched `running_members` from a peer.
     pub(crate) fn has_data(&self) -> bool {
         !self.is_first_start && self.running_members.is_none()
     }
@@ -102,7 +103,8 @@ impl IdentityClaim {
     }
 
     /// Finds the identity of an empty data directory: this member joins the cluster if that runs, or founds it with the other
-    /// initial members. `disk_record` has the disk's id and vote if an earlier attempt has stored them.
+    /// initial members. `disk_record` is from an interrupted attempt, if any: the directory's random id, and its state in the
+    /// Paxos by which those members agree on their new cluster.
     fn of_first_start(
         config: &Config,
         disk_record: Option<DiskRecord>,
@@ -114,7 +116,8 @@ impl IdentityClaim {
         if matches!(config.discovery, Some(Discovery::Registry(_)))
             && start.listeners.get().is_none()
         {
-            // A member that cannot listen must not register at the discovery cluster, where it would take another one's place.
+            // No earlier step has opened the ports, so try them. A member that cannot listen must not register at the discovery
+            // cluster, where it would take another one's place.
             drop(listen::open(Scope::Peers, config, start.certificates, start.stop)?);
         }
         let resolver = CachingResolver::new(start.stop);
@@ -143,7 +146,8 @@ impl IdentityClaim {
             admitted => admitted?,
         };
         let MemberIdentity { cluster, member } = admitted.identity;
-        let running_members = admitted.running.map(|members| MemberList { cluster, members });
+        let running_members =
+            admitted.snapshot_sources.map(|members| MemberList { cluster, members });
         let identity = match running_members {
             Some(_) => {
                 tracing::info!(%member, "joining the cluster");
@@ -156,6 +160,7 @@ impl IdentityClaim {
             identity,
             disk_record: Some(disk_record),
             running_members,
+            // Only later starts warn of `--initial-...` flags that differ from the member's data.
             first_flags: FirstFlags::default(),
             is_first_start: true,
         })

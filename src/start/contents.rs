@@ -31,7 +31,7 @@ const MISPLACED_RESTORE_PATHS: [&str; 2] = ["snap/snap", "wal/wal"];
 
 /// Chooses the data directory if `--data-dir` is not given. Urd's default directory wins if it holds a member's data. Otherwise
 /// etcd's default, `NAME.etcd`, is used if it exists or this binary is called `etcd`.
-pub fn with_data_dir(config: &Config) -> Config {
+pub fn with_default_data_dir(config: &Config) -> Config {
     let mut config = config.clone();
     if config.is_data_dir_given {
         return config;
@@ -49,8 +49,9 @@ pub fn with_data_dir(config: &Config) -> Config {
     config
 }
 
-/// Checks that this start may use the data directory, and moves an earlier release's files to their places. A refusal changes
-/// nothing. Data of an etcd must be converted before this call.
+/// Checks that this start may use the data directory, and moves an earlier release's files to their places. Those files are
+/// checked before they move, so that release can still run after their refusal. Also restores a lost `identity.json` and
+/// completes an interrupted move of the log, even if a later check fails. Data of an etcd must be converted before this call.
 pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirError> {
     let wal_dir = config.wal_dir.as_deref();
     let layout = data_dir.update_layout()?;
@@ -69,13 +70,13 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
             || config.restore.is_some();
         return check_first_start(config, may_get_data);
     }
-    if let Some(foreign_path) = find_foreign_data(&config.data_dir) {
+    if let Some(foreign_path) = find_etcd_data_or_misplaced_restore(&config.data_dir) {
         return Err(DataDirError::BesideMember { state: config.state_dir(), other: foreign_path });
     }
     log_move::move_out_of_state_dir(&config.data_dir, wal_dir)?;
     // The member was restored without `--wal-dir`, so its log will move there. That place must be free.
     if let Some(log) = wal_dir.filter(|log| log_move::must_move_to_wal_dir(&config.data_dir, log)) {
-        if log_owner::is_paired(&config.state_dir(), log) {
+        if log_owner::is_log_of_member(&config.state_dir(), log) {
             // An earlier start was killed while it copied the log there.
             return Ok(());
         }
@@ -85,7 +86,7 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
     match check_own_log(config, data_dir) {
         // The directory is the right one, and has lost its segments. The peers can repair that.
         Err(DataDirError::NoLog { directory, .. })
-            if has_peers && log_owner::is_paired(&config.state_dir(), &directory) =>
+            if has_peers && log_owner::is_log_of_member(&config.state_dir(), &directory) =>
         {
             create_private_dir(&config.engine_dir())?;
             // This file makes the start run a repair.
@@ -115,15 +116,17 @@ fn check_layout_upgrade(
         Err(DataDirError::Identity { .. }) if KnownMembers::read(&state).is_some() => {}
         stored => drop(stored?),
     }
-    // A member that was restored without `--wal-dir` has its log with it, and has not written `log-end` yet.
-    let is_restored = log_owner::is_paired(&state, &data_dir.log_dir(None));
-    if is_restored && log_end::read(&state) == Ok(urd_wal::KnownEnd::default()) {
+    // A member that was restored without `--wal-dir` has its own log in the default place, whatever that flag says now. It has
+    // never run, so no file `log-end` records how far that log is durable.
+    let owns_default_log = log_owner::is_log_of_member(&state, &data_dir.log_dir(None));
+    if owns_default_log && log_end::read(&state) == Ok(urd_wal::KnownEnd::default()) {
         return Ok(());
     }
     check_own_log(config, data_dir)
 }
 
-/// Checks that no other data lie where the files of an earlier release, which have `layout`, will move.
+/// Checks that no other data lie where the files of an earlier release, which have `layout`, will move. Release 0.2.0 (`Nested`)
+/// has them in `member/urd`, and release 0.1.0 (flat) directly in the data directory.
 fn check_new_places(
     config: &Config,
     data_dir: &DataDir,
@@ -131,7 +134,7 @@ fn check_new_places(
 ) -> Result<(), DataDirError> {
     let path = &config.data_dir;
     let current_member = Some(config.state_dir()).filter(|state| has_member(state));
-    let other_data = find_foreign_data(path).or(current_member);
+    let other_data = find_etcd_data_or_misplaced_restore(path).or(current_member);
     if layout == DataDirLayout::Nested {
         // Only this release puts a token file (`urd-TOKEN.wal`) beside a log.
         let current_log = Some(log_dir(path, None))
@@ -141,7 +144,7 @@ fn check_new_places(
             None => nested::check_movable(path),
         };
     }
-    let nested_member = Some(nested::old_state_dir(path)).filter(|state| has_member(state));
+    let nested_member = Some(nested::state_dir_of_0_2(path)).filter(|state| has_member(state));
     let unknown_file = unknown_in_member(config)?.first().map(|name| path.join(MEMBER).join(name));
     match other_data.or(nested_member).or(unknown_file) {
         Some(other) => Err(DataDirError::BesideFlat { data_dir: path.clone(), other }),
@@ -229,7 +232,7 @@ pub fn is_of_etcd(config: &Config, data_dir: &DataDir) -> bool {
 
 /// Data of etcd in `member`, or a misplaced restore: `mv restored/member DATA/member` creates `member/member` if its target
 /// exists.
-fn find_foreign_data(data_dir: &Path) -> Option<PathBuf> {
+fn find_etcd_data_or_misplaced_restore(data_dir: &Path) -> Option<PathBuf> {
     let member = data_dir.join(MEMBER);
     let mut misplaced =
         [MEMBER].into_iter().chain(MISPLACED_RESTORE_PATHS).map(|name| member.join(name));
@@ -240,7 +243,7 @@ fn find_foreign_data(data_dir: &Path) -> Option<PathBuf> {
 /// `wal/wal`, which a misplaced restore creates.
 fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
     let member = config.data_dir.join(MEMBER);
-    let mut found = significant_names(&member)?;
+    let mut found = names_without_strays(&member)?;
     found.retain(|name| {
         !KNOWN_NAMES_IN_MEMBER.contains(&name.as_str())
             && !flat::contains(&member.join(name), config.wal_dir.as_deref())
@@ -312,28 +315,30 @@ fn check_own_log(config: &Config, data_dir: &DataDir) -> Result<(), DataDirError
     Ok(())
 }
 
-/// Sorted names of the files that block a restore to `data_dir`. Leftovers of a deleted member or a failed start do not.
+/// Sorted names of the files that block a restore to `data_dir`. Leftovers of a deleted member or a failed start do not. Nor do
+/// strays, such as hidden files and `lost+found`.
 pub fn names_blocking_restore(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
-    let mut found = significant_names(data_dir)?;
+    let mut found = names_without_strays(data_dir)?;
     let member = data_dir.join(MEMBER);
     let is_leftover = |name: &String| {
-        let inner_names = significant_names(&member.join(name));
+        let inner_names = names_without_strays(&member.join(name));
         match name.as_str() {
+            // A failed first start leaves `snap/urd`. `has_member` below checks that it has no data.
             "snap" => inner_names.is_ok_and(|names| names.iter().all(|name| name == "urd")),
             "wal" => inner_names.is_ok_and(|names| names.is_empty()),
             name => KNOWN_NAMES_IN_MEMBER.contains(&name),
         }
     };
-    let has_only_leftovers = significant_names(&member)
+    let has_only_leftovers = names_without_strays(&member)
         .is_ok_and(|names| names.iter().all(is_leftover))
         && !has_member(&state_dir(data_dir))
-        && !has_member(&nested::old_state_dir(data_dir));
+        && !has_member(&nested::state_dir_of_0_2(data_dir));
     found.retain(|name| match name.as_str() {
         MEMBER => !has_only_leftovers,
         LOCK | certificates::SELF_SIGNED_DIR => false,
         // An upgrade from release 0.1.0 leaves a placeholder and links in the data directory.
         IDENTITY => !flat::was_moved(data_dir),
-        name => !flat::is_move_leftover(data_dir, name),
+        name => !flat::is_link_or_placeholder_of_move(data_dir, name),
     });
     Ok(found)
 }
@@ -343,7 +348,7 @@ pub fn log_names_blocking_restore(
     data_dir: &Path,
     wal_dir: &Path,
 ) -> Result<Vec<String>, DataDirError> {
-    let mut found = significant_names(wal_dir)?;
+    let mut found = names_without_strays(wal_dir)?;
     if log_owner::was_used_with(wal_dir, data_dir) {
         found.retain(|name| !is_of_log(name) && !log_owner::is_log_token_file(name));
     }
@@ -358,7 +363,7 @@ fn is_stray_name(name: &str) -> bool {
 }
 
 /// Sorted names in a directory, without hidden files, `lost+found` and similar leftovers.
-fn significant_names(directory: &Path) -> Result<Vec<String>, DataDirError> {
+fn names_without_strays(directory: &Path) -> Result<Vec<String>, DataDirError> {
     // `names` ignores errors, so report an unreadable directory here.
     if_present(fs::read_dir(directory)).map_err(|source| io_error("list", directory, source))?;
     let mut found: Vec<String> = names(directory).filter(|name| !is_stray_name(name)).collect();

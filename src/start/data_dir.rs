@@ -100,7 +100,7 @@ impl DataDir {
         let mut data_dir = Self { path: path.to_owned(), layout, lock_mode, locks: Vec::new() };
         data_dir.lock_directory(path)?;
         // Lock only the lock files that exist: a copy of a data directory may have none.
-        for directory in [path, &nested::old_state_dir(path), &state_dir(path)] {
+        for directory in [path, &nested::state_dir_of_0_2(path), &state_dir(path)] {
             if directory.join(LOCK).is_file() {
                 data_dir.lock_file(directory)?;
             }
@@ -168,7 +168,7 @@ impl DataDir {
         self.layout != DataDirLayout::Current
     }
 
-    /// The directory with the member's identity and `tree`.
+    /// The directory with all of the member's state except its log, such as `identity.json` and the store's files.
     pub fn state_dir(&self) -> PathBuf {
         self.layout.state_dir(&self.path)
     }
@@ -183,17 +183,19 @@ impl DataDir {
         log_dir(&self.path, wal_dir)
     }
 
-    /// Checks that the directory of the log is there, and belongs to the member. It may have lost all its segments.
+    /// Checks that the directory of the log belongs to the member. If its token proves that, it may have lost all its segments.
     ///
     /// # Errors
-    /// The member has had a log, and that directory has no trace of it. Or it has files of another member, timeline or time.
+    /// The member has had a log, and that directory has no trace of it. Or its log belongs to another member, or to a copy of
+    /// this one that was taken before another start.
     pub fn check_log(&self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let state_dir = self.state_dir();
         let log_dir = self.log_dir(wal_dir);
         // Both directories have a random token in a file name, which pairs them.
         log_owner::check(&state_dir, &log_dir)?;
         // A directory without the member's token counts as its log only if it has segments.
-        if log_owner::has_had_log(&state_dir) && !log_owner::is_paired(&state_dir, &log_dir) {
+        if log_owner::has_had_log(&state_dir) && !log_owner::is_log_of_member(&state_dir, &log_dir)
+        {
             return self.check_segments(wal_dir);
         }
         Ok(())
@@ -226,7 +228,7 @@ impl DataDir {
         flat::remove_old_links(&path)?;
         nested::move_files(&path)?;
         self.layout = DataDirLayout::Current;
-        tracing::info!(to = ?self.state_dir(), "moved the files of an earlier release");
+        tracing::info!(to = %self.state_dir().display(), "moved the files of an earlier release");
         self.lock_state_dir()
     }
 
@@ -241,8 +243,10 @@ impl DataDir {
             self.layout = DataDirLayout::Nested;
         }
         if self.layout == DataDirLayout::Nested {
+            // Release 0.2.0 has links at `member/wal` and `member/snap/db`.
             nested::link_back(&self.path)?;
             let failed = |source| io_error("create links in", &self.path, source);
+            // This does nothing unless release 0.1.0 has used the directory.
             flat::create_old_links(&self.path).map_err(failed)?;
         }
         Ok(())
@@ -399,6 +403,19 @@ mod tests {
             write_identity(&data_dir, content);
             let found = data_dir.stored_identity();
             assert!(matches!(found, Err(DataDirError::Identity { .. })), "{content}");
+        }
+    }
+
+    #[test]
+    fn each_invalid_id_has_its_reason() {
+        for (member, voters, reason) in
+            [(0, "0", "id is 0"), (2, "2,2", "same id"), (2, "3", "not among")]
+        {
+            let json = format!(
+                r#"{{"format":1,"cluster_id":1,"member_id":{member},"voters":[{voters}]}}"#
+            );
+            let error = identity::parse(Path::new(IDENTITY), json.as_bytes()).unwrap_err();
+            assert!(error.to_string().contains(reason), "{error}");
         }
     }
 

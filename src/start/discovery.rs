@@ -85,6 +85,7 @@ pub fn await_members(
             tracing::warn!("this member has no data yet, and waits for another one: {reason}");
         }
         stop.sleep(RETRY_INTERVAL)?;
+        // This is `request_members` without its log line.
         found = ask_each_peer(config, certificate, stop);
     }
     found

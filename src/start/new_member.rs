@@ -172,6 +172,7 @@ impl NewMember {
         data_dir::create_private_dir(&new_log_dir)?;
         // `--wal-dir` may still have the log of a former member of this data directory.
         log_move::set_aside(&new_log_dir)?;
+        // Give both directories the same random token, by which a start sees that this log belongs to this member.
         log_owner::renew_token(&self.state_dir(), &new_log_dir, &self.target.data_dir)?;
         let written = block_on(self.write(store, hard_state, entries, &new_log_dir))
             .and_then(|()| self.install());
@@ -232,7 +233,9 @@ impl NewMember {
         Ok(())
     }
 
-    /// Renames the finished temporary directory to `--data-dir`. If that exists, moves only the member's directories into it.
+    /// Renames the finished temporary directory to `--data-dir`. If that exists, moves only the member's directories into it. The
+    /// log was built inside the state directory, so that one rename installs both. It then moves to `member/wal`. A log for
+    /// `--wal-dir` needs no such move, so that flag is passed as `None`.
     fn install(&self) -> Result<(), NewMemberError> {
         let target_dir = &self.target.data_dir;
         let rename = |from: &Path, to: &Path| {

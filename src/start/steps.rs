@@ -82,7 +82,8 @@ impl DataStep<'_> {
     }
 }
 
-/// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
+/// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster. This member carries no etcd: it has no etcd
+/// binary to run first, and so no data that were converted meanwhile.
 pub fn run(config: &Config, serve: Serve<'_>) -> Result<(), RunError> {
     if config.takeover.after.is_some() {
         tracing::warn!("--takeover-after has no effect: this member carries no etcd");
@@ -91,8 +92,8 @@ pub fn run(config: &Config, serve: Serve<'_>) -> Result<(), RunError> {
     run_with(config, &stop, None, serve)
 }
 
-/// Runs a member until it ends, and restarts the process if its files need a repair. `converted_data` has the keys that were
-/// converted while a carried etcd still ran.
+/// Runs a member until it ends, and restarts the process if its files need a repair. If this process has run etcd as its child
+/// before, `converted_data` has the keys that it has converted meanwhile.
 pub(crate) fn run_with(
     config: &Config,
     stop: &Stop,
@@ -102,7 +103,7 @@ pub(crate) fn run_with(
     // Set how long the allocator keeps free memory before it returns it to the kernel.
     runtime::keep_free_memory();
     let manager = ServiceManager::of_environment();
-    let mut config = contents::with_data_dir(config);
+    let mut config = contents::with_default_data_dir(config);
     // `--survivor-file` may name this member as the one that continues the cluster alone.
     config.force_new_cluster |= survivor::must_force_new_cluster(&config);
     let restarter = Restarter::start(config.engine_dir(), stop).map_err(SystemError::Signals)?;
@@ -135,7 +136,7 @@ fn conclude(
         Ok(MemberEnd::Removed) if config.unattended.resets_when_removed => {
             let aside = data_dir::set_member_aside(&config.data_dir)?;
             tracing::warn!(
-                ?aside,
+                aside = %aside.display(),
                 "the member was removed from the cluster: its next start has no data, and waits to be added"
             );
         }
@@ -159,8 +160,8 @@ fn conclude(
     Ok(())
 }
 
-/// Takes all steps of a start in their order, and then runs the member until it ends. `converted_data` has the keys that were
-/// converted while a carried etcd still ran.
+/// Takes all steps of a start in their order, and then runs the member until it ends. If this process has run etcd as its child
+/// before, `converted_data` has the keys that it has converted meanwhile.
 fn start(
     config: &Config,
     stop: &Stop,
@@ -183,6 +184,7 @@ fn start(
     let migration_client = migration_client(config)?;
     let metrics_listeners = listen::open(Scope::Metrics, config, &certificates, stop)?;
     let early_probes = EarlyProbes::start(&metrics_listeners, data_step.probe_status(), &cpus);
+    // A step that has to ask the other members may open the listeners early, and leaves them here for step 5.
     let opened_listeners = OnceCell::new();
     let start = StartContext {
         certificates: &certificates,
@@ -239,6 +241,7 @@ fn start(
         stop: stop.clone(),
         has_taken_over: takes_over,
     };
+    // This thread stops the member if it has no leader and `--survivor-file` names it as the one to go on alone.
     let survivor_watch = survivor::watch(config, &member.publication, stop);
     survivor_watch.map_err(|error| SystemError::Executor { what: error.to_string() })?;
     serve(member, manager)
@@ -336,7 +339,7 @@ pub(crate) fn lock_data_dir(config: &Config, stop: &Stop) -> Result<DataDir, Run
     let should_retry = |error: &DataDirError| {
         let DataDirError::InUse(path) = error else { return false };
         log_once.call_once(|| {
-            tracing::info!(?path, "another process has the data directory: waiting for its end")
+            tracing::info!(path = %path.display(), "another process has the data directory: waiting for its end")
         });
         true
     };

@@ -23,19 +23,22 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A named member ends after so many checks in a row without a leader. An election takes less.
 const CHECKS_WITHOUT_LEADER_MAX: u32 = 5;
 
-/// Whether the file names this member. `None` if it cannot be read.
+/// Whether an operator has written this member's name into `--survivor-file`, to let it continue the cluster alone. `None`
+/// without that flag, or if the file exists and cannot be read.
 fn file_names_this_member(config: &Config) -> Option<bool> {
     let text = if_present(fs::read_to_string(config.unattended.survivor_file.as_ref()?)).ok()?;
     Some(text.is_some_and(|text| text.trim() == config.name))
 }
 
-/// Whether a start must force a new cluster.
+/// Whether a start must force a new cluster: `--survivor-file` is readable and names this member. The name counts only until the
+/// cluster has a leader again, which `NAME_USED_FILE` records.
 pub(crate) fn must_force_new_cluster(config: &Config) -> bool {
     file_names_this_member(config) == Some(true)
         && !config.state_dir().join(NAME_USED_FILE).exists()
 }
 
-/// Records that `--survivor-file` has had its one effect, so that a name which stays in it cannot split the cluster later.
+/// Records that this member's name in `--survivor-file` must not force a new cluster any more. Otherwise, in a later partition,
+/// this member would go on alone beside the majority.
 pub(crate) fn mark_name_used(config: &Config) {
     match data_dir::replace(&config.state_dir(), NAME_USED_FILE, b"") {
         Ok(()) => tracing::warn!(
@@ -56,7 +59,7 @@ pub(crate) fn watch(
 ) -> io::Result<()> {
     let Some(file) = &config.unattended.survivor_file else { return Ok(()) };
     if file_names_this_member(config).is_none() {
-        tracing::warn!(?file, "cannot read --survivor-file");
+        tracing::warn!(file = %file.display(), "cannot read --survivor-file");
     }
     let config = config.clone();
     let publication = Arc::clone(publication);

@@ -108,7 +108,8 @@ impl PeerService {
     /// disks.
     fn admission_response(&self) -> Bytes {
         let published = self.shared.publication.load();
-        let running = RunningMember::new(self.shared.identity, &self.roster.record(), &published);
+        let running =
+            RunningMember::new(self.shared.identity, &self.roster.disk_record(), &published);
         wire::encode_response(&AdmissionResponse::Running(running))
     }
 

@@ -56,10 +56,12 @@ impl Roster {
         })
     }
 
-    pub fn record(&self) -> DiskRecord {
+    /// A copy of the random ids that identify this member's raft log and each member's data directory.
+    pub fn disk_record(&self) -> DiskRecord {
         self.record.borrow().clone()
     }
 
+    /// The random id of the data directory of `member`, if it is known.
     pub fn disk_of(&self, member: MemberId) -> Option<DiskId> {
         let record = self.record.borrow();
         if member == self.own_id { Some(record.disk) } else { record.disks.get(&member).copied() }
@@ -81,7 +83,7 @@ impl Roster {
     /// Makes the record of the members' disks durable, unless the files have it already. One write runs at a time.
     async fn persist_record(&self) -> Result<(), String> {
         let _writing = self.write_lock.lock().await;
-        let record = self.record();
+        let record = self.disk_record();
         if record == *self.durable_record.borrow() {
             return Ok(());
         }
@@ -95,6 +97,8 @@ impl Roster {
 }
 
 impl DiskRecords for Roster {
+    /// The random ids that this member sends in handshakes, so that peers detect lost or diverged data: those of its raft log, of
+    /// the members' data directories, and of the leaders' terms (marks). During a repair no store is open, so there are no marks.
     fn card(&self) -> Card {
         let marks =
             self.open_member.as_ref().map(|member| TermMarks::of(&member.publication.load()));

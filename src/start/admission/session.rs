@@ -64,18 +64,21 @@ pub fn newcomer_plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
         founders: config.initial_members(),
         role,
         rejoins: config.auto_rejoin,
+        // How long a majority of the initial members waits for the others, before it founds the cluster without them.
         patience: config.election_timeout,
     }
 }
 
-/// Whether the cluster runs, for a member that would restore a backup otherwise. With `--auto-rejoin`, waits for all founders.
+/// Asks the other initial members whether the cluster runs, for a member that would restore a backup otherwise. With
+/// `--auto-rejoin`, waits for all of them.
 ///
 /// # Errors
 /// A port fails, or a signal has arrived.
 pub fn is_cluster_running(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
-    // A newcomer needs a disk record. This one is temporary: a member that only asks takes no part in a log.
+    // The protocol needs an id for this data directory. A temporary one will do, since this member only asks.
     let record = DiskRecord::new(disk_file::random_disk_id(&config.state_dir())?);
     let decision = run(config, newcomer_plan(config, NewcomerRole::Restorer), record, start)?;
+    // A restore beside a running cluster would make a second one, so only an explicit "no" permits it.
     Ok(!matches!(decision, Decision::IsClusterRunning(false)))
 }
 
@@ -139,10 +142,11 @@ struct Session {
 }
 
 impl Session {
-    /// Decides for the only initial member of a cluster. It has nobody to ask, so it needs no executor and stores no vote.
+    /// Decides whether the only initial member of a cluster founds it, or restores a backup. It has nobody to ask, so it needs no
+    /// executor.
     fn decide_alone(&self, mut newcomer: Newcomer) -> Result<Decision, RunError> {
         let mut step = newcomer.begin();
-        // Each request goes to no peer, so it has no replies.
+        // Each request goes to no peer: it has no replies, takes no time, and finds no running cluster with this member's id.
         while let NewcomerStep::Ask { .. } = step {
             step = newcomer.receive(Vec::new(), Duration::ZERO, |_| None);
         }
@@ -150,6 +154,7 @@ impl Session {
             NewcomerStep::Admitted(admitted) => {
                 Ok(Decision::Admitted(admitted, Box::new(newcomer.record().clone())))
             }
+            // A member restores a backup only if no cluster runs.
             NewcomerStep::Restore => Ok(Decision::IsClusterRunning(false)),
             _ => Err(RunError::NothingToJoin { reasons: String::new() }),
         }
@@ -178,7 +183,8 @@ impl Session {
     }
 
     /// Does the I/O of each step that the newcomer, a process without a cluster yet, asks for. Begins a new attempt after a
-    /// pause, until the newcomer is admitted or refused.
+    /// pause, until the newcomer is admitted or refused. A newcomer with a backup only learns whether the cluster runs, in which
+    /// case it skips the restore.
     async fn decide(&self, service: &NewcomerService) -> Result<Decision, RunError> {
         let started_at = Instant::now();
         let mut warnings = WaitWarnings {

@@ -10,7 +10,7 @@ use urd_client::CALL_TIMEOUT;
 use urd_config::Config;
 
 use super::peers;
-use super::session::{Board, CarrierSession, LocalReport, client_endpoints};
+use super::session::{CarrierSession, ClusterKeys, LocalReport, client_endpoints};
 
 /// The pause between two rounds, and the one while the member waits for the others to be prepared.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -52,59 +52,62 @@ pub(super) struct Agent {
     /// A leader with this term or a later one has committed an entry.
     committed_term: Term,
     /// Since when a majority, and this member, have been prepared for an order that still holds.
-    prepared_since: Option<Instant>,
+    majority_prepared_since: Option<Instant>,
     /// Since when the cluster has had an order that no majority has confirmed.
-    unconfirmed_since: Option<Instant>,
+    order_unconfirmed_since: Option<Instant>,
     /// Since when all members have been ready, without any order.
-    ready_since: Option<Instant>,
+    all_checks_passed_since: Option<Instant>,
     /// Limits the warnings about failed calls. `None` while calls succeed.
     warning_throttle: Option<Throttle>,
 }
 
 impl Agent {
-    /// Creates the client that decides when this member switches between etcd and Urd. It connects at its first poll.
+    /// Creates the client that decides when this member switches between etcd and Urd. It connects at its first poll. The times
+    /// are `None` until a poll finds an order to switch, or finds that all members could switch.
     pub(super) fn new(config: &Config) -> Self {
         Self {
             config: config.clone(),
             session: None,
             last_read: None,
             committed_term: Term(0),
-            prepared_since: None,
-            unconfirmed_since: None,
-            ready_since: None,
+            majority_prepared_since: None,
+            order_unconfirmed_since: None,
+            all_checks_passed_since: None,
             warning_throttle: None,
         }
     }
 
     /// Publishes this member's report in the cluster's keys, reads the order to switch between etcd and Urd, and returns the
-    /// member's next step.
+    /// member's next step. A member is prepared once it has read that order, and waits only for the others.
     pub(super) fn poll_cluster(&mut self, local: &LocalReport) -> Advice {
         let timeout = if local.report.is_prepared { TIMEOUT_WHILE_PREPARED } else { CALL_TIMEOUT };
         match self.read_and_publish(local, timeout) {
-            Ok(board) => self.decide(local, &board),
+            Ok(cluster_keys) => self.decide(local, &cluster_keys),
             // A majority was prepared, so the cluster has probably stopped responding because the others have switched.
-            Err(_) if self.prepared_since.is_some() => {
+            Err(_) if self.majority_prepared_since.is_some() => {
+                // A switch back to etcd may drop uncommitted entries if its log ends before this term.
                 Advice::Switch { committed_term: self.committed_term }
             }
             Err(status) => {
                 self.warn_of_failure(&status);
                 // A new session reads the certificates and the password again.
                 self.session = None;
-                // The waits for readiness and for a confirmation count only while the cluster responds.
-                self.ready_since = None;
-                self.unconfirmed_since = None;
+                // The delays after which this member gives or withdraws an order count only while the cluster responds.
+                self.all_checks_passed_since = None;
+                self.order_unconfirmed_since = None;
                 Advice::Unknown
             }
         }
     }
 
-    /// Reads the order to switch and all members' reports (the `Board`) from the cluster's keys, and publishes this member's
-    /// report.
+    /// Reads from the cluster's keys whether the members are ordered to run etcd or Urd, and their reports on whether they can
+    /// switch. Puts this member's report there. Also raises `committed_term`, by which a switch back to etcd decides whether it
+    /// may drop uncommitted entries.
     fn read_and_publish(
         &mut self,
         local: &LocalReport,
         timeout: Duration,
-    ) -> Result<Board, Status> {
+    ) -> Result<ClusterKeys, Status> {
         let endpoints = client_endpoints(local);
         // Reconnect if the members' client URLs have changed.
         self.session.take_if(|session| session.endpoints != endpoints);
@@ -113,13 +116,13 @@ impl Agent {
             empty => empty.insert(CarrierSession::start(&self.config, local, endpoints)?),
         };
         // The order counts even if the cluster refuses the report, as it does under an alarm.
-        let board = session.read_board(local, timeout)?;
-        let publish_result = session.publish_report(local, &board, timeout);
+        let cluster_keys = session.read_cluster_keys(local, timeout)?;
+        let publish_result = session.publish_report(local, &cluster_keys, timeout);
         // If the same member has answered the previous read, it had `previous_term` before this read began. So a leader with at
         // least that term has confirmed this read, which it does only after it has committed an entry.
         if let Some((previous_responder, previous_term)) =
-            self.last_read.replace((board.responder, board.term))
-            && previous_responder == board.responder
+            self.last_read.replace((cluster_keys.responder, cluster_keys.term))
+            && previous_responder == cluster_keys.responder
         {
             self.committed_term = self.committed_term.max(previous_term);
         }
@@ -127,78 +130,94 @@ impl Agent {
             Ok(()) => self.warning_throttle = None,
             Err(status) => self.warn_of_failure(&status),
         }
-        Ok(board)
+        Ok(cluster_keys)
     }
 
-    /// Decides whether this member stays, prepares or switches to the other program, etcd or Urd. It switches once it and a
-    /// majority are prepared, and no other ready member is still preparing, or `PREPARATION_WAIT_MAX` has passed. Before that, it
-    /// updates the cluster's order.
-    fn decide(&mut self, local: &LocalReport, board: &Board) -> Advice {
+    /// Decides whether this member stays, prepares or switches to the other program, etcd or Urd. The order is the key that names
+    /// the program which all members should run. A member is ready if its checks have passed, and prepared once it has also read
+    /// the order and waits only for the others. This member switches once it and a majority are prepared, and no other ready
+    /// member is still preparing, or `PREPARATION_WAIT_MAX` has passed.
+    fn decide(&mut self, local: &LocalReport, cluster_keys: &ClusterKeys) -> Advice {
         let own_program = local.report.runs;
-        let order = board.order.filter(|order| order.program != own_program);
+        let order = cluster_keys.order.filter(|order| order.program != own_program);
         let is_confirmed =
-            order.is_some_and(|order| self.is_confirmed(local, board, order.program));
+            order.is_some_and(|order| self.is_confirmed(local, cluster_keys, order.program));
         let is_unconfirmed = order.is_some() && !is_confirmed;
-        self.update_order(local, board, is_unconfirmed);
+        self.give_or_withdraw_order(local, cluster_keys, is_unconfirmed);
 
         // An order up to `reverted_revision` is older than this member's last revert to etcd, and must not undo it.
         let obeys = order.is_some_and(|it| it.revision > local.reverted_revision)
             && local.report.is_ready();
         let may_switch = obeys && local.report.is_prepared && is_confirmed;
-        let is_wait_over = has_held_for(&mut self.prepared_since, may_switch, PREPARATION_WAIT_MAX);
+        let is_wait_over =
+            has_held_for(&mut self.majority_prepared_since, may_switch, PREPARATION_WAIT_MAX);
         let is_still_preparing =
             |it: &TakeoverReport| it.runs == own_program && it.is_ready() && !it.is_prepared;
-        if may_switch && (is_wait_over || !board.reports.iter().flatten().any(is_still_preparing)) {
+        if may_switch
+            && (is_wait_over || !cluster_keys.reports.iter().flatten().any(is_still_preparing))
+        {
+            // A switch back to etcd may drop uncommitted entries if its log ends before this term.
             return Advice::Switch { committed_term: self.committed_term };
         }
         if obeys { Advice::Prepare } else { Advice::Stay }
     }
 
-    /// Withdraws an order to switch that has been unconfirmed for `CONFIRMATION_WAIT_MAX`, and gives the order of
-    /// `--takeover-after` when that is due. `is_unconfirmed`: no majority confirms the order on the `board`.
-    fn update_order(&mut self, local: &LocalReport, board: &Board, is_unconfirmed: bool) {
-        if has_held_for(&mut self.unconfirmed_since, is_unconfirmed, CONFIRMATION_WAIT_MAX) {
+    /// Updates the order, the key that tells all members whether to run etcd or Urd. Withdraws it if no majority has prepared for
+    /// it (`is_unconfirmed`) during `CONFIRMATION_WAIT_MAX`. Orders Urd when `--takeover-after` is due.
+    fn give_or_withdraw_order(
+        &mut self,
+        local: &LocalReport,
+        cluster_keys: &ClusterKeys,
+        is_unconfirmed: bool,
+    ) {
+        if has_held_for(&mut self.order_unconfirmed_since, is_unconfirmed, CONFIRMATION_WAIT_MAX) {
             tracing::warn!("no majority has confirmed the order to switch: withdrawing it");
             // An order for the program that runs already cancels the former one.
-            self.give_order(local, board, local.report.runs);
+            self.give_order(local, cluster_keys, local.report.runs);
         }
-        if self.is_first_order_due(local, board) {
+        if self.is_first_order_due(local, cluster_keys) {
             tracing::info!("all members have been ready for --takeover-after: ordering the switch");
-            self.give_order(local, board, MemberProgram::Urd);
+            self.give_order(local, cluster_keys, MemberProgram::Urd);
         }
     }
 
-    /// Whether most voters run the program `wanted`, or are prepared to switch to it. Their reports on the `board` show that. If
-    /// these confirm nothing for `REPORTS_WAIT_MAX`, asks each voter's peer URL which program runs there.
-    fn is_confirmed(&self, local: &LocalReport, board: &Board, wanted: MemberProgram) -> bool {
-        if is_confirmed_by_reports(local, board, wanted) {
+    /// Whether most voters run `wanted`, which is etcd or Urd, or are prepared to switch to it. Their reports in `cluster_keys`
+    /// show that. If these confirm nothing for `REPORTS_WAIT_MAX`, asks each voter's peer URL which of the two runs there.
+    fn is_confirmed(
+        &self,
+        local: &LocalReport,
+        cluster_keys: &ClusterKeys,
+        wanted: MemberProgram,
+    ) -> bool {
+        if is_confirmed_by_reports(local, cluster_keys, wanted) {
             return true;
         }
-        // Members that have switched long ago may carry no etcd any more, and so have no reports.
-        self.unconfirmed_since.is_some_and(|since| since.elapsed() >= REPORTS_WAIT_MAX)
+        // Only members with an etcd binary publish reports, and those that have switched long ago may have none any more.
+        self.order_unconfirmed_since.is_some_and(|since| since.elapsed() >= REPORTS_WAIT_MAX)
             && peers::is_run_by_majority(&self.config, &local.members, wanted)
     }
 
     /// Whether to order the switch to Urd for `--takeover-after`: all members have been ready for that long, the cluster has no
     /// order, and this member runs etcd and was never reverted to it.
-    fn is_first_order_due(&mut self, local: &LocalReport, board: &Board) -> bool {
+    fn is_first_order_due(&mut self, local: &LocalReport, cluster_keys: &ClusterKeys) -> bool {
         let Some(delay) = self.config.takeover.after else { return false };
-        let has_never_switched = board.order.is_none()
+        let has_never_switched = cluster_keys.order.is_none()
             && local.report.runs == MemberProgram::Etcd
             && local.reverted_revision.0 == 0;
         let is_ready =
             |it: &Option<TakeoverReport>| it.as_ref().is_some_and(TakeoverReport::is_ready);
         has_held_for(
-            &mut self.ready_since,
-            has_never_switched && board.reports.iter().all(is_ready),
+            &mut self.all_checks_passed_since,
+            has_never_switched && cluster_keys.reports.iter().all(is_ready),
             delay,
         )
     }
 
-    /// Orders all members to run `program`, unless the order has changed since `board` was read. A failure is only logged.
-    fn give_order(&self, local: &LocalReport, board: &Board, program: MemberProgram) {
-        let session = self.session.as_ref().expect("invariant: it has read the board");
-        if let Err(status) = session.put_order(local, board, program) {
+    /// Writes the key that orders all members to run `program`, etcd or Urd, unless it has changed since `cluster_keys` were
+    /// read. `local` has the cluster's id, which is part of the key. A failure is only logged.
+    fn give_order(&self, local: &LocalReport, cluster_keys: &ClusterKeys, program: MemberProgram) {
+        let session = self.session.as_ref().expect("invariant: a session has read the keys");
+        if let Err(status) = session.put_order(local, cluster_keys, program) {
             tracing::warn!("cannot give the order: {}", status.message());
         }
     }
@@ -234,17 +253,22 @@ fn has_held_for(since: &mut Option<Instant>, holds: bool, duration: Duration) ->
 }
 
 /// Whether most voters report that they run the program `wanted`, or are prepared to switch to it.
-fn is_confirmed_by_reports(local: &LocalReport, board: &Board, wanted: MemberProgram) -> bool {
+fn is_confirmed_by_reports(
+    local: &LocalReport,
+    cluster_keys: &ClusterKeys,
+    wanted: MemberProgram,
+) -> bool {
     let confirms = |report: &TakeoverReport| report.runs == wanted || report.is_prepared;
     let voters =
-        || local.members.iter().zip(&board.reports).filter(|(member, _)| !member.is_learner);
+        || local.members.iter().zip(&cluster_keys.reports).filter(|(member, _)| !member.is_learner);
     let matching_voters =
         voters().filter(|(_, report)| report.as_ref().is_some_and(confirms)).count();
     matching_voters > voters().count() / 2
 }
 
 impl Advice {
-    /// The time until the next round.
+    /// The time until the member reads the others' reports again. It is short while the member prepares to switch between etcd
+    /// and Urd, so that all switch at nearly the same time.
     pub(super) fn poll_interval(self) -> Duration {
         if self == Self::Prepare { INTERVAL_WHILE_PREPARED } else { INTERVAL }
     }

@@ -95,7 +95,8 @@ pub(super) fn data_for_etcd(view: &View, version: &str) -> TakeoverCheck {
     TakeoverCheck::new("data", outcome)
 }
 
-/// The check that keeps a member from repeating a switch that has failed.
+/// A failed check with the `failure` of this member's last switch between etcd and Urd, which keeps it from trying again. `None`
+/// without such a failure.
 pub(super) fn last_switch(failure: Option<&str>) -> Option<TakeoverCheck> {
     let text = format!("{}; restart the member to try again", failure?);
     Some(TakeoverCheck::new("last switch", Err(text)))

@@ -49,7 +49,7 @@ pub(super) struct Converter<'a> {
     etcd_facts: Option<EtcdFacts>,
     conversion: Option<LiveConversion>,
     failure: Option<Failure>,
-    has_removed_earlier_data: bool,
+    has_removed_files_of_earlier_switch: bool,
 }
 
 impl<'a> Converter<'a> {
@@ -58,11 +58,12 @@ impl<'a> Converter<'a> {
         Self {
             config,
             report,
+            // The store's revision when this member last went back from Urd to etcd, or 0.
             reverted_revision: back::reverted_revision(&config.data_dir),
             etcd_facts: None,
             conversion: None,
             failure: None,
-            has_removed_earlier_data: false,
+            has_removed_files_of_earlier_switch: false,
         }
     }
 
@@ -162,12 +163,13 @@ impl<'a> Converter<'a> {
                 "converted etcd's data, and following its changes"
             );
         }
-        if is_switch_ordered && !self.has_removed_earlier_data {
-            conversion.remove_earlier_data()?;
-            self.has_removed_earlier_data = true;
+        if is_switch_ordered && !self.has_removed_files_of_earlier_switch {
+            conversion.remove_files_of_earlier_switch()?;
+            self.has_removed_files_of_earlier_switch = true;
         }
         // A merge may take seconds, and would delay the switch.
-        let job_progress = conversion.run_job(!is_switch_ordered)?;
+        let may_merge = !is_switch_ordered;
+        let job_progress = conversion.run_job(may_merge)?;
         Ok(if job_progress == ConversionProgress::Busy { job_progress } else { piece_progress })
     }
 
@@ -188,7 +190,8 @@ impl<'a> Converter<'a> {
                     .push(TakeoverCheck::new("data", Err("being converted: wait".to_owned())));
             }
         }
-        report.is_prepared = is_switch_ordered && self.has_removed_earlier_data;
+        // The only preparation is to remove the files that an earlier switch has kept, which would prolong this one.
+        report.is_prepared = is_switch_ordered && self.has_removed_files_of_earlier_switch;
         let identity = MemberIdentity {
             cluster: ClusterId(facts.owner.cluster),
             member: MemberId(facts.owner.member),
@@ -197,6 +200,7 @@ impl<'a> Converter<'a> {
             identity,
             members: facts.members.clone(),
             report,
+            // Orders to switch from before the member's last return to etcd, at this revision, are ignored.
             reverted_revision: self.reverted_revision,
         })
     }

@@ -62,9 +62,10 @@ impl Carrier {
                 .filter(|it| it.exists())
         };
         let path = config.takeover.etcd.clone().or_else(beside_this_binary)?;
+        // A process whose switch between etcd and Urd has failed restarts itself with the error in this variable.
         let switch_failure = env::var(SWITCH_FAILED_VARIABLE).ok();
         Some(Self(CarrierSetup {
-            config: contents::with_data_dir(config),
+            config: contents::with_default_data_dir(config),
             etcd: EtcdBinary { path },
             flags_refusal,
             switch_failure,

@@ -37,7 +37,8 @@ pub(super) fn program_of_newcomer(config: &Config) -> MemberProgram {
     if prefers_urd && others.count(Urd) >= others.count(Etcd) { Urd } else { Etcd }
 }
 
-/// Whether a member that runs etcd should change to Urd without an order: a voter runs Urd, and too few run etcd for a majority.
+/// Whether a member that runs etcd should change to Urd without waiting for `urdctl takeover`: a voter runs Urd, and too few run
+/// etcd for a majority.
 pub(super) fn is_urd_needed(config: &Config, members: &[Member]) -> bool {
     let voters = MemberPrograms::of_voters(config, members);
     voters.count(Urd) > 0 && !voters.has_majority(Etcd)
@@ -60,6 +61,7 @@ impl MemberPrograms {
         Self::of(config, members.iter().filter(|member| !member.is_learner).map(peer_urls))
     }
 
+    /// Asks each of the `members`, given by its peer URLs, whether it runs etcd or Urd.
     fn of(config: &Config, members: impl Iterator<Item = Vec<Url>>) -> Self {
         Self(members.map(|urls| ask_program(config, urls).ok()).collect())
     }

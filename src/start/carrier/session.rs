@@ -43,7 +43,7 @@ pub(super) struct SwitchOrder {
 }
 
 /// The cluster's keys, as of one linearizable read.
-pub(super) struct Board {
+pub(super) struct ClusterKeys {
     pub(super) order: Option<SwitchOrder>,
     roll_call: Revision,
     own_report: Option<TakeoverReport>,
@@ -86,11 +86,11 @@ impl CarrierSession {
 
     /// Reads the keys through which the members agree to switch between etcd and Urd, in one linearizable read: the order to
     /// switch, each member's report, and the roll call, a key that `urdctl takeover` writes to see which members run.
-    pub(super) fn read_board(
+    pub(super) fn read_cluster_keys(
         &self,
         local: &LocalReport,
         timeout: Duration,
-    ) -> Result<Board, Status> {
+    ) -> Result<ClusterKeys, Status> {
         let keys = TakeoverKeys(local.identity.cluster);
         let [key, range_end] = keys.range().map(Into::into);
         let request = pb::RangeRequest { key, range_end, ..Default::default() };
@@ -105,7 +105,7 @@ impl CarrierSession {
         });
         let report_of = |id| serde_json::from_slice(&find_key(keys.report(id))?.value).ok();
         let header = response.header.unwrap_or_default();
-        Ok(Board {
+        Ok(ClusterKeys {
             order,
             roll_call: Revision(find_key(keys.roll_call()).map_or(0, |it| it.mod_revision)),
             own_report: report_of(local.identity.member),
@@ -115,21 +115,22 @@ impl CarrierSession {
         })
     }
 
-    /// Puts the member's report into the cluster's keys, unless `board`, the last read of them, has it already. Then only renews
-    /// its lease, if that is due. The report repeats the newest roll call, which shows `urdctl` that the member runs.
+    /// Puts the member's report on whether it can switch between etcd and Urd into its key. If `cluster_keys`, the last read, has
+    /// that report already, only renews its lease when due.
     pub(super) fn publish_report(
         &mut self,
         local: &LocalReport,
-        board: &Board,
+        cluster_keys: &ClusterKeys,
         timeout: Duration,
     ) -> Result<(), Status> {
-        let report = TakeoverReport { roll_call: board.roll_call, ..local.report.clone() };
+        // `urdctl takeover` writes a key, the roll call, to see which members run. They repeat its revision in their reports.
+        let report = TakeoverReport { roll_call: cluster_keys.roll_call, ..local.report.clone() };
         let recently_renewed_lease =
             self.lease.filter(|(_, renewed_at)| renewed_at.elapsed() < RENEWAL_INTERVAL);
         if let Some((lease_id, _)) = self.lease
-            && board.own_report.as_ref() == Some(&report)
+            && cluster_keys.own_report.as_ref() == Some(&report)
         {
-            // A renewal has a long timeout, and could delay the switch.
+            // A prepared member is about to switch. A renewal has a long timeout, and could delay that.
             if recently_renewed_lease.is_none() && !report.is_prepared {
                 // The response has the lease's TTL.
                 let is_alive = block_on(self.client.keep_alive(lease_id.0))? > 0;
@@ -156,21 +157,23 @@ impl CarrierSession {
         Ok(())
     }
 
-    /// Grants the lease for this member's report, so that the report disappears soon after the member dies.
+    /// Grants the lease of the key in which this member reports whether it can switch between etcd and Urd. So that key
+    /// disappears soon after the member dies.
     fn grant_lease(&self, timeout: Duration) -> Result<LeaseId, Status> {
         let request = pb::LeaseGrantRequest { id: 0, ttl: LEASE_SECONDS };
         let grant = self.client.unary_within(timeout, "/etcdserverpb.Lease/LeaseGrant", request);
         block_on(grant).map(|granted: pb::LeaseGrantResponse| LeaseId(granted.id))
     }
 
-    /// Orders all members to run `program`, unless the order has changed since `board` was read.
+    /// Writes the key that orders all members to run `program`, etcd or Urd, unless it has changed since `cluster_keys` were
+    /// read.
     pub(super) fn put_order(
         &self,
         local: &LocalReport,
-        board: &Board,
+        cluster_keys: &ClusterKeys,
         program: MemberProgram,
     ) -> Result<(), Status> {
-        let order_revision = board.order.map_or(0, |order| order.revision.0);
+        let order_revision = cluster_keys.order.map_or(0, |order| order.revision.0);
         let key = TakeoverKeys(local.identity.cluster).order();
         let is_unchanged = pb::Compare {
             key: key.clone().into(),

@@ -48,7 +48,11 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
     if stop.must_stop() {
         return Ok(EtcdEnd::Ended(ExitCode::SUCCESS));
     }
-    tracing::info!(path = ?setup.etcd.path, version = etcd_version, "running the carried etcd until `urdctl takeover`");
+    tracing::info!(
+        path = %setup.etcd.path.display(),
+        version = etcd_version,
+        "running the carried etcd until `urdctl takeover`"
+    );
     let child = setup.etcd.start().map_err(etcd_error)?;
     let mut checks = vec![
         checks::flags(config, setup.flags_refusal.as_deref()),
@@ -91,8 +95,9 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
     }
 }
 
-/// Publishes this member's report and reads the cluster's order in a loop, and passes the resulting advice to the main thread.
-/// Returns once the advice is to switch to Urd: after an order, or because etcd has lost its majority to members that run Urd.
+/// In a loop, reports to the cluster whether this member can switch to Urd, reads whether `urdctl takeover` has ordered that, and
+/// passes the resulting advice to the main thread. Returns once the advice is to switch: after such an order, or because etcd has
+/// lost its majority to members that run Urd.
 fn advise(config: &Config, shared: &Mutex<Shared>) {
     let mut agent = Agent::new(config);
     let mut certificate_check: Option<(TakeoverCheck, Instant)> = None;
@@ -102,7 +107,7 @@ fn advise(config: &Config, shared: &Mutex<Shared>) {
             sleep(POLL_INTERVAL);
             continue;
         };
-        // Repeat a failed check at once. Repeat a passed one at intervals, but not just before the switch.
+        // Repeat a failed check at once. Repeat a passed one at intervals, unless the member is about to switch (`is_prepared`).
         certificate_check.take_if(|(check, checked_at)| {
             !check.has_passed
                 || checked_at.elapsed() >= CERTIFICATES_INTERVAL && !local.report.is_prepared
@@ -112,7 +117,7 @@ fn advise(config: &Config, shared: &Mutex<Shared>) {
         });
         local.report.checks.push(check.clone());
         let mut advice = agent.poll_cluster(&local);
-        // `Unknown` means that the cluster does not respond, so no order can be read.
+        // `Unknown`: the cluster does not respond, so no order can be read. `is_ready`: all checks of this member have passed.
         let is_urd_needed = advice == Advice::Unknown
             && local.report.is_ready()
             && peers::is_urd_needed(config, &local.members);

@@ -44,18 +44,20 @@ impl RevertWatch {
         }
     }
 
-    /// If Urd has stopped to switch back: a term such that a leader with it or a later one has committed an entry.
+    /// `None` unless Urd has stopped to switch back to etcd. A leader with the returned term or a later one has committed an
+    /// entry. So if this member's log ends in an earlier term, the conversion may drop its uncommitted entries.
     pub(super) fn decided_switch(&self) -> Option<Term> {
         self.decided_switch.get().copied()
     }
 
-    /// Publishes this member's report and reads the cluster's order in a loop. Stops Urd when it is time to switch back to etcd.
+    /// In a loop, reports to the cluster whether this member can switch back to etcd, and reads whether an operator has ordered
+    /// that. Stops Urd when it is time to switch.
     fn run(&self, identity: MemberIdentity, publication: &Publication) {
-        let config = &self.setup.config;
         let etcd_version = self.setup.etcd.version();
-        let mut agent = Agent::new(config);
+        let mut agent = Agent::new(&self.setup.config);
         let mut advice = Advice::Stay;
         while !self.stop.must_stop() {
+            // Urd has nothing to prepare, so it reports that it is prepared as soon as it is advised to prepare.
             let local =
                 self.local_report(identity, publication, &etcd_version, advice == Advice::Prepare);
             // The store is not open yet, or still waits for its first snapshot.
@@ -68,19 +70,21 @@ impl RevertWatch {
                 // Let Urd run until the other members have reached the same decision.
                 sleep(SWITCH_DELAY);
                 tracing::info!("stopping to switch back to etcd");
-                // The main thread reads this after Urd has stopped, and then converts the data back.
+                // After Urd has stopped, the main thread converts the data back. The term shows whether it may drop uncommitted
+                // entries.
                 self.decided_switch.get_or_init(|| committed_term);
                 // All members first end their clients' requests, and go on until each knows that its whole log is committed.
                 self.stop.request_drain();
-                sleep(config.election_timeout);
+                sleep(self.setup.config.election_timeout);
                 return self.stop.request();
             }
             sleep(advice.poll_interval());
         }
     }
 
-    /// The member's state, with the checks of whether it could switch back to etcd. `etcd_version` is that of the carried etcd,
-    /// or why it refuses the flags. `is_prepared` says whether the member has read the order, and waits only for the others.
+    /// The member's state, with the checks of whether it could switch back to etcd. `etcd_version` is that of the etcd binary
+    /// which it would run, or why that refuses the flags. `is_prepared`: the member has read an operator's order to switch, and
+    /// waits only for the others.
     fn local_report(
         &self,
         identity: MemberIdentity,
@@ -106,7 +110,7 @@ impl RevertWatch {
                 is_prepared,
                 ..TakeoverReport::new(MemberProgram::Urd, urd_version, checks)
             },
-            // Only a member that runs etcd ignores the orders from before its last revert.
+            // Orders that were written up to this revision are ignored. A member that runs Urd ignores none.
             reverted_revision: Revision(0),
         }
     }
@@ -125,7 +129,7 @@ pub(super) fn revert(config: &Config, committed_term: Term) -> Result<(), back::
         RevertOptions { has_v2: true, drops_uncommitted: committed_term > member.last_term() };
     match Revert::new(&config.data_dir, config.wal_dir.as_deref()).run(member, options) {
         Ok(kept_urd_dir) => {
-            tracing::info!(kept = ?kept_urd_dir, "the data directory is etcd's again")
+            tracing::info!(kept = %kept_urd_dir.display(), "the data directory is etcd's again")
         }
         Err(back::RevertError::Uncommitted(index)) => {
             tracing::warn!(index, "an entry may be uncommitted: starting Urd again to settle it");

@@ -189,7 +189,10 @@ fn a_flat_directory_is_moved_and_can_be_wiped() {
     assert!(!site.start(None).unwrap());
     assert_eq!(site.text("data/member/wal/SEGMENT"), "data/wal/SEGMENT");
     assert_eq!(site.text("data/member/snap/urd/migrated"), "data/migrated");
-    assert_eq!(significant_names(&site.path("data")).unwrap(), ["LOCK", "identity.json", "member"]);
+    assert_eq!(
+        names_without_strays(&site.path("data")).unwrap(),
+        ["LOCK", "identity.json", "member"]
+    );
     site.move_back(None);
     for name in ["data/tree/checkpoint", "data/wal/SEGMENT", "data/migrated"] {
         assert_eq!(site.text(name), name);
@@ -210,12 +213,12 @@ fn a_nested_directory_is_moved_and_can_go_back() {
     let site = Site::nested();
     for _ in 0..2 {
         assert!(!site.start(None).unwrap());
-        assert_eq!(significant_names(&site.path("data/member")).unwrap(), ["snap", "wal"]);
+        assert_eq!(names_without_strays(&site.path("data/member")).unwrap(), ["snap", "wal"]);
         assert!(!site.path("data/member/wal").is_symlink());
         assert_eq!(site.text("data/member/wal/SEGMENT"), "data/member/urd/wal/SEGMENT");
         assert_eq!(site.text("data/member/snap/db"), "data/member/urd/tree/checkpoint");
         site.move_back(None);
-        assert_eq!(significant_names(&site.path("data/member/urd/wal")).unwrap(), [SEGMENT]);
+        assert_eq!(names_without_strays(&site.path("data/member/urd/wal")).unwrap(), [SEGMENT]);
         assert_eq!(site.text("data/member/snap/db"), "data/member/urd/tree/checkpoint");
     }
 }
@@ -367,7 +370,7 @@ fn etcds_default_directory_is_used_unless_urds_has_a_member() {
     let site = Site::with(&[]);
     let name = site.path("m").display().to_string();
     let config = Config { name, data_dir: site.path("m.urd"), ..Config::default() };
-    let chosen = |config: &Config| with_data_dir(config).data_dir;
+    let chosen = |config: &Config| with_default_data_dir(config).data_dir;
     assert_eq!(chosen(&config), site.path("m.urd"));
     site.add("m.etcd/member/");
     assert_eq!(chosen(&config), site.path("m.etcd"));

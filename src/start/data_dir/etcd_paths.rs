@@ -21,7 +21,8 @@ pub fn has_log(directory: &Path) -> bool {
     names(directory).any(|name| is_segment(&name))
 }
 
-/// Whether `name` is that of a segment of etcd's log.
+/// Whether `name` is that of a segment of etcd's log. Urd's owner file, `urd-TOKEN.wal`, is not: it has that suffix only because
+/// etcd deletes a log directory without such a file.
 pub fn is_segment(name: &str) -> bool {
     name.ends_with(".wal") && !is_owner_file(name)
 }
@@ -61,6 +62,7 @@ pub fn is_urd_checkpoint(database: &Path) -> bool {
     }
 }
 
+/// The target of the link `member/snap/db`: Urd's checkpoint, relative to `member/snap`.
 fn checkpoint_link_target() -> PathBuf {
     engine_dir(Path::new("urd")).join(CHECKPOINT_FILE)
 }

@@ -31,20 +31,23 @@ const MOVED_IDENTITY: &[u8] = b"{\"format\":4,\"moved_to\":\"member/urd\"}\n";
 /// The files and directories of an earlier release that move to `member/urd`, besides `identity.json`.
 const MOVED_NAMES: [&str; 4] = ["tree", "wal", LOG_END, MIGRATED];
 
-/// Whether a move was interrupted.
+/// Whether the move of release 0.1.0's files to `member/urd` was interrupted: its staging directory still exists, and it has
+/// replaced `identity.json` already.
 pub(super) fn is_moving(data_dir: &Path) -> bool {
-    data_dir.join(STAGING_DIR).exists() && is_move_leftover(data_dir, IDENTITY)
+    data_dir.join(STAGING_DIR).exists() && is_link_or_placeholder_of_move(data_dir, IDENTITY)
 }
 
 /// Whether the data directory itself has the files of a member, as release 0.1.0 keeps them.
 pub(super) fn has_member(data_dir: &Path) -> Result<bool, DataDirError> {
     let path = data_dir.join(IDENTITY);
-    // `was_moved` also tests the link `tree`: after a move, release 0.1.0 may have replaced the link `identity.json` by a file.
+    // The files may have moved to `member/urd` even if `identity.json` is a regular file: release 0.1.0 may have replaced the
+    // link that the move has left there.
     if path.is_symlink() || !path.is_file() || was_moved(data_dir) {
         return Ok(false);
     }
     let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
-    // Another program may have an `identity.json`, so it counts only if it parses or Urd's data lie beside it.
+    // Another program may have an `identity.json`, so it counts only if it parses or Urd's data lie beside it. Any log counts, so
+    // no `--wal-dir` is passed to exclude one.
     Ok(identity::parse(&path, &bytes).is_ok() || find_data(data_dir, None).is_some())
 }
 
@@ -59,7 +62,7 @@ pub fn find_data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
 }
 
 /// Whether `name` in `data_dir` is a symlink, or the placeholder `identity.json`, left by moving the files to `member/urd`.
-pub fn is_move_leftover(data_dir: &Path, name: &str) -> bool {
+pub fn is_link_or_placeholder_of_move(data_dir: &Path, name: &str) -> bool {
     let path = data_dir.join(name);
     match fs::read_link(&path) {
         Ok(target) => target == target_in_member(name),
@@ -67,20 +70,22 @@ pub fn is_move_leftover(data_dir: &Path, name: &str) -> bool {
     }
 }
 
-/// Whether an earlier release's files were moved to `member/urd`, even if `member` was removed later.
+/// Whether an earlier release's files were moved to `member/urd`, even if `member` was removed later. Only that move leaves a
+/// link or a placeholder as `identity.json`, or a link between the store's old and new directories.
 pub fn was_moved(data_dir: &Path) -> bool {
-    is_move_leftover(data_dir, IDENTITY) || is_linked(data_dir)
+    is_link_or_placeholder_of_move(data_dir, IDENTITY) || are_store_dirs_linked(data_dir)
 }
 
-/// Whether one of `tree` and `member/urd/tree` is a link to the other.
-fn is_linked(data_dir: &Path) -> bool {
-    let moved = engine_dir(&nested::old_state_dir(data_dir));
-    is_move_leftover(data_dir, "tree") || is_same(&moved, &engine_dir(data_dir))
+/// Whether one of the store's directories, `tree` of release 0.1.0 and `member/urd/tree`, is a link to the other. The first test
+/// also finds a link that dangles.
+fn are_store_dirs_linked(data_dir: &Path) -> bool {
+    let moved = engine_dir(&nested::state_dir_of_0_2(data_dir));
+    is_link_or_placeholder_of_move(data_dir, "tree") || is_same(&moved, &engine_dir(data_dir))
 }
 
 /// The target of the link `name` in the data directory: `member/urd/NAME`.
 fn target_in_member(name: &str) -> PathBuf {
-    nested::old_state_dir(Path::new("")).join(name)
+    nested::state_dir_of_0_2(Path::new("")).join(name)
 }
 
 /// The target of the link `member/urd/NAME` to a file or directory that stays in the data directory.
@@ -94,13 +99,13 @@ pub fn contains(path: &Path, inner: Option<&Path>) -> bool {
     inner.zip(fs::canonicalize(path).ok()).is_some_and(|(inner, path)| inner.starts_with(path))
 }
 
-/// Moves an earlier release's files from `data_dir` to `member/urd`, which must have no member, or continues an interrupted
-/// move. The symlinks at the old paths are created separately.
+/// Moves the files of release 0.1.0 from `data_dir` to `member/urd`, where release 0.2.0 has them, or continues an interrupted
+/// move. The target must have no member. A directory that contains `wal_dir` stays, and is linked from the target.
 pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     let staging = data_dir.join(STAGING_DIR);
-    let nested_dir = nested::old_state_dir(data_dir);
+    let nested_dir = nested::state_dir_of_0_2(data_dir);
     // Copy the identity, and leave a placeholder that release 0.1.0 refuses. An interrupted move may have done that already.
-    if !is_move_leftover(data_dir, IDENTITY) {
+    if !is_link_or_placeholder_of_move(data_dir, IDENTITY) {
         let path = data_dir.join(IDENTITY);
         let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
         create_private_dir(&staging)?;
@@ -147,17 +152,18 @@ fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) ->
 }
 
 /// Removes the links at the paths of release 0.1.0, and leaves a placeholder `identity.json`, which that release refuses. Without
-/// it, that release would take the data directory for an empty one.
+/// it, that release would take the data directory for an empty one. Does nothing unless that release's files were moved to
+/// `member/urd`.
 pub(super) fn remove_old_links(data_dir: &Path) -> Result<(), DataDirError> {
     if !was_moved(data_dir) {
         return Ok(());
     }
-    // A killed process may have left a link under this name, and a write would follow it.
+    // `replace` writes to this temporary name first, and would follow a link that a killed process has left there.
     fs::remove_file(data_dir.join(IDENTITY_NEW)).ok();
     replace(data_dir, IDENTITY, MOVED_IDENTITY)?;
-    // List the directory: an operator may have linked every file of `member/urd`, not only the parts.
+    // List the directory: an operator may have linked every file of `member/urd`, not only those in `MOVED_NAMES`.
     let links = super::files::names(data_dir).filter(|name| name != IDENTITY);
-    for name in links.filter(|name| is_move_leftover(data_dir, name)) {
+    for name in links.filter(|name| is_link_or_placeholder_of_move(data_dir, name)) {
         remove(&data_dir.join(name))?;
     }
     Ok(())
@@ -166,7 +172,7 @@ pub(super) fn remove_old_links(data_dir: &Path) -> Result<(), DataDirError> {
 /// Creates symlinks at the old paths of the files that moved to `member/urd`, so that earlier releases can use the data
 /// directory. Does nothing if `member/urd` has no member. If it fails, earlier releases keep refusing the directory.
 pub(super) fn create_old_links(data_dir: &Path) -> io::Result<()> {
-    let nested_dir = nested::old_state_dir(data_dir);
+    let nested_dir = nested::state_dir_of_0_2(data_dir);
     if !was_moved(data_dir) || !nested_dir.join(IDENTITY).exists() {
         return Ok(());
     }

@@ -116,9 +116,14 @@ pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<StoredIdentity, DataDir
         serde_json::from_value(value).map_err(unreadable)?
     };
     let ids: HashSet<u64> = identity.initial_members.iter().map(|member| member.id).collect();
-    let has_duplicates = ids.len() < identity.initial_members.len();
-    let lacks_own_id = !ids.is_empty() && !ids.contains(&identity.member_id);
-    if identity.member_id == 0 || lacks_own_id || has_duplicates {
+    if identity.member_id == 0 {
+        return Err(malformed("the member's id is 0".to_owned()));
+    }
+    if ids.len() < identity.initial_members.len() {
+        return Err(malformed("two of the first members have the same id".to_owned()));
+    }
+    // A member that has joined a running cluster stores no first members.
+    if !ids.is_empty() && !ids.contains(&identity.member_id) {
         return Err(malformed("the member is not among the first members".to_owned()));
     }
     Ok(identity)

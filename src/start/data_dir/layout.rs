@@ -31,7 +31,7 @@ impl DataDirLayout {
             Self::Moving
         } else if flat::has_member(data_dir)? {
             Self::Flat
-        } else if has_member(&nested::old_state_dir(data_dir)) {
+        } else if has_member(&nested::state_dir_of_0_2(data_dir)) {
             Self::Nested
         } else {
             Self::Current
@@ -39,11 +39,12 @@ impl DataDirLayout {
     }
 
     /// The directory with the member's identity and the store's files, in the layout of this release (`Current`), of 0.2.0
-    /// (`Nested`) or of 0.1.0.
+    /// (`Nested`) or of 0.1.0 (`Flat`). For an interrupted upgrade from 0.1.0 (`Moving`), it is the directory that they are
+    /// leaving.
     pub(super) fn state_dir(self, data_dir: &Path) -> PathBuf {
         match self {
             Self::Current => state_dir(data_dir),
-            Self::Nested => nested::old_state_dir(data_dir),
+            Self::Nested => nested::state_dir_of_0_2(data_dir),
             Self::Flat | Self::Moving => data_dir.to_owned(),
         }
     }

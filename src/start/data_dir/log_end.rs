@@ -29,8 +29,9 @@ struct Record {
 }
 
 impl Record {
-    /// The line of the file `log-end`: its format (1 or 2), the log's end, in format 2 the file's id, and a checksum. Its length
-    /// is fixed and within one sector, so it can be overwritten in place.
+    /// The line of the file `log-end`: its format (1 or 2), the log's end, and a checksum. Format 2 adds an id from the inode of
+    /// `log-end` itself, which tells that file from a copy. The length is fixed and within one sector, so the line can be
+    /// overwritten in place.
     fn encode(self) -> String {
         let LogPosition { segment, offset } = self.end;
         let line = match self.file_id {
@@ -50,6 +51,7 @@ impl Record {
             segment: SegmentId(next_hex_field()?),
             offset: next_hex_field()?.try_into().ok()?,
         };
+        // Format 1, of release 0.2.0, lacks the id that tells the file `log-end` from a copy of it.
         let file_id = if format == 1 { None } else { Some(next_hex_field()?) };
         let record = Self { end, file_id };
         if record.encode() == text { Some(record) } else { None }
@@ -99,7 +101,8 @@ pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
     written.map_err(|source| io_error("write", &path, source))
 }
 
-/// Removes the file `log-end` durably. Call it before a new log is written.
+/// Durably removes the file `log-end`, which records how far the raft log reaches. Call it before a new log is written: a start
+/// would take a shorter log for a truncated one.
 pub(crate) fn remove(state_dir: &Path) -> Result<(), DataDirError> {
     let path = state_dir.join(LOG_END);
     remove_if_present(&path).map_err(|source| io_error("remove", &path, source))?;

@@ -47,7 +47,7 @@ pub(crate) fn set_aside(log: &Path) -> Result<(), DataDirError> {
     }
     sync(&aside)?;
     sync(log)?;
-    tracing::warn!(?aside, "set the log of a former member aside: it can be deleted");
+    tracing::warn!(aside = %aside.display(), "set the log of a former member aside: it can be deleted");
     Ok(())
 }
 
@@ -103,9 +103,11 @@ pub(crate) fn move_out_of_state_dir(
         }
         return remove(&inner_log);
     }
+    // An inner log that has the member's token is its current one. Any log in `member/wal` is then a former member's or a partial
+    // copy, and `copy` sets it aside.
     let is_default_in_use = is_wal_dir(&default_log, wal_dir)
         && has_log(&default_log)
-        && !log_owner::is_paired(&state, &inner_log);
+        && !log_owner::is_log_of_member(&state, &inner_log);
     if is_default_in_use || !has_log(&inner_log) {
         // The member has run with `--wal-dir`. The inner log is a leftover, or empty.
         return remove_or_rename_aside(&inner_log);
@@ -127,22 +129,27 @@ pub(crate) fn is_wal_dir(directory: &Path, wal_dir: Option<&Path>) -> bool {
     wal_dir.is_some_and(|wal_dir| is_same(wal_dir, directory))
 }
 
-/// Frees the name of a log's directory: removes it if it is empty, and otherwise renames it to `.wal.unused`.
+/// Frees the name of a log's directory: removes it if it is empty, and otherwise renames it to `.wal.unused`. While that name is
+/// taken, `.next` is appended, since a log is never deleted.
 fn remove_or_rename_aside(log: &Path) -> Result<(), DataDirError> {
     if log.symlink_metadata().is_err() || fs::remove_dir(log).is_ok() {
         return Ok(());
     }
-    rename(log, &log.with_file_name(".wal.unused"))
+    let mut aside = log.with_file_name(".wal.unused");
+    while aside.symlink_metadata().is_ok() {
+        aside.as_mut_os_string().push(".next");
+    }
+    rename(log, &aside)
 }
 
-/// Whether the log in `member/wal` has to move to `wal_dir`: the member was restored without `--wal-dir`, and has not been
-/// started yet, since a start creates the file `log-end`.
+/// Whether the log in `member/wal` has to move to `wal_dir`, because the member was restored without `--wal-dir`. Then that log
+/// belongs to the member, and the file `log-end`, which each start creates, is missing.
 pub(crate) fn must_move_to_wal_dir(data_dir: &Path, wal_dir: &Path) -> bool {
     let state = state_dir(data_dir);
     let default_log = log_dir(data_dir, None);
     !is_same(&default_log, wal_dir)
         && has_log(&default_log)
-        && log_owner::is_paired(&state, &default_log)
+        && log_owner::is_log_of_member(&state, &default_log)
         && !state.join(log_end::LOG_END).exists()
 }
 
@@ -156,4 +163,21 @@ pub(crate) fn move_to_wal_dir(data_dir: &Path, wal_dir: &Path) -> Result<(), Dat
     discard(&default_log);
     fs::remove_dir(&default_log).ok();
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_unused_log_is_kept_beside_the_first() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("wal");
+        for name in ["first", "second"] {
+            fs::create_dir_all(log.join(name)).unwrap();
+            remove_or_rename_aside(&log).unwrap();
+        }
+        assert!(directory.path().join(".wal.unused/first").exists());
+        assert!(directory.path().join(".wal.unused.next/second").exists());
+    }
 }

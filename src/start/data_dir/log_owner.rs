@@ -27,17 +27,18 @@ const STATE_TOKEN_PREFIX: &str = "paired-";
 const STATE_TOKEN_FILE_OF_0_2: &str = "log-token";
 const LOG_TOKEN_FILE_OF_0_2: &str = ".owner";
 
-/// Whether `name` is the file in a log's directory that has the token.
+/// Whether `name` is the file with the random token that pairs a log with its member's other files: the owner file
+/// `urd-TOKEN.wal`, or that of release 0.2.0.
 pub(crate) fn is_log_token_file(name: &str) -> bool {
     is_owner_file(name) || name == LOG_TOKEN_FILE_OF_0_2
 }
 
-/// The files with tokens in the directory `log`, sorted.
+/// The files in the directory `log` with a random token that pairs the log with its member's other files, sorted.
 fn log_token_files(log: &Path) -> Vec<PathBuf> {
     sorted_files(log, is_log_token_file)
 }
 
-/// The files with tokens in the state directory, sorted.
+/// The files in `state_dir` with a random token that pairs the member with its log, sorted.
 fn state_token_files(state_dir: &Path) -> Vec<PathBuf> {
     sorted_files(state_dir, |name| {
         name.starts_with(STATE_TOKEN_PREFIX) || name == STATE_TOKEN_FILE_OF_0_2
@@ -124,14 +125,14 @@ pub(super) fn unpair(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Whether the member in `state_dir` has a token, and so has had a log.
+/// Whether the member in `state_dir` has had a log: it has a file with the random token that it got together with that log.
 pub(crate) fn has_had_log(state_dir: &Path) -> bool {
     !state_token_files(state_dir).is_empty()
 }
 
 /// Whether the directory `log` belongs to the member in `state_dir`: each has one token file, and their tokens match. During a
 /// renewal, the member's token is `OLD-NEW`, and either part matches.
-pub(crate) fn is_paired(state_dir: &Path, log: &Path) -> bool {
+pub(crate) fn is_log_of_member(state_dir: &Path, log: &Path) -> bool {
     match (&state_token_files(state_dir)[..], &log_token_files(log)[..]) {
         ([state_file], [log_file]) => {
             token_of(state_file).split('-').any(|it| it == token_of(log_file))
@@ -142,6 +143,7 @@ pub(crate) fn is_paired(state_dir: &Path, log: &Path) -> bool {
 
 /// Whether the log in the directory `log` was last used with the data directory `data_dir`.
 pub(crate) fn was_used_with(log: &Path, data_dir: &Path) -> bool {
+    // The log's token file ends with that path. `line` begins with a line feed, so `/data` does not match `/mnt/data`.
     let line = path_line(data_dir);
     log_token_files(log)
         .iter()
@@ -169,7 +171,7 @@ pub(crate) fn check(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
         }
     }
     match log_files.pop() {
-        Some(log_file) if has_log(log) && !is_paired(state_dir, log) => {
+        Some(log_file) if has_log(log) && !is_log_of_member(state_dir, log) => {
             Err(DataDirError::OtherLog { owner: log_file, state: state_dir.to_owned() })
         }
         _ => Ok(()),

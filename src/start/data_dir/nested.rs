@@ -17,14 +17,14 @@ use super::files::{link, remove, rename};
 use super::{etcd_paths, log_end, log_move, log_owner};
 
 /// The state directory of release 0.2.0.
-pub(crate) fn old_state_dir(data_dir: &Path) -> PathBuf {
+pub(crate) fn state_dir_of_0_2(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("urd")
 }
 
 /// Fails if the state directory of release 0.2.0, its store or its log is a mount point. A rename would take the mount along, but
 /// the next boot would mount it at the old path.
 pub(crate) fn check_movable(data_dir: &Path) -> Result<(), DataDirError> {
-    let state = old_state_dir(data_dir);
+    let state = state_dir_of_0_2(data_dir);
     let parts = [engine_dir(&state), log_move::inner_log_dir(&state), state];
     match parts.into_iter().find(|path| is_mount_point(path)) {
         Some(path) => Err(DataDirError::MountPoint(path)),
@@ -51,7 +51,7 @@ fn is_mount_point(path: &Path) -> bool {
 /// Moves the files of release 0.2.0 from `member/urd` to the state directory, with the log still inside it. The state directory
 /// must be missing, or have no member.
 pub(super) fn move_files(data_dir: &Path) -> Result<(), DataDirError> {
-    let from = old_state_dir(data_dir);
+    let from = state_dir_of_0_2(data_dir);
     let to = state_dir(data_dir);
     // Either directory may be a relative link, which would break one level deeper.
     make_absolute(&engine_dir(&from))?;
@@ -92,7 +92,7 @@ pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), D
             rename(&default_log, &inner_log)?;
         }
     }
-    let to = old_state_dir(data_dir);
+    let to = state_dir_of_0_2(data_dir);
     remove(&to)?;
     rename(&state, &to)
 }
@@ -101,7 +101,7 @@ pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), D
 /// `member/wal` to the log, and `member/snap/db` to the checkpoint.
 pub(super) fn link_back(data_dir: &Path) -> Result<(), DataDirError> {
     let member_wal = log_dir(data_dir, None);
-    let member_urd_wal = log_move::inner_log_dir(&old_state_dir(data_dir));
+    let member_urd_wal = log_move::inner_log_dir(&state_dir_of_0_2(data_dir));
     // Create the link only if its path is free, and its target exists. A log that could not move still has that path.
     if member_wal.symlink_metadata().is_err() && member_urd_wal.is_dir() {
         link(Path::new("urd/wal"), &member_wal)?;

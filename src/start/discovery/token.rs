@@ -179,7 +179,8 @@ impl Registration {
                 }
             }
         }
-        // The watch has failed or ended. The caller reads the members again, and the pause keeps that from spinning.
+        // The watch has failed or ended. The caller reads the members again, and the pause keeps that from spinning. It may
+        // block: this thread runs no other task, and the client's connections have their own thread.
         std::thread::sleep(PAUSE_MIN);
     }
 
@@ -210,6 +211,7 @@ impl Registration {
                 ?pause,
                 "the discovery cluster cannot be used yet, trying again: is --discovery-endpoints right?"
             );
+            // This may block: the thread runs no other task, and the client's connections have their own thread.
             std::thread::sleep(pause);
             pause = (2 * pause).min(PAUSE_MAX);
         }

@@ -188,7 +188,8 @@ async fn within_handshake_timeout<T>(work: impl Future<Output = T>) -> Option<T>
     runtime::within(limits::PEER_HANDSHAKE_TIMEOUT, work).await
 }
 
-/// Detects a connection's protocol by peeking at its first four bytes. `None` if it fails, or ends without any byte.
+/// Detects a connection's protocol by peeking at its first four bytes. `None` if it fails, or ends without any byte. The caller
+/// must set a timeout: after one to three bytes, peeking does not show that the connection has ended.
 async fn detect_protocol(stream: &TcpStream) -> Option<Protocol> {
     let mut bytes = [0; PROTOCOL_BYTES];
     loop {

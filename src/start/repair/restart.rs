@@ -172,15 +172,17 @@ impl Restarter {
         }
     }
 
-    /// Restarts the process with `exec`. Returns only after a shutdown signal, after too many restarts, or if `exec` fails.
-    /// `wait_for_last_lines` lets the logging thread write its queue first.
+    /// Executes this binary again, with the same arguments. Returns only after a shutdown signal, after too many restarts, or if
+    /// `exec` fails. `wait_for_last_lines` lets the logging thread write its queue first.
     fn exec_again(&self) {
-        let facts = *self.facts.lock();
-        if let Some(restart_count) = facts.next_failures()
+        // The restarts in a row without serving clients, including this one. `None` if they are too many.
+        let restart_count = self.facts.lock().next_failures();
+        if let Some(restart_count) = restart_count
             && !self.stop.is_signalled()
         {
             tracing::warn!("restarting for the repair");
             wait_for_last_lines();
+            // Once the data were open, the next process must not found a cluster, restore a backup or force a new cluster.
             let has_opened_data = self.had_opened_data || self.stage() >= StartStage::Opened;
             let error =
                 again().env(RESTART_VARIABLE, format!("{restart_count} {has_opened_data}")).exec();

@@ -155,10 +155,12 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     Ok(data_dir::sync(&config.engine_dir())?)
 }
 
-/// Gives the directory `to` a hard link to each file of the store or the log in `from`.
+/// Gives the directory `to` a hard link to each file of the store or the log in `from`, to keep data that differ from the
+/// majority's for inspection.
 fn link_files(from: &Path, to: PathBuf) -> io::Result<()> {
     fs::create_dir_all(&to)?;
-    // Leave out the marker, the log's spare segments, which have no entries, and the file that ties a log to its directory.
+    // Leave out the file that has requested this repair (`Differs`), the log's spare segments, which have no entries, and the
+    // file that ties a log to its directory.
     let is_data = |name: &String| {
         name != Marker::Differs.file_name()
             && !name.ends_with(".spare")
@@ -328,12 +330,12 @@ impl Handler for RepairService {
     fn unreachable(&self, _: MemberId) {}
 
     /// Serves another damaged member the intact record or entry that it wants; an empty response means that this member lacks it.
-    /// Refuses all other requests during the repair.
+    /// Refuses all other requests during the repair. `from` is `None` for a process that is not a member.
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
         let request =
             PeerRequestKind::from_byte(kind).and_then(|kind| PeerRequest::decode(kind, body));
         let response = match (from, request) {
-            (Some(_), Some(PeerRequest::Repair(_, wanted))) => {
+            (Some(_), Some(PeerRequest::Repair(_damaged_member, wanted))) => {
                 Ok(self.pieces.get(wanted).unwrap_or_default())
             }
             _ => Err(REPAIR_STATUS.to_owned()),
@@ -341,6 +343,8 @@ impl Handler for RepairService {
         Box::pin(async { response })
     }
 
+    /// Keeps an incoming snapshot for `RepairPeers::receive`. `header` is the encoded raft message that announces it. An earlier
+    /// one that is still here is dropped, since the repair waits only for the one that it has requested last.
     fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader) {
         self.incoming_snapshot.replace(Some((from, header, reader)));
     }
@@ -353,6 +357,7 @@ impl Handler for RepairService {
         }
     }
 
+    /// Always false: the list of removed members is in the store, which is not open during a repair.
     fn was_removed(&self, _: MemberId) -> bool {
         false
     }
@@ -440,6 +445,7 @@ impl RepairServices for RepairPeers {
         arrived
     }
 
+    /// Removes the file that records how far the raft log reaches, so that a rewritten log is not taken for a truncated one.
     fn forget_log_end(&self) -> Result<(), String> {
         log_end::remove(&self.state_dir).map_err(|error| error.to_string())
     }

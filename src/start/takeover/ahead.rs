@@ -61,6 +61,8 @@ pub enum ConversionProgress {
 }
 
 impl LiveConversion {
+    /// Begins to convert the database of a running etcd to Urd's files. `owner` has the ids of that member and its cluster. No
+    /// orphans, which are keys whose lease is missing, are known yet.
     pub fn begin(config: &Config, owner: Owner) -> Result<Self, TakeoverError> {
         Self::begin_with(TakeOverPaths::of(config), owner, Orphans::default())
     }
@@ -96,12 +98,14 @@ impl LiveConversion {
     }
 
     /// Converts the next changes of the running etcd's database. The conversion begins again if a compaction has outdated it.
+    /// `Idle` asks the caller to pause before the next step, as it does before such a new attempt.
     pub fn step(mut self) -> Result<(Self, ConversionProgress), TakeoverError> {
         match self.add_piece() {
             Ok(progress) => Ok((self, progress)),
             Err(ConversionFailure::Invalid(error)) => {
                 Err(import::ImportError::database(&self.database_path(), error).into())
             }
+            // `orphans` are the keys that were found to name a missing lease. The new attempt converts them without one.
             Err(ConversionFailure::Outdated(orphans)) => {
                 tracing::debug!("beginning the conversion of etcd's data again");
                 let Self { paths, owner, new_member, .. } = self;
@@ -113,7 +117,8 @@ impl LiveConversion {
     }
 
     /// Converts the next piece of the running etcd's database. A read is void if etcd commits meanwhile, so the size of the
-    /// pieces halves after such a read, and doubles after a good one.
+    /// pieces halves after such a read, and doubles after a good one. Returns `Busy` if the next call can follow at once. Returns
+    /// `Idle` if the caller should pause: nothing is left, or etcd commits too often even for the smallest piece.
     fn add_piece(&mut self) -> Result<ConversionProgress, ConversionFailure> {
         let read = live::read(&self.database_path(), |database| {
             let piece = self.conversion.read(database, self.piece_bytes)?;
@@ -155,9 +160,12 @@ impl LiveConversion {
             return Err(TakeoverError::NoSpace {
                 path,
                 free,
+                // Urd's files are estimated at the size of etcd's database, but at least at `free`, which was too little.
                 needed: self.database_bytes.max(free) + reserved_bytes,
             });
         }
+        // After catching up, the switch may come at any time. It writes the changes in memory while no member serves, so keep
+        // few.
         let unwritten_bytes_max =
             if self.has_caught_up { UNWRITTEN_BYTES_CAUGHT_UP_MAX } else { UNWRITTEN_BYTES_MAX };
         let compactable_revision = if may_merge { self.conversion.compactable() } else { None };
@@ -174,9 +182,10 @@ impl LiveConversion {
         Ok(ConversionProgress::Busy)
     }
 
-    /// Removes the large files of earlier take-overs and reverts now, while etcd still serves.
-    pub fn remove_earlier_data(&self) -> Result<(), TakeoverError> {
-        Ok(self.paths.remove_earlier_data()?)
+    /// Removes the large files that earlier switches between etcd and Urd have kept. Doing so while etcd still serves shortens
+    /// the next switch.
+    pub fn remove_files_of_earlier_switch(&self) -> Result<(), TakeoverError> {
+        Ok(self.paths.remove_files_of_earlier_switch()?)
     }
 
     /// Completes the store from the database of the stopped etcd. `None` if the conversion has to begin again.

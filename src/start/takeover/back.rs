@@ -121,7 +121,8 @@ impl RevertedMember {
     }
 }
 
-/// The store's revision at the last revert of the member in `data_dir`, or 0. An order from before it must not undo that revert.
+/// The store's revision when the member in `data_dir` last went back from Urd to etcd, or 0. The key that orders the members to
+/// switch to Urd counts only if it was written at a later revision.
 pub(crate) fn reverted_revision(data_dir: &Path) -> Revision {
     let text = fs::read_to_string(
         TakeOverPaths::new(data_dir, None).reverted_urd_dir().join(REVERTED_REVISION_FILE),
@@ -173,6 +174,8 @@ impl Revert {
         }
         // An interrupted attempt may have left an incomplete export.
         self.paths.remove_exported()?;
+        // `has_v2` says whether etcd is to get the keys of the v2 API. If not, its original files will not do: they may have
+        // them.
         let drops_v2 = !options.has_v2 && member.store.view().v2_has_nodes()?;
         let raft_state = raft_end(&member);
         let revision = member.store.revision();
@@ -180,7 +183,7 @@ impl Revert {
         if drops_v2 || !self.matches_kept_etcd_files(&raft_state) {
             self.export(member, options)?;
         }
-        // A later take-over reads both files: to see whether etcd has run since, and to ignore older orders to switch to Urd.
+        // A later take-over reads both files: to see whether etcd has run since, and to ignore an earlier `urdctl takeover`.
         raft_state.write(&state)?;
         replace(&state, REVERTED_REVISION_FILE, format!("{revision}\n").as_bytes())?;
         self.paths.switch_to_etcd()?;

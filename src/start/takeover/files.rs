@@ -86,11 +86,13 @@ impl TakeOverPaths {
         }
     }
 
+    /// The places where a take-over may have kept etcd's original log: `member/etcd/wal`, or, if the log's directory could not be
+    /// renamed, a subdirectory of `--wal-dir` or of `member/wal`.
     fn kept_etcd_log_dirs(&self) -> impl Iterator<Item = PathBuf> + use<> {
-        let in_place = self.wal_dir.clone().into_iter().chain([self.default_log()]);
+        let log_dirs = self.wal_dir.clone().into_iter().chain([self.default_log()]);
         [self.kept_etcd_dir().join("wal")]
             .into_iter()
-            .chain(in_place.map(|log| log.join(KEPT_ETCD_LOG_SUBDIR)))
+            .chain(log_dirs.map(|log| log.join(KEPT_ETCD_LOG_SUBDIR)))
     }
 
     /// The directory to which a take-over has moved etcd's log. `None` if no such log is found.
@@ -112,7 +114,9 @@ impl TakeOverPaths {
         Ok(())
     }
 
-    /// Removes the partly converted data of a take-over that has not moved etcd's files yet.
+    /// Removes the partly converted data of a take-over that has not moved etcd's files yet. The data may be at any of three
+    /// stages: they are written in `BUILD_DIR.incomplete`, which becomes `BUILD_DIR`, from which their state directory moves to
+    /// `BUILT_STATE_DIR`.
     pub(super) fn remove_partial_conversion(&self) -> Result<(), DataDirError> {
         remove(&self.member_dir.join(BUILT_STATE_DIR))?;
         remove(&self.member_dir.join(format!("{BUILD_DIR}.incomplete")))?;
@@ -123,13 +127,14 @@ impl TakeOverPaths {
     /// and its cluster, which the new member keeps.
     pub(super) fn begin_building(&self, owner: Owner) -> Result<NewMember, NewMemberError> {
         self.remove_partial_conversion()?;
+        // The identity lists no initial members: the cluster exists, and etcd's data have its members.
         let identity = StoredIdentity::new(owner.cluster, owner.member, Vec::new());
         NewMember::begin(NewMemberTarget { data_dir: self.build_dir(), wal_dir: None, identity })
     }
 
     /// Removes the stores and logs that an earlier take-over and its revert have kept. The file with the ids of the member's disk
     /// and log stays, since the next take-over may need them.
-    pub(super) fn remove_earlier_data(&self) -> Result<(), DataDirError> {
+    pub(super) fn remove_files_of_earlier_switch(&self) -> Result<(), DataDirError> {
         let reverted = self.reverted_urd_dir();
         let directories = [
             self.kept_etcd_dir(),
@@ -149,7 +154,7 @@ impl TakeOverPaths {
     pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
         // First remove the leftovers of an earlier take-over. If this one is interrupted, the next start would mistake an old
         // `member/etcd/snap` for proof that etcd's current files were moved there.
-        self.remove_earlier_data()?;
+        self.remove_files_of_earlier_switch()?;
         // Urd's files from before an earlier return to etcd are outdated.
         remove(&self.reverted_urd_dir())?;
         create_private_dir(&self.kept_etcd_dir())?;
@@ -182,6 +187,7 @@ impl TakeOverPaths {
         rename(&self.member_dir.join(BUILT_STATE_DIR), &state_dir(&self.data_dir))
     }
 
+    /// Removes the directory in which a revert to etcd writes Urd's data in etcd's format.
     pub(super) fn remove_exported(&self) -> Result<(), DataDirError> {
         remove(&self.exported_etcd_dir())
     }
@@ -195,7 +201,8 @@ impl TakeOverPaths {
     }
 
     /// Takes the steps after Urd's state directory has moved aside: moves Urd's log aside too, and etcd's files into place. These
-    /// are the exported ones, or else etcd's originals. Each step can be repeated after a kill.
+    /// are the ones that Urd has exported from its data, or else the originals from before the take-over. Each step can be
+    /// repeated after a kill.
     fn finish_revert(&self) -> Result<(), DataDirError> {
         let (etcd_snap, etcd_log) = match self.exported_etcd_dir().join(MEMBER) {
             exported if exported.exists() => (exported.join("snap"), Some(exported.join("wal"))),
@@ -209,7 +216,9 @@ impl TakeOverPaths {
                 .filter(|name| is_of_etcd_log(name))
                 .map(|name| target_log.join(name));
             let files = files.chain(names(&etcd_snap).map(|name| etcd_snap.join(name)));
-            files.chain([etcd_snap.clone()]).try_for_each(|path| self.give_to_owner(&path))?;
+            files
+                .chain([etcd_snap.clone()])
+                .try_for_each(|path| self.chown_like_member_dir(&path))?;
             remove(&self.snap_dir())?;
             rename(&etcd_snap, &self.snap_dir())?;
         }
@@ -242,14 +251,14 @@ impl TakeOverPaths {
         let target_log = self.wal_dir.clone().unwrap_or(default_log);
         if !target_log.exists() {
             create_private_dir(&target_log)?;
-            self.give_to_owner(&target_log)?;
+            self.chown_like_member_dir(&target_log)?;
         }
         log_move::set_aside(&target_log)?;
         Ok(target_log)
     }
 
     /// If root has created `path`, gives it to the owner of the directory `member`, so that an etcd without root can open it.
-    fn give_to_owner(&self, path: &Path) -> Result<(), DataDirError> {
+    fn chown_like_member_dir(&self, path: &Path) -> Result<(), DataDirError> {
         let give = || {
             let member_metadata = fs::metadata(&self.member_dir)?;
             let file_metadata = fs::symlink_metadata(path)?;

@@ -102,8 +102,7 @@ pub(super) fn check_log_replay(config: &Config, stop: &Stop) -> Result<(), RunEr
 
 /// The ids in the log of an etcd that may run. `None` if it has not written them yet.
 pub(super) fn etcd_ids(config: &Config) -> Option<Owner> {
-    let paths = TakeOverPaths::of(config);
-    EtcdLog::owner(&paths.etcd_log()).filter(|owner| owner.member != 0)
+    EtcdLog::owner(&TakeOverPaths::of(config).etcd_log())
 }
 
 /// The data of a stopped etcd, locked so that no etcd can start on them during their conversion.
@@ -135,7 +134,8 @@ impl<'a> LockedEtcdData<'a> {
         let log_once = Once::new();
         let should_retry = |error: &EtcdFileError| {
             let EtcdFileError::InUse = error else { return false };
-            log_once.call_once(|| tracing::info!(?path, "waiting for etcd to stop"));
+            log_once
+                .call_once(|| tracing::info!(path = %path.display(), "waiting for etcd to stop"));
             true
         };
         match stop.retry(limits::LOCK_TIMEOUT, || Database::open_lazily(&path), should_retry)? {
@@ -156,7 +156,7 @@ impl<'a> LockedEtcdData<'a> {
     ) -> Result<(), RunError> {
         let started_at = Instant::now();
         let paths = &self.paths;
-        tracing::info!(path = ?self.config.data_dir, "{STATUS}");
+        tracing::info!(path = %self.config.data_dir.display(), "{STATUS}");
         if let Err(error) = self.build(converted_data, stop) {
             paths.remove_partial_conversion().ok();
             // A signal makes the conversion fail, so report the signal first.
@@ -166,7 +166,7 @@ impl<'a> LockedEtcdData<'a> {
         paths.switch_to_urd()?;
         tracing::info!(
             took = ?started_at.elapsed(),
-            kept = ?paths.kept_etcd_dir(),
+            kept = %paths.kept_etcd_dir().display(),
             "took over the data of etcd: the cluster serves once most members run Urd, and `urdutl revert` goes back"
         );
         Ok(())
@@ -214,6 +214,8 @@ impl<'a> LockedEtcdData<'a> {
             vote: etcd_hard_state.vote,
             last: last_entry,
         };
+        // If this member has run Urd before, and etcd has not changed raft's state (`end`) since, it gets back the random ids of
+        // its data directory and its log, by which its peers know it.
         self.restore_disk_ids(&end, &new_member, &mut store)?;
         if store.members().get(own_id).is_none() && !store.members().is_removed(own_id) {
             tracing::warn!("etcd had not joined its cluster yet: this member begins without data");

@@ -33,13 +33,14 @@ impl RaftEnd {
         )
     }
 
-    /// Records this end in the state directory of a member that is being reverted.
+    /// Saves the ids, term, vote and last entry in the directory `state` of a member that goes back to etcd. A later take-over
+    /// sees from them whether etcd has taken part in the cluster since.
     pub(super) fn write(&self, state: &Path) -> Result<(), DataDirError> {
         replace(state, REVERTED_AT_FILE, self.to_line().as_bytes())
     }
 
-    /// The ids of the disk and the log that the member had before its revert to etcd, from Urd's files in `reverted`. `None`
-    /// unless raft's state is still the one of that revert.
+    /// The random ids by which peers knew this member's data directory and raft log before it went back to etcd, from Urd's files
+    /// in `reverted`. `None` if its term, vote or last entry has changed since.
     pub(super) fn former_disk_record(
         &self,
         reverted: &Path,
