@@ -23,21 +23,22 @@ use crate::tasks::archiving;
 use crate::tasks::observers::CallMonitors;
 
 /// Flushes the audit log and the tracer when it is dropped.
-struct Flushing<'a>(&'a CallMonitors);
+struct FlushOnDrop<'a>(&'a CallMonitors);
 
-impl Drop for Flushing<'_> {
+impl Drop for FlushOnDrop<'_> {
     fn drop(&mut self) {
         self.0.flush();
     }
 }
 
-/// Starts an executor for each shard, the log shard's last, and the archive's thread. Waits until the member has ended.
+/// Starts the executors of the other shards, then the archive's thread, and then the executor of the log shard, which runs raft.
+/// Waits until the member has ended.
 pub fn serve(member: PreparedMember, manager: &ServiceManager) -> Result<MemberEnd, RunError> {
     let shared = Arc::new(options::member_shared(&member)?);
     let raft_options = options::raft_options(&member.config, shared.identity.member)?;
     let cpus = &shared.shards.cpus;
     let stop = member.stop.clone();
-    let _flush_on_return = Flushing(&shared.monitors);
+    let _flush_audit_log_and_traces = FlushOnDrop(&shared.monitors);
     let mut log_shard_channels = Vec::new();
     let mut threads = Vec::new();
     shared.memory.set_limit(memory_limit::of(member.config.memory_limit));

@@ -56,7 +56,7 @@ impl Frontend {
     pub fn receive(self: &Rc<Self>, message: ToShard) {
         match message {
             ToShard::Connection(accepted, listener) => {
-                self.shard.host().spawn(Rc::clone(self).serve_placed(accepted, listener))
+                self.shard.host().spawn(Rc::clone(self).serve_accepted(accepted, listener))
             }
             ToShard::Listeners(listeners) => {
                 // The probe shard is an extra one that serves only `--listen-metrics-urls`.
@@ -83,6 +83,7 @@ impl Frontend {
             // Nothing to do here: `End` only stops the loop in which a shard receives the log shard's messages.
             ToShard::End => {}
             ToShard::Response(response) => self.shard.receive(response),
+            // The auth tokens of new logins. If authentication was disabled before them, all older tokens become invalid.
             ToShard::Tokens(created) => {
                 self.shard.state().authenticator.learn(&created.tokens, created.invalidate_earlier)
             }
@@ -91,7 +92,11 @@ impl Frontend {
     }
 
     /// Serves a connection that the log shard has placed on this shard. Once it has ended, it no longer counts as a load here.
-    async fn serve_placed(self: Rc<Self>, accepted: AcceptedTcpStream, listener: ListenerOptions) {
+    async fn serve_accepted(
+        self: Rc<Self>,
+        accepted: AcceptedTcpStream,
+        listener: ListenerOptions,
+    ) {
         self.serve(accepted.bind_to_executor(), listener).await;
         self.shard.host().shared.shards.placement.release(self.shard.host().id);
     }
@@ -108,11 +113,10 @@ impl Frontend {
 
     /// Serves a connection until it ends.
     async fn serve(&self, stream: TcpStream, listener: ListenerOptions) {
-        let service = Rc::clone(&self.service);
-        let connections = Rc::clone(&self.connections);
-        net::serve(stream, listener, service, connections).await;
+        net::serve(stream, listener, Rc::clone(&self.service), Rc::clone(&self.connections)).await;
     }
 
+    /// Whether this is the extra shard that serves only metrics and health probes, at `--listen-metrics-urls`.
     fn is_probe_shard(&self) -> bool {
         self.shard.host().shared.shards.probe_shard() == Some(self.shard.host().id)
     }

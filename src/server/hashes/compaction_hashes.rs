@@ -30,7 +30,8 @@ pub struct CompactionHashes {
 
 impl CompactionHashes {
     /// Lets a thread on one of `cpus` compute the `HashKV` of the compacted revision. `view` is the first one that is published
-    /// with the compaction. Skipped if `store_bytes` exceeds `STORE_BYTES_MAX`.
+    /// with the compaction. Skipped if `store_bytes` exceeds `STORE_BYTES_MAX`. If the thread reads damaged data, `restarter`
+    /// restarts the process for a repair.
     pub fn hash_in_background(
         &self,
         view: &View,
@@ -43,6 +44,7 @@ impl CompactionHashes {
         if compacted == 0 || store_bytes > STORE_BYTES_MAX {
             return;
         }
+        // There is no scan if the compaction is from before this start, or may have removed superseded changes already.
         let Some(scan) = HashScan::before_compaction(view.clone()) else { return };
         let sent =
             self.scan_queue.get_or_init(|| self.start_thread(cpus, restarter)).try_send(scan);
@@ -51,7 +53,8 @@ impl CompactionHashes {
         }
     }
 
-    /// Starts the thread that hashes compacted revisions, and returns its queue. Without the thread, no hashes are saved.
+    /// Starts the thread that hashes compacted revisions, and returns its queue. It runs on any of `cpus`, and reports damaged
+    /// data to `restarter`, for a repair. If it cannot start, no hashes are saved.
     fn start_thread(&self, cpus: &[usize], restarter: &Arc<Restarter>) -> SyncSender<HashScan> {
         let (sender, receiver) = sync_channel(HASHES_MAX);
         let hashes = Arc::clone(&self.hashes);

@@ -41,13 +41,18 @@ pub fn start(shard: &Rc<ServerShard>, comparer: &Comparer, config: &Config) {
     for (checked_revision, interval) in
         checks.into_iter().filter(|(_, interval)| !interval.is_zero())
     {
-        let checking =
-            check_periodically(Rc::clone(shard), comparer.clone(), checked_revision, interval);
-        runtime::spawn_local(checking).detach();
+        runtime::spawn_local(check_periodically(
+            Rc::clone(shard),
+            comparer.clone(),
+            checked_revision,
+            interval,
+        ))
+        .detach();
     }
 }
 
-/// While this member leads, compares the members' hashes in each `interval`, at the newest or the last compacted revision.
+/// While this member leads, compares the members' hashes in each `interval`, at the newest or the last compacted revision. A
+/// member that differs replaces its data, or gets the alarm CORRUPT.
 async fn check_periodically(
     shard: Rc<ServerShard>,
     comparer: Comparer,
@@ -69,6 +74,7 @@ async fn check_periodically(
         };
         // Skip a revision that was compared already, since its data cannot change, and a store that was never compacted.
         if revision > last_compared && compare_and_act(&shard, &comparer, &view, revision).await {
+            // All members have sent their hash. Otherwise the next check may repeat this revision.
             last_compared = revision;
         }
     }

@@ -22,7 +22,7 @@ const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tasks that accept connections. Dropping this stops them.
 pub struct Accepting {
-    ports: Rc<[Port]>,
+    shard_channels: Rc<[Port]>,
     shared: Arc<MemberShared>,
     /// The clients' listeners, until the member is ready.
     client_listeners: Vec<Listening>,
@@ -32,26 +32,31 @@ pub struct Accepting {
 }
 
 impl Accepting {
-    /// Passes the listeners for metrics and health probes to the extra shard that serves only them. The connections of clients
-    /// wait in the backlog until `admit_clients`.
+    /// Passes the `metrics_listeners` to the probe shard, which serves only them, and exists if there are any. The connections of
+    /// clients wait in the backlog until `admit_clients`. If that takes long, a task serves the web console at their addresses,
+    /// to show why.
     pub fn start(
         client_listeners: Vec<Listening>,
         metrics_listeners: Vec<Listening>,
-        ports: &Rc<[Port]>,
+        shard_channels: &Rc<[Port]>,
         shared: &Arc<MemberShared>,
     ) -> Self {
-        assert_eq!(ports.len(), shared.shards.count(), "invariant: every shard has a port");
+        assert_eq!(
+            shard_channels.len(),
+            shared.shards.count(),
+            "invariant: every shard has a port"
+        );
         if let Some(id) = shared.shards.probe_shard() {
             // The replay of the log has kept the timer of the log shard from running. Record that it runs, so that probes do
             // not take it for hung.
             shared.shards.progress.record_shard(LOG_SHARD, Instant::now());
-            ports[id].post(ToShard::Listeners(metrics_listeners));
+            shard_channels[id].post(ToShard::Listeners(metrics_listeners));
         }
         Self {
             accept_tasks: Vec::new(),
-            console_task: Some(spawn_console_task(&client_listeners, ports, shared)),
+            console_task: Some(spawn_console_task(&client_listeners, shard_channels, shared)),
             client_listeners,
-            ports: Rc::clone(ports),
+            shard_channels: Rc::clone(shard_channels),
             shared: Arc::clone(shared),
         }
     }
@@ -61,7 +66,7 @@ impl Accepting {
         let was_waiting = self.console_task.take().is_some();
         assert!(was_waiting, "invariant: clients are admitted once, and not after the stop");
         let listeners = std::mem::take(&mut self.client_listeners);
-        self.accept_tasks = spawn_accept_tasks(listeners, &self.ports, &self.shared);
+        self.accept_tasks = spawn_accept_tasks(listeners, &self.shard_channels, &self.shared);
     }
 
     /// Stops accepting clients: dropping the tasks cancels them.
@@ -71,17 +76,18 @@ impl Accepting {
     }
 }
 
-/// Spawns a task for each listener, which hands each accepted connection to a shard through that shard's channel in `ports`.
+/// Spawns a task for each listener, which hands each accepted connection to a shard through that shard's channel in
+/// `shard_channels`.
 fn spawn_accept_tasks(
     listeners: Vec<Listening>,
-    ports: &Rc<[Port]>,
+    shard_channels: &Rc<[Port]>,
     shared: &Arc<MemberShared>,
 ) -> Vec<Task<()>> {
     let accept_tasks = listeners.into_iter().map(|(bound, options)| {
-        let ports = Rc::clone(ports);
+        let shard_channels = Rc::clone(shard_channels);
         let shared = Arc::clone(shared);
         runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
-            let port = ports
+            let port = shard_channels
                 .get(shared.shards.placement.place())
                 .expect("invariant: every shard has a port");
             port.post(ToShard::Connection(accepted, options.clone()));
@@ -92,10 +98,10 @@ fn spawn_accept_tasks(
 
 /// Serves only the console and health probes at the clients' addresses, so that an operator sees why this member is not ready.
 /// That begins when a peer's data conflict with this member's, or after [`CONSOLE_DELAY`] if the console is enabled.
-/// The caller drops the task when the member is ready. `ports` are the mailboxes of the shards, which get the connections.
+/// The caller drops the task when the member is ready. The shards get the connections.
 fn spawn_console_task(
     listeners: &[Listening],
-    ports: &Rc<[Port]>,
+    shard_channels: &Rc<[Port]>,
     shared: &Arc<MemberShared>,
 ) -> Task<()> {
     let duplicate_for_console = |(bound, options): &Listening| {
@@ -105,7 +111,7 @@ fn spawn_console_task(
         ))
     };
     let listeners = listeners.iter().filter_map(duplicate_for_console).collect();
-    let ports = Rc::clone(ports);
+    let shard_channels = Rc::clone(shard_channels);
     let shared = Arc::clone(shared);
     runtime::spawn_local(async move {
         let console_at = Instant::now() + CONSOLE_DELAY;
@@ -113,7 +119,7 @@ fn spawn_console_task(
         while shared.metrics.conflicts.get().is_empty() && !is_console_due() {
             runtime::sleep(CONFLICT_CHECK_INTERVAL).await;
         }
-        let _accept_tasks = spawn_accept_tasks(listeners, &ports, &shared);
+        let _accept_tasks = spawn_accept_tasks(listeners, &shard_channels, &shared);
         // Keep those tasks until this one is dropped.
         pending().await
     })

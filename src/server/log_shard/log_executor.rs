@@ -73,7 +73,8 @@ impl LogExecutor {
         let inbox = Rc::new(Inbox::new(Prefetcher::new(&shared.shards.cpus)));
         let local_shard =
             new_shard(LOG_SHARD, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
-        self.start_proposing(&local_shard);
+        // Auto-compaction, and the announcement of this member's name and URLs. Their proposals wait in `inbox` for the loop.
+        self.spawn_proposing_tasks(&local_shard);
         let frontend = Frontend::start(
             Rc::clone(&local_shard),
             options::connection_options(&self.prepared.config, &shared.memory),
@@ -82,11 +83,13 @@ impl LogExecutor {
 
         let OpenedData { mut driver, disk } = self.open_data(archive).await?;
         migration::begin(&local_shard, &driver.publish(), &self.prepared.config.state_dir())?;
+        // The roster has the id of each member's data directory, by which handshakes detect a peer that has lost its data.
         let roster = self.open_roster(&driver)?;
         root_password::begin(&local_shard, driver.published(), &self.prepared.config)?;
         self.warn_of_changed_flags(&driver);
         report(LogShardReport::Opened);
 
+        // A separate file records where the raft log ends, so that the next start can detect a truncated log.
         let log_end = driver.writer().log().durable_end();
         let log_end_recorder =
             EndRecorder::start(&self.prepared.config.state_dir(), log_end, &shared.shards.cpus);
@@ -95,6 +98,7 @@ impl LogExecutor {
         let (transport, peer_accept_tasks) = self.connect_peers(peer_service, &frontend, &driver);
         let comparer = self.comparer(&transport, hasher);
         self.start_checks(&local_shard, &comparer, &inbox);
+        // The initial corruption check is skipped at a first start, which has no data to compare.
         let has_passed_initial_check = Cell::new(
             !self.prepared.config.initial_corrupt_check || self.prepared.claim.is_first_start,
         );
@@ -205,7 +209,7 @@ impl LogExecutor {
     }
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
-    fn start_proposing(&self, local_shard: &Rc<ServerShard>) {
+    fn spawn_proposing_tasks(&self, local_shard: &Rc<ServerShard>) {
         local_shard.spawn(auto_compaction::run(
             Rc::clone(local_shard),
             self.prepared.config.auto_compaction,
@@ -313,7 +317,8 @@ impl LogExecutor {
     /// The settings of the member's loop, from the flags and from what this start has found.
     fn member_settings(&self) -> MemberSettings {
         let config = &self.prepared.config;
-        // In a new cluster no member can go back to an older release, so the cluster version is raised at once.
+        // Before it raises the cluster version, the leader waits as long as before a change of the members. In a new cluster no
+        // member can go back to an older release, so it does not wait.
         let upgrade_after = match self.prepared.claim.begins_cluster() {
             true => Duration::ZERO,
             false => limits::HEALTH_INTERVAL,
@@ -344,6 +349,7 @@ impl LogExecutor {
                 disarms: config.auto_disarm,
             },
             upgrade_after,
+            // Each start draws its id at random, so the id also serves as the member's seed.
             random: self.raft_options.start_id,
             slow_request: config.monitoring.slow_request,
             bounds: WorkBounds { heap_bytes, ..WorkBounds::default() },
@@ -386,7 +392,8 @@ fn connect_shards(
     ports.into()
 }
 
-/// Lowers the priority of the executor's thread for blocking work, so that it does not delay the shards.
+/// Lowers the priority of the executor's thread for blocking work, and lets it run on any of `cpus` instead of only the
+/// executor's, so that it does not delay the shards.
 async fn lower_blocking_thread_priority(cpus: Vec<usize>) {
     if let Err(error) = runtime::spawn_blocking(move || runtime::make_background(&cpus)).await {
         tracing::info!(%error, "blocking work runs at the shards' own priority");

@@ -59,39 +59,41 @@ async fn run_clock(inbox: Rc<Inbox>, interval: Duration) {
 }
 
 /// Once in each heartbeat interval, updates the metrics, and records for systemd's watchdog since when a log write is pending.
-struct Heartbeat {
+struct TickMetrics {
     interval: Duration,
-    last_beat_at: Instant,
+    last_tick_at: Instant,
     /// When the counters of peer traffic were last copied to the metrics.
-    traffic_copied_at: Instant,
+    peer_metrics_updated_at: Instant,
 }
 
-impl Heartbeat {
+impl TickMetrics {
+    /// Creates the state of the updates of metrics that follow each raft tick. `interval` is the time between two ticks.
     fn new(interval: Duration) -> Self {
-        Self { interval, last_beat_at: Instant::now(), traffic_copied_at: Instant::now() }
+        Self { interval, last_tick_at: Instant::now(), peer_metrics_updated_at: Instant::now() }
     }
 
     /// Runs at each raft tick. Updates the metrics, the durable end of each log segment for the scrubber, and the age of a
     /// pending log write for systemd's watchdog.
-    fn beat(&mut self, member: &Member<ServerWorld>) {
+    fn update(&mut self, member: &Member<ServerWorld>) {
         let now = Instant::now();
         let world = member.world();
-        let since_last_beat = now.duration_since(self.last_beat_at);
-        self.last_beat_at = now;
+        let since_last_tick = now.duration_since(self.last_tick_at);
+        self.last_tick_at = now;
         let driver = member.driver();
         let shared = &world.shared;
         // A leader's heartbeat counts as late if more than two intervals have passed since the last one.
-        if since_last_beat > 2 * self.interval && driver.node().leads() && !driver.node().is_alone()
+        if since_last_tick > 2 * self.interval && driver.node().leads() && !driver.node().is_alone()
         {
             shared.metrics.server.heartbeats_late.fetch_add(1, Ordering::Relaxed);
         }
         world.inbox.durable_segment_ends.replace(driver.writer().log().durable_parts());
+        // How often this member has transferred leadership because of its disk.
         shared.metrics.disk.transfers.store(driver.disks().transfers(), Ordering::Relaxed);
         let write_age = self.interval * driver.disks().write_ticks();
         let write_started_at = if write_age.is_zero() { None } else { now.checked_sub(write_age) };
         shared.shards.progress.record_write(write_started_at);
-        if now.duration_since(self.traffic_copied_at) >= limits::PEER_COUNT_INTERVAL {
-            self.traffic_copied_at = now;
+        if now.duration_since(self.peer_metrics_updated_at) >= limits::PEER_COUNT_INTERVAL {
+            self.peer_metrics_updated_at = now;
             let members = driver.published().members().iter();
             let traffic = members.filter_map(|it| world.transport.traffic(MemberId(it.id)));
             shared.metrics.peers.store(Arc::new(traffic.collect()));
@@ -119,7 +121,7 @@ async fn run(
     let inbox = Rc::clone(&member.world().inbox);
     runtime::spawn_local(run_clock(Rc::clone(&inbox), tick_interval)).detach();
     let mut deadline = None;
-    let mut heartbeat = Heartbeat::new(tick_interval);
+    let mut tick_metrics = TickMetrics::new(tick_interval);
     let mut events = VecDeque::new();
     let mut clients = Clients::Waiting;
     inbox.wake();
@@ -135,7 +137,7 @@ async fn run(
         let has_ticked = inbox.has_ticked.take();
         if has_ticked {
             member.tick();
-            heartbeat.beat(&member);
+            tick_metrics.update(&member);
         }
         let next_pass = member.pass()?;
         log_end_recorder.update(member.driver().writer().log().durable_end(), has_ticked);

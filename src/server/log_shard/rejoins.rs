@@ -23,7 +23,7 @@ use crate::shard::ServerShard;
 pub struct Rejoins {
     shard: Rc<ServerShard>,
     roster: Rc<Roster>,
-    /// Whether this member has `--auto-rejoin`. Without it, it only records a member's first disk.
+    /// Whether this member has `--auto-rejoin`. Otherwise it only records the id of a member's first data directory.
     may_replace_members: bool,
     pub transport: OnceCell<Weak<PeerTransport>>,
     /// Below `Feature::Histories`: the learners for the members that this leader has removed, by their peer URLs.
@@ -33,9 +33,9 @@ pub struct Rejoins {
 }
 
 impl Rejoins {
-    /// Creates the service for processes that ask to come back with an empty disk. `may_replace_members` is this member's
-    /// `--auto-rejoin`: as the leader it may then replace their former member. Without it, it only records the disk of a member
-    /// that had none.
+    /// Creates the leader's service for processes that ask to take a member's place with an empty data directory. `roster` has
+    /// the random id of each member's data directory. If it has one for that member, the member has lost its data, and is
+    /// replaced only with `may_replace_members` (`--auto-rejoin`).
     pub fn new(shard: &Rc<ServerShard>, roster: &Rc<Roster>, may_replace_members: bool) -> Self {
         Self {
             shard: Rc::clone(shard),
@@ -61,6 +61,7 @@ impl Rejoins {
         };
         match self.decide(&request)? {
             RejoinChange::Nothing => {}
+            // The member has never had a data directory, so it has lost nothing. The cluster only records the id of this one.
             RejoinChange::Record(disk) => self.propose(&Command::Identify(disk)).await?,
             RejoinChange::Replace(add) => {
                 warn_of_replacement(add.replaces);
@@ -80,7 +81,8 @@ impl Rejoins {
         Ok(member_list::encode_response(self.shard.state().identity.cluster, members))
     }
 
-    /// Chooses the change of the members for `request`, from this member's current state. Fails unless this member leads.
+    /// Chooses the change of the members for the `request` of a process that wants to take a member's place with an empty data
+    /// directory. Fails unless this member leads. In errors, "it" is this member.
     fn decide(&self, request: &RejoinRequest) -> Result<RejoinChange, String> {
         let published = self.shard.published();
         let own_id = self.shard.state().identity.member;
@@ -93,7 +95,7 @@ impl Rejoins {
             leads: published.leader == Some(own_id),
             rejoins: self.may_replace_members,
             members,
-            // Tells for which members a disk is known already.
+            // The ids of the members' data directories, which show whether a member has had one before.
             card: &self.roster.card(),
             connected: &connected,
             unix_seconds: self.shard.unix_seconds(),

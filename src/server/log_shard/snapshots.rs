@@ -171,9 +171,11 @@ impl SnapshotSender {
             if let Err(error) = &sent {
                 tracing::warn!(%to, index, "the snapshot was not installed: {error}");
             }
-            let index = Index(index);
-            let is_installed = sent.is_ok();
-            self.inbox.push_peer(PeerEvent::SnapshotSent { to, index, is_installed });
+            self.inbox.push_peer(PeerEvent::SnapshotSent {
+                to,
+                index: Index(index),
+                is_installed: sent.is_ok(),
+            });
         })
         .detach();
     }
@@ -190,7 +192,7 @@ impl SnapshotSender {
         let file_number = random::unpredictable().map_err(|error| error.to_string())?;
         let export = SnapshotExport::for_version(disk, &view, version, file_number).await;
         if let Err(EngineError::Damaged(damage)) = &export {
-            // This member's files are damaged, so the process restarts to repair them.
+            // As after any failed read of the store, the process restarts at once to repair its files.
             restarter.restart_after_failed_read(damage);
         }
         let mut export = Some(export.map_err(|error| error.to_string())?);
@@ -209,6 +211,7 @@ impl SnapshotSender {
                 let time_at_min_rate =
                     Duration::from_secs_f64(sent_bytes as f64 / BYTES_PER_SECOND_MIN);
                 let pause_max = time_at_min_rate.saturating_sub(started_at.elapsed());
+                // There is no pause if the raft log has not grown, or if its entries in memory (`window_bytes`) pile up.
                 let LogSize { last_index, window_bytes } = inbox.log_size.get();
                 runtime::sleep(
                     pace.pause(took, sent_fraction, last_index, window_bytes).min(pause_max),
@@ -225,6 +228,8 @@ impl SnapshotSender {
             export = Some(source);
             sent_bytes += chunk.iter().flatten().map(|it| it.len()).sum::<usize>();
             chunk.map_err(|damage| {
+                // Only this transfer has met the damage, so the member serves on. The scrubber stops it for the repair once the
+                // cluster can do without it.
                 restarter.record_damage(RepairCause::Damaged, &damage.to_string());
                 damage.to_string()
             })

@@ -87,9 +87,10 @@ struct RecordedSummary {
 }
 
 impl LastPublished {
+    /// Summarizes `published`, so that a comparison with the next summary shows what has changed.
     fn of(published: &Published, shared: &MemberShared) -> Self {
         let view = &published.view;
-        // The id of the raft log, the members' disks, and the random mark with which each leader has begun its term.
+        // The random ids of the raft log and of the members' data directories (disks), and of each leader's term (marks).
         let recorded = view.members().recorded();
         Self {
             recorded: RecordedSummary {
@@ -97,6 +98,7 @@ impl LastPublished {
                 disks: recorded.disks.len(),
                 newest_mark: recorded.marks.last().copied(),
             },
+            // Unlike `newest_mark`, this includes entries that are not applied yet.
             logged_mark: published.unapplied_marks.last().or(recorded.marks.last()).copied(),
             sheds_clients: published.sheds_clients,
             leader: published.leader,
@@ -156,10 +158,11 @@ impl World for ServerWorld {
         }
     }
 
-    /// Whether the store's pages do not fit into memory, so that the member must prefetch them. Read-ahead is off meanwhile.
+    /// Whether memory is so short that applying writes often reads the disk, so that the member should prefetch their pages. Also
+    /// turns the kernel's read-ahead off during any memory pressure, even one that does not slow writes.
     fn is_under_memory_pressure(&self, view: &View) -> bool {
         let prefetcher = &self.inbox.prefetcher;
-        // This samples page faults and disk reads, and is true when memory pressure begins or ends.
+        // This samples page faults and disk reads, and counts writes by the revision. It is true when pressure begins or ends.
         if prefetcher.sample_pressure(Instant::now(), view.revision()) {
             let is_on = prefetcher.is_under_pressure();
             tracing::debug!(is_on, "prefetching has changed");
@@ -191,10 +194,11 @@ impl World for ServerWorld {
             }
             log_leader(&published, shared.identity.member);
         }
+        // The store has recorded a random id: of the raft log, of a member's data directory, or of a leader's term (a mark).
         if current.recorded != previous.recorded {
             self.roster.adopt_ids(view.members().recorded());
         }
-        // Peers compare the ids of log and disks, and the marks of terms, with their own. This member's card has them.
+        // Send these ids (the card) to the peers again, with the marks of unapplied entries. They detect diverged logs by them.
         if current.recorded != previous.recorded || current.logged_mark != previous.logged_mark {
             self.transport.show_card();
         }
@@ -238,6 +242,7 @@ impl World for ServerWorld {
         }
     }
 
+    /// Whether a watcher on any shard may still need events with a revision lower than `revision`.
     fn has_watchers_before(&self, revision: Revision) -> bool {
         !self.shared.shards.watching.iter().all(|watching| watching.is_past(revision))
     }
@@ -284,6 +289,7 @@ impl World for ServerWorld {
         self.transport.connection(member)
     }
 
+    /// Whether `member` has closed its connection, and has neither accepted nor made one since.
     fn is_gone(&self, member: MemberId) -> bool {
         self.transport.is_gone(member)
     }
@@ -292,6 +298,7 @@ impl World for ServerWorld {
         self.transport.report_condition(condition);
     }
 
+    /// The random id of the data directory of `member`, if it is known.
     fn disk_of(&self, member: MemberId) -> Option<DiskId> {
         self.roster.disk_of(member)
     }
@@ -309,6 +316,7 @@ impl World for ServerWorld {
         }
     }
 
+    /// From now on, keeps connections only with peers that support the cluster version `version`.
     fn require_version(&self, version: Version) {
         self.transport.require_version(version);
     }
@@ -346,6 +354,7 @@ impl ServerWorld {
         }
         let details = || {
             let batch = applied.first_entry().and_then(|entry| Batch::decode(entry.clone()).ok());
+            // The durations of a write's stages are not known here, so the details have `None` for them.
             let first_command = batch.as_ref().and_then(|batch| batch.commands().first());
             first_command
                 .map_or_else(SlowCallDetails::default, |it| SlowCallDetails::of_command(it, None))

@@ -56,6 +56,7 @@ pub fn start_shard(shard: &Rc<ServerShard>) {
 
 /// Builds the state of the API's services for the shard with this number: its own watchers and logins, and shared settings.
 fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
+    // Watch responses above this size can be sent in fragments.
     let mut hub = WatchHub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
     // Encoded watch events count towards the member's memory budget.
     hub.count_in(Arc::clone(&shared.memory));
@@ -67,13 +68,16 @@ fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
         origins: shared.access.origins.clone(),
         migration: Arc::clone(&shared.migration),
         authenticator: shared.access.authenticator(),
+        // Samples requests, so that the web console can show the busiest key prefixes and clients.
         sampler: shared.console.busiest.as_ref().map(|busiest| busiest.sampler(shard_id)),
         slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.monitors.slow))),
         large_responses: Cell::new(0),
         watchers: RefCell::new(hub),
         v2_watchers: RefCell::default(),
         v2_logins: v2::logins::Logins::with_cost(urd_config::auth::BCRYPT_COST_DEFAULT),
+        // The counters for the statistics pages of the v2 API.
         v2_tally: Arc::clone(&shared.monitors.v2_tally),
+        // The queue in which large reads take turns.
         turns: Turns::new(Arc::clone(&shared.memory)),
     }
 }

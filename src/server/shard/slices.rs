@@ -86,10 +86,12 @@ struct Pace {
 }
 
 impl Pace {
+    /// Begins with the shortest pause between the slices of a large read.
     fn new(now: Instant) -> Self {
         Self {
             pause: PAUSE_MIN,
             adapted_at: now,
+            // The first `adapt` subtracts this and saturates at zero, so earlier waits for the CPU do not count.
             total_cpu_wait: Duration::MAX,
             committed: Index(0),
         }

@@ -32,7 +32,7 @@ impl ShardTable {
         }
     }
 
-    /// The number of shards, including the probe shard.
+    /// The number of shards, including the extra one for metrics and health probes. `watching` has an element for each.
     pub fn count(&self) -> usize {
         self.watching.len()
     }

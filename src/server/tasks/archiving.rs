@@ -117,6 +117,7 @@ impl ApplyObserver for ArchiveFeed {
         self.0.push(index, term, revision, proposal, batch);
     }
 
+    /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive. `None` if it need keep none.
     fn needed(&self) -> Option<Index> {
         self.0.needed()
     }

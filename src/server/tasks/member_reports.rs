@@ -77,7 +77,8 @@ pub fn own_report(shared: &MemberShared) -> MemberReport {
     }
 }
 
-/// The part of a status report about background work: scrubs, repairs, the archive and a migration.
+/// The part of a status report about background work: scrubs, repairs, the archive and a migration. `scrubbed`, `repaired` and
+/// `caught_up` are the Unix times, in seconds, at which that last happened, or 0.
 fn upkeep_report(shared: &MemberShared) -> UpkeepReport {
     let scrubs = shared.metrics.scrubs.get();
     let archive = &shared.metrics.archive;
