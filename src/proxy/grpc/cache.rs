@@ -43,6 +43,14 @@ impl KeyRange {
         }
     }
 
+    /// Copies the keys. Decoded keys are slices of their request, and would keep all of it in memory.
+    fn deep_copy(&self) -> KeyRange {
+        KeyRange {
+            begin: Bytes::copy_from_slice(&self.begin),
+            end: Bytes::copy_from_slice(&self.end),
+        }
+    }
+
     fn overlaps(&self, other: &KeyRange) -> bool {
         self.contains(&other.begin) || other.contains(&self.begin)
     }
@@ -160,7 +168,7 @@ impl Cache {
             changed.iter().for_each(|key| self.remove(key));
             // Remember the write, so that a read which is under way does not cache stale data.
             self.write_count += 1;
-            self.recent_writes.push_back(key_range);
+            self.recent_writes.push_back(key_range.deep_copy());
             if self.recent_writes.len() > WRITES_MAX {
                 self.recent_writes.pop_front();
             }
@@ -271,5 +279,18 @@ mod tests {
         }
         cache.invalidate(Method::LeaseRevoke, &Bytes::new());
         assert_eq!(cache.cached_bytes, 0);
+    }
+
+    #[test]
+    fn a_remembered_write_does_not_keep_its_request() {
+        let delete = DeleteRangeRequest { key: "a".into(), range_end: "z".into(), prev_kv: false };
+        let mut cache = Cache::default();
+        for (method, request) in
+            [(Method::Put, put("key")), (Method::DeleteRange, delete.encode_to_vec().into())]
+        {
+            cache.invalidate(method, &request);
+            assert!(request.is_unique(), "{method:?}");
+        }
+        assert_eq!(cache.recent_writes[1], KeyRange { begin: "a".into(), end: "z".into() });
     }
 }
