@@ -180,9 +180,9 @@ impl Listener {
                 Ok(accepted) => return Ok(accepted),
                 Err(error) => error,
             };
-            match error.raw_os_error().map(Errno::from_raw_os_error) {
-                Some(errno) if RETRIED_ACCEPT_ERRORS.contains(&errno) => {}
-                Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM) => {
+            match AcceptRetry::after(&error) {
+                AcceptRetry::AtOnce => {}
+                AcceptRetry::AfterPause => {
                     if !has_warned {
                         has_warned = true;
                         tracing::warn!(
@@ -192,8 +192,50 @@ impl Listener {
                     }
                     runtime::sleep(ACCEPT_PAUSE).await;
                 }
-                _ => return Err(error),
+                AcceptRetry::Never => return Err(error),
             }
         }
+    }
+}
+
+/// When [`Listener::accept`] repeats a failed `accept(2)`.
+#[derive(Debug, PartialEq, Eq)]
+enum AcceptRetry {
+    AtOnce,
+    AfterPause,
+    Never,
+}
+
+impl AcceptRetry {
+    /// An error of one connection is retried at once, and a lack of descriptors or memory after a pause.
+    fn after(error: &io::Error) -> Self {
+        match Errno::from_io_error(error) {
+            Some(errno) if RETRIED_ACCEPT_ERRORS.contains(&errno) => Self::AtOnce,
+            Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM) => Self::AfterPause,
+            _ => Self::Never,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AcceptRetry::{AfterPause, AtOnce, Never};
+    use super::*;
+
+    #[test]
+    fn only_errors_of_the_listening_socket_end_accept() {
+        let cases: [(&[Errno], AcceptRetry); 5] = [
+            (&[Errno::CONNABORTED, Errno::INTR, Errno::PERM], AtOnce),
+            (&[Errno::PROTO, Errno::NOPROTOOPT, Errno::OPNOTSUPP, Errno::NONET], AtOnce),
+            (&[Errno::NETDOWN, Errno::NETUNREACH, Errno::HOSTDOWN, Errno::HOSTUNREACH], AtOnce),
+            (&[Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM], AfterPause),
+            (&[Errno::BADF, Errno::INVAL, Errno::NOTSOCK], Never),
+        ];
+        for (errnos, expected) in cases {
+            for &errno in errnos {
+                assert_eq!(AcceptRetry::after(&errno.into()), expected, "{errno}");
+            }
+        }
+        assert_eq!(AcceptRetry::after(&io::Error::other("no errno")), Never);
     }
 }
