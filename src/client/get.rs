@@ -11,14 +11,14 @@ use tonic::Status;
 use super::connect::Connector;
 use super::failover::{Timeout, run_until};
 use super::http1::{HttpCause, HttpRequest, HttpSession};
-use super::link::{Endpoints, Target};
+use super::link::{Endpoints, RESPONSE_BYTES_MAX, Target};
 use super::{CALL_TIMEOUT, Client};
 
 impl Client {
-    /// Fetches the page at `path`.
+    /// Sends an HTTP GET for `path` to the cluster's current endpoint, and returns the response's body.
     ///
     /// # Errors
-    /// `Unavailable` if no endpoint can be used, or if the page does not arrive in time.
+    /// `Unavailable` if no endpoint can be used, or if no successful response arrives in time.
     pub async fn get(&self, path: &'static str) -> Result<Bytes, Status> {
         self.run_cancellable(async move |endpoints| endpoints.get(path).await).await
     }
@@ -50,10 +50,11 @@ impl Endpoints {
     }
 }
 
-/// Fetches the page at `path` without a timeout: the caller must limit the time.
+/// Sends an HTTP GET for `path` on a new connection, and returns the response's body. The caller must limit the time.
 async fn fetch(connector: Connector, path: &str) -> Result<Bytes, HttpCause> {
     let request = HttpRequest::new("GET", path).encode(connector.authority())?;
-    let answer = HttpSession::new(connector.connect().await?).send(&request, usize::MAX).await?;
+    let answer =
+        HttpSession::new(connector.connect().await?).send(&request, RESPONSE_BYTES_MAX).await?;
     match StatusCode::from_u16(answer.status)? {
         status if status.is_success() => Ok(answer.body.into()),
         status => Err(status.to_string().into()),

@@ -99,7 +99,7 @@ impl Client {
     /// # Errors
     /// A file cannot be used, or the thread cannot be started.
     pub fn start(source: &SourceCluster) -> Result<Client, StartError> {
-        Client::start_with(source, ClientRole::Caller, Timing::default())
+        Client::start_with(source, ClientRole::MakesOwnCalls, Timing::default())
     }
 
     /// Starts a client with the timeouts of `timing`, in place of those of [`Client::start`].
@@ -107,13 +107,13 @@ impl Client {
         source: &SourceCluster,
         timing: Timing,
     ) -> Result<Client, StartError> {
-        Client::start_with(source, ClientRole::Caller, timing)
+        Client::start_with(source, ClientRole::MakesOwnCalls, timing)
     }
 
     /// Starts a client that forwards the calls of other clients ([`Client::pass`]). All streams share one connection, because
     /// there may be thousands.
     pub fn start_passing(source: &SourceCluster) -> Result<Client, StartError> {
-        Client::start_with(source, ClientRole::Proxy, Timing::default())
+        Client::start_with(source, ClientRole::ForwardsCalls, Timing::default())
     }
 
     /// Starts the client's thread, which runs tokio and owns the connections.

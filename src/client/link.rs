@@ -42,7 +42,7 @@ pub const UNREACHABLE: &str = "etcd cannot be reached: ";
 /// Pause before the client tries again after a failure, such as when no endpoint was usable.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 /// Responses of any size are accepted.
-const RESPONSE_BYTES_MAX: usize = usize::MAX;
+pub(super) const RESPONSE_BYTES_MAX: usize = usize::MAX;
 const UNTRUSTED_CA_REASON: &str = "its certificate is from a CA that is not trusted";
 const NO_RESPONSE: &str = "no response in time";
 /// End of the status text with which a learner refuses a request. Its code and its beginning differ between versions of etcd.
@@ -91,9 +91,9 @@ pub(super) struct Target {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClientRole {
     /// The client makes its own calls. Each long stream has a separate connection.
-    Caller,
+    MakesOwnCalls,
     /// The client forwards the calls of other clients. All streams share one connection.
-    Proxy,
+    ForwardsCalls,
 }
 
 pub(super) struct ServerPolicy {
@@ -149,10 +149,10 @@ impl ServerPolicy {
         let endpoint = target.connector.endpoint(self.timing).map_err(unusable_endpoint)?;
         // A proxy's streams share one connection, whose window must be so large that an unread stream blocks no other.
         let endpoint = match self.role {
-            ClientRole::Proxy => endpoint
+            ClientRole::ForwardsCalls => endpoint
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES),
-            ClientRole::Caller => endpoint.http2_adaptive_window(true),
+            ClientRole::MakesOwnCalls => endpoint.http2_adaptive_window(true),
         };
         let channel = target.connector.clone().channel(endpoint).await;
         let channel = channel
@@ -214,7 +214,7 @@ impl ServerPolicy {
 
     /// Whether to skip learners, which serve few kinds of requests. Only a proxy with a single endpoint uses a learner.
     fn skips_learners(&self) -> bool {
-        self.role == ClientRole::Caller || self.targets.borrow().len() > 1
+        self.role == ClientRole::MakesOwnCalls || self.targets.borrow().len() > 1
     }
 
     /// Whether a learner has refused a request that another endpoint may serve.
@@ -275,7 +275,7 @@ impl Policy for ServerPolicy {
     async fn accept(
         &self,
         link: &mut TargetLink,
-        _: &[(Arc<Target>, String)],
+        _failed_endpoints: &[(Arc<Target>, String)],
     ) -> Result<(), Status> {
         tracing::info!(endpoint = %link.target.url, "connected to etcd");
         Ok(())

@@ -28,12 +28,12 @@ const YIELD_PAUSE: Duration = Duration::from_micros(1);
 pub struct Connections {
     options: Options,
     statistics: Statistics,
-    controls: RefCell<Slab<Rc<Control>>>,
+    open_connections: RefCell<Slab<Rc<Control>>>,
     deadlines: Deadlines<Expiry>,
     spare_send_buffers: RefCell<Vec<Vec<u8>>>,
     /// Connections that have used up the bytes or requests of one poll, and are woken after the executor has checked for I/O.
-    yielded: RefCell<Vec<Rc<Control>>>,
-    held_acks: Rc<HeldAcks>,
+    paused_at_poll_limit: RefCell<Vec<Rc<Control>>>,
+    delayed_ping_acks: Rc<HeldAcks>,
     slow_calls: RefCell<Option<Rc<SlowCalls>>>,
     handshakes: Rc<Handshakes>,
     created_at: Instant,
@@ -74,11 +74,11 @@ impl Connections {
         let connections = Rc::new(Self {
             options,
             statistics: Statistics::default(),
-            controls: RefCell::new(Slab::new()),
+            open_connections: RefCell::new(Slab::new()),
             deadlines: Deadlines::new(),
             spare_send_buffers: RefCell::new(Vec::new()),
-            yielded: RefCell::default(),
-            held_acks: Rc::default(),
+            paused_at_poll_limit: RefCell::default(),
+            delayed_ping_acks: Rc::default(),
             slow_calls: RefCell::default(),
             handshakes: Rc::default(),
             created_at: Instant::now(),
@@ -116,7 +116,7 @@ impl Connections {
     /// are closed at once.
     pub fn drain(&self) {
         self.intake.set(Intake::Draining);
-        for (_, control) in self.controls.borrow().iter() {
+        for (_, control) in self.open_connections.borrow().iter() {
             control.must_drain.set(true);
             control.wake();
         }
@@ -133,12 +133,12 @@ impl Connections {
         }
         self.intake.set(if sheds { Intake::Shedding } else { Intake::Open });
         // Each connection's task checks for shedding when it is polled.
-        self.controls.borrow().iter().for_each(|(_, control)| control.wake());
+        self.open_connections.borrow().iter().for_each(|(_, control)| control.wake());
     }
 
     /// The number of open connections.
     pub fn count(&self) -> usize {
-        self.controls.borrow().len()
+        self.open_connections.borrow().len()
     }
 
     /// Waits until no connection is open. Only one task may wait at a time.
@@ -154,8 +154,8 @@ impl Connections {
 
     /// The shard's connections that delay their ACK of an HTTP/2 PING, so that gRPC clients do not ping after each small
     /// response.
-    pub(super) fn held_acks(&self) -> &Rc<HeldAcks> {
-        &self.held_acks
+    pub(super) fn delayed_ping_acks(&self) -> &Rc<HeldAcks> {
+        &self.delayed_ping_acks
     }
 
     pub(super) fn handshakes(&self) -> &Rc<Handshakes> {
@@ -179,7 +179,7 @@ impl Connections {
             self.clock_wakeup.set();
         }
         let control = Rc::new(Control::new(self.tick.get()));
-        let key = self.controls.borrow_mut().insert(Rc::clone(&control));
+        let key = self.open_connections.borrow_mut().insert(Rc::clone(&control));
         increase(&self.statistics.accepted, 1);
         OpenConnection {
             connections: Rc::clone(self),
@@ -243,14 +243,14 @@ impl Connections {
         if control.has_yielded.replace(true) {
             return;
         }
-        let is_first_to_yield = self.yielded.borrow().is_empty();
-        self.yielded.borrow_mut().push(Rc::clone(control));
+        let is_first_to_yield = self.paused_at_poll_limit.borrow().is_empty();
+        self.paused_at_poll_limit.borrow_mut().push(Rc::clone(control));
         // One timer task wakes all connections that yield before it fires.
         if is_first_to_yield {
             let connections = Rc::clone(self);
             runtime::spawn_local(async move {
                 Timer::new(YIELD_PAUSE).await;
-                for control in connections.yielded.take() {
+                for control in connections.paused_at_poll_limit.take() {
                     control.has_yielded.set(false);
                     control.wake();
                 }
@@ -264,7 +264,7 @@ impl Connections {
         let tick = self.tick_at(now);
         // Connection timeouts are counted in ticks, so check them only when a new tick has begun.
         if tick != self.tick.replace(tick) {
-            for (_, control) in self.controls.borrow().iter() {
+            for (_, control) in self.open_connections.borrow().iter() {
                 control.ping_if_silent(&self.options, tick);
                 if control.close_if_timed_out(&self.options, tick) {
                     increase(&self.statistics.timeouts, 1);
@@ -319,7 +319,7 @@ pub(super) struct OpenConnection {
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        self.connections.controls.borrow_mut().remove(self.key);
+        self.connections.open_connections.borrow_mut().remove(self.key);
         self.connections.connection_closed.set();
     }
 }

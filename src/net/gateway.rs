@@ -205,6 +205,7 @@ impl Layer for CallMeter {
     /// Counts a gateway call's messages in the statistics, and keeps its status code, which `drop` counts.
     fn observe(&mut self, step: CallStep<'_>) {
         match step {
+            // A report for the audit log and traces, such as the call's user. Nothing is sent to the client.
             CallStep::Event(_) => {}
             CallStep::Requested(message) => {
                 self.connections.statistics().count_request_message(self.method, message.len());

@@ -28,7 +28,7 @@ pub(super) struct HeldAcks {
 impl HeldAcks {
     /// Records that a connection delays its ACK of an HTTP/2 PING, which makes a gRPC client ping less often. Returns the ACK's
     /// age, counted from the first such call. The age decides whether the ACK waits, leaves with the next frame, or leaves alone.
-    pub(super) fn hold(self: &Rc<Self>, control: &Rc<Control>) -> AckAge {
+    pub(super) fn start_or_read_age(self: &Rc<Self>, control: &Rc<Control>) -> AckAge {
         let age = control.acks.age.get().unwrap_or(AckAge::New);
         control.acks.age.set(Some(age));
         // List the connection once. The list's first entry starts the task that ages them all.
@@ -49,6 +49,7 @@ impl HeldAcks {
             self.connections.borrow_mut().retain(|connection| {
                 let acks = &connection.acks;
                 match acks.age.get() {
+                    // A due acknowledgement leaves with the connection's next frame, so it needs no wake-up.
                     Some(AckAge::New) => acks.age.set(Some(AckAge::Due)),
                     Some(AckAge::Due | AckAge::Overdue) => {
                         acks.age.set(Some(AckAge::Overdue));

@@ -66,6 +66,7 @@ impl<S: Service> ServedConnection<S> {
             Body::Whole(bytes) => bytes,
             Body::Pieces(_) => Bytes::new(),
         });
+        // `scope` is the kind of listening address, such as for clients or for metrics. It decides which pages are served.
         let mut response = pin!(service.http(*scope, client, request));
         // With a plain `.await`, rustc would compile the service's handlers twice: for HTTP/1.1 and for HTTP/2.
         poll_fn(|context| poll_out_of_line(response.as_mut(), context)).await

@@ -71,7 +71,7 @@ impl ClientTransport {
     }
 
     /// Resets how many bytes the connection's task may read before it yields. Call it at the start of each poll of that task.
-    pub(super) fn begin_poll(&self) {
+    pub(super) fn reset_receive_budget(&self) {
         self.receive_bytes_left.set(RECEIVE_BYTES_PER_POLL);
         self.is_socket_empty.set(false);
     }
@@ -92,7 +92,7 @@ impl ClientTransport {
     ) -> Option<T> {
         poll_fn(|context| {
             self.control.register_waker(context);
-            self.begin_poll();
+            self.reset_receive_budget();
             if self.control.must_close.get() {
                 return Poll::Ready(None);
             }

@@ -125,7 +125,8 @@ impl TransportState {
     }
 
     /// Decides whether to accept a connection. Two members first exchange cards, which show whether they have the same raft log,
-    /// and know the same disk id for each member. The disk id of an accepted member is recorded durably.
+    /// and know the same disk id for each member. A member that loses its data gets a new disk id. The disk id of an accepted
+    /// member is recorded durably.
     async fn admit(
         &self,
         peers: &RemotePeers,
@@ -145,8 +146,8 @@ impl TransportState {
         let card =
             received_card.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
         let comparison = self.compare_card(hello.from, &card);
-        // Skip these checks for a member of another history. They might refuse it as removed: it would then stop, and its data
-        // would seem worthless.
+        // Check the membership only if the raft logs agree, as they do if just one of the two has a new disk. A member with
+        // another log must not be refused as removed: it would stop, and its data would seem worthless.
         if !has_card || matches!(comparison, Ok(()) | Err(CardMismatch::Disk { .. })) {
             self.check_hello(peers, hello)?;
         }
@@ -205,6 +206,7 @@ impl TransportState {
         }
         self.check_versions(hello.from, hello.supported_versions)
             .map_err(|text| (RefusalReason::Version, text))?;
+        // The addressee 0 means whichever member listens at this address.
         if hello.to != MemberId(0) && hello.to != own_id {
             let text = format!("this is member {own_id}, not {}", hello.to);
             // Keep etcd's wording: container entrypoint scripts delete the member's data when they find this text in its log. As

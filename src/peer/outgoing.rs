@@ -265,6 +265,9 @@ impl RemotePeer {
     }
 
     /// Sends and receives on a connection until it ends, or until the queue for a removed peer is empty.
+    ///
+    /// `Control` and `Bulk` connections each have a queue of raft messages. `Control` carries the heartbeats, so it alone shows
+    /// whether the peer is connected. A `Request` connection carries requests outside raft.
     async fn serve(
         &self,
         shared: &Rc<TransportState>,

@@ -75,6 +75,7 @@ impl TransportOptions {
             member,
             supported_versions: SUPPORTED_VERSIONS,
             leader_priority: PRIORITY_DEFAULT,
+            // Only a member that takes no part in raft sets this.
             skips_raft_connections: false,
             seed,
             ping_interval: PING_INTERVAL_MAX.min(election_timeout / 4),
@@ -82,6 +83,7 @@ impl TransportOptions {
             stall_max: limits::PEER_STALL_MAX,
             queue_messages_max: PEER_QUEUE_MESSAGES_MAX,
             queue_bytes_max: limits::PEER_QUEUE_BYTES_MAX,
+            // No TLS certificates.
             identity: None,
         }
     }
@@ -133,6 +135,8 @@ pub(super) struct TransportState {
 }
 
 impl TransportState {
+    /// The state that all connections with peers share. `records` has the ids of the raft log and of the members' disks, which
+    /// handshakes compare. `condition` is this member's health as it is reported to peers, and is not known yet.
     pub(super) fn new(
         options: TransportOptions,
         handler: Rc<dyn Handler>,

@@ -125,6 +125,7 @@ impl SnapshotReader {
                     Err(broken) => self.wait_for_sender(broken).await?,
                 },
             };
+            // `None`: the channel of new connections was closed, because another snapshot transfer has replaced this one.
             self.connection = new_connection
                 .ok_or_else(|| SnapshotError::Broken("another one has begun".to_owned()))?;
         }

@@ -40,7 +40,8 @@ pub struct PeerTransport {
 }
 
 impl PeerTransport {
-    /// Creates the transport without peers. [`PeerTransport::set_peers`] adds them.
+    /// Creates the transport without peers. [`PeerTransport::set_peers`] adds them. `records` has the ids of the raft log and of
+    /// the members' disks. Handshakes compare them, to refuse a peer that has another log or has lost its data.
     pub fn start(
         options: TransportOptions,
         handler: Rc<dyn Handler>,
@@ -189,7 +190,8 @@ impl PeerTransport {
         self.peers.get(peer).is_some_and(|peer| peer.liveness.outgoing_since.get().is_some())
     }
 
-    /// The state of the control connections with `peer`. `None` unless both are there.
+    /// The state of the incoming and the outgoing control connection with `peer`. `None` unless both are open. `condition` is the
+    /// health that the peer last reported, and `understands` its highest protocol version.
     pub fn connection(&self, peer: MemberId) -> Option<PeerConnection> {
         let peer = self.peers.get(peer)?;
         Some(PeerConnection {

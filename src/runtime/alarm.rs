@@ -26,7 +26,7 @@ pub(super) struct Alarm {
     /// When the timerfd expires; `None` if it is not armed. Dropping a timer does not re-arm it, which saves a system call.
     armed_for: Cell<Option<Instant>>,
     /// Whether a timer expires within [`SLEEP_MIN`], so that the timers are checked without waiting for the timerfd.
-    is_timer_near: Cell<bool>,
+    must_check_timers_now: Cell<bool>,
     /// Waker of the task that expires timers. Empty while that task yields to let tokio poll the sockets: a wake-up would end
     /// the yield too early.
     timer_task_waker: RefCell<WakerSlot>,
@@ -41,7 +41,7 @@ impl Alarm {
         Ok(Self {
             timerfd,
             armed_for: Cell::new(None),
-            is_timer_near: Cell::new(false),
+            must_check_timers_now: Cell::new(false),
             timer_task_waker: RefCell::default(),
         })
     }
@@ -54,7 +54,7 @@ impl Alarm {
         let time_left = at.saturating_duration_since(Instant::now());
         if time_left <= SLEEP_MIN {
             // The timerfd's interrupt would take about as long as this wait. Wake the task that expires timers at once instead.
-            self.is_timer_near.set(true);
+            self.must_check_timers_now.set(true);
             self.timer_task_waker.borrow_mut().wake();
             return;
         }
@@ -69,7 +69,7 @@ impl Alarm {
     /// Waits for the scheduled time, and until tokio has polled for new packets.
     pub(super) async fn wait(&self) {
         poll_fn(|context| self.poll_wait(context)).await;
-        if self.is_timer_near.take() {
+        if self.must_check_timers_now.take() {
             // A timer was due so soon that `schedule` has ended the wait directly, without arming the timerfd. So tokio may not
             // have polled the sockets. It does so during this yield.
             tokio::task::yield_now().await;
@@ -88,7 +88,7 @@ impl Alarm {
             self.armed_for.set(None);
             return Poll::Ready(());
         }
-        if self.is_timer_near.get() {
+        if self.must_check_timers_now.get() {
             return Poll::Ready(());
         }
         self.timer_task_waker.borrow_mut().register(context.waker());

@@ -165,6 +165,7 @@ pub fn choice() -> &'static IoChoice {
 }
 
 /// Checks that io_uring works, by making as many rings as all executors need: some kernels count rings as a user's locked memory.
+/// Returns the set of io_uring features that the kernel supports, which any of the rings shows.
 fn check_rings(executors: usize) -> Result<RingLevel, NoRing> {
     let ring = IoUring::new(GLOMMIO_RING_ENTRIES)?;
     let mut probe = Probe::new();

@@ -132,7 +132,8 @@ impl<T> Task<T> {
     pub async fn cancel(self) {
         match self.0 {
             TaskKind::Uring(task, cancellation) => {
-                // Dropping the guard keeps the executor from sleeping before glommio has dropped the task's future.
+                // The guard's `drop` sets the executor's flag that a task is runnable. Otherwise the executor might sleep before
+                // glommio has run the cancelled task to drop its future.
                 drop(cancellation);
                 drop(task.cancel().await);
             }

@@ -90,6 +90,8 @@ pub(super) struct Timers {
 }
 
 impl Timers {
+    /// An executor's empty set of timers. `alarm` is the timerfd that wakes an executor on epoll. It is `None` on io_uring, where
+    /// the wait for completions has a timeout.
     pub(super) fn new(alarm: Option<Rc<Alarm>>) -> Self {
         Self { pending_wakers: RefCell::default(), last_id: Cell::new(0), alarm }
     }

@@ -104,11 +104,13 @@ pub(super) fn decode(input: &[u8], output: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
+/// Encodes `input` in HPACK's Huffman code, padded to whole bytes with one bits.
 #[cfg(test)]
 pub(super) fn encode(input: &[u8]) -> Vec<u8> {
     let mut bits = Vec::new();
     for &byte in input {
         let length = CODE_LENGTHS[byte as usize] as usize;
+        // `symbols` is grouped by code length. The symbols of a group have consecutive codes, from its `first_code` on.
         let offset = TABLES.symbols_offset[length];
         let nth = TABLES.symbols[offset..].iter().position(|&s| s == byte).unwrap() as u32;
         let code = TABLES.first_code[length] + nth;

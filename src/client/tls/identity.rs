@@ -235,6 +235,7 @@ fn setup_error(error: impl fmt::Display) -> Error {
 
 /// Reads a CA file, and adds it to `files`.
 fn load_authorities(path: &Path, files: &mut Vec<File>) -> Result<Trusted, Error> {
+    // A flaw, such as a file without certificates, causes only a warning.
     let (certificates, flaw) = pem::read_authorities(path)?;
     let periods = certificates.iter().map(|certificate| certificate.period).collect();
     files.push(File { role: TlsFileRole::Authorities, path: path.to_owned(), periods, flaw });
@@ -258,6 +259,7 @@ fn load_key_pair(
             )));
         }
     };
+    // A flaw is damage after the first certificate. It causes only a warning: the other side may not need that part.
     let pem::Chain { leaf, all_der, flaw } = pem::read_chain(certificate_path)?;
     let path = certificate_path.to_owned();
     if !leaf.key.is_supported() {

@@ -171,14 +171,14 @@ pub(super) enum AcceptedServers {
 }
 
 impl ServerCertVerifier for ServerVerifier {
-    /// Checks that a server's certificate has a valid chain to a trusted CA, is for `server_name`, and has an allowed name.
+    /// Checks that a server's certificate has a valid chain to a trusted CA, names the server, and has an allowed name.
     /// Accepts any certificate if verification is switched off.
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        _: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let trusted = match &self.accepted_servers {
@@ -192,6 +192,7 @@ impl ServerCertVerifier for ServerVerifier {
         let sent = parse_distinct(intermediates)?;
         chain::verify(&leaf, &sent, trusted, Purpose::Server, now)?;
         let names = CertificateNames::of(&leaf);
+        // If the servers were discovered by DNS SRV records, the discovery's domain may or must replace `server_name`.
         match &self.expected_name {
             ExpectedName::Host => names.check_server(server_name)?,
             ExpectedName::HostOrDomain(_) if names.include(&server_name.to_str()) => {}

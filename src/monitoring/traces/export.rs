@@ -56,9 +56,10 @@ impl Exporter {
         on_thread_start: impl FnOnce() + Send + 'static,
     ) -> io::Result<Self> {
         let address = ServerAddress::Tcp(options.collector.clone());
-        let endpoint = address.endpoint(false);
-        let endpoint =
-            endpoint.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let is_encrypted = false;
+        let endpoint = address
+            .endpoint(is_encrypted)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let collector = Collector {
             name: options.collector.clone(),
             resource: describe_service(options),
@@ -76,6 +77,7 @@ impl Exporter {
             runtime.block_on(async move {
                 let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
                 let channel = Connector::new(address, None).lazy_channel(&endpoint);
+                // There is only one collector, so the connection needs no label for its endpoint: `()`.
                 collector
                     .run(queue, &EndpointConnection::new((), channel, RESPONSE_BYTES_MAX))
                     .await;

@@ -30,7 +30,7 @@ pub(super) struct CallSpan {
     /// The durations of the traced write's stages, and when it was published. `None` until then, and for other calls.
     write_stages: Option<(WriteStages, Instant)>,
     /// The traced stream's requests that still wait for a response, oldest first, each with the start time of its span.
-    unanswered: VecDeque<(TracedOperation, Instant)>,
+    unanswered_stream_requests: VecDeque<(TracedOperation, Instant)>,
 }
 
 /// When a call began, on the wall clock and on the monotonic clock.
@@ -40,7 +40,8 @@ struct StartTime {
 }
 
 impl CallSpan {
-    /// Begins the span of a sampled call. `context` names its trace and its parent span.
+    /// Begins the span of a sampled call. `context` names its trace and its parent span. If the call is a write, `write_stages`
+    /// later gets the durations of its steps, such as replication and apply.
     pub(super) fn begin(exporter: Exporter, context: SpanContext, call: &Call) -> Self {
         Self {
             exporter,
@@ -50,7 +51,7 @@ impl CallSpan {
             message: call.message.clone(),
             started: StartTime { wall: SystemTime::now(), monotonic: Instant::now() },
             write_stages: None,
-            unanswered: VecDeque::new(),
+            unanswered_stream_requests: VecDeque::new(),
         }
     }
 
@@ -106,7 +107,7 @@ impl CallSpan {
 
     /// Ends and exports the span of the oldest unanswered request of this gRPC stream, if there is one.
     fn end_oldest_request(&mut self) {
-        if let Some((operation, start)) = self.unanswered.pop_front() {
+        if let Some((operation, start)) = self.unanswered_stream_requests.pop_front() {
             self.exporter.export(vec![self.child_span(&self.id, operation, start, Instant::now())]);
         }
     }
@@ -138,10 +139,10 @@ impl CallSpan {
     /// `UNANSWERED_MAX` spans are open.
     fn begin_request(&mut self, message: &Bytes) {
         let Some(operation) = operation::describe(self.method, message) else { return };
-        if self.unanswered.len() == UNANSWERED_MAX {
+        if self.unanswered_stream_requests.len() == UNANSWERED_MAX {
             self.end_oldest_request();
         }
-        self.unanswered.push_back((operation, Instant::now()));
+        self.unanswered_stream_requests.push_back((operation, Instant::now()));
     }
 }
 
@@ -167,7 +168,7 @@ impl CallObserver for CallSpan {
             CallEnding::Status(status) => status.clone(),
             CallEnding::Dropped => Status::new(Code::Cancelled, ""),
         };
-        while !self.unanswered.is_empty() {
+        while !self.unanswered_stream_requests.is_empty() {
             self.end_oldest_request();
         }
         let mut spans = vec![self.call_span(now, &status)];

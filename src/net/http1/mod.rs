@@ -27,7 +27,7 @@ use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use urd_rpc::fair::{HeldMemory, MemoryBudget, charge_until_dropped};
-use urd_rpc::gateway::{ConnectionBacklog, OneAtATime, body_bytes_max, streams_requests};
+use urd_rpc::gateway::{ConnectionBacklog, SingleRequestBacklog, body_bytes_max, streams_requests};
 use urd_rpc::responses::plain;
 use urd_rpc::{Body, BodyPieces, Service};
 
@@ -45,8 +45,12 @@ const REQUEST_HEAD_BYTES_MAX: usize = 1 << 20;
 pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &ServedConnection<S>) {
     let ServedConnection { connections, control, .. } = served;
     control.enter_phase(ConnectionPhase::Http1Idle, connections.current_tick());
-    let handler =
-        &Handler { served, backlog: Rc::new(OneAtATime), websocket_request: Cell::default() };
+    // From `backlog`, the gateway's calls learn how many requests wait on their connection: only one in HTTP/1.1.
+    let handler = &Handler {
+        served,
+        backlog: Rc::new(SingleRequestBacklog),
+        websocket_request: Cell::default(),
+    };
     let service =
         service_fn(|request| async move { Ok::<_, Infallible>(handler.serve(request).await) });
     let mut connection = pin!(hyper_builder().serve_connection(Http1Io { transport }, service));

@@ -26,7 +26,7 @@ use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 use urd_base::waker::WakerSlot;
 use urd_rpc::fair::{HeldMemory, MemoryBudget};
-use urd_rpc::gateway::{OneAtATime, body_bytes_max, streams_requests};
+use urd_rpc::gateway::{SingleRequestBacklog, body_bytes_max, streams_requests};
 use urd_rpc::responses::with_status;
 use urd_rpc::{Body, BodyPieces, Service};
 
@@ -150,7 +150,7 @@ async fn respond<S: Service>(
         Body::Whole(poll_fn(|context| requests.poll_piece(context)).await.unwrap_or_default())
     };
     // The gateway asks how busy the connection is. A websocket carries only this one call.
-    served.respond(request.map(|()| body), Rc::new(OneAtATime)).await
+    served.respond(request.map(|()| body), Rc::new(SingleRequestBacklog)).await
 }
 
 /// The client's messages as a request body. Clones share the queue.

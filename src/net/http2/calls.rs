@@ -89,7 +89,7 @@ impl Calls {
     }
 
     /// Lets calls wake the connection's task again. Must be called at the start of each poll of that task.
-    pub(super) fn begin_poll(&self) {
+    pub(super) fn rearm_wakeup(&self) {
         self.is_connection_woken.set(false);
     }
 

@@ -118,14 +118,14 @@ enum ConnectionEnd {
     Failed(Http2Failure),
 }
 
-/// Whether the server has sent its first SETTINGS frame, which it delays while it [sheds](Connections::set_shedding) clients.
+/// Whether the server may send its first SETTINGS frame, which it delays while it [sheds](Connections::set_shedding) clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ServerPreface {
     /// The server sheds clients, and has sent no frame yet.
     Withheld,
     /// The client has sent a request without waiting. A GOAWAY would only make it connect again.
     ForcedByRequest,
-    SentBeforeShedding,
+    AllowedBeforeShedding,
 }
 
 struct Connection<'a, S> {
@@ -169,14 +169,15 @@ impl<S: Service> Connection<'_, S> {
     /// stops it, it continues after the shard's other connections. Ready when the connection ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<ConnectionEnd> {
         self.control.register_waker(context);
-        self.transport.begin_poll();
+        self.transport.reset_receive_budget();
         self.cached_now = None;
         self.requests_in_poll = 0;
         if self.control.must_close.get() {
             return Poll::Ready(ConnectionEnd::Closed);
         }
-        self.calls.begin_poll();
-        self.apply_limits_and_controls();
+        self.calls.rearm_wakeup();
+        self.update_buffer_and_rate_limits();
+        self.queue_due_goaway_and_ping();
         self.start_waiting_requests();
         let has_more_to_receive = self.receive(context);
         let was_send_buffer_full = !self.calls.session().sender.has_capacity();
@@ -203,27 +204,31 @@ impl<S: Service> Connection<'_, S> {
         Poll::Pending
     }
 
-    /// Adapts the connection's limits to memory pressure, and queues a due GOAWAY or keepalive PING. Runs first in each poll.
-    fn apply_limits_and_controls(&mut self) {
-        // While the member sheds clients (sends them to other members), a connection from before that time gets a GOAWAY.
-        // A new one gets no frame before its first request, so that a gRPC client uses its other endpoints meanwhile.
-        let sheds = self.connections.is_shedding() && self.served.scope.has_grpc();
-        if !sheds {
-            self.server_preface = ServerPreface::SentBeforeShedding;
-        }
-        let is_draining = self.control.must_drain.get()
-            || sheds && self.server_preface == ServerPreface::SentBeforeShedding;
-        let must_ping = self.control.must_ping.take();
+    /// Adapts the connection's buffer limits to memory pressure, and its rate limits to the current time.
+    fn update_buffer_and_rate_limits(&self) {
         let mut session = self.calls.session();
         let allowance = Allowance::at_pressure(self.connections.options().memory.pressure());
         session.bounds.allowance = allowance;
         session.sender.bytes_max = allowance.send_buffer_bytes;
         // The flood guard allows the client so many resets and control frames per second.
         session.guard.refill_budgets(self.connections.current_second());
+    }
+
+    /// Queues a keepalive PING if one is due. Queues a GOAWAY if the connection must drain, or if the member has begun to shed
+    /// clients (send them to other members) since it accepted this one.
+    fn queue_due_goaway_and_ping(&mut self) {
+        let sheds = self.connections.is_shedding() && self.served.scope.has_grpc();
+        if !sheds {
+            // Accept the client: `send` withholds a new connection's SETTINGS until this is set, or a request arrives.
+            self.server_preface = ServerPreface::AllowedBeforeShedding;
+        }
+        let is_draining = self.control.must_drain.get()
+            || sheds && self.server_preface == ServerPreface::AllowedBeforeShedding;
+        let mut session = self.calls.session();
         if is_draining {
             session.shut_down();
         }
-        if must_ping {
+        if self.control.must_ping.take() {
             session.send_keepalive_ping();
         }
     }
@@ -279,7 +284,7 @@ impl<S: Service> Connection<'_, S> {
             SessionEvent::RequestComplete(slot) => self.start_or_queue(slot),
             SessionEvent::Refused(slot, status) => self.refuse_arriving_body(slot, &status),
             SessionEvent::Reset(slot) => {
-                if self.calls.session().awaits_service(slot) {
+                if self.calls.session().is_undispatched(slot) {
                     self.waiting_requests.retain(|waiting| waiting.slot != slot);
                     self.calls.release(slot);
                 }
@@ -517,8 +522,9 @@ impl<S: Service> Connection<'_, S> {
         if sender.may_need_larger_window() {
             return true;
         }
-        match self.connections.held_acks().hold(self.control) {
+        match self.connections.delayed_ping_acks().start_or_read_age(self.control) {
             AckAge::New => false,
+            // Other frames are about to be sent, so the ACK costs no extra system call.
             AckAge::Due => !sender.buffer.is_empty(),
             AckAge::Overdue => true,
         }

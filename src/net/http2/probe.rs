@@ -120,7 +120,7 @@ impl Probe {
                 Some(self.refuse_body(slot, &target, &status))
             }
             SessionEvent::Reset(slot) => {
-                if self.session.awaits_service(slot) {
+                if self.session.is_undispatched(slot) {
                     self.session.release(slot);
                 }
                 Some(Effect::Reset)
@@ -208,12 +208,14 @@ impl Probe {
         self.refuse(slot, StatusCode::OK, &Status::new(Code::InvalidArgument, text.to_owned()));
     }
 
-    /// Responds to a non-gRPC request with a body of `bytes` bytes.
+    /// Responds to a non-gRPC request with a body of `bytes` bytes. `slot` is its index in the fuzzed connection's table of
+    /// streams. Releasing it lets the connection free that entry once the stream is closed.
     pub fn respond_http(&mut self, slot: usize, bytes: usize) {
         self.session.respond_http(slot, Response::new(Bytes::from(vec![b'x'; bytes])));
         self.session.release(slot);
     }
 
+    /// Writes the headers of a streamed gRPC response. `slot` is the call's index in the fuzzed connection's table of streams.
     pub fn begin_stream(&mut self, slot: usize) {
         self.session.begin_stream(slot);
     }
@@ -241,10 +243,11 @@ impl Probe {
         }
     }
 
-    /// Ends a call as if its deadline had passed.
+    /// Ends a call as if its deadline had passed. Releases its `slot` in the table of streams, unless the service has got the
+    /// call: the service then does so by dropping it.
     pub fn expire(&mut self, slot: usize) {
         self.session.expire(slot, &DEADLINE_EXCEEDED);
-        if self.session.awaits_service(slot) {
+        if self.session.is_undispatched(slot) {
             self.session.release(slot);
         }
     }

@@ -286,7 +286,7 @@ impl Session {
             // Trailers cannot follow half a message, so reset the stream. etcd's clients resume a watch after INTERNAL_ERROR.
             return self.abort(slot, ErrorCode::INTERNAL_ERROR);
         }
-        stream.response.end = Some(end);
+        stream.response.queued_end = Some(end);
         self.write_pending(slot);
     }
 
@@ -311,7 +311,7 @@ impl Session {
         }
         // Free the empty queue's allocation: streams such as watches are long-lived, and mostly idle.
         response.pending = VecDeque::new();
-        match response.end.take() {
+        match response.queued_end.take() {
             Some(ResponseEnd::Status(status)) => {
                 self.sender.write_grpc_trailers(stream.id, &status)
             }
@@ -360,7 +360,7 @@ impl Session {
         }
         self.queued_bytes -= stream.pending_bytes();
         stream.response.pending.clear();
-        stream.response.end = None;
+        stream.response.queued_end = None;
         self.bodies_bytes -= stream.request.buffered_bytes();
         stream.request.body.clear();
         stream.request.streamed_body = None;

@@ -520,6 +520,7 @@ impl Session {
         }
         let Ok(payload) = payload.try_into() else { return Err(frame_size_error()) };
         if !head.has(flag::ACK) {
+            // gRPC clients ping after a response to measure the bandwidth. Such a ping is exempt from the rate limit.
             let may_be_bandwidth_probe = self.sender.take_expects_bandwidth_probe();
             self.guard.check_ping(
                 Instant::now(),
@@ -531,6 +532,7 @@ impl Session {
             self.shutdown = Shutdown::Final;
             self.sender.write_goaway(self.last_stream_id, ErrorCode::NO_ERROR, "");
         } else {
+            // Any other ACK counts towards the rate limit of frames that carry no request.
             self.guard.count_idle_frame()?;
         }
         Ok(())
@@ -596,7 +598,7 @@ impl Session {
 
     /// Whether `slot` has a request that the service has not got. If that request ends, the connection must release the slot.
     /// Other slots stay taken until the service drops their calls.
-    pub(super) fn awaits_service(&self, slot: usize) -> bool {
+    pub(super) fn is_undispatched(&self, slot: usize) -> bool {
         self.streams.get(slot).is_some_and(|stream| !stream.call.is_in_service)
     }
 

@@ -118,7 +118,7 @@ pub(super) struct ResponseState {
     /// Bytes that the service still has to supply of a message that it sends in parts.
     pub(super) missing_message_bytes: usize,
     /// The end of the response, which is written after the pending data. `None` if no end waits to be written.
-    pub(super) end: Option<ResponseEnd>,
+    pub(super) queued_end: Option<ResponseEnd>,
     /// The stream is queued in [`Session::waiting_to_send`](super::session::Session::waiting_to_send).
     pub(super) is_waiting_to_send: bool,
     /// The whole response is written to the send buffer.
@@ -175,9 +175,9 @@ impl Http2Stream {
         self.reset || (self.request.ended && self.response.ended)
     }
 
-    /// Whether no response can follow: the stream was reset, or its response has ended.
+    /// Whether no response can follow: the stream was reset, or the response's end is written or queued.
     pub(super) fn is_answered(&self) -> bool {
-        self.reset || self.response.ended || self.response.end.is_some()
+        self.reset || self.response.ended || self.response.queued_end.is_some()
     }
 
     /// Whether the server waits for the rest of the request, and no deadline limits that wait.

@@ -27,8 +27,9 @@ pub fn serve(
     let stop = Stop::on_signals().map_err(SystemError::Signals)?;
     let service_manager = ServiceManager::of_environment();
     resources::raise_limits();
-    // The proxy needs the resources of one shard, which runs on io_uring if possible, else on epoll.
+    // The proxy is one shard, on one executor.
     resources::check(1)?;
+    // No kind of I/O is demanded (`None`): use io_uring if possible, else epoll.
     runtime::choose(None, 1)?;
     // Choose the CPU by a hash of the addresses, so that several proxies on a host tend to get different ones.
     let addresses: Vec<_> = listeners.iter().map(|(bound, _)| bound.local_address()).collect();

@@ -104,11 +104,11 @@ impl MemoryBudget {
         self.waiting_reads.load(Relaxed)
     }
 
-    pub(super) fn add_waiting(&self) {
+    pub(super) fn add_waiting_read(&self) {
         self.waiting_reads.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn remove_waiting(&self) {
+    pub(super) fn remove_waiting_read(&self) {
         self.waiting_reads.fetch_sub(1, Relaxed);
     }
 
@@ -143,6 +143,8 @@ pub struct HeldMemory {
 }
 
 impl HeldMemory {
+    /// Tracks bytes that count against the `memory` budget, none so far. They can be freed while their call goes on, for example
+    /// by sending a response. For other bytes, use [`HeldMemory::until_call_end`].
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, charged_bytes: 0, lasts_until_call_end: false }
     }

@@ -50,8 +50,9 @@ impl<T> Rounds<T> {
         self.users.pop(|connections| connections.pop(VecDeque::pop_front))
     }
 
+    /// Number of queued items, of all users.
     pub fn len(&self) -> usize {
-        self.users.queues.values().map(|(_, len)| len).sum()
+        self.users.queues.values().map(|(_queue, item_count)| item_count).sum()
     }
 
     pub fn is_empty(&self) -> bool {

@@ -58,10 +58,12 @@ impl Turns {
         refuses
     }
 
-    /// Waits until the scheduler lets this task do the next step of its large read.
+    /// Waits until the scheduler lets this task do the next step of its large read. `share` names the read's user and connection:
+    /// users take turns, and so do the connections of each user.
     pub async fn wait_for_turn(&self, share: &Share) {
         let (grant, granted) = oneshot::channel();
-        self.memory.add_waiting();
+        // The memory budget keeps the count of waiting reads for all shards.
+        self.memory.add_waiting_read();
         self.waiting_reads.borrow_mut().push(share, grant);
         // Wake the task that grants the turns.
         self.read_queued.set();
@@ -91,7 +93,7 @@ impl Turns {
         while !self.memory.is_exhausted() {
             let next = self.waiting_reads.borrow_mut().pop();
             let Some(grant) = next else { return false };
-            self.memory.remove_waiting();
+            self.memory.remove_waiting_read();
             // A read whose task has ended does not use up the turn.
             if grant.send(()).is_ok() {
                 return true;

@@ -23,7 +23,12 @@ impl GatewayConnection {
     /// A connection with one request at a time and unlimited memory, for tests.
     #[must_use]
     pub fn unlimited(client: Rc<ClientInfo>, message_bytes_max: usize) -> Self {
-        Self { client, message_bytes_max, memory: Arc::default(), backlog: Rc::new(OneAtATime) }
+        Self {
+            client,
+            message_bytes_max,
+            memory: Arc::default(),
+            backlog: Rc::new(SingleRequestBacklog),
+        }
     }
 }
 
@@ -42,14 +47,15 @@ pub trait ConnectionBacklog {
 }
 
 /// The `ConnectionBacklog` of an HTTP/1.1 connection, which serves one request at a time and so is never congested.
-pub struct OneAtATime;
+pub struct SingleRequestBacklog;
 
-impl ConnectionBacklog for OneAtATime {
+impl ConnectionBacklog for SingleRequestBacklog {
     /// Only the request that is being served: the connection has one at a time.
     fn unanswered_on_connection(&self) -> usize {
         1
     }
 
+    /// Always false: the connection serves one request at a time, so no other call's responses are queued on it.
     fn congested(&self) -> bool {
         false
     }

@@ -37,7 +37,7 @@ const QUEUED_BYTES_MAX: usize = 64 * 1024;
 /// parts, and their fields may then be in another order than etcd's.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
 /// The largest stream message that is sent as one HTTP chunk. The limit is high: some clients need whole JSON in each chunk.
-const WHOLE_LINE_BYTES_MAX: usize = 16 << 20;
+const WHOLE_STREAM_MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// A large response is converted to JSON in parts, not in one step, if it exceeds the memory budget divided by this number.
 const WHOLE_BUDGET_DIVISOR: usize = 32;
 
@@ -91,10 +91,12 @@ impl Exchange {
         (reply, ClientEnd { exchange })
     }
 
-    /// Whether a response message of this size is converted to JSON at once, and not part by part. One that exceeds the queue's
-    /// limit qualifies only without memory pressure, and if it takes a small share of the memory budget.
+    /// Whether a response message of this size is converted to JSON at once, and not part by part. Always so if it fits the
+    /// call's queue of unsent responses. A larger one must take a small share of the memory budget, without memory pressure.
     fn is_small(&self, bytes: usize) -> bool {
-        let bytes_max = if self.is_stream() { WHOLE_LINE_BYTES_MAX } else { WHOLE_BYTES_MAX };
+        // Streams have a higher limit: some clients need each message in one HTTP chunk.
+        let bytes_max =
+            if self.is_stream() { WHOLE_STREAM_MESSAGE_BYTES_MAX } else { WHOLE_BYTES_MAX };
         let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_BUDGET_DIVISOR);
         bytes <= QUEUED_BYTES_MAX
             || (bytes <= bytes_max && self.memory.pressure() == MemoryPressure::Low)
@@ -453,6 +455,7 @@ impl BodyPieces for ResponsePieces {
         }
     }
 
+    /// Whether the call has ended in the middle of a JSON message. The connection then aborts the response.
     fn is_cut_off(&self) -> bool {
         self.is_cut_off
     }

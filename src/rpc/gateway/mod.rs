@@ -28,7 +28,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, header};
 
-pub use self::connection::{ConnectionBacklog, GatewayConnection, OneAtATime, body_bytes_max};
+pub use self::connection::{
+    ConnectionBacklog, GatewayConnection, SingleRequestBacklog, body_bytes_max,
+};
 pub use self::errors::{error_line, refusal, refuse};
 use self::exchange::{ClientEnd, Exchange};
 use self::requests::JsonRequests;

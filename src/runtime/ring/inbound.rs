@@ -49,7 +49,7 @@ enum Source {
     Polling(RingRequestKey),
     Multishot(RingRequestKey),
     /// A cancelled multishot receive, which may still fill buffers.
-    Stopping,
+    CancelledMultishot,
     /// The socket's EOF, or its error.
     Ended(Result<(), Errno>),
 }
@@ -209,7 +209,7 @@ impl State {
                 if cqueue::more(flags) && self.unread_buffers.len() > UNREAD_BUFFERS_MAX =>
             {
                 ring.cancel(key);
-                Source::Stopping
+                Source::CancelledMultishot
             }
             // The multishot receive goes on: more completions follow.
             (source, _) if cqueue::more(flags) => source,
@@ -245,8 +245,9 @@ impl RequestOwner for Inbound {
         // While many sockets are busy, the executor gathers completions before it wakes.
         ring.busy_sockets.record_receive(&mut state.last_counted_period);
         state.source = state.next_source(ring, result, flags);
-        if matches!(state.source, Source::Stopping) {
-            // The reader lags. Record a large burst, so that its next wait is a poll, and not another multishot receive.
+        if matches!(state.source, Source::CancelledMultishot) {
+            // The receive was cancelled because too many buffers are unread. Record a large burst, so that the reader's next wait
+            // is a poll, and not another multishot receive.
             state.burst_bytes = BULK_BYTES_MIN;
         }
         state.reader_waker.wake();

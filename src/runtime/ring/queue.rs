@@ -82,7 +82,7 @@ pub(crate) struct Ring {
     buffers: Option<ReceiveBuffers>,
     request_owners: RefCell<Slab<Rc<dyn RequestOwner>>>,
     queued_entries: RefCell<VecDeque<squeue::Entry>>,
-    has_urgent_entries: Cell<bool>,
+    must_submit_soon: Cell<bool>,
     /// Whether the executor runs. Otherwise nothing submits the queued requests.
     pub(super) is_driven: Cell<bool>,
     pub(super) busy_sockets: BusySockets,
@@ -117,7 +117,7 @@ impl Ring {
             buffers,
             request_owners: RefCell::default(),
             queued_entries: RefCell::default(),
-            has_urgent_entries: Cell::new(false),
+            must_submit_soon: Cell::new(false),
             is_driven: Cell::new(false),
             busy_sockets: BusySockets::new(Instant::now()),
         })
@@ -159,13 +159,13 @@ impl Ring {
     fn queue_entry(&self, entry: squeue::Entry, urgency: Urgency) {
         self.queued_entries.borrow_mut().push_back(entry);
         if urgency == Urgency::Soon {
-            self.has_urgent_entries.set(true);
+            self.must_submit_soon.set(true);
         }
     }
 
     /// Submits the queued requests if one of them is urgent, and handles the completions that are there.
     pub(super) fn submit_urgent(&self) {
-        if self.has_urgent_entries.get() {
+        if self.must_submit_soon.get() {
             self.submit(EnterFlags::empty());
             self.reap();
         }
@@ -176,7 +176,7 @@ impl Ring {
         for _ in 0..REAP_SYSCALLS_MAX {
             self.submit(EnterFlags::GETEVENTS);
             // After `COMPLETIONS_PER_SYSCALL` completions, the kernel may have more. Their handlers may also queue requests.
-            if self.reap() < COMPLETIONS_PER_SYSCALL && !self.has_urgent_entries.get() {
+            if self.reap() < COMPLETIONS_PER_SYSCALL && !self.must_submit_soon.get() {
                 return;
             }
         }
@@ -217,7 +217,7 @@ impl Ring {
 
     /// Whether requests must be submitted soon: urgent ones, or those that the kernel has not taken at the last attempt.
     pub(super) fn has_urgent(&self) -> bool {
-        self.has_urgent_entries.get()
+        self.must_submit_soon.get()
     }
 
     /// Submits the queued requests by `io_uring_enter` with `flags`. Does not wait for completions. Panics at an error that is
@@ -243,7 +243,8 @@ impl Ring {
                 break;
             }
         }
-        self.has_urgent_entries.set(!queued_entries.is_empty());
+        // Entries that the kernel has not taken need another attempt.
+        self.must_submit_soon.set(!queued_entries.is_empty());
         uring.submission().len() as u32
     }
 
@@ -268,7 +269,7 @@ impl Ring {
         }
         // The kernel stops at a request that it refuses, and leaves the later ones in the submission queue.
         if !self.uring.borrow_mut().submission().is_empty() {
-            self.has_urgent_entries.set(true);
+            self.must_submit_soon.set(true);
         }
         count
     }

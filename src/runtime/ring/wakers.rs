@@ -100,6 +100,7 @@ impl Wakers {
 
     /// Drops glommio's wakers. glommio then drops the detached tasks, since nothing can wake them.
     pub(super) fn clear(&self) {
+        // End the borrow before the wakers are dropped: a task that is dropped removes itself from `task_wakers`.
         let wakers: Vec<_> =
             self.task_wakers.borrow_mut().iter_mut().map(|(_, it)| it.take()).collect();
         drop(wakers);

@@ -131,10 +131,10 @@ pub(super) struct Feed {
     /// The first revision whose events have not arrived yet.
     pub(super) next_revision: Revision,
     /// Whether the cluster has confirmed the creation of this shared watch at least once.
-    pub(super) is_confirmed: bool,
+    pub(super) was_created_at_cluster: bool,
     /// Watchers without a start revision may join this shared watch only once it has passed this revision: the cluster's revision
     /// when the watch was created or paused, or the watch's start revision if that is in the future.
-    pub(super) caught_up_after: Revision,
+    pub(super) joinable_after: Revision,
     pub(super) watchers: BTreeSet<usize>,
     pub(super) arriving: ArrivingEvents,
     batches: VecDeque<EventBatch>,
@@ -144,16 +144,18 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Creates a feed: one watch at the cluster, which watchers share. It begins at revision `start`, or [`FROM_NOW`].
+    /// Creates a feed: one watch at the cluster, which watchers share. It begins at revision `start`, or [`FROM_NOW`]. `topic`
+    /// has its keys, its options and its user's stream to the cluster.
     pub(super) fn new(topic: Topic, start: Revision) -> Feed {
         Feed {
             topic,
             state: FeedState::Opening,
             first_revision: if start > FROM_NOW { Some(start) } else { None },
             next_revision: start,
-            is_confirmed: false,
-            // The cluster's revision is not known until it confirms the watch.
-            caught_up_after: Revision(i64::MAX),
+            was_created_at_cluster: false,
+            // Once created, the watch takes watchers without a start revision only after it has passed this one. The cluster's
+            // confirmation sets it.
+            joinable_after: Revision(i64::MAX),
             watchers: BTreeSet::new(),
             arriving: ArrivingEvents::default(),
             batches: VecDeque::new(),
@@ -163,19 +165,19 @@ impl Feed {
     }
 
     /// Records that the cluster has created this shared watch, at its `revision`. That happens again after each interruption, but
-    /// `is_confirmed` stays set from the first time. Watchers without a start revision may join only once the watch has passed
-    /// `caught_up_after`.
+    /// `was_created_at_cluster` stays set from the first time. Watchers without a start revision may join only once the watch has
+    /// passed `joinable_after`.
     pub(super) fn record_creation(&mut self, revision: Revision) {
         // A watch without a start revision begins after the revision of its creation.
         if self.first_revision.is_none() {
             self.first_revision = Some(revision.next());
             self.next_revision = revision.next();
         }
-        if !self.is_confirmed {
-            self.is_confirmed = true;
+        if !self.was_created_at_cluster {
+            self.was_created_at_cluster = true;
             // A watch that starts in the future skips the revisions until then, which a watcher without a start would need.
             let starts_in_future = self.next_revision > revision.next();
-            self.caught_up_after = if starts_in_future { self.next_revision } else { revision };
+            self.joinable_after = if starts_in_future { self.next_revision } else { revision };
         }
     }
 
@@ -184,9 +186,11 @@ impl Feed {
         match (start, self.first_revision) {
             // The watch also begins at the cluster's current revision, which is not known yet.
             (FROM_NOW, None) => true,
-            // The watch must neither replay old events nor wait for a future revision. `caught_up_after` is the cluster's
-            // revision when the watch was created or paused, or else its future start, which `next_revision` equals until then.
-            (FROM_NOW, Some(_)) => self.is_confirmed && self.next_revision > self.caught_up_after,
+            // Until the watch has passed `joinable_after`, it replays old events or waits for a future start revision. The
+            // watcher would then get old events, or miss new ones.
+            (FROM_NOW, Some(_)) => {
+                self.was_created_at_cluster && self.next_revision > self.joinable_after
+            }
             (start, first_revision) => {
                 first_revision.is_some_and(|first_revision| first_revision <= start)
             }

@@ -295,7 +295,7 @@ impl ProxyWatchHub {
         feed.watchers.insert(watcher_key);
         let watcher = &mut self.watchers[watcher_key];
         watcher.feed_key = feed_key;
-        if watcher.next_revision == FROM_NOW && feed.is_confirmed {
+        if watcher.next_revision == FROM_NOW && feed.was_created_at_cluster {
             // A watcher without a start revision begins after the proxy's newest revision, which its client may have seen.
             watcher.next_revision = feed.next_revision.max(Revision(self.header.revision).next());
         }
@@ -304,7 +304,7 @@ impl ProxyWatchHub {
         if !has_events && feed.state == FeedState::Paused {
             self.request_feed(feed_key);
         }
-        if self.feeds[feed_key].is_confirmed {
+        if self.feeds[feed_key].was_created_at_cluster {
             self.queue_created(watcher_key);
         }
         if has_events {

@@ -234,6 +234,7 @@ async fn run_upstream_once(
                 true => continue,
                 false => return Ok(()),
             },
+            // A stream that the cluster ends with `OK` has broken too. The caller opens a new one.
             response = responses.next() => response.ok_or(Status::OK)??,
         };
         let response: WatchResponse = decode_response(message)?;

@@ -64,8 +64,9 @@ impl ProxyWatchHub {
 
     /// Whether the oldest unanswered create request on a stream to the cluster resumes a watch that was confirmed before.
     pub fn is_resuming_feed(&self, upstream: usize) -> bool {
+        // The queue has an item per create request. It is `None` if the watch has ended in the proxy since then.
         let next = self.upstreams[upstream].unconfirmed_feeds.front().copied().flatten();
-        next.is_some_and(|feed| self.feeds[feed].is_confirmed)
+        next.is_some_and(|feed| self.feeds[feed].was_created_at_cluster)
     }
 
     /// Ends the `affected` client streams of a stream to the cluster, with `status`.
@@ -170,7 +171,7 @@ impl ProxyWatchHub {
         let feed = &mut self.feeds[feed_key];
         // Mark the ended watch so that no watcher joins it, and no cancel request is sent for it.
         feed.state = FeedState::Paused;
-        feed.is_confirmed = false;
+        feed.was_created_at_cluster = false;
         feed.first_revision = Some(Revision(i64::MAX));
         let compact_revision = response.compact_revision;
         for watcher_key in feed.watchers.clone() {
@@ -213,7 +214,7 @@ impl ProxyWatchHub {
             // The batch is dropped: the cluster sends it again when the watch resumes.
             self.cancel_at_cluster(feed_key);
             // Watchers without a start revision must not join until the resumed watch has passed the current revision.
-            self.feeds[feed_key].caught_up_after = Revision(self.header.revision);
+            self.feeds[feed_key].joinable_after = Revision(self.header.revision);
             return;
         }
         for watcher_key in &feed.watchers {
@@ -257,6 +258,8 @@ impl ProxyWatchHub {
                     self.watchers[*watcher_key];
                 let feed = &self.feeds[feed_key];
                 let is_open = matches!(feed.state, FeedState::Open(_));
+                // A watcher may be ahead of `revision`, for example if it starts in the future. Its client would resume too
+                // early from such a progress response.
                 is_open
                     && next_batch_number == feed.end_batch_number()
                     && next_revision <= revision.next()
@@ -294,7 +297,7 @@ impl ProxyWatchHub {
     fn can_merge(&self, from: usize, to: usize) -> bool {
         let from = &self.feeds[from];
         let to = &self.feeds[to];
-        let is_running = to.is_confirmed && to.state != FeedState::Paused;
+        let is_running = to.was_created_at_cluster && to.state != FeedState::Paused;
         is_running
             && to.next_revision >= from.next_revision
             && from.watchers.iter().all(|watcher_key| {
