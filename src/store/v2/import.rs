@@ -89,6 +89,9 @@ impl V2Importer<'_> {
         if !is_valid_path || created_index > modified_index || modified_index > self.v2_meta.index {
             return Ok(false);
         }
+        if self.engine.get(&keys::node(path.as_str()))?.is_some() {
+            return Ok(false);
+        }
         let value = if node.dir { Bytes::new() } else { node.value.clone().unwrap_or_default() };
         // This node says whether v2's authentication is enabled. The flag is cached, since every request needs it.
         if path == V2Path::auth(AUTH_ENABLED) {
@@ -96,10 +99,24 @@ impl V2Importer<'_> {
         }
         let record =
             NodeRecord { dir, modified: modified_index, created: created_index, expiration, value };
-        let is_new = self.engine.get(&keys::node(path.as_str()))?.is_none();
-        if is_new {
-            record.insert(self.engine, path.as_str())?;
-        }
-        Ok(is_new)
+        record.insert(self.engine, path.as_str())?;
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_duplicate_does_not_enable_authentication() {
+        let mut importer =
+            V2Importer { engine: &mut Engine::new(), v2_meta: &mut V2Meta::default() };
+        let key = V2Path::auth(AUTH_ENABLED).as_str().to_owned();
+        let node = EventNode { key, ..EventNode::default() };
+        assert!(importer.put_node(&node).unwrap());
+        let duplicate = EventNode { value: Some(AUTH_IS_ENABLED.into()), ..node };
+        assert!(!importer.put_node(&duplicate).unwrap());
+        assert!(!importer.v2_meta.auth_enabled);
     }
 }
