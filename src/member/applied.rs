@@ -18,13 +18,14 @@ impl PassResults {
         own.chain(&self.other_outcomes)
     }
 
-    /// The grants and revocations of leases in the entries that this pass has applied.
+    /// The grants and revocations of leases that were applied in this iteration of the member's loop.
     #[must_use]
     pub fn leases(&self) -> &[LeaseChange] {
         &self.lease_changes
     }
 
-    /// The encoded requests of the pass's first applied proposal of this member, if any. Membership changes do not count.
+    /// The encoded requests of this member's first proposal that was applied in this iteration of its loop, if any. A proposal
+    /// keeps them in its `origin`. Membership changes have none, and are skipped.
     #[must_use]
     pub fn first_entry(&self) -> Option<&Bytes> {
         self.outcomes.iter().find_map(|(proposal, _)| Some(&proposal.origin.as_ref()?.batch_bytes))

@@ -23,7 +23,7 @@ const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval of checkpoints while the disk is full, and they may free space.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// Proposals are throttled when the changes in memory exceed this multiple of the size that triggers a checkpoint.
-const CHECKPOINTS_IN_MEMORY: f64 = 2.5;
+const THROTTLE_FACTOR: f64 = 2.5;
 /// The longest pause between throttled proposals, reached when unwritten changes or sorted runs are at twice their limit.
 const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -75,6 +75,7 @@ impl Checkpoints {
         may_free_space: bool,
     ) -> bool {
         let since_last_begun = now.duration_since(*self.last_begun_at.get_or_insert(now));
+        // `begin` needs this cause, also for a retry, to choose the log size at which the following checkpoint is due.
         self.is_due_by_log_bytes = log_since_checkpoint.bytes >= self.due_at_log_bytes;
         if let Some(retry_at) = self.retry_at {
             return now >= retry_at;
@@ -88,6 +89,7 @@ impl Checkpoints {
         } else if sizes.obsolete_bytes >= self.bounds.obsolete_bytes {
             OBSOLETE_INTERVAL
         } else if log_since_checkpoint.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES {
+            // The log is long enough that replaying it would noticeably delay the next start.
             CHECKPOINT_INTERVAL
         } else {
             return has_reached_bound;
@@ -97,19 +99,23 @@ impl Checkpoints {
 
     /// The pause between two proposals that keeps unwritten changes and the engine's sorted runs bounded. `None` if not needed.
     pub(super) fn throttle_pause(&self, sizes: &EngineStatistics) -> Option<Duration> {
-        let excess = self.memory_use(sizes).max(sizes.runs as f64 / self.bounds.runs as f64) - 1.0;
+        // The pause grows from zero at either limit to its maximum at twice that limit.
+        let excess =
+            self.memory_to_limit_ratio(sizes).max(sizes.runs as f64 / self.bounds.runs as f64)
+                - 1.0;
         if excess > 0.0 { Some(THROTTLE_PAUSE_MAX.mul_f64(excess.min(1.0))) } else { None }
     }
 
     /// Whether the unwritten changes take twice the memory at which proposals are throttled. No further entry may add to them.
     pub(super) fn is_memory_full(&self, sizes: &EngineStatistics) -> bool {
-        self.memory_use(sizes) >= 2.0
+        self.memory_to_limit_ratio(sizes) >= 2.0
     }
 
-    /// The memory of unwritten changes, as a multiple of that at which proposals are throttled.
-    fn memory_use(&self, sizes: &EngineStatistics) -> f64 {
+    /// The memory of unwritten changes, divided by the limit at which proposals are throttled. That limit is `THROTTLE_FACTOR`
+    /// times `heap_bytes`, the amount of such memory that starts a checkpoint.
+    fn memory_to_limit_ratio(&self, sizes: &EngineStatistics) -> f64 {
         let bytes = (sizes.unwritten_bytes + sizes.flushing_bytes) as f64;
-        bytes / self.bounds.heap_bytes as f64 / CHECKPOINTS_IN_MEMORY
+        bytes / self.bounds.heap_bytes as f64 / THROTTLE_FACTOR
     }
 
     /// Records that a checkpoint begins, and sets the size of the log at which the next one is due.

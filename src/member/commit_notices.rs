@@ -50,7 +50,8 @@ impl CommitNotices {
                     // Drop the follower's held commit notice: an append with entries carries the commit index itself.
                     self.held_by_follower.remove(&message.to);
                     self.highest_sent_commit = self.highest_sent_commit.max(Index(message.commit));
-                    // A delay would have let this entry replace the last notice. So `due_at` delays held notices again.
+                    // `delay_off_since` is when a held append was last sent because no entry had come. That turned the delay off.
+                    // An entry so soon afterwards shows that waiting pays, and turns it on again.
                     self.delay_off_since.take_if(|off_since| now < *off_since + NOTICE_DELAY);
                 }
                 // The commit of every forwarded proposal was sent, so no follower waits for this notice.
@@ -80,8 +81,7 @@ impl CommitNotices {
         if self.held_by_follower.is_empty() {
             return None;
         }
-        // The delay is off from a notice that no entry has replaced, until an entry closely follows one. Under such a light load
-        // it would only cost a wake-up.
+        // `delay_off_since` is set while entries are too rare to replace notices. A delay would then only cost a wake-up.
         let delay = if self.delay_off_since.is_some() { Duration::ZERO } else { NOTICE_DELAY };
         Some(self.held_since? + delay)
     }

@@ -43,7 +43,8 @@ pub struct Condition {
 
 impl Condition {
     /// Appends this report for the peers: a byte of flags, a byte for the disk's state, and the number of voters that the member
-    /// reaches.
+    /// reaches. `lacks_space` means that its log or its memory is full now, and `lacks_reserve` that its disk has no space for
+    /// the next checkpoint.
     pub fn encode(self, out: &mut Vec<u8>) {
         let flags = (u8::from(self.is_stopping) * STOPPING)
             | (u8::from(self.lacks_space) * LACKS_SPACE)

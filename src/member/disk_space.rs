@@ -84,7 +84,7 @@ impl DiskSpace {
     }
 
     /// Records the result of a checkpoint: the error if it found no space.
-    pub(super) fn record_checkpoint(&mut self, full_error: Option<&dyn Display>) {
+    pub(super) fn set_checkpoint_space_error(&mut self, full_error: Option<&dyn Display>) {
         self.set_full_flag(full_error, |space| &mut space.checkpoint_lacked_space);
     }
 

@@ -433,6 +433,7 @@ impl<W: World> Member<W> {
         &self.settings
     }
 
+    /// The member's interface to the clock, the network and other threads. The server and the simulator each implement it.
     pub fn world(&self) -> &W {
         &self.world
     }

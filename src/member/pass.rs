@@ -107,8 +107,10 @@ impl<W: World> Member<W> {
         // end leases that were renewed there while this process was paused.
         self.demote_lessor_if_deposed();
         let Self { world, driver, prefetch, proposals, .. } = self;
-        // Another pass follows at once if more lease timers are due than one pass examines.
-        next_pass.is_now |= self.leases.queue_due_proposal(world, driver, prefetch, proposals)?;
+        // One iteration (pass) of the member's loop examines a limited number of lease timers. The next follows at once if more
+        // are due.
+        let has_more_timers = self.leases.queue_due_proposal(world, driver, prefetch, proposals)?;
+        next_pass.is_now |= has_more_timers;
         if driver.node().leads() {
             let now = world.now();
             self.v2_expiry.update_earliest_expiration(driver.published())?;
@@ -125,6 +127,7 @@ impl<W: World> Member<W> {
     }
 
     /// Proposes the queued batches, and drives raft after each entry. Then starts to prefetch for the unapplied entries.
+    /// `next_pass` says when the member's loop must run again.
     fn replicate(
         &mut self,
         results: &mut PassResults,
@@ -132,6 +135,7 @@ impl<W: World> Member<W> {
     ) -> Result<(), MemberFailure> {
         loop {
             let Self { world, settings, driver, upkeep, timings, .. } = self;
+            // Small batches wait for the log write in flight, unless `late_write` shows that it is overdue.
             let attempt =
                 self.proposals.propose(world, settings, driver, upkeep, &timings.late_write);
             let has_dequeued = !matches!(attempt, ProposalAttempt::Postponed);
@@ -150,9 +154,10 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Notifies the lessor, clients and peers that wait for what this pass has published.
+    /// Notifies the lessor, clients and peers of the entries that this iteration (pass) of the member's loop has made readable.
     fn respond(&mut self, mut results: PassResults, next_pass: &mut NextPass) -> Checked<()> {
-        // Responses come after the publication, so that a client with a response finds its write on every shard.
+        // Responses come after the publication, so that a client with a response finds its write on every shard. While an entry
+        // is partly applied, nothing can be published; the entries before it were published before it began.
         assert!(
             self.driver.store().is_applying()
                 || self.driver.published().applied() == self.driver.applied(),
@@ -166,7 +171,8 @@ impl<W: World> Member<W> {
         }
         self.demote_lessor_if_deposed();
         self.leases.update_lessor(self.world.now(), &self.driver, &results.lease_changes)?;
-        // Proposals that were lost in a change of leader are queued again, for the next pass.
+        // Clients' proposals that were lost in a change of leader are queued again, for the next pass. Those with internal
+        // requests, such as a lease expiry, may be outdated, and are dropped.
         next_pass.is_now |= !results.not_applied.is_empty();
         let dropped = self.proposals.requeue(take(&mut results.not_applied));
         self.fail_batches(dropped, Unavailable::LeaderFailed);
@@ -177,6 +183,7 @@ impl<W: World> Member<W> {
         if !commit_notices.is_empty() {
             self.world.send(commit_notices);
         }
+        // A snapshot that was promised to a peer with damaged files waits for an index, which may be applied by now.
         self.snapshots.repair_offers.send_due_snapshots(&self.world, &mut self.driver);
         self.upkeep.defragmentation.report_end();
         self.membership.transfers.respond(&self.world, self.driver.node().leader());
@@ -262,8 +269,8 @@ impl<W: World> Member<W> {
                 // Lease requests queue with the reads: a read index confirms that this member still leads.
                 self.reads.push(self.world.now(), ReadPurpose::PeerLeases { ticket, requests });
             }
-            PeerEvent::Request { ticket, request: PeerRequest::ChangeMembers(context) } => {
-                self.membership.queue_for_peer(self.world.now(), ticket, context);
+            PeerEvent::Request { ticket, request: PeerRequest::ChangeMembers(encoded_change) } => {
+                self.membership.queue_for_peer(self.world.now(), ticket, encoded_change);
             }
             PeerEvent::Request { ticket, request: PeerRequest::Repair(from, wanted) } => {
                 self.snapshots.repair_offers.serve_request(

@@ -37,7 +37,8 @@ impl PeerEvents {
         self.events.push_back(event);
     }
 
-    /// Resets the counts of the peers' entries that a pass has appended or deferred, by which one pass's work is limited.
+    /// Resets the counts that limit how many of the peers' entries one iteration (pass) of the member's loop appends. Messages
+    /// beyond the limits are set aside in `deferred`, and each pass puts them back into the event queue before it ends.
     pub(super) fn begin_pass(&mut self) {
         debug_assert!(self.deferred.is_empty(), "invariant: the last pass has seen all events");
         self.appended_entries = 0;

@@ -90,8 +90,9 @@ impl Prefetch {
             .set_limit(Index(first_held_back.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
-    /// Starts prefetch jobs for the unapplied raft entries. Returns true if an entry was held back but has nothing to prefetch:
-    /// no job will wake the member, so it must run another pass to apply the entry.
+    /// Starts prefetch jobs for the unapplied raft entries. `prefetches_every_entry` is set while a page fault could block for
+    /// long, and `limit_apply` then keeps each entry from being applied until its pages are read. Returns true if such an entry
+    /// has nothing to prefetch: no job will wake the member, so its loop must run again to apply the entry.
     pub(super) fn start_jobs(
         &mut self,
         world: &impl World,
@@ -198,6 +199,8 @@ impl PrefetchedEntries {
         while self.begun.pop_front_if(is_gone).is_some() {}
     }
 
+    /// The index after the last entry whose prefetch has begun, or after `applied` if there is none. Call
+    /// `forget_applied_or_replaced` first, so that `begun` has only entries after `applied`.
     fn next_to_prefetch(&self, applied: Index) -> Index {
         Index(self.begun.back().map_or(applied, |begun| begun.index).0 + 1)
     }
@@ -210,6 +213,7 @@ impl PrefetchedEntries {
         }
     }
 
+    /// The first raft entry for which other threads are still reading the store's data in advance, if any.
     fn first_unfinished(&self) -> Option<Index> {
         self.begun.iter().find(|begun| begun.running_jobs > 0).map(|begun| begun.index)
     }

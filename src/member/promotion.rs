@@ -50,11 +50,12 @@ impl Promotion {
             member.is_learner
                 && (settings.promotes_learners || member.urd_auto_promote)
                 && is_healthy_learner(world, driver, member)
-// This check also refuses a learner that has not caught up.
-&& check_change(world, settings, driver, &promotion_batch(member.id)).is_ok()
+                // This check also refuses a learner that has not caught up.
+                && check_change(world, settings, driver, &promotion_batch(member.id)).is_ok()
         };
-        let learner_id = driver.members().iter().find(is_promotable).map(|member| member.id);
-        let Some(id) = learner_id else { return };
+        let Some(&MemberRecord { id, .. }) = driver.members().iter().find(is_promotable) else {
+            return;
+        };
         self.retry_at = Some(now + RETRY_DELAY);
         let context = driver
             .register_change(&promotion_batch(id), Proposal::of_change(BatchOwner::Promotion));

@@ -83,7 +83,8 @@ impl Proposals {
         }
     }
 
-    /// Dequeues as many batches as fit into one raft entry, and joins them. `None` if the queue is empty.
+    /// Dequeues as many batches as fit into one raft entry, and joins them. `parts` lists their submitters in order, each with
+    /// its number of requests, so that each gets its outcomes. `None` if the queue is empty.
     fn join(&mut self, bounds: WorkBounds) -> Option<QueuedBatch> {
         let mut joined = self.queue.pop_front()?;
         while let Some(next) = self.queue.pop_front_if(|next| {
@@ -149,12 +150,16 @@ impl Proposals {
             late_write.may_run_ahead_of_disk() && driver.pending_proposals() == 0;
         let is_due = may_skip_disk_wait
             || self.is_worth_a_write(driver.writer().writes_in_flight(), driver.disks().is_stuck());
-        // While log writes wait for disk space, batches are not delayed, but fail at once with `DiskFull`.
+        // If a log write has found the disk full and waits for space, batches are not delayed. `is_log_full` is then true, so
+        // they go on to the checks below that refuse them with `DiskFull`.
         let log_waits_for_space = upkeep.space.log_write_waits_for_space();
-        if !log_waits_for_space && (!is_due || self.throttle(world.now(), driver, upkeep)) {
+        if !log_waits_for_space
+            && (!is_due || self.must_pause_for_checkpoints(world.now(), driver, upkeep))
+        {
             return ProposalAttempt::Postponed;
         }
-        // While memory is full, batches wait for a checkpoint to free it. They fail if the disk has no space for that.
+        // While memory is full, batches wait for a checkpoint to free it. They fail if the disk lacks space for the log or for
+        // that checkpoint (`is_full`).
         let is_memory_full = upkeep.is_memory_full(driver);
         // `RarePath` only records for tests that a rare case was reached.
         RarePath::MemoryFull.mark_if(is_memory_full);
@@ -169,7 +174,7 @@ impl Proposals {
         // not append the resulting entry, and so would never learn the outcome.
         let is_log_full = upkeep.space.is_log_full();
         let needs_space = driver.node().leads() || is_log_full;
-        if needs_space && !driver.writer().has_space(1, queued.batch.byte_len()) {
+        if needs_space && !driver.writer().has_space_for_entry(queued.batch.byte_len()) {
             if is_log_full {
                 RarePath::RefusedOnFullLog.mark();
                 return ProposalAttempt::Refused(Unavailable::DiskFull, queued.parts);
@@ -198,7 +203,8 @@ impl Proposals {
     }
 
     /// Puts proposals that a former leader did not commit back at the front of the queue. Drops those with internal requests,
-    /// such as a lease expiry, which may be outdated by now. Returns the dropped ones' submitters, which must get an error.
+    /// such as a lease expiry, which may be outdated by now. Also drops membership changes, which keep no `origin` (the entry's
+    /// bytes) to propose again. Returns the dropped ones' submitters, which must get an error.
     pub(super) fn requeue(&mut self, lost: Vec<Proposal>) -> Vec<ProposalPart> {
         let mut failed = Vec::new();
         for Proposal { parts, origin } in lost.into_iter().rev() {
@@ -218,7 +224,7 @@ impl Proposals {
     }
 
     /// Returns true if the next entry has to wait, because checkpoints or merges do not keep up with the writes.
-    fn throttle(
+    fn must_pause_for_checkpoints(
         &mut self,
         now: Instant,
         driver: &MemberDriver<impl Disk>,

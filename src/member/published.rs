@@ -47,8 +47,9 @@ impl Published {
             refuses_growth: false,
             is_disk_stalled: false,
             slow_disks: Arc::default(),
+            // A member sends its clients to other members only after a fault here has delayed them.
             sheds_clients: false,
-            // These are the random numbers that begin the terms in the unapplied log, which is not read yet.
+            // A mark is a random number in a term's first entry, by which peers notice forked logs. The log is not read yet.
             unapplied_marks: Arc::default(),
         }
     }

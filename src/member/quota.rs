@@ -47,7 +47,8 @@ impl Quota {
         u64::try_from(self.bytes).ok().filter(|bytes| *bytes > 0)
     }
 
-    /// Whether `in_use` bytes are far enough below the quota to disarm the NOSPACE alarm without it soon being raised again.
+    /// Whether `in_use` bytes are far enough below the quota to disarm the NOSPACE alarm without it soon being raised again. Both
+    /// a fraction of the quota and `request_cost`, the most that any one request can add, must be free.
     fn has_space(self, in_use: u64) -> bool {
         let Some(bytes) = self.bytes() else { return true };
         in_use + self.request_cost.max(bytes / MARGIN_DIVISOR) < bytes
@@ -116,6 +117,7 @@ impl QuotaWatch {
             }
         }
         if !quota.has_space(in_use) {
+            // This lets `may_disarm` skip the delay that applies to an alarm left from before this member's start.
             self.was_full = true;
             return None;
         }

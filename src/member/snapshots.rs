@@ -72,7 +72,7 @@ impl<D: Disk> Snapshots<D> {
         if self.arrived.is_some() {
             driver.store().engine().cancel(|_| true);
         }
-        // The installation waits for log writes and engine jobs. The end of each starts a pass, which tries again.
+        // The installation waits for log writes and engine jobs. The end of each wakes the member, which calls this again.
         if driver.writer().writes_in_flight() > 0 || driver.store().engine().has_jobs() {
             return Ok(());
         }

@@ -54,19 +54,21 @@ impl Stopping {
         self.checkpoint_deadline.is_some()
     }
 
-    /// Saves the remaining TTLs of leases in the log at shutdown, for the next leader. Call it until it returns true.
+    /// Saves the remaining TTLs of leases in the log at shutdown, for the next leader. Call it only on the raft leader, until it
+    /// returns true.
     pub(super) fn poll_save_leases(
         &mut self,
         driver: &MemberDriver<impl Disk>,
         leases: &mut LeaseService,
     ) -> bool {
         if !leases.lessor.leads() {
-            // A new leader can save lease TTLs only after it has applied its predecessors' entries, so the shutdown waits. A
+            // A new leader's lessor starts its timers only after the predecessors' entries are applied, so the shutdown waits. A
             // cluster that is copying another cluster has no TTLs to save, and need not wait.
             return driver.published().migration_record().is_some();
         }
         if !std::mem::replace(&mut self.has_begun_saving_leases, true) {
             leases.lessor.checkpoint_all();
+            // Make the member's loop run again, to propose the TTLs.
             self.needs_pass = true;
         }
         leases.lessor.has_written_checkpoints()
@@ -86,6 +88,7 @@ impl Stopping {
         if !driver.node().is_transferring() && now < deadline {
             tracing::info!(%successor, "transferring leadership");
             driver.transfer_leader(successor);
+            // Make the member's loop run again, to send the transfer's messages.
             self.needs_pass = true;
         }
         now >= deadline

@@ -169,7 +169,7 @@ impl<D: Disk> MemberUpkeep<D> {
         match driver.finish_job(result) {
             Ok(_) if kind == JobKind::Checkpoint => {
                 world.measure(Measurement::Checkpoint(self.checkpoints.time_since_last_begun(now)));
-                self.space.record_checkpoint(None);
+                self.space.set_checkpoint_space_error(None);
             }
             Ok(statistics) if kind == JobKind::Compaction => {
                 let starts =
@@ -191,7 +191,7 @@ impl<D: Disk> MemberUpkeep<D> {
                     // The first failure has released the disk space that was held in reserve, so another attempt follows at once.
                     let is_first_failure = !self.space.checkpoint_lacked_space();
                     RarePath::CheckpointOnFullDisk.mark();
-                    self.space.record_checkpoint(Some(&full));
+                    self.space.set_checkpoint_space_error(Some(&full));
                     self.checkpoints.record_disk_full(now, is_first_failure);
                 } else {
                     tracing::warn!("no space for a merge of files, trying again later: {full}");
@@ -202,6 +202,7 @@ impl<D: Disk> MemberUpkeep<D> {
             }
             Err(failure) => return Err(failure.into()),
         }
+        // This may have been the last job of a defragmentation. `end` does nothing if none runs, or if it has just failed.
         if !driver.store().engine().is_defragmenting() {
             self.defragmentation.end(world, driver, DefragmentationStatus::Done);
         }

@@ -139,7 +139,8 @@ pub(super) fn may_be_same_log(one: Option<LogId>, other: Option<LogId>) -> bool 
     }
 }
 
-/// Names a log in a message to operators.
+/// Names a raft log in a message to operators. `log` is its random id, which includes the id of the data, their "origin". `None`
+/// is a log that has no id yet, such as one from etcd or an earlier release.
 pub(super) fn describe_log(log: Option<LogId>) -> String {
     log.map_or_else(|| "data without an origin".to_owned(), |log| log.to_string())
 }

@@ -35,7 +35,9 @@ impl TermMarks {
         Self { applied: view.applied().0, term: published.term.0, newest }
     }
 
-    /// The first index at which the two members are known to have forked.
+    /// The first index at which two members' raft logs are known to have forked, if any. Each leader puts a random number, its
+    /// mark, into its term's first entry. A member contradicts another if it has a different mark for the same term, or a mark
+    /// that the other should have applied and has not.
     #[must_use]
     pub fn fork(&self, other: &Self) -> Option<Index> {
         self.contradicted_by(other).chain(other.contradicted_by(self)).min()
@@ -48,11 +50,12 @@ impl TermMarks {
             if let Some(own_mark) = self.newest.iter().find(|own_mark| own_mark.term == mark.term) {
                 return own_mark != *mark;
             }
-            // This member has no mark of that term. That proves nothing before its oldest mark: a store drops its oldest marks,
-            // and loses all on its way through etcd's files.
+            // This member has no mark of that term. That proves nothing before its oldest mark: a store keeps only its newest
+            // marks, and loses all if it is converted to etcd's format and back.
             let is_within_own_marks =
                 self.newest.first().is_some_and(|oldest| oldest.index <= mark.index);
-            // The leader of a later term may rightly have replaced an entry that was not committed.
+            // A later leader may rightly have replaced the marked entry, unless `other` has applied it, or this member's current
+            // raft term (`self.term`) is not later than the entry's.
             let cannot_be_replaced = mark.index <= other.applied || mark.term >= self.term;
             is_within_own_marks && cannot_be_replaced && mark.index <= self.applied
         };

@@ -104,6 +104,7 @@ impl RunningMember {
         Self {
             cluster: identity.cluster,
             member: identity.member,
+            // `TermMarks` are the random numbers in the first entries of recent terms. They differ if logs have forked.
             card: record.card(identity.member, TermMarks::of(published)),
             founding: record.founding.clone(),
             has_leader: published.leader.is_some(),

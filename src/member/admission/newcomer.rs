@@ -232,7 +232,8 @@ impl Newcomer {
     }
 
     /// Decides on the states of the other members of `--initial-cluster`, the founders. If one of them runs, this process joins
-    /// its cluster. Otherwise it waits, gives up, restores its backup, or begins to found the cluster.
+    /// its cluster. Otherwise it waits, gives up, restores its backup, or begins to agree with them on a new cluster's log by
+    /// Paxos. `now` is the time since any fixed moment: only differences count.
     fn after_status(
         &mut self,
         replies: Vec<AdmissionReply>,
@@ -285,7 +286,9 @@ impl Newcomer {
         // With `--auto-rejoin` all founders must respond, since a silent one may have the cluster's data.
         let needs_all = self.plan.rejoins;
         match self.plan.role {
-            NewcomerRole::Joiner if self.has_met_cluster => NewcomerStep::Wait(Wait::Silence),
+            NewcomerRole::Joiner if self.has_met_cluster => {
+                NewcomerStep::Wait(Wait::ClusterUnreachable)
+            }
             NewcomerRole::Joiner => NewcomerStep::NothingToJoin,
             NewcomerRole::Restorer => {
                 // A founder that has reported once that it does not run is not waited for again.
@@ -304,14 +307,14 @@ impl Newcomer {
                 if !missing.is_empty() && now < since + self.plan.patience {
                     return NewcomerStep::Wait(Wait::Briefly);
                 }
-                self.begin_prepare(ready_founders)
+                self.begin_paxos(ready_founders)
             }
         }
     }
 
     /// Begins the first phase of Paxos, by which the founders agree on the id of the new log. Asks `responders`, the founders
     /// that have responded to the `Status` request, for a promise, with a ballot above all that they have promised.
-    fn begin_prepare(&mut self, responders: Vec<Founder>) -> NewcomerStep {
+    fn begin_paxos(&mut self, responders: Vec<Founder>) -> NewcomerStep {
         let own_state = self.own_state();
         let promised =
             responders.iter().chain([&own_state]).filter_map(|founder| founder.vote.promised);
@@ -326,8 +329,9 @@ impl Newcomer {
         NewcomerStep::Ask { peers, request }
     }
 
-    /// Begins the second phase of Paxos, if enough founders have promised `ballot`. It proposes the founding (the id and first
-    /// data of the new log) that was accepted with the highest ballot, or else a new one.
+    /// Begins the second phase of Paxos, if enough founders (members of `--initial-cluster`) have promised `ballot`. It proposes
+    /// the founding (the id and first data of the new log) that was accepted with the highest ballot, or else a new one. No new
+    /// one can be drawn if the founders were restored from different backups.
     fn after_prepare(
         &mut self,
         ballot: Ballot,
@@ -335,8 +339,9 @@ impl Newcomer {
         replies: Vec<AdmissionReply>,
     ) -> NewcomerStep {
         let mut promised = distinct_founders(replies);
-        // A founder counts only if it has shown the same disk id in response to `Status` (`responders`) and to `Prepare`
-        // (`replies`). So all these disks were unused at one moment in between, and none has replaced a disk that ran meanwhile.
+        // `disk` is the random id of a data directory, which responds as a founder only until it first runs raft. It counts only
+        // if it has responded to both `Status` (`responders`) and `Prepare` (`replies`). So at one moment in between, all these
+        // directories existed and none had run: none is the replacement of a directory that ran meanwhile.
         promised
             .retain(|founder| responders.iter().any(|responder| responder.disk == founder.disk));
         promised.retain(|founder| founder.vote.promised == Some(ballot));
@@ -380,8 +385,9 @@ impl Newcomer {
         Some(Founding { log, seed: fingerprint, disks: disks.collect() })
     }
 
-    /// Ends Paxos: admits this founder to the new log if a majority has accepted `founding`, and if this directory has the data
-    /// with which the log begins (`seed`).
+    /// Ends the Paxos agreement of a new cluster's first members (founders). Its value, `founding`, has the new log's id, the
+    /// fingerprint of its initial data (`seed`), and the id of each founder's data directory (`disks`). This process is admitted
+    /// if a majority has accepted the value, and if it has those initial data.
     fn after_accept(
         &mut self,
         ballot: Ballot,
@@ -407,6 +413,7 @@ impl Newcomer {
                 Wait::Briefly
             });
         }
+        // The record keeps separate copies of the ids, which the store updates later. `founding` stays as it was agreed.
         self.record.admit(Some(founding.log), founding.disks.clone(), Some(founding));
         NewcomerStep::Admitted(Admitted { identity: own_identity, snapshot_sources: None })
     }

@@ -87,8 +87,9 @@ impl DiskRecord {
         self.seed = None;
     }
 
-    /// The card that the member `own` shows to its peers in a handshake: the id of its raft log, the disks that it knows with its
-    /// own among them, and the `marks` of its newest terms, by which forked logs are noticed.
+    /// The ids that the member `own` sends to its peers in a handshake: that of its raft log, and those of the members' data
+    /// directories (`disks`) as far as it knows them. `marks` are the random numbers that leaders have put into the first entries
+    /// of recent terms. They differ if logs have forked.
     #[must_use]
     pub fn card(&self, own: MemberId, marks: TermMarks) -> Card {
         let mut disks = self.disks.clone();
@@ -104,10 +105,12 @@ impl DiskRecord {
         }
     }
 
-    /// Copies the id of the log and the members' disks from the store. The store wins, since a majority has its entries.
+    /// Copies the ids of the raft log and of the members' data directories (`disks`) from the store. The store wins, since a
+    /// majority has its entries.
     pub fn update_from_store(&mut self, recorded: &Recorded) {
         let Some(log) = recorded.log else { return };
-        // `seed` is set while a restored backup waits to found a log with its peers, so a log id in its store is not from them.
+        // `seed` is the fingerprint of a restored backup. It is cleared when the restored members agree on a new log's id. Only
+        // `--force-new-cluster` skips that agreement, and so gives the store a log id while `seed` is set.
         let store_has_other_log =
             self.log.is_some_and(|own_log| own_log != log) || self.seed.is_some();
         if store_has_other_log {

@@ -87,10 +87,10 @@ impl RejoinLeader<'_> {
         if !self.rejoins {
             return Err("it runs without --auto-rejoin".to_owned());
         }
-        // A request without a member comes from a newcomer that found none with its URLs, or from an earlier release (disk 0),
-        // which replaces only a started member. So `former` is an added member that waits for this newcomer, and the
-        // caller has nothing to propose.
-        if request.member == 0 && (request.disk != 0 || !is_started(former)) {
+        let is_from_earlier_release = request.disk == 0;
+        // A newcomer sends no member id if it found no member with its URLs. So `former` was added since, and the newcomer will
+        // find it at its next attempt. An earlier release never sends an id, and replaces only a member that has started.
+        if request.member == 0 && !(is_from_earlier_release && is_started(former)) {
             return Ok(RejoinChange::Nothing);
         }
         self.check_replaceable(former, &request.name)?;

@@ -285,7 +285,8 @@ impl<A> Lessor<A> {
             return;
         }
         let waiting = self.waiting_renewals.entry(id).or_default();
-        // Only the first waiting renewal queues the lease for clearing.
+        // Only the first waiting renewal queues the lease for clearing. In the third state, `Clearing`, that entry is in flight
+        // already.
         if waiting.is_empty() && stored_ttl == StoredTtl::Partial {
             self.checkpoints_to_clear.push_back(id);
         }
@@ -338,7 +339,10 @@ impl<A> Lessor<A> {
             };
             self.timers.pop_first();
             let lease = self.leases.get_mut(&id).expect("invariant: a timer goes with its lease");
-            debug_assert!(!lease.etcd_may_renew, "invariant: a held lease has no timer");
+            debug_assert!(
+                !lease.etcd_may_renew,
+                "invariant: a migrated lease has no timer while the former etcd cluster may renew it"
+            );
             lease.timer_at = None;
             if lease.expires_at <= now {
                 self.to_revoke.push_back(id);

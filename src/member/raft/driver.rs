@@ -347,7 +347,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             // their entries, or replaces them.
             output.failed_reads.extend(self.reads.take_unconfirmed());
             // If this member was that leader, it need no longer keep entries for the followers to which it sent a snapshot.
-            self.retention.clear();
+            self.retention.forget_snapshot_receivers();
         }
     }
 
@@ -399,6 +399,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
                 .cluster_changes
                 .first_with_undurable_commit(self.writer.durable_write()),
         };
+        // `route_messages` adds the other messages to `output`. It pairs a `MsgSnapshot` with the data from `state`, and makes
+        // `retention` keep the entries after that snapshot in memory.
         let (held_messages, messages): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(|message| barriers.awaited_write(message).is_some());
         self.retention.route_messages(messages, &self.state, output);
@@ -436,9 +438,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// The index is below the commit index with which this member started, so the leader lacks committed entries.
     fn confirm_read_index(&mut self, state: &raft::ReadState) -> Result<(), Fatal> {
         let index = Index(state.index);
+        // `request_ctx` must be that of a pending request: a delayed response to an earlier process may rightly be lower.
         if self.reads.is_below_commit_at_start(&state.request_ctx, index) {
             return Err(Fatal::Diverged {
                 leader: self.node.leader().unwrap_or_default(),
+                // The first entry that is committed here, but not on the leader.
                 index: state.index + 1,
                 committed: self.node.committed().0,
             });
@@ -470,7 +474,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Publishes the applied changes for readers, and returns the newest view, an immutable snapshot of the store.
     pub fn publish(&mut self) -> View {
         let has_changed = self.state.publish();
-        // A mark is the random number in a term's first entry. Readers find the applied ones in the view from now on.
+        // Handshakes with peers compare marks, the random numbers in the terms' first entries, to notice forked logs. They take
+        // applied marks from the view, so `cluster_changes` need only keep those of later entries.
         self.cluster_changes.forget_applied_marks(self.published().applied());
         // A follower that lags too far gets the newest view as its snapshot.
         if has_changed && !self.node.is_alone() {

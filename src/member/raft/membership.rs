@@ -9,6 +9,7 @@ use std::time::Duration;
 use urd_base::error::Unavailable;
 use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
+use urd_proto::etcdserverpb::Member;
 use urd_store::command::Command;
 use urd_store::members::{Members, is_started};
 
@@ -59,14 +60,14 @@ impl ReconfigCheck<'_> {
         if !self.is_strict {
             return Ok(());
         }
-        let (voters, started_voters) = self.count_voters_and_started(None);
+        let (voters, started_voters) = count_voters_and_started(self.members.voters());
         // A sole member may add a second one, although that one has not started yet.
         let adds_second_member = voters == 1 && started_voters == 1;
         if !is_learner && !adds_second_member && started_voters < quorum(voters + 1) {
             return Err(Unavailable::NotEnoughStarted);
         }
-        // The connected voters alone must be a quorum of the enlarged cluster, since the new member may be down at first. A sole
-        // voter may always add members.
+        // The connected voters alone must be a quorum of the enlarged cluster, since the new member may be down at first. As in
+        // etcd, this check counts a new learner like a voter. A sole voter may always add members.
         if voters > 1 && self.connected_voters() < quorum(voters + 1) {
             return Err(Unavailable::Unhealthy);
         }
@@ -78,7 +79,8 @@ impl ReconfigCheck<'_> {
         if !self.is_strict || self.members.is_learner(id) {
             return Ok(());
         }
-        let (remaining_voters, started_voters) = self.count_voters_and_started(Some(id));
+        let (remaining_voters, started_voters) =
+            count_voters_and_started(self.members.voters().filter(|voter| voter.id != id.0));
         if started_voters < quorum(remaining_voters) {
             return Err(Unavailable::NotEnoughStarted);
         }
@@ -105,19 +107,12 @@ impl ReconfigCheck<'_> {
                 return Err(Unavailable::LearnerNotReady);
             }
         }
-        let (voters, started_voters) = self.count_voters_and_started(None);
+        let (voters, started_voters) = count_voters_and_started(self.members.voters());
         // Started voters must be a quorum after the promotion. Each `+ 1` is the promoted learner, which counts as started.
         if self.is_strict && started_voters + 1 < quorum(voters + 1) {
             return Err(Unavailable::NotEnoughStarted);
         }
         Ok(())
-    }
-
-    /// Returns `(voters, voters that have ever started)`. The member `without` is left out of both counts.
-    fn count_voters_and_started(&self, without: Option<MemberId>) -> (usize, usize) {
-        let counted =
-            || self.members.voters().filter(move |voter| Some(MemberId(voter.id)) != without);
-        (counted().count(), counted().filter(|voter| is_started(voter)).count())
     }
 
     /// The number of voters that have been connected to the leader for at least `HEALTH_INTERVAL`, including the leader itself.
@@ -137,6 +132,11 @@ impl ReconfigCheck<'_> {
 
 fn quorum(voters: usize) -> usize {
     voters / 2 + 1
+}
+
+/// Returns the number of `voters`, and the number of those that have ever started.
+fn count_voters_and_started<'a>(voters: impl Iterator<Item = &'a Member>) -> (usize, usize) {
+    voters.fold((0, 0), |(all, started), voter| (all + 1, started + usize::from(is_started(voter))))
 }
 
 #[cfg(test)]

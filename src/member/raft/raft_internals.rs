@@ -226,13 +226,16 @@ fn a_sole_voter_sends_appends_before_its_vote_is_durable() {
     assert!(taken.messages.iter().any(|it| it.get_msg_type() == MessageType::MsgAppend));
 }
 
-/// The driver keeps a sole voter from campaigning until all of its entries are durable.
+/// raft-rs' `become_leader` asserts that the last index equals the persisted one. So the driver keeps a sole voter from
+/// campaigning until all of its entries are durable.
 #[test]
 #[should_panic(expected = "left == right")]
 fn a_sole_voter_that_campaigns_with_entries_that_are_not_durable_panics() {
     let mut leader = RawMember::new(&[1], &[]);
     leader.node.campaign().unwrap();
     leader.take_ready_without_persisting();
+    // The first campaign has left an entry that is not durable. Force a second one: a higher term makes the leader step down,
+    // and `MsgTimeoutNow` from any sender makes it campaign.
     let term = leader.node.raft.term + 1;
     leader.node.step(Message { term, ..message_from_2(MessageType::MsgTimeoutNow) }).ok();
 }

@@ -136,6 +136,7 @@ pub(super) async fn examine<D: Disk>(
         return Ok((RepairFindings { store, log, lost_revision: None }, SalvagedPieces::default()));
     }
     let store = examine_store(&files.store).await?;
+    // The log is known to have been durable up to `known_end`. If it ends earlier, it has lost writes.
     let salvaged = salvage::salvage(&files.log, files.known_end).await.map_err(disk_setback)?;
     let store_end = store.as_ref().map(|it| it.view().stamp()).map_err(String::clone);
     // A store without a checkpoint counts as the member's initial one. Its index and its term both equal `files.first`: 1 for a
@@ -145,7 +146,7 @@ pub(super) async fn examine<D: Disk>(
         _ => it,
     });
     let log = match examine_log(files, store.as_ref().ok(), store_end.as_ref().ok()).await? {
-        Ok(base) => LogState::Sound { base },
+        Ok(index_before_first_entry) => LogState::Sound { base: index_before_first_entry },
         Err(damage) => match intact_tail(&salvaged) {
             Some(tail) => LogState::Partial { tail, damage },
             None => LogState::Lost { damage },

@@ -22,6 +22,7 @@ pub(super) struct Tail {
 }
 
 impl Tail {
+    /// The intact end of a damaged log. The first of the encoded `entries` has the index `base_index + 1`.
     pub(super) fn new(base_index: u64, entries: Vec<Bytes>, hard_state: HardState) -> Self {
         Self { base_index, entries: entries.into(), hard_state }
     }
@@ -46,9 +47,9 @@ impl Tail {
     /// Whether the intact tail of a damaged log continues the store without a gap. `store_end` is the index and term of the
     /// store's last entry.
     pub(super) fn continues(&self, store_end: Stamp) -> bool {
-        // `base_index` is the index before the tail. If its entry may be uncommitted, the store may have another one there, so
-        // `min_snapshot_index` is one higher. A store that ends at `base_index` still fits if its last entry and the tail's first
-        // have the same term: one leader appended both.
+        // The tail follows the lost entry at `base_index`. If the log's commit index covers that entry, `min_snapshot_index` is
+        // `base_index`. Otherwise it is `base_index + 1`, since the store may have another leader's entry at `base_index`. A
+        // store that ends there still fits if its last entry and the tail's first have the same term: one leader appended both.
         store_end.index >= self.min_snapshot_index()
             || store_end.index.0 == self.base_index && self.first_term() == Some(store_end.term)
     }

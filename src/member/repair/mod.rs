@@ -188,6 +188,8 @@ impl<D: Disk> Repair<D> {
         services: &impl RepairServices<Disk = D>,
         expects_leader: bool,
     ) -> Result<bool, Setback> {
+        // The kinds are, in order: the leader's current snapshot, any member's, and a fresh one, for which the leader first
+        // commits a new entry. Each request goes to all peers, and followers refuse those that are for the leader.
         let mut wanted_kinds = self.findings.log.snapshots_to_request();
         wanted_kinds.retain(|it| {
             !(expects_leader && matches!(it, WantedPiece::Snapshot { only_from_leader: false, .. }))

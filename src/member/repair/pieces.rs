@@ -50,6 +50,7 @@ impl WantedPiece {
                 revision: Revision(first_argument.cast_signed()),
                 sub: second_argument.try_into().ok()?,
             }),
+            // The requester has the entry with this index and term, and wants the one at `index - 1`.
             1 => Self::EntryBefore { index: Index(first_argument), term: Term(second_argument) },
             2 => Self::Snapshot {
                 min_index: Index(first_argument),
@@ -71,6 +72,8 @@ pub struct Offer {
 }
 
 impl Offer {
+    /// Encodes this member's promise to send a snapshot for a peer's repair: a raft index that the snapshot will include, and
+    /// this member's current term.
     pub fn encode(self) -> Bytes {
         [self.index.0, self.term.0].map(u64::to_le_bytes).concat().into()
     }

@@ -20,7 +20,8 @@ pub(crate) struct SnapshotOffers {
 
 impl SnapshotOffers {
     /// Serves `to`, a member under repair, with a history record, a log entry, or the offer of a snapshot. The first two are read
-    /// in the background. An offered snapshot is sent later, once this member has applied the offered index.
+    /// in the background. An offered snapshot is sent later, once this member has applied the offered index. `ticket` pairs the
+    /// response with the request.
     pub(crate) fn serve_request<W: World>(
         &mut self,
         world: &W,

@@ -58,7 +58,8 @@ impl Newcomer {
         let may_replace_itself = self.plan.rejoins && self.record.seed.is_none();
         let Some(own_member) = self.find_own_member(most_advanced, find_own_id) else {
             if may_replace_itself {
-                // An earlier release replaces a member in two entries, and this member may be between them.
+                // An earlier release replaces a member in two entries, and may have only removed this one so far. A request
+                // without a member id asks the leader to add the replacement.
                 return self.request_rejoin(most_advanced, RejoinRequest::default());
             }
             // Refuse to start: the cluster has no member with this id or these peer URLs.
@@ -90,9 +91,10 @@ impl Newcomer {
             && can_record_disks
             && !all_other_voters_respond(id, most_advanced, &members)
         {
-            // The id seems unused, but a silent voter may know a former disk of it, whose acknowledged entries are lost. So the
-            // leader must first write this disk to the log. That entry is committed without this member, which proves that a
-            // majority of the voters has all committed entries.
+            // With `--auto-rejoin`, an empty directory may be a lost one; without it, the operator asserts that it is new. The id
+            // seems unused, but a silent voter may know a former disk of it, whose acknowledged entries are lost. So the leader
+            // must first write this disk to the log. That entry is committed without this member, which proves that a majority of
+            // the voters has all committed entries.
             let request = RejoinRequest { member: id.0, is_first_disk: true, ..Default::default() };
             return self.request_rejoin(most_advanced, request);
         }
@@ -104,7 +106,8 @@ impl Newcomer {
     }
 
     /// This member in the list of `running`. With restored data (`seed`) only its id counts. Otherwise `--auto-rejoin` looks for
-    /// its peer URLs first, since a member gets a new id when it is replaced.
+    /// its peer URLs first, since a member gets a new id when it is replaced. A joiner does not know its id: `find_own_id` gets
+    /// it as etcd does, by matching all of `--initial-cluster` against the list, with host names resolved.
     fn find_own_member<'a>(
         &self,
         running: &'a RunningMember,
@@ -115,8 +118,8 @@ impl Newcomer {
             return by_id(self.plan.identity.member);
         }
         if self.plan.rejoins
-            && let Some(found) =
-                find_by_peer_urls(running.members.iter(), &self.own_initial_member()?.peer_urls)
+            && let Some(own) = self.own_initial_member()
+            && let Some(found) = find_by_peer_urls(running.members.iter(), &own.peer_urls)
         {
             return Some(found);
         }
@@ -126,9 +129,9 @@ impl Newcomer {
         }
     }
 
-    /// The step that asks the leader to replace this member, or to record its disk (`--auto-rejoin`). Completes `request` with
-    /// this process's name, peer URLs and disk. It goes to all other members that `running` lists, since the leader is not known
-    /// here.
+    /// The step that asks the leader to replace this member (`--auto-rejoin`). With `request.is_first_disk`, the leader only
+    /// writes `disk`, the random id of this data directory, to the log. Completes `request` with this process's name, peer URLs
+    /// and disk. It goes to all other members that `running` lists, since the leader is not known here.
     fn request_rejoin(&self, running: &RunningMember, request: RejoinRequest) -> NewcomerStep {
         let Some(own_member) = self.own_initial_member() else {
             return NewcomerStep::NotInCluster(Box::new(running.clone()));
@@ -158,12 +161,12 @@ impl Newcomer {
         let identity = MemberIdentity { cluster: most_advanced.cluster, member: id };
         let log = members.iter().find_map(|member| member.card.log);
         let founding = members.iter().find_map(|member| member.founding.clone());
-        // A founder needs no snapshot if the log began with the data that the founder has: none, or the same restored backup
-        // (`seed`).
+        // `founding` records the data with which the first members (founders) began the log: none, or a restored backup with the
+        // fingerprint `seed`. A founder that has the same data needs no snapshot.
         let log_began_with_own_data = match &founding {
             Some(founding) => founding.seed == self.record.seed,
-            // A log of an earlier release or of etcd has no id, or got it late, from an entry. Its initial data are not recorded,
-            // and are assumed to be empty, like this directory.
+            // A log of an earlier release or of etcd has no id, or got it late, from an entry. Its initial data are assumed to be
+            // empty. This directory is empty too: `reason_not_to_join` keeps a restored one from a log without a founding.
             None => log.is_none_or(|log| log.is_late),
         };
         let is_founder = self.plan.role != NewcomerRole::Joiner && identity == self.plan.identity;

@@ -22,7 +22,7 @@ pub enum Wait {
     /// The running members have joined, and wait for their data.
     Snapshot,
     /// The members that ran do not respond any more.
-    Silence,
+    ClusterUnreachable,
 }
 
 /// The text for the log that explains why a peer of the other cluster `cluster` does not count as a founder of this one.
@@ -66,7 +66,7 @@ impl fmt::Display for Wait {
             Self::DifferentLogs => f.write_str(
                 "the running members have different histories: stop those whose data shall not count. See docs/histories.md",
             ),
-            Self::Silence => f.write_str("no other member responds any more"),
+            Self::ClusterUnreachable => f.write_str("no other member responds any more"),
             Self::Snapshot => f.write_str("the members that respond have no data yet"),
         }
     }

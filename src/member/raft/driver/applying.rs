@@ -55,12 +55,14 @@ impl ApplyQueue {
     /// An empty queue for a member whose log ends with an entry of `last_term` at `last_index`.
     pub(super) fn new(last_term: Term, last_index: Index) -> Self {
         Self {
+            // No entry is held back for a prefetch yet.
             last_allowed_index: Index(u64::MAX),
-            // Applying has no limit until `set_pass_budget` sets one. A slice, the work between two checks of the clock, is a
-            // multiple of the work spent so far, so that starts at the maximum too.
+            // Applying has no work limit until `set_pass_budget` sets one. `pass_work_spent` must be the maximum too, because
+            // `next_slice_work` grants only a multiple of it.
             pass_work_left: usize::MAX,
             pass_work_spent: usize::MAX,
             slice_work_left: usize::MAX,
+            // Logins up to this entry create no auth tokens when they are applied: a restart must invalidate the tokens.
             last_entry_at_start: (last_term, last_index),
             ..Self::default()
         }
@@ -88,7 +90,9 @@ impl ApplyQueue {
         self.paused_entry = None;
     }
 
-    /// The budget for applying entries until the member next checks the clock, in units of about one copied byte.
+    /// The budget for applying entries until the member next checks the clock, in units of about one copied byte. Page faults can
+    /// make work a hundred times slower. So each iteration (pass) of the member's loop begins with a small budget, and gets
+    /// larger ones in proportion to the work that it has finished in time.
     fn next_slice_work(&self) -> usize {
         self.pass_work_spent
             .saturating_mul(SLICE_GROWTH)
@@ -129,7 +133,8 @@ impl ApplyQueue {
         self.begin_slice();
     }
 
-    /// Whether the pass has budget left to apply entries without checking the clock first.
+    /// Whether more entries may be applied now. Two budgets limit that, in units of about one copied byte: one for this iteration
+    /// (pass) of the member's loop, and one for the part of it (slice) until the clock is next checked.
     pub(super) fn has_slice_budget(&self) -> bool {
         self.slice_work_left > 0 && self.pass_work_left > 0
     }
@@ -172,7 +177,9 @@ impl ApplyQueue {
         Ok(PreparedEntry { batch, look_ups: Vec::new() })
     }
 
-    /// Applies as much of `entry` as the current slice of the work budget allows. `Pending` if the entry has to go on later.
+    /// Applies as much of `entry` as the work budget allows. `Pending` if the entry has to go on later. Each iteration (pass) of
+    /// the member's loop has a budget, which it spends in slices with a check of the clock between them. It then publishes the
+    /// applied entries, which makes them visible to readers.
     fn apply_slice(
         &mut self,
         state: &mut AppliedState,
@@ -183,7 +190,8 @@ impl ApplyQueue {
             None => self.begin_entry(state.store(), entry)?,
         };
         // Nothing is published while an entry pauses, so it may pause only if all entries before it are published. Otherwise it
-        // runs to its end if that certainly fits into a slice, or waits for the next pass.
+        // runs to its end if that certainly fits into a slice, or waits for the next pass. A whole new slice is the measure,
+        // since the current one may be nearly spent.
         let work_allowed = if state.store().applied() == state.published().applied() {
             self.slice_work_left
         } else if prepared.batch.work_max() <= self.next_slice_work() {

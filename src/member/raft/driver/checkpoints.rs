@@ -33,6 +33,8 @@ pub(super) struct LogSinceCheckpoint {
 }
 
 impl LogSinceCheckpoint {
+    /// Tracks the log entries after the store's newest checkpoint, which begin at `first_index` and have `size`. No checkpoint is
+    /// being written yet, so the part that one covers (`in_running_checkpoint`) is empty.
     pub(super) fn new(first_index: Index, size: LogSize) -> Self {
         Self { first_index, size, in_running_checkpoint: Default::default() }
     }

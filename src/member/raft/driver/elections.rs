@@ -56,9 +56,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    /// Makes this follower grant pre-votes at once. Its term and its vote stay, and the leader's next message undoes it.
+    /// Makes this follower forget a leader that seems to be down, so that it grants pre-votes before its election timeout. Its
+    /// term and its vote stay, and the leader's next message undoes it. `may_campaign_early` checks that this is a voter with
+    /// pre-votes enabled: without them, a wrong guess could depose a healthy leader.
     pub(crate) fn forget_leader(&mut self) {
-        assert!(self.node.may_campaign_early(), "invariant: only a voter with pre-votes suspects");
+        assert!(
+            self.node.may_campaign_early(),
+            "invariant: only a voter with pre-votes forgets its leader"
+        );
         self.node.raw.raft.leader_id = raft::INVALID_ID;
     }
 
@@ -85,6 +90,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
+    /// Gives raft-rs this member's randomized election timeout. It is longer with a slow disk, so that others are elected first.
     pub(super) fn update_election_timeout(&mut self) {
         self.election_timeout.apply(&mut self.node.raw.raft, self.disks.speeds.is_own_slow());
     }

@@ -52,6 +52,7 @@ enum TransferReason {
 
 impl TransferReason {
     /// The first respect in which a voter with the rank `other` would lead better than `own`. `None` unless `other` is higher.
+    /// `keeps_running` is not compared: a leader that shuts down never calls this, and a stopping voter ranks lower.
     fn between(own: Rank, other: Rank) -> Option<Self> {
         if other <= own {
             None
@@ -198,6 +199,7 @@ impl Leadership {
             let responds =
                 reached.contains_key(&id) || progress.recent_active && !unreached.contains(&id);
             let rank = self.rank_of(id, progress, disks, node);
+            // Skip a voter that has reported that it is shutting down.
             if responds && rank.keeps_running {
                 best = best.max(Some((progress.recent_active, rank, progress.matched, id)));
             }

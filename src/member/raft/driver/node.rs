@@ -115,7 +115,8 @@ impl RaftNode {
         self.raw.store().bytes()
     }
 
-    /// Index, term and batch of the log's entries after `applied`, committed or not.
+    /// Index, term and `data` of the log's entries after `applied`, committed or not. The data are the encoded requests, or
+    /// raft's `ConfChangeV2` for a membership change.
     pub fn entries_after(&self, applied: Index) -> Vec<(Index, Term, Bytes)> {
         let entries = self.raw.store().entries_after(applied).into_iter();
         entries.map(|entry| (Index(entry.index), Term(entry.term), entry.data)).collect()
@@ -160,8 +161,10 @@ impl RaftNode {
             && raft.promotable()
     }
 
-    /// On a follower, the whole ticks for which the leader has sent nothing. Ticks during a stall of the disk do not count.
+    /// On a follower, the whole ticks for which the leader has sent nothing. A stall of this member's disk does not count, since
+    /// raft-rs is not ticked then.
     pub(crate) fn silent_ticks(&self) -> u32 {
+        // Leave out the first tick, which may have come right after the leader's last message.
         u32::try_from(self.raw.raft.election_elapsed.saturating_sub(1)).unwrap_or(u32::MAX)
     }
 

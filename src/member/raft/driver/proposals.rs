@@ -75,8 +75,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Proposes a membership change on the leader. `context` has the proposal's id and the encoded change.
     ///
-    /// A leader does not propose its own removal, but transfers leadership. Then clients do not wait for an election, and
-    /// the next leader can report the outcome.
+    /// A leader that is to be removed first transfers leadership. Then clients do not wait for an election, and the next leader
+    /// can report the outcome. It proposes its own removal only if it is the sole voter, or if there are at least three voters
+    /// and it has already tried a transfer in this term.
     ///
     /// # Errors
     /// `DiskFull` if the log has no space. Otherwise `NoLeader`, after which callers retry: this member is not the leader or
@@ -99,7 +100,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Err(Unavailable::NoLeader);
         }
         let data = change.write_to_bytes().map_err(|_| Unavailable::NoLeader)?;
-        if !self.writer.has_space(1, data.len() + context.len()) {
+        if !self.writer.has_space_for_entry(data.len() + context.len()) {
             return Err(Unavailable::DiskFull);
         }
         let entry = Entry {
@@ -152,7 +153,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if !self.node.leads() || !self.node.can_propose() {
             return Err(Unavailable::NoLeader);
         }
-        if !self.writer.has_space(1, data.len()) {
+        if !self.writer.has_space_for_entry(data.len()) {
             return Err(Unavailable::DiskFull);
         }
         let entry = Entry { data, ..Entry::default() };

@@ -35,6 +35,8 @@ pub(super) struct Retention {
 }
 
 impl Retention {
+    /// A policy that keeps up to `window_entries_max` applied raft entries in memory, for followers that lag. It keeps more for
+    /// the followers in `catching_up`, which need all entries after the snapshot that they were sent.
     pub(super) fn new(window_entries_max: usize) -> Self {
         Self { window_entries_max, catching_up: BTreeMap::new(), replicated_to_all: Index(0) }
     }
@@ -62,7 +64,8 @@ impl Retention {
         self.catching_up.insert(member, snapshot);
     }
 
-    pub(super) fn clear(&mut self) {
+    /// Stops keeping extra log entries in memory for followers that catch up after a snapshot. They may then need another one.
+    pub(super) fn forget_snapshot_receivers(&mut self) {
         self.catching_up.clear();
     }
 
@@ -89,7 +92,7 @@ impl Retention {
             assert_eq!(
                 index,
                 view.applied().0,
-                "invariant: raft-rs orders the newest published view"
+                "invariant: a `MsgSnapshot` has the index of the view that is sent with it"
             );
             self.keep_entries_after(MemberId(message.to), Index(index));
             output.snapshots.push((message, view));
@@ -124,7 +127,7 @@ impl Retention {
         window.shrink(last_droppable, entries_max, bytes_max);
         if window.bytes() > limits::CATCH_UP_BYTES_MAX {
             // Stop keeping entries for followers that catch up too slowly. They will need another snapshot.
-            self.clear();
+            self.forget_snapshot_receivers();
         }
     }
 }

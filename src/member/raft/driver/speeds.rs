@@ -42,11 +42,13 @@ impl Speed {
     fn record(&mut self, tick: TickWrites, election_ticks: u32) -> bool {
         match tick {
             TickWrites::Late => {
+                // The cap lets a disk recover with three election timeouts of timely writes, however long it was slow.
                 self.lateness = (self.lateness + 1).min(3 * election_ticks);
                 self.timely_ticks = 0;
             }
             TickWrites::InTime => {
                 self.lateness = self.lateness.saturating_sub(1);
+                // A follower needs a series of timely ticks before it may take over from a leader with a slow disk.
                 self.timely_ticks = self.timely_ticks.saturating_add(1);
             }
             TickWrites::Idle => {
@@ -97,6 +99,8 @@ pub(super) struct Speeds {
 }
 
 impl Speeds {
+    /// Whether this member's disk counts as slow: its log writes have persistently taken longer than a raft tick, and it has not
+    /// fully recovered since.
     pub(super) fn is_own_slow(&self) -> bool {
         self.own_speed.is_slow
     }
@@ -187,9 +191,11 @@ impl Speeds {
     }
 }
 
-/// The election timeout in ticks. The fallback for an absurdly long one is low enough that callers can multiply it by 3.
+/// The election timeout in ticks. The configuration allows at most 50,000, so neither this conversion nor the callers' small
+/// multiples overflow.
 fn election_ticks(node: &RaftNode) -> u32 {
-    u32::try_from(node.raw.raft.election_timeout()).unwrap_or(u32::MAX / 4)
+    u32::try_from(node.raw.raft.election_timeout())
+        .expect("invariant: the election timeout is limited")
 }
 
 #[cfg(test)]

@@ -27,9 +27,10 @@ pub(super) struct AppliedState {
 }
 
 impl AppliedState {
+    /// Wraps an opened store. It counts as changed, so that the first `Driver::publish` tells raft-rs which snapshot it can offer
+    /// to followers. `observer`, such as the backup archive, gets each applied entry.
     pub(super) fn new(store: Store, observer: Option<Box<dyn ApplyObserver>>) -> Self {
-        let published = store.view();
-        Self { store, published, observer, has_unpublished_changes: true }
+        Self { published: store.view(), store, observer, has_unpublished_changes: true }
     }
 
     pub(super) fn store(&self) -> &Store {

@@ -80,15 +80,22 @@ impl<D: Disk> LogWriter<D> {
         self.log.has_space(entries * ENTRY_HEAD_BYTES + bytes)
     }
 
+    /// Whether the log has space for one entry with `bytes` of data.
+    pub(crate) fn has_space_for_entry(&self, bytes: usize) -> bool {
+        self.log.has_space(ENTRY_HEAD_BYTES + bytes)
+    }
+
     /// Number of `Ready`s and sync markers that are not durable.
     pub fn writes_in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
+    /// The sequence number of the last log write that has begun.
     pub(super) fn newest_write(&self) -> WriteNumber {
         self.newest_write
     }
 
+    /// The sequence number up to which all log writes are durable.
     pub(super) fn durable_write(&self) -> WriteNumber {
         self.durable_write
     }
