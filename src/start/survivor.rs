@@ -65,24 +65,61 @@ pub(crate) fn watch(
     let publication = Arc::clone(publication);
     let stop = stop.clone();
     let watch = move || {
-        let mut named_checks = 0;
-        // A start that forces a new cluster may take long to open its data.
-        let mut is_forcing = config.force_new_cluster;
+        let mut checks = Checks { named_without_leader: 0, is_forcing: config.force_new_cluster };
         while !stop.must_stop() {
             thread::sleep(CHECK_INTERVAL);
-            if file_names_this_member(&config) == Some(false) {
-                // The name is gone from `--survivor-file`, so it may count again later. Usually there is no marker to remove.
-                fs::remove_file(config.state_dir().join(NAME_USED_FILE)).ok();
-            }
-            named_checks = if must_force_new_cluster(&config) { named_checks + 1 } else { 0 };
-            if named_checks > 0 && publication.load().leader.is_some() {
-                mark_name_used(&config);
-                named_checks = 0;
-                is_forcing = false;
-            } else if named_checks >= CHECKS_WITHOUT_LEADER_MAX && !is_forcing {
+            if checks.run(&config, publication.load().leader.is_some()) {
                 stop.request();
             }
         }
     };
     urd_base::thread::spawn("urd-survivor", watch).map(drop)
+}
+
+/// The state of the periodic checks of `--survivor-file`.
+struct Checks {
+    /// The checks in a row at which the file has named this member, and there was no leader.
+    named_without_leader: u32,
+    /// This start forces a new cluster, and has had no leader yet.
+    is_forcing: bool,
+}
+
+impl Checks {
+    /// Reads `--survivor-file`, and returns whether the member must stop, so that its next start forces a new cluster. If the
+    /// file names a member that has a leader, a marker file makes the name ineffective until it is removed.
+    fn run(&mut self, config: &Config, has_leader: bool) -> bool {
+        if file_names_this_member(config) == Some(false) {
+            // Usually there is no marker to remove.
+            fs::remove_file(config.state_dir().join(NAME_USED_FILE)).ok();
+        }
+        let is_named = must_force_new_cluster(config);
+        if is_named && has_leader {
+            mark_name_used(config);
+        }
+        self.named_without_leader =
+            if is_named && !has_leader { self.named_without_leader + 1 } else { 0 };
+        // A start that forces a new cluster may take long to open its data, so it is not stopped before its first leader.
+        self.is_forcing &= !has_leader;
+        self.named_without_leader >= CHECKS_WITHOUT_LEADER_MAX && !self.is_forcing
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forced_start_obeys_the_file_once_it_has_had_a_leader() {
+        for had_leader in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            let file = directory.path().join("survivor");
+            let mut config = Config { data_dir: directory.path().to_owned(), ..Config::default() };
+            config.unattended.survivor_file = Some(file.clone());
+            let mut checks = Checks { named_without_leader: 0, is_forcing: true };
+            assert!(!checks.run(&config, had_leader));
+            fs::write(file, &config.name).unwrap();
+            let stops = (0..CHECKS_WITHOUT_LEADER_MAX).any(|_| checks.run(&config, false));
+            assert_eq!(stops, had_leader);
+        }
+    }
 }
