@@ -189,7 +189,8 @@ pub trait HostUpkeep {
     fn is_starting(&self) -> bool {
         false
     }
-    /// The longest time for which one of the member's shards has not run.
+    /// The time since the least recently active shard last ran. Health probes fail if it is long. The default, for hosts that do
+    /// not measure it, reports no stall.
     fn longest_stop(&self) -> Duration {
         Duration::ZERO
     }

@@ -96,6 +96,7 @@ impl Authenticator {
         match &*self.tokens {
             Tokens::None => Proof::Invalid,
             Tokens::Simple { .. } => {
+                // A token is valid only while its user has the password hash of the login, so a new password ends it.
                 match self.simple_tokens.borrow().use_token(token, now.instant, password_hash) {
                     Some(user) => Proof::User(user),
                     None if SimpleToken::is_well_formed(token) => Proof::Unknown,

@@ -124,7 +124,8 @@ fn members_json<N: MaintenanceAccess>(node: &N) -> Value {
     published.view.members().iter().map(entry).collect()
 }
 
-/// A member's report about itself, as JSON for the console. `time` and `started` become seconds of Unix time.
+/// A member's report about itself, as JSON for the console. `time` and `started` become seconds of Unix time. `upkeep` is the
+/// state of its background work: checks of its files, repairs, backups and a migration.
 fn report_json(report: &MemberReport) -> Value {
     json!({
         "committed": report.committed,

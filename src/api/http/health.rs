@@ -56,8 +56,8 @@ impl Check {
         }
     }
 
-    /// Runs one health check. The error is the reason that the probe's response shows. `longest_stop` is the longest time for
-    /// which one of the member's threads has not run.
+    /// Runs one health check. The error is the reason that the probe's response shows. Both checks of reads fail while a
+    /// migration's copy of etcd's data is incomplete.
     async fn run<N: LogAccess + MaintenanceAccess>(self, node: &Rc<N>) -> Result<(), String> {
         let roles = node.state().limits.roles;
         match self {
@@ -68,10 +68,12 @@ impl Check {
             Self::DiskSpace if node.published().is_disk_full => {
                 Err("the disk is full: writes are refused, reads go on".to_owned())
             }
+            // An arbiter is a voter that serves no clients. Like a learner, it must not get a load balancer's traffic.
             Self::NonLearner if roles.is_arbiter => fail(ARBITER),
             Self::NonLearner if node.is_learner() && !roles.learner_serves_clients => {
                 Err("not supported for learner".to_owned())
             }
+            // `longest_stop` is the time since the least recently active shard last ran.
             Self::Responsive if node.upkeep().longest_stop() > STOP_WHILE_ALIVE_MAX => {
                 fail(SHARD_STALLED)
             }

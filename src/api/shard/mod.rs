@@ -89,8 +89,8 @@ impl<H: ShardHost> Shard<H> {
         &self.host
     }
 
-    /// Spawns this shard's background tasks, which notify watchers, send client requests to the log shard, and time them out.
-    /// The host grants the [turns](ShardState::turns) of large reads.
+    /// Spawns this shard's background tasks, which notify watchers, send client requests to the log shard, and time them out. The
+    /// caller must spawn one more: the task that lets the large reads queued in [`ShardState::turns`] run.
     pub fn start(self: &Rc<Self>) {
         self.spawn_with(Self::run_event_delivery);
         self.spawn_with(Self::run_progress_notifications);

@@ -134,6 +134,8 @@ impl<H: ShardHost> Shard<H> {
 }
 
 impl<H: ShardHost> LogAccess for Shard<H> {
+    /// Queues a v3 request whose response has no key-values, such as a lease grant, for the next raft proposal. `reply` gets the
+    /// outcome. Puts, deletions and transactions use `propose_write`.
     fn propose(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Respond>) {
         self.append_call(kind, message, WriteWaiter::OtherV3(reply));
     }

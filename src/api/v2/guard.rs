@@ -44,9 +44,10 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Whether the request may still read `view`. False if it now needs root and lacks that role, or the password has changed.
+    /// Whether a v2 request that was admitted earlier, such as a watch, may still read `view`. While only v3 has authentication
+    /// enabled, it may need a v3 user with the role `root`. `is_root` also checks that this user's password is unchanged.
     pub(super) fn permits_access(&self, limits: &ServiceLimits, view: &View) -> bool {
-        !is_guarded(limits, view) || self.is_root(view)
+        !requires_v3_root(limits, view) || self.is_root(view)
     }
 
     /// Whether the v2 request was authenticated as a v3 user who, in `view`, has the role `root` and an unchanged password.
@@ -63,7 +64,7 @@ fn is_only_v3_auth_enabled(view: &View) -> bool {
 }
 
 /// Whether v2 requests must authenticate as a v3 user with the role `root`.
-pub(super) fn is_guarded(limits: &ServiceLimits, view: &View) -> bool {
+pub(super) fn requires_v3_root(limits: &ServiceLimits, view: &View) -> bool {
     !limits.is_v2_open && is_only_v3_auth_enabled(view)
 }
 
@@ -100,7 +101,8 @@ pub(super) async fn admit<N: LogAccess>(
     if !is_write && endpoint_group != EndpointGroup::Auth {
         return Ok(admission);
     }
-    // A write of a key without a user needs no such read if all members know the flag `is_guest`: the store then does the check.
+    // An anonymous write of a key needs no such read if its raft entry can carry the flag `is_guest`: the store rejects such an
+    // entry if a user is required by the time it is applied. All members must support the flag.
     let store_checks_guests = node.published().view.members().version().has(Feature::GuestsOfV2);
     if endpoint_group == EndpointGroup::Keys && admission.user.is_none() && store_checks_guests {
         return Ok(Admission { user: None, is_guest: true });
@@ -116,7 +118,7 @@ async fn check_locally<N: LogAccess>(
     request: &Request<Bytes>,
 ) -> Result<Admission, Denied> {
     let limits = &node.state().limits;
-    if !is_guarded(limits, &node.published().view) {
+    if !requires_v3_root(limits, &node.published().view) {
         return Ok(Admission::default());
     }
     let user = identify(node, client, request).await.map_err(Denied::Unavailable)?;

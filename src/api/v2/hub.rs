@@ -219,8 +219,8 @@ impl V2WatchHub {
         watch_ids
     }
 
-    /// Makes each watch read the history itself, from the first event that the hub has not read. So a watch that needs
-    /// this event meets the same damage, or finds that the event is evicted.
+    /// Called when the hub cannot read the event `next_index`, because it is evicted or its file is damaged. Makes each watch
+    /// read the event history itself from there, so that only the watches which need that event get the error.
     fn send_watches_to_history(&mut self) {
         for (_, watch) in &mut self.watches {
             watch.missed_since.get_or_insert(MissedSince(watch.first_index.max(self.next_index)));

@@ -102,6 +102,7 @@ fn parse_field<T>(
         .ok_or_else(|| error_of(code, format!("invalid value for {name_in_error}")))
 }
 
+/// Reads a field with a v2 index; 0 if it is missing. As in etcd, the text of the error has the field's name in quotes.
 fn index_field(form: &Form, name: &str) -> Result<u64, V2Error> {
     Ok(parse_field(form, name, parse_unsigned, V2ErrorCode::IndexNaN, format_args!("{name:?}"))?
         .unwrap_or(0))

@@ -52,6 +52,9 @@ pub(super) struct QueueAgent<N> {
 }
 
 impl<N: ApiNode> QueueAgent<N> {
+    /// Creates the in-process client through which a lock or an election manages its queue of waiting keys. It calls the KV,
+    /// Lease and Watch services by the functions in `routes`, with the `credentials` of the real client. `user` is filled in by a
+    /// successful call, for cleaning up after the token has expired.
     pub(super) fn new(node: &Rc<N>, credentials: Credentials, routes: Routes<N>) -> Self {
         Self { node: Rc::clone(node), credentials, routes, user: RefCell::default() }
     }
@@ -78,6 +81,8 @@ impl<N: ApiNode> QueueAgent<N> {
     /// Starts a watch with the credentials of a lock's or an election's client. Dropping the result ends it.
     pub(super) fn watch(&self, request: WatchCreateRequest) -> AgentWatch {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
+        // `start_call` attaches `self.credentials`, and this route checks them as for an external call. So no caller that is
+        // already authenticated is passed.
         AgentWatch(self.start_call(
             self.routes.authenticating,
             Method::Watch,

@@ -246,6 +246,7 @@ fn finish_or_queue_range<N: MaintenanceAccess>(
             node.upkeep().measure(MeasuredRead::Range { is_success: false }, started_at.elapsed());
             reply.fail(status);
         }
+        // `encoded` has the key-values, and `tail` the response's other fields: revision, `count` and `more`.
         Ok((RangeStart::Done(tail), encoded)) => {
             node.upkeep().measure(MeasuredRead::Range { is_success: true }, started_at.elapsed());
             finish_range(&**node, &published, &request, &tail, encoded, reply);

@@ -73,7 +73,8 @@ impl Unsent {
 }
 
 /// Computes the size of the response to `read`, then sends it in parts. Fails if it exceeds [`limits::RESPONSE_BYTES_MAX`], or if
-/// the memory budget is too low, such as for sorting its keys. `details` are for the log of slow calls.
+/// the memory budget is too low, such as for sorting its keys. `details` are for the log of slow calls. If `origin` is a write,
+/// those errors say that it was applied, so that the client does not repeat it.
 pub(super) fn answer<N: Tasks>(
     node: &Rc<N>,
     read: LargeRead,
@@ -85,6 +86,7 @@ pub(super) fn answer<N: Tasks>(
     let share = reply.scheduler_share();
     let started_at = Instant::now();
     let revision = Revision(header.revision);
+    // `turns` is the shard's scheduler of large reads, which has the memory budget.
     let mut held_memory = HeldMemory::until_call_end(Arc::clone(node.state().turns.memory()));
     if !held_memory.try_set(read.held_bytes()) {
         return reply.fail(Unsent::NoMemory.status(origin, revision));
@@ -94,7 +96,7 @@ pub(super) fn answer<N: Tasks>(
         let held_bytes = read.held_bytes();
         if let Err(unsent) = measured {
             // Free the failed read's memory before the error is sent: the client may retry with a smaller request at once.
-            discard(&*node, read, held_bytes).await;
+            drop_off_thread_if_large(&*node, read, held_bytes).await;
             drop(held_memory);
             return reply.fail(unsent.status(origin, revision));
         }
@@ -109,7 +111,7 @@ pub(super) fn answer<N: Tasks>(
         // The client has gone, or has stopped reading.
         if message.left() > 0 {
             drop(stream);
-            return discard(&*node, message, held_bytes).await;
+            return drop_off_thread_if_large(&*node, message, held_bytes).await;
         }
         let finish = || stream.finish(Status::OK);
         node.state().slow_calls.answer_measured(took, finish, details);
@@ -118,7 +120,11 @@ pub(super) fn answer<N: Tasks>(
 
 /// Frees a read or a message that is not sent. One that holds many bytes is freed on another thread, since it may consist of
 /// millions of allocations.
-async fn discard<N: Tasks>(node: &N, unsent: impl Send + 'static, held_bytes: usize) {
+async fn drop_off_thread_if_large<N: Tasks>(
+    node: &N,
+    unsent: impl Send + 'static,
+    held_bytes: usize,
+) {
     if held_bytes > FREED_ON_SHARD_BYTES_MAX {
         node.compute(move || drop(unsent)).await;
     }

@@ -229,6 +229,8 @@ pub(super) async fn hash_history<N: MaintenanceAccess>(
         Some(hash) => hash,
         None => {
             let mut scan = HashScan::new(published.view.clone(), revision)?;
+            // Hash in slices that alternate with the shard's other large reads. `share` names the user and the connection to
+            // which the fair scheduler charges them.
             run_in_turns(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await?
         }
     };

@@ -42,7 +42,7 @@ use super::read::WaitingRead;
 use super::required_auth;
 
 /// Checks that this member may serve a call, finds its user, and passes it to its service. The response goes to `call.reply`, now
-/// or later.
+/// or later. During a migration, `serve` forwards some calls to etcd. `serve_here` never does.
 pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
     if let Some(sampler) = &node.state().sampler {
         sampler.count_call(&call);
@@ -70,7 +70,7 @@ pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
         access::admit(node, call, serve);
     } else if node.state().migration.is_on() {
         // The etcd that this cluster follows may have enabled authentication just now.
-        migration::admit_guest(node, call, serve);
+        migration::admit_anonymous(node, call, serve);
     } else {
         serve_here(node, call);
     }
@@ -95,6 +95,8 @@ fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
 /// Passes a call to the service of this member that handles its method.
 fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
     let Call { method, needs_leader, credentials, message, reply, .. } = call;
+    // Locks and elections call the KV, Lease and Watch services through this in-process client. Its second route skips
+    // authentication, so that it can remove a key after the client's token has expired.
     let agent = |credentials| {
         QueueAgent::new(
             node,
@@ -107,6 +109,7 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         Method::RangeStream => kv::range_stream(node, &message, reply),
         Method::Put => kv::put(node, &message, reply),
         Method::DeleteRange => kv::delete_range(node, &message, reply),
+        // Members of older releases cannot decode such deep nesting, so it is served only once the cluster version allows it.
         Method::Txn if cost::is_too_deep_for_cluster(&**node, &message) => {
             serve_deep_txn(node, message, reply);
         }
@@ -194,7 +197,8 @@ fn is_allowed_in_role(node: &impl ApiNode, call: &Call) -> bool {
         || is_allowed_on_learner(call.method, &call.message)
 }
 
-/// Whether an arbiter serves a call: only those that an operator must send to this very member, and the login for them.
+/// Whether an arbiter, a voter that serves no clients, accepts a call: only those that an operator must send to this very member,
+/// and the login for them.
 fn is_allowed_on_arbiter(method: Method) -> bool {
     use Method::{
         Alarm, Authenticate, Defragment, Hash, HashKv, MemberList, MoveLeader, RepairHashKv, Scrub,

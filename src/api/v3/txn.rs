@@ -37,6 +37,8 @@ pub fn answer_write<N: Tasks>(
     match outcome {
         // A draft is a response that still lacks its key-values. This shard reads them from `view`.
         Ok(CommandResponse::Draft(draft)) => {
+            // With `Write`, the response is not refused for a full queue of reads, since the write is applied. The details for
+            // the log of slow calls are empty: the shard logs slow writes itself.
             answer_draft(
                 node,
                 view.clone(),
@@ -66,6 +68,8 @@ pub fn answer_read<N: MaintenanceAccess>(node: &Rc<N>, request: TxnRequest, repl
         }
     }
     let read = TxnRead::new(view, request);
+    // The first step runs on another thread if it may wait for the disk, so it owns `read`. The last closure gets `read` back on
+    // this thread, with the step's result.
     read_then(
         node,
         with_owned_state(read, |read| read.step(RANGE_SLICE_BYTES)),
@@ -144,6 +148,7 @@ fn answer_draft<N: Tasks>(
     // If the client lags in reading responses, fetch no key-values from the store yet, so that they do not wait in memory.
     let budget_bytes = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
     let complete = move || (draft.complete(&view, budget_bytes), view);
+    // `complete` runs on another thread if it may wait for the disk. The closure then gets its result on this one.
     read_then(node, complete, move |node, (response, view)| {
         let Ok(response) = fail_if_damaged(&**node, response) else { return reply.fail(DAMAGED) };
         let published = node.published();
@@ -166,6 +171,8 @@ fn answer_draft<N: Tasks>(
             }
             Err(draft) => {
                 if origin == ResponseOrigin::Write {
+                    // Report to the call's observers, such as the audit log, that the write was applied: its response may still
+                    // fail.
                     reply.record(CallEvent::Applied(&draft.head()));
                 }
                 let header = node.header_at(&published, draft.revision());

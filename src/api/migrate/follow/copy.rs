@@ -101,10 +101,10 @@ impl<M: MigratingMember> Follower<M> {
         let mut proposals = Proposals::new(&self.member);
         // `Snapshot` and `Copied` mark the beginning and the end of the copy. Changes up to `copied_revision` are here already.
         proposals.add(Step::Snapshot(snapshot)).await?;
-        let leases = read_leases(database)?;
-        proposals.add_all(lease_steps(&leases, &[])).await?;
+        proposals.add_all(lease_steps(&read_leases(database)?, /* removed_ids */ &[])).await?;
         if let Some(changes) = database.bucket(buckets::KEY.as_bytes())? {
             let mut entries = ChangeEntries::new(Revision(copied_revision));
+            // Each raft entry also carries etcd's newest known revision, which shows how far the copy lags.
             entries.raise_source_revision(position.revision);
             let mut first_key = Vec::new();
             ChangeKey { main: Revision(copied_revision + 1), sub: 0, is_deletion: false }
@@ -133,7 +133,8 @@ impl<M: MigratingMember> Follower<M> {
             revision: revision.max(1),
             users: restore::messages(database, buckets::AUTH_USERS)?,
             roles: restore::messages(database, buckets::AUTH_ROLES)?,
-            // The store records that it has etcd's users only if all members can read that record.
+            // `is_marked` sets the flag "etcd's users are copied" in the migration's record. Only releases with `MigrationHold`
+            // know that flag.
             is_marked: self.member.view().members().version().has(Feature::MigrationHold),
         };
         self.propose_all([Step::Users(users)]).await
@@ -141,7 +142,7 @@ impl<M: MigratingMember> Follower<M> {
 
     /// The replicated progress of the migration. Fails if there is no migration.
     pub(super) fn migration_record(&self) -> Result<Mirror, Interruption> {
-        self.member.view().migration_record().copied().ok_or(Interruption::Phase)
+        self.member.view().migration_record().copied().ok_or(Interruption::PhaseChanged)
     }
 
     /// Removes the data that this cluster has copied from etcd. The work is spread over several raft entries.

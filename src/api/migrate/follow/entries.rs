@@ -26,7 +26,7 @@ pub struct ChangeEntries {
     /// etcd's revision of the newest key change that was added for copying.
     last_added_revision: Revision,
     /// The newest revision that etcd has reported.
-    source_revision: Revision,
+    newest_etcd_revision: Revision,
     changes: Vec<Change>,
     buffered_bytes: usize,
     /// Number of raft entries made so far for a revision that is being split.
@@ -41,14 +41,14 @@ impl ChangeEntries {
         Self {
             last_finished_revision: after,
             last_added_revision: after,
-            source_revision: after,
+            newest_etcd_revision: after,
             ..Self::default()
         }
     }
 
     /// Records `revision` as etcd's newest, unless a later one is known.
     pub fn raise_source_revision(&mut self, revision: Revision) {
-        self.source_revision = self.source_revision.max(revision);
+        self.newest_etcd_revision = self.newest_etcd_revision.max(revision);
     }
 
     /// Buffers a key change copied from etcd, and finishes raft entries as they fill up. Changes must come in revision order. An
@@ -130,7 +130,7 @@ impl ChangeEntries {
         Changes {
             after: self.last_finished_revision.0,
             changes: std::mem::take(&mut self.changes),
-            source_revision: self.source_revision.0,
+            source_revision: self.newest_etcd_revision.0,
             part: self.parts_of_split_revision,
             ..Changes::default()
         }

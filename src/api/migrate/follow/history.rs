@@ -30,7 +30,7 @@ impl<M: MigratingMember> Follower<M> {
         };
         let view = self.member.view();
         let copied_revision =
-            Revision(view.migration_record().ok_or(Interruption::Phase)?.revision);
+            Revision(view.migration_record().ok_or(Interruption::PhaseChanged)?.revision);
         let source_record =
             self.fail_if_damaged(Source::read(view.snapshot()))?.unwrap_or_default();
         drop(view);

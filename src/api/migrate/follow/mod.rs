@@ -89,11 +89,11 @@ enum Interruption {
     /// This member is not the leader, and only the leader copies from etcd.
     #[error("this member is not the leader")]
     NotLeading,
-    /// The migration was aborted, or is finished.
+    /// An operator has aborted the migration.
     #[error("the migration has ended")]
-    Ended,
+    MigrationAborted,
     #[error("the migration has entered another phase")]
-    Phase,
+    PhaseChanged,
     /// A compaction at etcd has removed changes that were not copied yet, so the migration restarts from a new snapshot.
     #[error("etcd has compacted revisions that are not copied yet")]
     Compacted,
@@ -133,9 +133,11 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
         member,
         client,
         directory,
+        // Counts the checks that find this cluster's version too low to begin.
         version_polls: Cell::new(0),
         wants_fragments: Cell::new(false),
         next_lease_to_check: Cell::new(LeaseId(i64::MIN)),
+        // If the source is Urd: a position in its log that it has reported, and that the copy has yet to reach.
         uncopied_position: Cell::new(None),
     };
     // A killed process may have left a downloaded snapshot.
@@ -153,8 +155,8 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
         }
         let begun = tokio::time::Instant::now();
         match follower.run_phase().await {
-            Ok(()) | Err(Interruption::NotLeading | Interruption::Phase) => {}
-            Err(Interruption::Ended) => return,
+            Ok(()) | Err(Interruption::NotLeading | Interruption::PhaseChanged) => {}
+            Err(Interruption::MigrationAborted) => return,
             Err(interruption) => {
                 // After a long attempt the error counts as a new one: it gets a warning and the shortest pause.
                 if begun.elapsed() > 2 * PAUSE_MAX {
@@ -174,7 +176,9 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
     }
 }
 
-/// Whether the migration has succeeded: this cluster has etcd's data, and accepts writes.
+/// Whether the migration has succeeded: this cluster has etcd's data, and accepts writes. The migration's record is written
+/// before any data, and only a finish removes it, not an abort. So without the record, an empty store means that the migration
+/// has not begun.
 fn is_finished(view: &View) -> bool {
     view.migration_record().is_none() && !is_empty(view)
 }
@@ -223,7 +227,7 @@ impl<M: MigratingMember> Follower<M> {
         match phase {
             Phase::Copying => self.copy_snapshot(&self.download_snapshot().await?).await,
             Phase::Following | Phase::Switching => self.follow().await,
-            Phase::Aborted => Err(Interruption::Ended),
+            Phase::Aborted => Err(Interruption::MigrationAborted),
         }
     }
 

@@ -67,6 +67,7 @@ impl<M: MigratingMember> Follower<M> {
             // Begin with a linearizable read, so that the responding member of etcd has all leases that were granted before.
             let etcd_revision = self.source_revision().await?;
             let copied_revision = Revision(self.progress_while_following()?.revision);
+            // If the source is Urd, fail if it has lost changes that are copied already, as after a restore.
             self.check_and_record_source_history().await?;
             self.copy_compactions(copied_revision).await?;
             let are_leases_equal = self.update_leases(is_last_comparison).await?;
@@ -169,6 +170,7 @@ impl<M: MigratingMember> Follower<M> {
         let mut ids_to_check: Vec<LeaseId> = without_ttl.chain(unlisted).copied().collect();
         // Also check some known leases: one may have been granted again with the same id and another TTL.
         let mut round_robin = local_ttls.range(self.next_lease_to_check.get()..).map(|(&id, _)| id);
+        // The last comparison, just before this cluster takes over etcd's writes, checks more: no later one corrects a TTL.
         let recheck_count = if is_last_comparison { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
         ids_to_check.extend(round_robin.by_ref().take(recheck_count));
         ids_to_check.sort_unstable();

@@ -102,7 +102,7 @@ impl<M: MigratingMember> Follower<M> {
         let mirror = self.migration_record()?;
         match mirror.phase() {
             Phase::Following | Phase::Switching => Ok(mirror),
-            Phase::Copying | Phase::Aborted => Err(Interruption::Phase),
+            Phase::Copying | Phase::Aborted => Err(Interruption::PhaseChanged),
         }
     }
 
@@ -155,7 +155,7 @@ struct ChangeCollector {
     /// The last revision whose changes were taken to be proposed.
     proposed_revision: Revision,
     /// The revision of the last change.
-    last_revision: Revision,
+    last_received_revision: Revision,
     /// The sub-revision of the last change.
     last_sub: u32,
     /// Whether etcd's last watch response was a fragment, so that the next one may continue its revision.
@@ -172,14 +172,16 @@ struct ChangeCollector {
 }
 
 impl ChangeCollector {
-    /// Begins to collect the changes of a watch that starts after revision `copied_revision`.
+    /// Begins to collect the changes of a watch on etcd that starts after `copied_revision`. Until the first response, that is
+    /// the last revision proposed to raft, the last one received, and the newest that etcd is known to have.
     fn new(copied_revision: Revision) -> Self {
         Self {
             proposed_revision: copied_revision,
-            last_revision: copied_revision,
+            last_received_revision: copied_revision,
             last_sub: 0,
             awaits_fragment: false,
             source_revision: copied_revision,
+            // Several revisions in one response will show that the watch lags.
             revisions_in_response: 0,
             // A new watch may lag, and a compaction at etcd may remove changes before it reads them.
             may_lack_changes: true,
@@ -219,10 +221,10 @@ impl ChangeCollector {
     fn add_event(&mut self, event: Event) -> Result<(), Interruption> {
         let event_type = event.r#type();
         let Some(kv) = event.kv else { return Ok(()) };
-        if Revision(kv.mod_revision) == self.last_revision {
+        if Revision(kv.mod_revision) == self.last_received_revision {
             self.last_sub += 1;
-        } else if Revision(kv.mod_revision) == self.last_revision.next() {
-            self.last_revision = self.last_revision.next();
+        } else if Revision(kv.mod_revision) == self.last_received_revision.next() {
+            self.last_received_revision = self.last_received_revision.next();
             self.last_sub = 0;
             self.revisions_in_response += 1;
         } else {
@@ -252,16 +254,16 @@ impl ChangeCollector {
 
     /// Whether changes from etcd wait to be proposed, and no fragment of their last revision is still to arrive.
     fn has_whole_revisions(&self) -> bool {
-        self.last_revision > self.proposed_revision && !self.awaits_fragment
+        self.last_received_revision > self.proposed_revision && !self.awaits_fragment
     }
 
     /// Takes the changes that were received from etcd, divided into raft entries to propose.
     fn take_entries(&mut self) -> impl Iterator<Item = Changes> {
         self.entries.flush();
-        self.proposed_revision = self.last_revision;
+        self.proposed_revision = self.last_received_revision;
         self.collected_bytes = 0;
         // If etcd has newer revisions than the watch has delivered, a compaction there may remove changes before they are sent.
-        self.may_lack_changes = self.source_revision > self.last_revision;
+        self.may_lack_changes = self.source_revision > self.last_received_revision;
         &mut self.entries
     }
 }

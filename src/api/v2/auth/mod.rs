@@ -125,7 +125,7 @@ async fn serve_enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
             if find(node, records::role, GUEST).await?.is_none() {
                 // If the v2 API has so far required a v3 user with the role `root`, create v2's guest role without permissions.
                 // etcd's default guest role would open all v2 keys to unauthenticated clients.
-                let guest = match guard::is_guarded(&node.state().limits, &view) {
+                let guest = match guard::requires_v3_root(&node.state().limits, &view) {
                     true => V2Role::guest_without_permissions(),
                     false => V2Role::guest(),
                 };

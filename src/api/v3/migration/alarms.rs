@@ -5,8 +5,8 @@
 //! etcd 3.4 and 3.5 obey only the last change of the alarms: when the first `NOSPACE` is raised or the last one is disarmed, they
 //! forget `CORRUPT`. So a switch raises `NOSPACE` first. Then no other `NOSPACE` is the first or the last one.
 //!
-//! Each attempt has separate alarms, so that undoing an attempt does not affect a later one. Their member id has [`MARK`] in its
-//! upper half and the time in its lower half.
+//! Each attempt has separate alarms, so that undoing an attempt does not affect a later one. Their member id has
+//! [`URD_ID_PREFIX`] in its upper half and the time in its lower half.
 
 use std::time::Duration;
 
@@ -23,12 +23,13 @@ use super::common::ASK_TIMEOUT;
 use crate::node::Tasks;
 
 /// Marks the alarms that Urd raises at etcd to stop its writes: their made-up member ids begin with "urd" and a zero byte.
-const MARK: u64 = 0x7572_6400_0000_0000;
+const URD_ID_PREFIX: u64 = 0x7572_6400_0000_0000;
 const UPPER_HALF_MASK: u64 = 0xffff_ffff_0000_0000;
 
-/// A made-up member id that identifies the alarms of one attempt to switch from etcd to this cluster.
+/// A made-up member id for the alarms with which one run of `urdctl migrate finish` stops etcd's writes. The fixed upper half
+/// tells them from etcd's own alarms, and the time in the lower half from those of other runs.
 pub(super) fn new_member_id<N: Tasks>(node: &N) -> u64 {
-    MARK | u64::from(timestamp_ms(node))
+    URD_ID_PREFIX | u64::from(timestamp_ms(node))
 }
 
 /// The age of the alarms that Urd raised at etcd under the made-up `member_id`, whose lower half is a timestamp.
@@ -50,10 +51,10 @@ pub(super) async fn all(client: &Client) -> Result<Vec<AlarmMember>, Status> {
 }
 
 /// The alarms that `urdctl migrate finish` has raised at etcd to stop its writes. They are recognized by their made-up member
-/// ids, whose upper half is `MARK`.
+/// ids, whose upper half is `URD_ID_PREFIX`.
 pub(super) async fn raised_by_switch(client: &Client) -> Result<Vec<AlarmMember>, Status> {
     let mut alarms = all(client).await?;
-    alarms.retain(|alarm| alarm.member_id & UPPER_HALF_MASK == MARK);
+    alarms.retain(|alarm| alarm.member_id & UPPER_HALF_MASK == URD_ID_PREFIX);
     Ok(alarms)
 }
 
@@ -97,7 +98,8 @@ pub(super) async fn disarm(client: &Client, member_ids: &[u64]) -> Result<(), St
     Ok(())
 }
 
-/// Whether etcd accepts writes. The test changes nothing: it revokes lease 0, which never exists.
+/// Whether etcd accepts any writes, that is, does not obey a `CORRUPT` alarm, with which a migration stops them. Under `NOSPACE`
+/// it still accepts deletions. The test changes nothing: it revokes lease 0, which never exists.
 pub(super) async fn takes_writes(client: &Client) -> Result<bool, Status> {
     let path = Method::LeaseRevoke.path();
     let request = LeaseRevokeRequest { id: 0 };

@@ -28,7 +28,7 @@ const USERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves a call while this cluster has authentication disabled. If the migration's source etcd has enabled it, the call waits
 /// until etcd's users are copied, and is then authenticated. Calls that may see stale data do not wait.
-pub(in crate::v3) fn admit_guest<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(in crate::v3) fn admit_anonymous<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let migration = &node.state().migration;
     let is_followed = migration.progress().phase != Some(Phase::Aborted);
     let client = match migration.client() {

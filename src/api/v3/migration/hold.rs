@@ -28,7 +28,9 @@ const ETCD_TTL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Leases whose TTLs are requested from etcd and from this cluster in one batch.
 const LEASES_AT_ONCE: usize = 256;
 
-/// Revokes a migrated lease, unless its holder still renews it at etcd: that holder would never learn of the revocation.
+/// Revokes a migrated lease, unless its holder still renews it at etcd: that holder would never learn of the revocation. If etcd
+/// does not respond, as after it was shut down, the lease is revoked only if it still has time left here. One that has run out
+/// here has no holder that renews it in this cluster, so its holder may be at etcd.
 pub(in crate::v3) fn revoke<N: LeaderAccess>(
     node: &Rc<N>,
     id: LeaseId,
@@ -50,8 +52,9 @@ pub(in crate::v3) fn revoke<N: LeaderAccess>(
     });
 }
 
-/// The seconds that a lease has left, given its TTL in this cluster (`local_ttl`). `None` if it does not exist here. A lease that
-/// clients may still renew at etcd has at least its TTL at etcd, or one second if etcd does not respond.
+/// The seconds that a lease has left, given those in this cluster (`local_ttl`). `None` if it does not exist here. For a migrated
+/// lease that clients may still renew at etcd (`is_held`), it is the longer of the times here and there. If etcd does not
+/// respond, its time counts as one second, since the lease has not expired.
 pub(in crate::v3) async fn remaining_ttl<N: Tasks>(
     node: &N,
     id: LeaseId,
@@ -63,6 +66,7 @@ pub(in crate::v3) async fn remaining_ttl<N: Tasks>(
     }
     let request = async {
         let times = node.state().migration.client()?.lease_times(vec![id]).await.ok()?;
+        // etcd extends leases at a change of its leader. Do not report more than was granted.
         times.first().map(|times| times.ttl.min(times.granted_ttl))
     };
     let etcd_ttl = with_timeout(node, ETCD_TTL_TIMEOUT, request, || None).await;

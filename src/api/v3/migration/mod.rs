@@ -41,7 +41,7 @@ pub(crate) use self::admission::awaits_etcd_users;
 pub(crate) use self::common::why_incomplete;
 use self::common::{NO_CLIENT, within_ask_timeout};
 pub use self::guard::guard;
-pub(super) use self::guests::admit_guest;
+pub(super) use self::guests::admit_anonymous;
 pub use self::passing::catch_up;
 pub(super) use self::passing::{forward_call, is_for_etcd};
 use super::answers::respond_in_task;
@@ -71,6 +71,8 @@ pub(super) fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
 /// For health checks: why a migration blocks linearizable reads on this member, if it does. Never reveals etcd's address.
 pub(crate) async fn why_reads_blocked<N: LogAccess>(node: &Rc<N>) -> Option<&'static str> {
     let migration = &node.state().migration;
+    // There is no need to ask etcd if no migration runs (the result is `None`), or if the copy of its data is unfinished or
+    // aborted (the result says which).
     if !migration.is_on() || migration.is_incomplete() {
         return why_incomplete(&**node);
     }

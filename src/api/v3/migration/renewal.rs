@@ -24,7 +24,9 @@ pub fn renew<N: LeaderAccess>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<Le
     receiver
 }
 
-/// Renews a lease at etcd. During a switch it waits, and renews at this cluster's leader if the migration is over then.
+/// Renews a lease at etcd. While `urdctl migrate finish` moves the writes to this cluster (`Switching`), it waits, and renews at
+/// this cluster's leader if the migration is over then. Fails with `Incomplete`, the error for data that this cluster cannot
+/// serve, if the migration was aborted or this member has no client for etcd.
 async fn renew_during_migration<N: LeaderAccess>(node: &N, id: LeaseId) -> LeaseResponse {
     let migration = &node.state().migration;
     let switch_over = migration.wait_for(|progress| progress.phase != Some(Phase::Switching));

@@ -368,10 +368,11 @@ async fn hash_both<N: MaintenanceAccess>(
     revision: Revision,
 ) -> Result<HashPair, Status> {
     let request = HashKvRequest { revision: revision.0 };
+    // The scheduler of large reads charges each to a user and a connection. The default is for internal work.
     let share = Share::default();
     let local = maintenance::hash_history(&**node, &share, revision);
-    let path = Method::HashKv.path();
-    let etcd = client.unary_within::<_, HashKvResponse>(HASH_TIMEOUT, path, request);
+    let etcd =
+        client.unary_within::<_, HashKvResponse>(HASH_TIMEOUT, Method::HashKv.path(), request);
     let (local, etcd) = zip(local, etcd).await;
     Ok(HashPair { local: local?, etcd: etcd? })
 }

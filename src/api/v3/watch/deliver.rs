@@ -151,7 +151,8 @@ impl WatchHub {
     /// events of `view` are queued. Only then are the waiting progress requests answered.
     fn advance(&mut self, view: &View) -> Checked<bool> {
         self.end_forbidden_watchers(view);
-        if self.delivery.is_none() {
+        // Read more only after the events of the last read are queued for all their watchers, which keeps them in order.
+        if self.events_in_delivery.is_none() {
             self.read_new_events(view)?;
         }
         self.has_queued_all_events =
@@ -196,6 +197,8 @@ impl WatchHub {
             pending_groups: VecDeque::new(),
             last_served: None,
         };
+        // `stopped_at` is the first unread change, and `scan.last_revision` now the revision of the last change that was read. If
+        // both are of one revision, the scan has stopped within it.
         if let Some(position) =
             stopped_at.filter(|stopped_at| stopped_at.revision() == scan.last_revision)
         {
@@ -210,7 +213,7 @@ impl WatchHub {
             self.next_revision > first_revision,
             "invariant: the hub reads each revision once, in order"
         );
-        self.delivery = Some(delivery);
+        self.events_in_delivery = Some(delivery);
         self.start_future_watchers();
         Ok(())
     }
@@ -242,10 +245,10 @@ impl WatchHub {
 
     /// Starts the watchers that asked for a future revision, once the shard's reading of events has reached that revision.
     fn start_future_watchers(&mut self) {
-        while let Some(&(start_revision, watcher_id)) = self.waiting_watchers.first()
+        while let Some(&(start_revision, watcher_id)) = self.watchers_of_future_revisions.first()
             && start_revision <= self.next_revision
         {
-            self.waiting_watchers.pop_first();
+            self.watchers_of_future_revisions.pop_first();
             // The watcher becomes synced, or lagging if the hub is past its start. Its stream's task must then read the history.
             self.classify_watcher(watcher_id);
             self.streams[watcher_id.stream].outbox.waker.wake();
@@ -254,17 +257,18 @@ impl WatchHub {
 
     /// Queues the pending events for up to `STEP_WATCHERS` more synced watchers. True once all of them have the events.
     fn queue_pending_events(&mut self) -> Checked<bool> {
-        let Some(mut delivery) = self.delivery.take() else { return Ok(true) };
+        let Some(mut delivery) = self.events_in_delivery.take() else { return Ok(true) };
+        // A revision with too many changes for one step is read in several. Nothing is queued until that scan has finished.
         self.continue_large_revision(&mut delivery)?;
         if delivery.unfinished_scan.is_some() {
-            self.delivery = Some(delivery);
+            self.events_in_delivery = Some(delivery);
             return Ok(false);
         }
         let mut watcher_ids = Vec::new();
         let mut watchers_served = 0;
         while let Some(GroupEvents { group_id, events }) = delivery.pending_groups.front() {
             if watchers_served >= STEP_WATCHERS {
-                self.delivery = Some(delivery);
+                self.events_in_delivery = Some(delivery);
                 return Ok(false);
             }
             let watchers_max = STEP_WATCHERS - watchers_served;
@@ -272,6 +276,7 @@ impl WatchHub {
                 group.synced.append_after(delivery.last_served, watchers_max, &mut watcher_ids);
             }
             for ids_of_stream in watcher_ids.chunk_by(|one, next| one.stream == next.stream) {
+                // Watchers whose stream cannot take the events will read them from the history, beginning at `first_revision`.
                 self.queue_for_stream(
                     ids_of_stream[0].stream,
                     ids_of_stream,

@@ -57,9 +57,9 @@ pub struct WatchHub {
     pub(super) groups: WatcherGroups,
     pub(super) watcher_count: usize,
     /// The watchers whose start revision is still in the future, sorted by that revision.
-    pub(super) waiting_watchers: BTreeSet<(Revision, WatcherId)>,
+    pub(super) watchers_of_future_revisions: BTreeSet<(Revision, WatcherId)>,
     /// Events that were read and are not queued for all synced watchers yet.
-    pub(super) delivery: Option<Delivery>,
+    pub(super) events_in_delivery: Option<Delivery>,
     /// Whether all events up to the newest revision that the hub has seen are queued for the synced watchers.
     pub(super) has_queued_all_events: bool,
     /// Whether the reading of new events has met damage.
@@ -90,12 +90,13 @@ impl WatchHub {
     /// Creates a hub without streams. `fragment_bytes` is the size above which responses are sent in fragments.
     pub fn new(fragment_bytes: usize) -> Self {
         Self {
+            // A placeholder: creating the first watcher sets it from the store's revision.
             next_revision: Revision(0),
             streams: Slab::new(),
             groups: WatcherGroups::default(),
             watcher_count: 0,
-            waiting_watchers: BTreeSet::new(),
-            delivery: None,
+            watchers_of_future_revisions: BTreeSet::new(),
+            events_in_delivery: None,
             has_queued_all_events: true,
             has_met_damage: false,
             progress_requests: BTreeSet::new(),
@@ -186,7 +187,8 @@ impl WatchHub {
         !self.streams[stream].outbox.is_empty()
     }
 
-    /// Whether so many responses are queued for the stream that it must not take requests.
+    /// Whether so many responses are queued for the stream that it must not take requests. The limit from `sizes` falls under
+    /// memory pressure. `outbox_bytes_max` is a fixed one, which tests and the simulator lower.
     pub fn is_full(&self, stream: usize) -> bool {
         self.streams[stream].outbox.bytes() > self.outbox_bytes_max.min(self.sizes().outbox_bytes)
     }
@@ -223,13 +225,15 @@ impl WatchHub {
         view: &View,
         user: Result<Option<WatchOwner>, Rejected>,
     ) {
-        // A hub without watchers does not follow the store, so it skips to the present.
+        // A hub without watchers does not follow the store. It skips to the present, and drops the events that it has read for
+        // former watchers.
         if self.watcher_count == 0 {
             self.next_revision = view.revision().next();
-            self.delivery = None;
+            self.events_in_delivery = None;
         }
         let range = WatchedRange::new(&request.key, &request.range_end);
         let HubStream { watchers, reserved_ids, next_free_id, .. } = &mut self.streams[stream];
+        // The id of a watcher that a compaction has ended stays reserved until the client cancels it.
         let is_taken = |id| watchers.contains_key(&id) || reserved_ids.contains(&id);
         let forbidden = user.as_ref().err().copied();
         let id = match check_create(request, &range, forbidden, next_free_id, is_taken) {
@@ -298,7 +302,7 @@ impl WatchHub {
             return;
         }
         assert!(
-            self.delivery.is_none(),
+            self.events_in_delivery.is_none(),
             "invariant: progress is reported after its events are queued"
         );
         let sent_revision = Revision(self.next_revision.0 - 1);
@@ -317,8 +321,10 @@ impl WatchHub {
     pub fn send_periodic_progress(&mut self, first_stream: usize) -> Option<usize> {
         let (last_stream, _) = self.streams.iter().next_back()?;
         // While new events are still being queued for some watchers, report progress only up to the revision before them.
-        let next_revision =
-            self.delivery.as_ref().map_or(self.next_revision, |delivery| delivery.first_revision);
+        let next_revision = self
+            .events_in_delivery
+            .as_ref()
+            .map_or(self.next_revision, |delivery| delivery.first_revision);
         let mut checked_count = 0;
         for stream_id in first_stream..=last_stream {
             if checked_count >= INTERVAL_WATCHERS {
@@ -404,7 +410,7 @@ impl WatchHub {
             }
             Ordering::Greater => {
                 watcher.state = WatcherState::Waiting;
-                self.waiting_watchers.insert((watcher.next_revision, watcher_id));
+                self.watchers_of_future_revisions.insert((watcher.next_revision, watcher_id));
             }
         }
     }
@@ -429,7 +435,7 @@ impl WatchHub {
                 stream.lagging_ids.remove(&watcher_id.id);
             }
             WatcherState::Waiting => {
-                self.waiting_watchers.remove(&(watcher.next_revision, watcher_id));
+                self.watchers_of_future_revisions.remove(&(watcher.next_revision, watcher_id));
             }
             WatcherState::Synced => {
                 let group = self.groups.get_mut(watcher.group);
@@ -448,7 +454,10 @@ impl WatchHub {
         self.watcher_count -= 1;
         if self.watcher_count == 0 {
             assert!(self.groups.is_empty(), "invariant: a group ends with its last watcher");
-            assert!(self.waiting_watchers.is_empty(), "invariant: a removed watcher does not wait");
+            assert!(
+                self.watchers_of_future_revisions.is_empty(),
+                "invariant: a removed watcher does not wait"
+            );
         }
         true
     }

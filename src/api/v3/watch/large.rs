@@ -147,9 +147,9 @@ impl LargeRevision {
         Ok(part)
     }
 
-    /// Encodes the revision's next events, up to `bytes_max` bytes. The last event may be cut: its rest is kept for the next
-    /// part, or under memory pressure encoded again then. In that case, the next part skips the event's bytes that are sent
-    /// already.
+    /// Encodes the next part, of up to `bytes_max` bytes, of a `WatchResponse` that is sent piecemeal. The last event may be cut.
+    /// Its rest goes to `event_rest`, which the caller, `next_part`, sends before it calls again. Under memory pressure only the
+    /// offset is kept, and the next call encodes that event again.
     fn encode(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
         let view = self.view.clone();
         let mut part = BytesMut::with_capacity(bytes_max);

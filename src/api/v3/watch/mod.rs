@@ -107,7 +107,9 @@ struct StreamTask<N> {
 }
 
 impl<N: Tasks + WatchAccess> StreamTask<N> {
-    /// Serves the stream until it ends.
+    /// Serves the stream until it ends. `poll_serve` handles all requests and ordinary responses. It returns only for a revision
+    /// whose events are too large to be encoded at once. That is sent in parts, which the scheduler of large reads charges to the
+    /// stream's user and connection (`share`).
     async fn run(&mut self) -> Result<Infallible, WatchStreamEnd> {
         loop {
             let large_revision = poll_fn(|context| self.poll_serve(context)).await?;

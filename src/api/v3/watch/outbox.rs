@@ -51,7 +51,7 @@ enum Queued {
 /// Events that are queued once for several watchers of a stream. Each watcher gets its own response.
 #[derive(Debug)]
 struct Batch {
-    part: ResponseEvents,
+    encoded: ResponseEvents,
     /// The revision in the header of each `WatchResponse` that carries these events.
     revision: Revision,
     watch_ids: Vec<i64>,
@@ -68,8 +68,8 @@ impl Queued {
     fn cost_bytes(&self) -> usize {
         match self {
             Self::Response { message, .. } => size_of::<Self>() + message.payload_len(),
-            Self::Events(Batch { part, watch_ids, .. }) => {
-                size_of::<Self>() + part.events.len() + size_of_val(&watch_ids[..])
+            Self::Events(Batch { encoded, watch_ids, .. }) => {
+                size_of::<Self>() + encoded.events.len() + size_of_val(&watch_ids[..])
             }
             Self::Large(_) => LARGE_COST_BYTES,
         }
@@ -79,7 +79,7 @@ impl Queued {
 impl Batch {
     /// Whether each response is sent alone and shares the events' buffer. Short responses are copied together instead.
     fn is_long(&self) -> bool {
-        self.part.events.len() >= SHARED_BYTES_MIN
+        self.encoded.events.len() >= SHARED_BYTES_MIN
     }
 
     fn unserved_watchers(&self) -> usize {
@@ -96,7 +96,7 @@ impl Batch {
         WatchResponse {
             header: Some(ResponseHeader { revision: self.revision.0, ..header }),
             watch_id,
-            fragment: self.part.is_fragment,
+            fragment: self.encoded.is_fragment,
             ..WatchResponse::default()
         }
     }
@@ -105,13 +105,13 @@ impl Batch {
     fn encode_responses(&mut self, header: ResponseHeader, frames: &mut Frames) -> usize {
         let free_bytes = FRAMES_BYTES.saturating_sub(frames.bytes());
         frames.reserve(
-            free_bytes.min(self.unserved_watchers() * (HEAD_BYTES + self.part.events.len())),
+            free_bytes.min(self.unserved_watchers() * (HEAD_BYTES + self.encoded.events.len())),
         );
         // The response header is encoded only once, since it is the same for all watchers that get the same events.
         let header = Some(ResponseHeader { revision: self.revision.0, ..header });
         let header_field = WatchResponse { header, ..WatchResponse::default() }.encode_to_vec();
         let fragment_field =
-            WatchResponse { fragment: self.part.is_fragment, ..WatchResponse::default() };
+            WatchResponse { fragment: self.encoded.is_fragment, ..WatchResponse::default() };
         let mut event_count = 0;
         while let Some(watch_id) = self.watch_ids.get(self.served_watchers)
             && frames.bytes() < FRAMES_BYTES
@@ -120,10 +120,10 @@ impl Batch {
                 buffer.put_slice(&header_field);
                 int64::encode(WATCH_ID_FIELD, watch_id, buffer);
                 fragment_field.encode_raw(buffer);
-                buffer.put_slice(&self.part.events);
+                buffer.put_slice(&self.encoded.events);
             });
             self.served_watchers += 1;
-            event_count += self.part.event_count;
+            event_count += self.encoded.event_count;
         }
         event_count
     }
@@ -151,7 +151,7 @@ impl Outbox {
     pub(super) fn unsent_events(&self) -> usize {
         let unsent_events = |queued: &Queued| match queued {
             Queued::Response { .. } | Queued::Large(_) => 0,
-            Queued::Events(batch) => batch.unserved_watchers() * batch.part.event_count,
+            Queued::Events(batch) => batch.unserved_watchers() * batch.encoded.event_count,
         };
         self.queue.iter().map(unsent_events).sum()
     }
@@ -167,12 +167,12 @@ impl Outbox {
     /// Queues events once for several watchers of the stream. Each gets its own response, which is encoded when it is sent.
     pub(super) fn push_events(
         &mut self,
-        part: ResponseEvents,
+        encoded: ResponseEvents,
         revision: Revision,
         watch_ids: Vec<i64>,
     ) {
         assert!(!watch_ids.is_empty(), "invariant: queued events have a watcher");
-        self.add(Queued::Events(Batch { part, revision, watch_ids, served_watchers: 0 }));
+        self.add(Queued::Events(Batch { encoded, revision, watch_ids, served_watchers: 0 }));
     }
 
     /// Queues a revision that is too large to be encoded at once. `large` pins a view of the store, with its memory and files, so
@@ -207,23 +207,25 @@ impl Outbox {
         self.bytes = self.queue.iter().map(Queued::cost_bytes).sum();
     }
 
-    /// Dequeues the next responses, with their number of events; `None` if empty. Events get `header` with their own revision.
-    /// Short responses are taken together, one with long encoded events alone, and a large revision is not encoded yet. A batch
-    /// of events stays queued until the response of each of its watchers is taken.
+    /// Dequeues the next responses, with their number of events; `None` if empty. Events get `header` with their own revision. A
+    /// batch of events stays queued until the response of each of its watchers is taken.
     pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(WatchOutput, usize)> {
         match self.queue.front_mut()? {
+            // A revision with too many events to hold in memory. The caller reads and encodes them while it sends them.
             Queued::Large(_) => {
                 let Some(Queued::Large(large)) = self.queue.pop_front() else { return None };
                 self.bytes -= LARGE_COST_BYTES;
                 // Its events are counted while they are sent.
                 Some((WatchOutput::LargeRevision(large), 0))
             }
+            // Events that are encoded already, but too long to copy: each watcher's response shares their buffer.
             Queued::Events(batch) if batch.is_long() => {
-                let message = Outgoing::new(&batch.next_head(header), batch.part.events.clone());
-                let event_count = batch.part.event_count;
+                let message = Outgoing::new(&batch.next_head(header), batch.encoded.events.clone());
+                let event_count = batch.encoded.event_count;
                 self.drop_front_if_all_taken();
                 Some((WatchOutput::Long(message), event_count))
             }
+            // Short responses are copied together into one buffer.
             Queued::Events(_) | Queued::Response { .. } => Some(self.take_short(header)),
         }
     }

@@ -15,7 +15,8 @@ use crate::v3::waits::unless_stalled;
 use crate::v3::watch::groups::WatcherId;
 use crate::v3::watch::stream::{CLIENT_GONE, WatchStreamEnd};
 
-/// Sends the events of one large revision to a watcher. Cancels the watcher if a response is larger than clients accept.
+/// Sends the events of one large revision to a watcher. Cancels the watcher if a response is larger than clients accept. The work
+/// takes turns with the shard's other large reads. `share` names the user and the connection to which their scheduler charges it.
 pub(in crate::v3::watch) async fn send<N: Tasks>(
     node: &N,
     stream_id: usize,
@@ -24,6 +25,7 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
     share: &Share,
 ) -> Result<(), WatchStreamEnd> {
     let state = node.state();
+    // The bytes that this task may still send in its current turn.
     let mut credit = Credit::default();
     // Each round sends one response. A gRPC message begins with its length, so the events are measured first.
     while large.next_to_measure.is_some() {
@@ -34,11 +36,11 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
             (large, is_measured) = run_read_step(node, large, |large| large.measure()).await?;
         }
         if large.unsent_bytes > limits::RESPONSE_BYTES_MAX {
-            let max = limits::RESPONSE_BYTES_MAX;
             let revision = large.revision;
             let reason = format!(
-                "etcdserver: the events of revision {} have more than {max} bytes; watch with fragment",
-                revision.0
+                "etcdserver: the events of revision {} have more than {} bytes; watch with fragment",
+                revision.0,
+                limits::RESPONSE_BYTES_MAX
             );
             let watcher_id = WatcherId { stream: stream_id, id: large.watch_id() };
             state.watchers.borrow_mut().end_watcher(watcher_id, &reason, revision);
