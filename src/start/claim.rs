@@ -42,6 +42,7 @@ impl IdentityClaim {
         data_dir: &DataDir,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
+        // Set the status text that systemd shows during a slow start.
         start.manager.starting(session::STATUS);
         // The random ids of this data directory (its disk) and of its raft log, if a former start has stored them.
         let disk_record = disk_file::read(&config.state_dir())?;
@@ -146,6 +147,7 @@ impl IdentityClaim {
             admitted => admitted?,
         };
         let MemberIdentity { cluster, member } = admitted.identity;
+        // A member that joins gets the list of the running members, one of which will send it a snapshot. A founder needs none.
         let running_members =
             admitted.snapshot_sources.map(|members| MemberList { cluster, members });
         let identity = match running_members {
@@ -167,7 +169,9 @@ impl IdentityClaim {
     }
 }
 
-/// Asks the other members until this one has joined or founded a cluster. Returns its ids, and the disk's record to store.
+/// Asks the other members until this one has joined or founded a cluster. `plan` says which peers to ask, and whether founding is
+/// allowed. Returns the member's ids, and the updated `record` for the caller to store: the random ids of the data directory and
+/// of the cluster's raft log.
 fn join_or_found(
     config: &Config,
     plan: NewcomerPlan,
@@ -177,7 +181,7 @@ fn join_or_found(
     match session::run(config, plan, record, start)? {
         Decision::Admitted(admitted, record) => Ok((admitted, *record)),
         Decision::IsClusterRunning(_) => {
-            unreachable!("invariant: only a restorer gets this decision")
+            unreachable!("invariant: only a plan to restore a backup gets this decision")
         }
     }
 }

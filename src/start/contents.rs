@@ -70,9 +70,12 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
             || config.restore.is_some();
         return check_first_start(config, may_get_data);
     }
+    // A misplaced restore is a backup that `mv` has put inside the directory which it was to replace, as `member/member`.
     if let Some(foreign_path) = find_etcd_data_or_misplaced_restore(&config.data_dir) {
         return Err(DataDirError::BesideMember { state: config.state_dir(), other: foreign_path });
     }
+    // An upgrade, a restore and a conversion of etcd's data install the log inside the state directory, to need only one rename.
+    // Move it to its default place, `member/wal`.
     log_move::move_out_of_state_dir(&config.data_dir, wal_dir)?;
     // The member was restored without `--wal-dir`, so its log will move there. That place must be free.
     if let Some(log) = wal_dir.filter(|log| log_move::must_move_to_wal_dir(&config.data_dir, log)) {
@@ -80,7 +83,7 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
             // An earlier start was killed while it copied the log there.
             return Ok(());
         }
-        return log_owner::check_free(log, &config.data_dir);
+        return log_owner::check_no_foreign_log(log, &config.data_dir);
     }
     let has_peers = known_members.is_some_and(|it| it.members().len() > 1);
     match check_own_log(config, data_dir) {
@@ -98,15 +101,14 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
     }
 }
 
-/// Checks that the files of an earlier release are complete, and that their new places are free. `Nested` is the layout of
-/// release 0.2.0, and the others are those of 0.1.0.
+/// Checks that the files of an earlier release, which have `layout`, are complete, and that their new places are free.
 fn check_layout_upgrade(
     config: &Config,
     data_dir: &DataDir,
     layout: DataDirLayout,
 ) -> Result<(), DataDirError> {
     check_new_places(config, data_dir, layout)?;
-    // An interrupted move has passed the remaining checks before it began.
+    // `Moving` is an interrupted upgrade from release 0.1.0, which has passed the remaining checks before it began.
     if layout == DataDirLayout::Moving {
         return Ok(());
     }
@@ -169,6 +171,8 @@ pub fn create(
         remove_empty_directories(&config.data_dir);
     }
     created?;
+    // A directory named `.touch` makes etcd exit if it is started on these data. The link leads to Urd's checkpoint, for scripts
+    // that look for etcd's database.
     if let Err(error) = etcd_paths::block_etcd_and_link_db(&config.data_dir) {
         tracing::warn!(%error, "cannot create member/snap/.touch and the link member/snap/db");
     }
@@ -239,11 +243,11 @@ fn find_etcd_data_or_misplaced_restore(data_dir: &Path) -> Option<PathBuf> {
     etcd_paths::find_data(data_dir).or(misplaced.find(|path| path.exists()))
 }
 
-/// Names in `DATA/member` that neither Urd nor etcd uses, except a directory that contains `--wal-dir`. Includes `snap/snap` and
-/// `wal/wal`, which a misplaced restore creates.
+/// Names in `DATA/member` that neither Urd nor etcd uses, except hidden files, `lost+found` and the like, and a directory that
+/// contains `--wal-dir`. Includes `snap/snap` and `wal/wal`, which `mv` creates if a backup is moved onto an existing directory.
 fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
     let member = config.data_dir.join(MEMBER);
-    let mut found = names_without_strays(&member)?;
+    let mut found = names_without_system_files(&member)?;
     found.retain(|name| {
         !KNOWN_NAMES_IN_MEMBER.contains(&name.as_str())
             && !flat::contains(&member.join(name), config.wal_dir.as_deref())
@@ -265,7 +269,8 @@ fn check_first_start(config: &Config, gets_data: bool) -> Result<(), DataDirErro
     if has_log(&default_log) {
         return Err(DataDirError::LogWithoutIdentity(default_log));
     }
-    // A link to a member's files without those files shows an incomplete backup.
+    // Urd links `member/snap/db` to its checkpoint, and release 0.2.0 also `member/wal` to its log. The checks above have found
+    // neither a member nor a log, so such a link shows an incomplete backup.
     let database = etcd_paths::database(data_dir);
     if etcd_paths::is_urd_checkpoint(&database) {
         return Err(DataDirError::OnlyLink(database));
@@ -293,7 +298,7 @@ fn check_first_start(config: &Config, gets_data: bool) -> Result<(), DataDirErro
     if has_log(&log) && !gets_data {
         return Err(DataDirError::LogWithoutIdentity(log));
     }
-    log_owner::check_free(&log, data_dir)
+    log_owner::check_no_foreign_log(&log, data_dir)
 }
 
 /// Checks that the directory of the log belongs to this member, and has segments if the member has ever served.
@@ -316,20 +321,22 @@ fn check_own_log(config: &Config, data_dir: &DataDir) -> Result<(), DataDirError
 }
 
 /// Sorted names of the files that block a restore to `data_dir`. Leftovers of a deleted member or a failed start do not. Nor do
-/// strays, such as hidden files and `lost+found`.
+/// hidden files, `lost+found` and the like.
 pub fn names_blocking_restore(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
-    let mut found = names_without_strays(data_dir)?;
+    let mut found = names_without_system_files(data_dir)?;
     let member = data_dir.join(MEMBER);
     let is_leftover = |name: &String| {
-        let inner_names = names_without_strays(&member.join(name));
+        let inner_names = names_without_system_files(&member.join(name));
         match name.as_str() {
             // A failed first start leaves `snap/urd`. `has_member` below checks that it has no data.
             "snap" => inner_names.is_ok_and(|names| names.iter().all(|name| name == "urd")),
             "wal" => inner_names.is_ok_and(|names| names.is_empty()),
+            // `etcd` and `urd.reverted` only keep old files from a switch between etcd and Urd. `urd`, the state directory of
+            // release 0.2.0, is checked below.
             name => KNOWN_NAMES_IN_MEMBER.contains(&name),
         }
     };
-    let has_only_leftovers = names_without_strays(&member)
+    let has_only_leftovers = names_without_system_files(&member)
         .is_ok_and(|names| names.iter().all(is_leftover))
         && !has_member(&state_dir(data_dir))
         && !has_member(&nested::state_dir_of_0_2(data_dir));
@@ -343,12 +350,13 @@ pub fn names_blocking_restore(data_dir: &Path) -> Result<Vec<String>, DataDirErr
     Ok(found)
 }
 
-/// Sorted names of the files in `wal_dir` that block a restore to `data_dir`. A log that belonged to `data_dir` is left out.
+/// Sorted names of the files in `wal_dir` that block a restore to `data_dir`. Hidden files, `lost+found` and the like do not, nor
+/// does a log that belonged to `data_dir`.
 pub fn log_names_blocking_restore(
     data_dir: &Path,
     wal_dir: &Path,
 ) -> Result<Vec<String>, DataDirError> {
-    let mut found = names_without_strays(wal_dir)?;
+    let mut found = names_without_system_files(wal_dir)?;
     if log_owner::was_used_with(wal_dir, data_dir) {
         found.retain(|name| !is_of_log(name) && !log_owner::is_log_token_file(name));
     }
@@ -356,17 +364,17 @@ pub fn log_names_blocking_restore(
 }
 
 /// Whether `name` is one that file systems, volumes, network storage, editors or backup tools leave in any directory.
-fn is_stray_name(name: &str) -> bool {
+fn is_system_file(name: &str) -> bool {
     name.starts_with(['.', '#'])
         || name.ends_with('~')
         || ["lost+found", "aquota.user", "aquota.group", "@eaDir"].contains(&name)
 }
 
 /// Sorted names in a directory, without hidden files, `lost+found` and similar leftovers.
-fn names_without_strays(directory: &Path) -> Result<Vec<String>, DataDirError> {
+fn names_without_system_files(directory: &Path) -> Result<Vec<String>, DataDirError> {
     // `names` ignores errors, so report an unreadable directory here.
     if_present(fs::read_dir(directory)).map_err(|source| io_error("list", directory, source))?;
-    let mut found: Vec<String> = names(directory).filter(|name| !is_stray_name(name)).collect();
+    let mut found: Vec<String> = names(directory).filter(|name| !is_system_file(name)).collect();
     found.sort_unstable();
     Ok(found)
 }

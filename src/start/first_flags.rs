@@ -90,6 +90,7 @@ impl FirstFlags {
             }
         }
         let all_peer_urls: Vec<Url> = members.iter().flat_map(peer_urls).collect();
+        // How the present `--initial-cluster` or its token differs from the one that the first start has stored.
         if let Some(difference) = &self.difference
             // Do not warn if `--initial-cluster` was updated to list the current members.
             && (*difference == Difference::Token || !are_equivalent(&all_peer_urls, &self.initial_cluster_urls))

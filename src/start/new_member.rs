@@ -188,8 +188,12 @@ impl NewMember {
     fn log_directory(&self) -> PathBuf {
         let default_log = log_dir(&self.target.data_dir, None);
         let Some(wal_dir) = self.target.wal_dir.as_ref().filter(|log| **log != default_log) else {
+            // Write the log inside the state directory, so that one rename installs both. `install` then moves it to
+            // `default_log`.
             return log_move::inner_log_dir(&self.state_dir());
         };
+        // A `--wal-dir` inside `--data-dir` arrives with the rename of the whole temporary directory. There is no such rename if
+        // `--data-dir` existed: then only the state directory is moved.
         match wal_dir.strip_prefix(&self.target.data_dir) {
             Ok(relative_path) if !self.is_built_inside_target() => {
                 self.build_dir.join(relative_path)
@@ -233,9 +237,10 @@ impl NewMember {
         Ok(())
     }
 
-    /// Renames the finished temporary directory to `--data-dir`. If that exists, moves only the member's directories into it. The
-    /// log was built inside the state directory, so that one rename installs both. It then moves to `member/wal`. A log for
-    /// `--wal-dir` needs no such move, so that flag is passed as `None`.
+    /// Renames the finished temporary directory to `--data-dir`. If that exists, moves only the state directory into it. Also
+    /// keeps etcd from starting there, and links `member/snap/db` to the checkpoint, for scripts. A log that was built inside the
+    /// state directory moves to `member/wal`. With `--wal-dir` it was built in its place, and `move_out_of_state_dir` finds
+    /// nothing to move.
     fn install(&self) -> Result<(), NewMemberError> {
         let target_dir = &self.target.data_dir;
         let rename = |from: &Path, to: &Path| {
@@ -253,10 +258,10 @@ impl NewMember {
             rename(&self.state_dir(), &state)?;
             sync(&snap_dir(target_dir))?;
             etcd_paths::block_etcd_and_link_db(target_dir)?;
-            return Ok(log_move::move_out_of_state_dir(target_dir, None)?);
+            return Ok(log_move::move_out_of_state_dir(target_dir, /* wal_dir */ None)?);
         }
         etcd_paths::block_etcd_and_link_db(&self.build_dir)?;
-        log_move::move_out_of_state_dir(&self.build_dir, None)?;
+        log_move::move_out_of_state_dir(&self.build_dir, /* wal_dir */ None)?;
         rename(&self.build_dir, target_dir)?;
         Ok(sync(parent(target_dir))?)
     }

@@ -82,14 +82,14 @@ impl DataStep<'_> {
     }
 }
 
-/// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster. This member carries no etcd: it has no etcd
-/// binary to run first, and so no data that were converted meanwhile.
+/// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster. A member that carries an etcd binary, to run
+/// it first and convert its data, is started by `Carrier::run` instead.
 pub fn run(config: &Config, serve: Serve<'_>) -> Result<(), RunError> {
     if config.takeover.after.is_some() {
         tracing::warn!("--takeover-after has no effect: this member carries no etcd");
     }
     let stop = Stop::on_signals().map_err(SystemError::Signals)?;
-    run_with(config, &stop, None, serve)
+    run_with(config, &stop, /* converted_data */ None, serve)
 }
 
 /// Runs a member until it ends, and restarts the process if its files need a repair. If this process has run etcd as its child
@@ -242,8 +242,8 @@ fn start(
         has_taken_over: takes_over,
     };
     // This thread stops the member if it has no leader and `--survivor-file` names it as the one to go on alone.
-    let survivor_watch = survivor::watch(config, &member.publication, stop);
-    survivor_watch.map_err(|error| SystemError::Executor { what: error.to_string() })?;
+    survivor::watch(config, &member.publication, stop)
+        .map_err(|error| SystemError::Executor { what: error.to_string() })?;
     serve(member, manager)
 }
 
@@ -296,7 +296,8 @@ fn create_member(
     data_dir: &mut DataDir,
     claim: &IdentityClaim,
 ) -> Result<(), DataDirError> {
-    // The record of the disk's id comes before `identity.json`, with which the directory becomes a member.
+    // Store the random id by which peers recognize this data directory before `identity.json` makes it a member. A directory from
+    // etcd or from an earlier release has no such record yet.
     if let Some(record) = &claim.disk_record {
         disk_file::write(&config.state_dir(), record)?;
     }

@@ -215,6 +215,8 @@ impl Session {
                     );
                     continue;
                 }
+                // Ask the leader to accept this empty data directory in a member's place. The cluster will store the directory's
+                // random id, so the record with that id must be durable first.
                 NewcomerStep::Rejoin { peers, request } => {
                     service.persist_record()?;
                     self.request_rejoin(&peers, &request, &mut warnings).await;
@@ -345,7 +347,8 @@ struct NewcomerService {
 }
 
 impl NewcomerService {
-    /// Makes the newcomer's disk record durable, with its vote on a new cluster. Blocks until then.
+    /// Writes and syncs the state of this process, which has no cluster yet: the random id of its data directory, and its
+    /// promises in the Paxos by which the initial members agree on their new cluster. Blocks until that is durable.
     fn persist_record(&self) -> Result<(), DataDirError> {
         disk_file::write(&self.state_dir, self.newcomer.borrow().record())
     }
@@ -379,6 +382,7 @@ impl Handler for NewcomerService {
 
     fn refused(&self, _: &PeerRefusal) {}
 
+    /// Always false: this process belongs to no cluster yet, so it knows of no removed members.
     fn was_removed(&self, _: MemberId) -> bool {
         false
     }

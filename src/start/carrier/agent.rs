@@ -48,7 +48,7 @@ pub(super) struct Agent {
     config: Config,
     session: Option<CarrierSession>,
     /// The member that has answered the last read, with its term.
-    last_read: Option<(MemberId, Term)>,
+    last_responder_and_term: Option<(MemberId, Term)>,
     /// A leader with this term or a later one has committed an entry.
     committed_term: Term,
     /// Since when a majority, and this member, have been prepared for an order that still holds.
@@ -62,13 +62,15 @@ pub(super) struct Agent {
 }
 
 impl Agent {
-    /// Creates the client that decides when this member switches between etcd and Urd. It connects at its first poll. The times
-    /// are `None` until a poll finds an order to switch, or finds that all members could switch.
+    /// Creates the client that decides when this member switches between etcd and Urd. It connects at its first poll. The order
+    /// to switch is a key, which `urdctl takeover` writes. Each `..._since` is `None` while the condition in its name does not
+    /// hold.
     pub(super) fn new(config: &Config) -> Self {
         Self {
             config: config.clone(),
             session: None,
-            last_read: None,
+            last_responder_and_term: None,
+            // A lower bound of the raft term of the cluster's newest committed entry. Polls raise it.
             committed_term: Term(0),
             majority_prepared_since: None,
             order_unconfirmed_since: None,
@@ -77,15 +79,18 @@ impl Agent {
         }
     }
 
-    /// Publishes this member's report in the cluster's keys, reads the order to switch between etcd and Urd, and returns the
-    /// member's next step. A member is prepared once it has read that order, and waits only for the others.
+    /// Publishes in the cluster's keys whether this member can switch between etcd and Urd, reads the key that orders such a
+    /// switch, and returns the member's next step. A member is prepared once it has read that order, and waits only for the
+    /// others. `decide` may also write the order: it gives one for `--takeover-after`, and withdraws one that no majority
+    /// follows.
     pub(super) fn poll_cluster(&mut self, local: &LocalReport) -> Advice {
         let timeout = if local.report.is_prepared { TIMEOUT_WHILE_PREPARED } else { CALL_TIMEOUT };
         match self.read_and_publish(local, timeout) {
             Ok(cluster_keys) => self.decide(local, &cluster_keys),
             // A majority was prepared, so the cluster has probably stopped responding because the others have switched.
             Err(_) if self.majority_prepared_since.is_some() => {
-                // A switch back to etcd may drop uncommitted entries if its log ends before this term.
+                // The cluster has committed an entry in this raft term or a later one. If this member's log ends in an earlier
+                // term, a switch back to etcd may drop its uncommitted entries.
                 Advice::Switch { committed_term: self.committed_term }
             }
             Err(status) => {
@@ -121,7 +126,7 @@ impl Agent {
         // If the same member has answered the previous read, it had `previous_term` before this read began. So a leader with at
         // least that term has confirmed this read, which it does only after it has committed an entry.
         if let Some((previous_responder, previous_term)) =
-            self.last_read.replace((cluster_keys.responder, cluster_keys.term))
+            self.last_responder_and_term.replace((cluster_keys.responder, cluster_keys.term))
             && previous_responder == cluster_keys.responder
         {
             self.committed_term = self.committed_term.max(previous_term);
@@ -140,9 +145,11 @@ impl Agent {
     fn decide(&mut self, local: &LocalReport, cluster_keys: &ClusterKeys) -> Advice {
         let own_program = local.report.runs;
         let order = cluster_keys.order.filter(|order| order.program != own_program);
+        // An order is confirmed once most voters are prepared for it, or have switched.
         let is_confirmed =
             order.is_some_and(|order| self.is_confirmed(local, cluster_keys, order.program));
         let is_unconfirmed = order.is_some() && !is_confirmed;
+        // No coordinator runs, so each member withdraws an order that stays unconfirmed, and gives the one of `--takeover-after`.
         self.give_or_withdraw_order(local, cluster_keys, is_unconfirmed);
 
         // An order up to `reverted_revision` is older than this member's last revert to etcd, and must not undo it.
@@ -156,7 +163,7 @@ impl Agent {
         if may_switch
             && (is_wait_over || !cluster_keys.reports.iter().flatten().any(is_still_preparing))
         {
-            // A switch back to etcd may drop uncommitted entries if its log ends before this term.
+            // The cluster has committed an entry in this raft term or a later one, which a switch back to etcd needs to know.
             return Advice::Switch { committed_term: self.committed_term };
         }
         if obeys { Advice::Prepare } else { Advice::Stay }

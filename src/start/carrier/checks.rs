@@ -70,7 +70,8 @@ pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> R
 
 /// Whether the disk has space to convert Urd's data, of `bytes_in_use`, to etcd's files.
 pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> TakeoverCheck {
-    // Twice the data, because etcd's pages are not full. Rounded up, because each change of the text is a write to the cluster.
+    // Twice the data, because etcd's pages are not full. Rounded up so that the message below rarely changes: the member
+    // publishes it in a key, and puts that again at each change.
     let needed_bytes = (2 * bytes_in_use + ETCD_LOG_BYTES).next_multiple_of(100 * MEGABYTE);
     let outcome = match free_bytes(&config.data_dir) >= needed_bytes {
         true => Ok("enough for etcd's files".to_owned()),

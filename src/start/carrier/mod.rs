@@ -77,9 +77,11 @@ impl Carrier {
         let stop = Stop::on_signals().map_err(SystemError::Signals)?;
         // The data that were converted while etcd ran. The start of Urd completes them.
         let mut converted_data = None;
+        // There is no lock if this member has to run Urd at once, as when its data are Urd's already.
         if let Some(data_dir_lock) = self.lock_for_etcd(&stop)? {
             match with_etcd::run(&self.0, &stop)? {
                 EtcdEnd::Ended(code) => return Ok(code),
+                // This process has killed its etcd, because the cluster switches to Urd.
                 EtcdEnd::Killed(converted) => converted_data = Some(*converted),
             }
             // The start of Urd locks the data directory again.
@@ -101,6 +103,8 @@ impl Carrier {
             Ok(()) => match revert_watch.decided_switch() {
                 // Urd has stopped for an order to switch back: convert the data, and restart the process to run etcd.
                 Some(committed_term) if !stop.is_signalled() => {
+                    // The cluster has committed an entry in `committed_term` or later. A log that ends before that term may lose
+                    // its uncommitted entries in the conversion.
                     let revert_result = with_urd::revert(&self.0.config, committed_term);
                     restart(&stop, revert_result.as_ref().err().map(|error| error as _))
                 }

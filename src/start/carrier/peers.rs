@@ -66,6 +66,7 @@ impl MemberPrograms {
         Self(members.map(|urls| ask_program(config, urls).ok()).collect())
     }
 
+    /// The number of members that run `program`, etcd or Urd. A member that has not responded is `None`, and counts for neither.
     fn count(&self, program: MemberProgram) -> usize {
         self.0.iter().filter(|runs| **runs == Some(program)).count()
     }

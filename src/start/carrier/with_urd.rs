@@ -44,8 +44,9 @@ impl RevertWatch {
         }
     }
 
-    /// `None` unless Urd has stopped to switch back to etcd. A leader with the returned term or a later one has committed an
-    /// entry. So if this member's log ends in an earlier term, the conversion may drop its uncommitted entries.
+    /// `None` unless Urd has stopped to switch back to etcd. Otherwise a lower bound of the raft term of the cluster's newest
+    /// committed entry, as of that decision. If this member's log ends in an earlier term, its uncommitted entries may be dropped
+    /// when its files are converted to etcd's.
     pub(super) fn decided_switch(&self) -> Option<Term> {
         self.decided_switch.get().copied()
     }
@@ -70,8 +71,9 @@ impl RevertWatch {
                 // Let Urd run until the other members have reached the same decision.
                 sleep(SWITCH_DELAY);
                 tracing::info!("stopping to switch back to etcd");
-                // After Urd has stopped, the main thread converts the data back. The term shows whether it may drop uncommitted
-                // entries.
+                // After Urd has stopped, the main thread converts the data back. The cluster has committed an entry in
+                // `committed_term` or later. If this member's log ends before that term, no leader counts on its uncommitted
+                // entries, so they may be dropped.
                 self.decided_switch.get_or_init(|| committed_term);
                 // All members first end their clients' requests, and go on until each knows that its whole log is committed.
                 self.stop.request_drain();

@@ -190,7 +190,7 @@ fn a_flat_directory_is_moved_and_can_be_wiped() {
     assert_eq!(site.text("data/member/wal/SEGMENT"), "data/wal/SEGMENT");
     assert_eq!(site.text("data/member/snap/urd/migrated"), "data/migrated");
     assert_eq!(
-        names_without_strays(&site.path("data")).unwrap(),
+        names_without_system_files(&site.path("data")).unwrap(),
         ["LOCK", "identity.json", "member"]
     );
     site.move_back(None);
@@ -213,12 +213,15 @@ fn a_nested_directory_is_moved_and_can_go_back() {
     let site = Site::nested();
     for _ in 0..2 {
         assert!(!site.start(None).unwrap());
-        assert_eq!(names_without_strays(&site.path("data/member")).unwrap(), ["snap", "wal"]);
+        assert_eq!(names_without_system_files(&site.path("data/member")).unwrap(), ["snap", "wal"]);
         assert!(!site.path("data/member/wal").is_symlink());
         assert_eq!(site.text("data/member/wal/SEGMENT"), "data/member/urd/wal/SEGMENT");
         assert_eq!(site.text("data/member/snap/db"), "data/member/urd/tree/checkpoint");
         site.move_back(None);
-        assert_eq!(names_without_strays(&site.path("data/member/urd/wal")).unwrap(), [SEGMENT]);
+        assert_eq!(
+            names_without_system_files(&site.path("data/member/urd/wal")).unwrap(),
+            [SEGMENT]
+        );
         assert_eq!(site.text("data/member/snap/db"), "data/member/urd/tree/checkpoint");
     }
 }

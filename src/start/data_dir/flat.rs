@@ -117,7 +117,8 @@ pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), 
         move_part(&from, &staging, name, wal_dir)
             .map_err(|source| io_error("move", &from, source))?;
     }
-    // Create missing directories now, so that they get links: an earlier release would create them outside `member/urd`.
+    // Create missing directories now. After a downgrade, `create_old_links` links them from their old paths. Without such a link,
+    // release 0.1.0 would create them outside `member/urd`.
     for directory in [engine_dir(&staging), inner_log_dir(&staging)] {
         if !directory.is_symlink() {
             create_private_dir(&directory)?;

@@ -132,6 +132,8 @@ impl LogEndFile {
         Ok(created)
     }
 
+    /// The content of the file `log-end` for a log that is durable up to `end`. `recorded_id` comes from that file's own inode.
+    /// By it a start detects a copy that was taken from a running member, whose log may end earlier.
     fn encode_line(&self, end: LogPosition) -> String {
         Record { end, file_id: Some(self.recorded_id) }.encode()
     }
@@ -147,6 +149,8 @@ impl LogEndFile {
 
     /// Records durably that the log ends at `end` and gets no more entries, so that any copy of it must reach `end`.
     pub fn close(mut self, end: LogPosition) -> io::Result<()> {
+        // While the member runs, the file `log-end` has an id from its own inode, by which a start recognizes a copy, whose log
+        // may be shorter. This value replaces the id, and makes a start check copies like the original.
         self.recorded_id = CLOSED_FILE_ID;
         self.write(end)?;
         self.sync()

@@ -24,7 +24,8 @@ pub(crate) fn inner_log_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("wal")
 }
 
-/// The segments in the directory `log`, and after them the file with its token.
+/// The segments in the directory `log`, and then the file whose random token pairs the log with its member. That file is last, so
+/// that an interrupted copy does not pass for the member's log.
 fn log_file_names(log: &Path) -> Vec<String> {
     let segments = names(log).filter(|name| is_of_log(name));
     segments.chain(names(log).filter(|name| log_owner::is_log_token_file(name))).collect()
@@ -89,9 +90,11 @@ pub(crate) fn move_out_of_state_dir(
     if default_log.is_symlink() && !default_log.exists() {
         remove(&default_log)?;
     }
-    // The log is only linked from the state directory. Link it from `member/wal` instead, unless that is the log already.
+    // The log is only linked from the state directory. Link it from `member/wal` instead, unless that leads to the same place, or
+    // is the `--wal-dir` and so must not be replaced.
     if let Ok(target) = fs::read_link(&inner_log) {
-        // A relative link was made for `member/urd/wal`, which is one level deeper than `member/wal`.
+        // A relative link was made when the inner log was `member/urd/wal`, as in release 0.2.0: one level deeper than
+        // `member/wal`.
         let target = target.strip_prefix("..").unwrap_or(&target);
         if !is_same(&default_log, &default_log.with_file_name(target))
             && !is_wal_dir(&default_log, wal_dir)
@@ -103,8 +106,8 @@ pub(crate) fn move_out_of_state_dir(
         }
         return remove(&inner_log);
     }
-    // An inner log that has the member's token is its current one. Any log in `member/wal` is then a former member's or a partial
-    // copy, and `copy` sets it aside.
+    // If the inner log is the member's current one, any log in `member/wal` is a former member's or a partial copy, and `copy`
+    // sets it aside.
     let is_default_in_use = is_wal_dir(&default_log, wal_dir)
         && has_log(&default_log)
         && !log_owner::is_log_of_member(&state, &inner_log);

@@ -130,8 +130,9 @@ pub(crate) fn has_had_log(state_dir: &Path) -> bool {
     !state_token_files(state_dir).is_empty()
 }
 
-/// Whether the directory `log` belongs to the member in `state_dir`: each has one token file, and their tokens match. During a
-/// renewal, the member's token is `OLD-NEW`, and either part matches.
+/// Whether the directory `log` belongs to the member in `state_dir`: each has one file with a random token, and the tokens match.
+/// Each start replaces the token in both, which cannot be atomic. Meanwhile the member's token is `OLD-NEW`, and either part
+/// matches, so that a crash does not separate the two.
 pub(crate) fn is_log_of_member(state_dir: &Path, log: &Path) -> bool {
     match (&state_token_files(state_dir)[..], &log_token_files(log)[..]) {
         ([state_file], [log_file]) => {
@@ -151,7 +152,7 @@ pub(crate) fn was_used_with(log: &Path, data_dir: &Path) -> bool {
 }
 
 /// Checks that the directory `log` can take a new log: fails if it has one that was not last used with `data_dir`.
-pub(crate) fn check_free(log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
+pub(crate) fn check_no_foreign_log(log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
     if has_log(log) && !was_used_with(log, data_dir) {
         return Err(DataDirError::LogWithoutIdentity(log.to_owned()));
     }

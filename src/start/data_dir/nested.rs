@@ -56,7 +56,8 @@ pub(super) fn move_files(data_dir: &Path) -> Result<(), DataDirError> {
     // Either directory may be a relative link, which would break one level deeper.
     make_absolute(&engine_dir(&from))?;
     make_absolute(&from)?;
-    // Link `member/snap/db` first, so that release 0.2.0 refuses the directory from the moment of the rename.
+    // First link `member/snap/db` to the checkpoint's future path. Release 0.2.0 accepts the link while it dangles. After the
+    // rename it finds an unknown database there, and refuses the directory instead of starting empty.
     etcd_paths::block_etcd_and_link_db(data_dir)?;
     remove(&to)?;
     rename(&from, &to)

@@ -157,6 +157,7 @@ impl PeerPort {
         let handshake = async {
             let accept_tls = peer::accept_tls(stream, identity);
             match &self.http {
+                // This thread also serves clients, so the handshake pauses between its costly steps to let their connections run.
                 Some(http) => net::paced(http.connections(), accept_tls).await,
                 None => accept_tls.await,
             }
@@ -169,7 +170,12 @@ impl PeerPort {
             Some(Err(error)) => return self.transport.log_tls_failure(address, &error),
             None => return,
         };
-        let host_check = net::check_host(&stream, identity, "peer-skip-client-san-verification");
+        // The error text names the flag that disables this check.
+        let host_check = net::check_host(
+            &stream,
+            identity,
+            /* skip_flag */ "peer-skip-client-san-verification",
+        );
         let timeout_error = || Err("looking up the certificate's hosts takes too long".to_owned());
         let refusal_reason =
             within_handshake_timeout(host_check).await.unwrap_or_else(timeout_error).err();

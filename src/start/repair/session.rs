@@ -96,6 +96,7 @@ pub(crate) fn run(
     // Either directory may be lost.
     data_dir::create_private_dir(&config.engine_dir())?;
     data_dir::create_private_dir(&config.log_dir())?;
+    // If the repair is for data whose hash differs from the majority's, keep the old store and log for inspection.
     keep_differing_files(config)?;
     let mut members = known_members(config, identity);
     // Without the saved list, the initial members may be outdated. They still serve if no peer sends a newer list.
@@ -271,8 +272,8 @@ impl Session {
         };
         let store = open(self.config.engine_dir()).await?;
         let log = open(self.config.log_dir()).await?;
-        let salt = self.options.seed;
-        let log_options = urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt };
+        let log_options =
+            urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt: self.options.seed };
         // The recorded end is only a lower bound, so an unreadable record counts as position 0.
         let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default().position;
         Ok(RepairFiles {
@@ -281,6 +282,7 @@ impl Session {
             log_options,
             engine_sizes: urd_engine::EngineSizes::PRODUCTION,
             known_end,
+            // The raft index before this member's first log entry ever: 1 for an initial member, 0 for one that has joined.
             first: self.initial_index,
         })
     }

@@ -81,8 +81,10 @@ impl LiveConversion {
             owner,
             new_member,
             conversion: Conversion::new(orphans),
+            // How much of etcd's database one step reads. It grows while etcd's commits do not interrupt the reads.
             piece_bytes: PIECE_BYTES_MIN,
             has_caught_up: false,
+            // Counts the attempts to check that each key's lease exists.
             lease_check_attempts: 0,
             database_bytes: 0,
         })
@@ -122,7 +124,9 @@ impl LiveConversion {
     fn add_piece(&mut self) -> Result<ConversionProgress, ConversionFailure> {
         let read = live::read(&self.database_path(), |database| {
             let piece = self.conversion.read(database, self.piece_bytes)?;
-            // Reading all leases may always take longer than etcd's commits. After some attempts, only the take-over checks them.
+            // A key whose lease is missing makes the conversion begin again. Look for such keys now, while etcd still serves.
+            // Reading all leases may always be interrupted by a commit, so after some attempts leave it to the final check, when
+            // etcd has stopped.
             let checks_leases = piece.is_last
                 && !self.has_caught_up
                 && self.lease_check_attempts < LEASE_CHECKS_MAX;

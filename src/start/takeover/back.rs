@@ -106,7 +106,8 @@ impl RevertedMember {
         let entries = log.entries();
         // A store without members gets the initial ones.
         bootstrap::add_initial_members(&mut store, &identity, &entries)?;
-        // This sets the cluster version, on which the outcomes of the entries depend.
+        // As at a start, a cluster's first store gets the log id on which its initial members have agreed (the founding), from
+        // the file that keeps it. That also sets the cluster version, on which the outcomes of the entries depend.
         if let Some(record) = disk_file::read(&config.state_dir())? {
             record.write_founding_to(&mut store)?;
         }

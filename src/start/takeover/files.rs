@@ -171,8 +171,10 @@ impl TakeOverPaths {
     /// Takes the steps after etcd's `snap` has moved aside: moves etcd's log aside too, and Urd's converted files into place.
     /// Each step can be repeated after a kill.
     fn finish_takeover(&self) -> Result<(), DataDirError> {
+        // Keep etcd from starting on this directory, and link `member/snap/db` to Urd's checkpoint, for scripts.
         etcd_paths::block_etcd_and_link_db(&self.data_dir)?;
         let default_log = self.default_log();
+        // `member/wal` must not be renamed if it is a link, or if `--wal-dir` lies in it.
         let must_stay_in_place =
             default_log.is_symlink() || flat::contains(&default_log, self.wal_dir.as_deref());
         if etcd_paths::has_log(&default_log) && !must_stay_in_place {
@@ -183,6 +185,7 @@ impl TakeOverPaths {
         for log in self.wal_dir.iter().chain([&default_log]) {
             move_etcd_log(log, &log.join(KEPT_ETCD_LOG_SUBDIR))?;
         }
+        // The converted files have left `build_dir` for `BUILT_STATE_DIR` already.
         remove(&self.build_dir())?;
         rename(&self.member_dir.join(BUILT_STATE_DIR), &state_dir(&self.data_dir))
     }
@@ -194,6 +197,7 @@ impl TakeOverPaths {
 
     /// Replaces Urd's files by the data exported for etcd, or by etcd's original files if nothing was exported.
     pub(super) fn switch_to_etcd(&self) -> Result<(), DataDirError> {
+        // `finish_revert` will rename `REVERTING_URD_DIR` to this path, to keep Urd's files. Remove those of any earlier revert.
         remove(&self.reverted_urd_dir())?;
         // This rename decides the revert: after a kill, the next start completes it.
         rename(&state_dir(&self.data_dir), &self.member_dir.join(REVERTING_URD_DIR))?;

@@ -121,7 +121,8 @@ impl<'a> LockedEtcdData<'a> {
         if !path.exists() {
             return Err(TakeoverError::NoDatabase { path, log: paths.etcd_log() }.into());
         }
-        // Refuse a log of Urd beside etcd's data, and one of another data directory in `--wal-dir`.
+        // Refuse a directory that has both a log of Urd and etcd's data. The error names Urd's path as `state`, and etcd's as
+        // `other`.
         let default_log = urd_config::log_dir(&config.data_dir, None);
         if has_log(&default_log) {
             return Err(
@@ -129,7 +130,7 @@ impl<'a> LockedEtcdData<'a> {
             );
         }
         if let Some(log) = &config.wal_dir {
-            log_owner::check_free(log, &config.data_dir)?;
+            log_owner::check_no_foreign_log(log, &config.data_dir)?;
         }
         let log_once = Once::new();
         let should_retry = |error: &EtcdFileError| {

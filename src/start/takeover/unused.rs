@@ -23,8 +23,9 @@ pub(super) struct RaftEnd {
 }
 
 impl RaftEnd {
-    /// The ids, term, vote and last entry as a line of text. A take-over compares it with the line that the last revert has
-    /// saved.
+    /// The ids, term, vote and last entry as a line of text. It is saved when a member goes back from Urd to etcd. If it is
+    /// unchanged when the member returns to Urd, etcd has taken no part in raft, and the member keeps the ids of its data
+    /// directory and its log.
     fn to_line(&self) -> String {
         let Self { owner, term, vote, last } = self;
         format!(
