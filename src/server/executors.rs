@@ -83,7 +83,8 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
     spawn(name, cpu, body)
 }
 
-/// Runs a shard that serves connections and nothing else.
+/// Runs a shard that serves connections and nothing else. `to_log` and `from_log` are its channels with the log shard, which runs
+/// raft and the store on another thread. Such channels between threads are called the mesh.
 async fn run_shard(
     id: usize,
     shared: Arc<MemberShared>,

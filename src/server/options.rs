@@ -67,8 +67,10 @@ fn api_limits(config: &Config) -> ServiceLimits {
         election_timeout: config.election_timeout,
         gateway: config.enable_grpc_gateway,
         v2: config.enable_v2,
+        // An explicit `--enable-v2=true` admits anonymous v2 clients even while v3's authentication is enabled.
         is_v2_open: config.is_v2_open,
         requires_auth: config.auth.root_password_file.is_some(),
+        // The number of events that are kept for v2 watches.
         v2_history: config.v2_history,
         serves_profiles: config.monitoring.serves_profiles,
         console: config.monitoring.console,
@@ -82,9 +84,10 @@ pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOpt
         // raft-rs needs an election timeout above the heartbeat's one tick.
         election_ticks: usize::try_from(config.election_ticks()).unwrap_or(usize::MAX).max(2),
         pre_vote: config.pre_vote,
-        // A reluctant member draws longer election timeouts, so that others campaign first.
+        // A member with leader priority 0 draws longer election timeouts, so that others campaign first.
         has_priority_zero: config.leader_priority == 0,
         force_new_cluster: config.force_new_cluster,
+        // Keeps the ids of proposals and reads unique across restarts.
         start_id: random::unpredictable().map_err(RunError::Random)?,
         request_ticks: u64::try_from(
             limits::request_timeout(config.election_timeout).as_nanos()

@@ -57,10 +57,12 @@ pub fn run(
                 tracing::info!(member = %shared.identity.member, ?clients, "ready to serve client requests");
                 manager.ready(&format!("serving clients at {}", clients.join(",")));
             }
-            // A stop without a signal is a restart in this process, which the service manager must not see as a stop.
+            // The process itself has asked to stop, or to end its clients' calls first (drain). It is about to restart, which the
+            // service manager must not see as a stop.
             Ok(LogShardReport::Stopping)
                 if (stop.must_stop() || stop.is_draining()) && !stop.is_signalled() => {}
             Ok(LogShardReport::Stopping) => {
+                // A signal always sets `must_stop`. Without it, the only cause left is the member's removal from the cluster.
                 if !stop.must_stop() {
                     // A removed member exits successfully. Report it ready first, or systemd may count a failed start.
                     manager.ready("removed from the cluster");

@@ -79,6 +79,7 @@ pub async fn run(
 ) -> Result<(), RunError> {
     match compare_until_conclusive(shard, comparer, startup_view).await {
         Some(tally) => judge(comparer.own_id, tally),
+        // There is nothing to compare: this is the only member, or a migration from etcd still changes the data.
         None => Ok(()),
     }
 }

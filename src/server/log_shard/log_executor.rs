@@ -82,9 +82,11 @@ impl LogExecutor {
         let shard_ports = connect_shards(&frontend, &inbox, shard_channels);
 
         let OpenedData { mut driver, disk } = self.open_data(archive).await?;
+        // With `--migrate-from`, start or continue to copy etcd's data.
         migration::begin(&local_shard, &driver.publish(), &self.prepared.config.state_dir())?;
         // The roster has the id of each member's data directory, by which handshakes detect a peer that has lost its data.
         let roster = self.open_roster(&driver)?;
+        // With `--initial-root-password-file`, start the task that creates `root` and enables authentication.
         root_password::begin(&local_shard, driver.published(), &self.prepared.config)?;
         self.warn_of_changed_flags(&driver);
         report(LogShardReport::Opened);
@@ -97,7 +99,7 @@ impl LogExecutor {
         let peer_service = self.peer_service(&inbox, &local_shard, &disk, &hasher, &roster);
         let (transport, peer_accept_tasks) = self.connect_peers(peer_service, &frontend, &driver);
         let comparer = self.comparer(&transport, hasher);
-        self.start_checks(&local_shard, &comparer, &inbox);
+        self.spawn_periodic_corruption_checks(&local_shard, &comparer, &inbox);
         // The initial corruption check is skipped at a first start, which has no data to compare.
         let has_passed_initial_check = Cell::new(
             !self.prepared.config.initial_corrupt_check || self.prepared.claim.is_first_start,
@@ -300,7 +302,12 @@ impl LogExecutor {
     }
 
     /// Starts the tasks that look for damaged files, and for data that differ between members.
-    fn start_checks(&self, local_shard: &Rc<ServerShard>, comparer: &Comparer, inbox: &Rc<Inbox>) {
+    fn spawn_periodic_corruption_checks(
+        &self,
+        local_shard: &Rc<ServerShard>,
+        comparer: &Comparer,
+        inbox: &Rc<Inbox>,
+    ) {
         corruption::start(local_shard, comparer, &self.prepared.config);
         let scrubber = Scrubber {
             shard: Rc::clone(local_shard),

@@ -140,7 +140,11 @@ async fn run(
             tick_metrics.update(&member);
         }
         let next_pass = member.pass()?;
+        // Record in a separate file how far the log is durable, so that the next start detects a truncated log. Ticks pace that
+        // work.
         log_end_recorder.update(member.driver().writer().log().durable_end(), has_ticked);
+        // Tasks that send snapshots adapt their pace to the log's growth, and to the size of its entries in memory
+        // (`window_bytes`).
         inbox.log_size.set(LogSize {
             last_index: member.driver().node().last_index(),
             window_bytes: member.driver().node().window_bytes(),

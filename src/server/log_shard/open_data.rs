@@ -68,7 +68,9 @@ impl OpenedData {
         );
         // A store without members gets the initial ones.
         bootstrap::add_initial_members(&mut store, &claim.identity, &log.entries())?;
-        // The first state of a new cluster gets the id of the log on which its initial members have agreed.
+        // The initial members of a cluster agree on a random id for their raft log (the founding), which each keeps in a file,
+        // its disk record. Copy that id into the store. This does nothing if the store has one, or if this member has joined
+        // later.
         if let Some(record) = &claim.disk_record {
             record.write_founding_to(&mut store)?;
         }

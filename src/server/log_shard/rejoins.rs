@@ -113,14 +113,17 @@ impl Rejoins {
         Ok(())
     }
 
-    /// Proposes `command`, and waits for its outcome. `Identify` only records a disk; the others are changes of the members.
+    /// Proposes `command`, and waits for its outcome. `Identify` stores the random id of a member's data directory, and is an
+    /// ordinary entry. All other commands change raft's configuration.
     async fn propose(&self, command: &Command) -> Result<(), String> {
         let response = if let Command::Identify(request) = command {
             let message = request.encode_to_vec().into();
             response_to(|reply| self.shard.propose(CommandKind::Identify, &message, reply)).await
         } else {
-            let batch = BatchBuilder::of_command(command);
-            response_to(|reply| self.shard.reconfigure(batch.finish(), reply)).await
+            response_to(|reply| {
+                self.shard.reconfigure(BatchBuilder::of_command(command).finish(), reply)
+            })
+            .await
         };
         response.map(drop).map_err(|status| status.message.to_string())
     }

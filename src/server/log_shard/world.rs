@@ -294,6 +294,8 @@ impl World for ServerWorld {
         self.transport.is_gone(member)
     }
 
+    /// Sends this member's health to all peers, if it has changed: the state of its disk, whether it serves or stops, and how
+    /// many voters it reaches.
     fn report_condition(&self, condition: Condition) {
         self.transport.report_condition(condition);
     }

@@ -15,7 +15,8 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    /// Records that the shard has written the responses of an entry to the send buffers.
+    /// Records that the `responses` to a raft entry are in the send buffers. `measure` then adds their latency to the metrics,
+    /// counted from `published`, when readers first saw the entry's changes.
     pub(super) fn push(&self, published: Instant, responses: usize) {
         self.entries.borrow_mut().push((published, responses));
         self.entry_added.set();

@@ -223,6 +223,7 @@ impl HostUpkeep for ServerHost {
         self.shared.metrics.health_checked(endpoint, check, passes);
     }
 
+    /// The newest status of each member of the cluster (raft indexes, sizes, version), or why it is missing, for the web console.
     fn member_reports(&self) -> Arc<Vec<Reported>> {
         self.shared.console.member_reports.get()
     }

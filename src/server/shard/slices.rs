@@ -93,6 +93,7 @@ impl Pace {
             adapted_at: now,
             // The first `adapt` subtracts this and saturates at zero, so earlier waits for the CPU do not count.
             total_cpu_wait: Duration::MAX,
+            // The pause grows only while there are writes, which `adapt` detects by a rise of raft's commit index.
             committed: Index(0),
         }
     }

@@ -83,8 +83,8 @@ async fn enable_auth(
         root_user_messages.push(encode(shard, &request).await?);
     }
     let enable_message = encode(shard, &AuthRequest::Enable(pb::AuthEnableRequest {})).await?;
-    // Nothing is awaited between these proposals, so they are in one entry. Some fail harmlessly, as when the role exists
-    // already.
+    // Nothing is awaited between these proposals, so they are in one entry. Only the outcome of `Enable` counts: the first
+    // request deletes any former `root`, and `Enable` fails unless the others have created the new one with its role.
     for message in &root_user_messages {
         shard.propose(CommandKind::Auth, message, callback(drop));
     }
