@@ -77,6 +77,7 @@ pub(super) fn read_restore(
             warnings,
         );
     }
+    // An archive may have several histories (timelines), as from before and after a restore. The flag names the one to take.
     let timeline = settings.read_optional("restore-timeline", |text| Ok(text.to_owned()))?;
     let target = settings
         .read_optional("restore-to", parse_restore_target)?

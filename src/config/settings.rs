@@ -158,7 +158,8 @@ impl FlagValues {
         Ok(())
     }
 
-    /// Gives the value of the flag `old`, if it has one, to the flag `to`. Fails if both have one.
+    /// Gives the value of the flag `old`, if it has one, to the flag `to`. If that is set too, `old` is an error on the command
+    /// line. From a variable or a file, `take_value_of_old_flag` then drops it with a warning.
     fn move_to_flag(
         &mut self,
         old: &Flag,
@@ -179,7 +180,8 @@ impl FlagValues {
         Ok(())
     }
 
-    /// Adds the value of the flag `old`, if it has one, to `--feature-gates` as `gate`. Fails if that list has the gate already.
+    /// Adds the value of the flag `old`, if it has one, to `--feature-gates` as `gate`. If that list has the gate already, `old`
+    /// is an error on the command line. From a variable or a file, `take_value_of_old_flag` then drops it with a warning.
     fn move_to_gate(
         &mut self,
         old: &Flag,

@@ -48,7 +48,9 @@ pub(super) fn build(settings: &FlagValues) -> Result<Takeover, ConfigFailure> {
     };
     Ok(Takeover {
         etcd: settings.path("carried-etcd"),
+        // How long all members must have been ready before they take over by themselves.
         after: settings.read_optional("takeover-after", values::duration)?,
+        // The member uses these two as a client of the etcd cluster, to which it reports its readiness.
         tls: client_tls::read(settings, ["takeover-cert", "takeover-key", "takeover-cacert"])?,
         login: login_flags.read(settings)?,
     })

@@ -203,9 +203,9 @@ impl TlsFlagNames {
         Ok(common.clone())
     }
 
-    /// The TLS settings of clients or peers if they have no certificate. Contradictory flags then give only a warning, because
-    /// etcd does not check them. In that case only the CA, the revocation list and `client_cert_auth` stay, which contradict
-    /// nothing.
+    /// The TLS settings of clients or peers if they have no certificate: `given`, which has all their flags. Contradictory flags
+    /// give only a warning, because etcd does not check them. Then only the CA, the revocation list and `client_cert_auth` stay,
+    /// with the TLS versions and cipher suites in `common`.
     fn settings_without_certificate(
         &self,
         given: tls::Settings,

@@ -23,9 +23,11 @@ pub(super) fn build(
     warnings: &mut Vec<String>,
 ) -> Result<Unattended, ConfigFailure> {
     Ok(Unattended {
+        // `--reset-when-removed`: a removed member moves its data aside, so that it can be added again.
         resets_when_removed: resets_when_removed(settings, warnings)?,
         // The file may name the member that forces a new cluster.
         survivor_file: settings.path("survivor-file"),
+        // `--require-empty-archive`: a cluster that has lost its data must not begin empty while its archive has a backup.
         requires_empty_archive: requires_empty_archive(settings)?,
     })
 }

@@ -190,7 +190,8 @@ fn merge_maps(node: YamlNode, merged: &mut Vec<YamlEntry>) -> Result<(), Malform
     }
 }
 
-/// The value of a YAML scalar: null if it is spelled so without quotes or a tag, and else its text. The flag decides its type.
+/// The value of a YAML scalar: null if it is spelled so without quotes or a tag, and else its text. Numbers and booleans stay
+/// text too, and are parsed later like values on the command line.
 fn scalar_value(text: String, style: ScalarStyle, tag: Option<&Tag>) -> YamlValue {
     let is_plain = style == ScalarStyle::Plain && tag.is_none();
     if is_plain && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL") {
