@@ -166,7 +166,8 @@ impl Conversion {
         orphans.map_or(Ok(()), |it| Err(ConversionFailure::Outdated(it)))
     }
 
-    /// Adds the remaining changes and the small tables of a database that does not change any more.
+    /// Completes the store from a database that does not change any more. Adds the remaining changes of keys, the leases, alarms,
+    /// users, roles and v2 keys (`contents`), and the raft index, term and revisions (`position`).
     pub fn finish(mut self, database: &Database) -> Result<Store, ConversionFailure> {
         let copied = self.read(database, usize::MAX)?;
         self.add(&copied)?;

@@ -368,6 +368,7 @@ fn write_table_entries(
     })
 }
 
+/// The keys and values of etcd's bucket `alarm`: each alarm is a key with an empty value. `AlarmType::None` selects all.
 fn alarm_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     view.alarms(AlarmType::None).iter().map(|alarm| (alarm.encode_to_vec(), Vec::new())).collect()
 }

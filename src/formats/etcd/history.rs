@@ -49,8 +49,8 @@ impl Taken {
     }
 }
 
-/// Gives a store that was built from `database` a new timeline, which branches where the snapshot was taken. It is pending until
-/// the members agree on its number. Does nothing if the snapshot records no timeline.
+/// Gives a store that was built from `database` a new timeline: a branch of the data's history, as in PostgreSQL, from where the
+/// snapshot was taken. Its id is `PENDING` until the members agree on one. Does nothing if the snapshot records no history.
 pub fn restore(database: &Database, store: &mut Store) -> Result<(), EtcdFileError> {
     let Some(Taken { history, index, revision }) = Taken::read(database)? else { return Ok(()) };
     let history = match history.timeline {

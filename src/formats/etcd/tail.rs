@@ -64,7 +64,8 @@ pub fn translate(
 
 /// Whether a request that Urd's store has accepted must be in the log that is written for a return to etcd. `has_changed_keys`:
 /// its entry has made a revision. The caller writes revocations in place of an expiry. A lease without a checkpoint gets its
-/// whole TTL, etcd publishes its members again, and `Identify` records ids that only Urd has.
+/// whole TTL. etcd publishes its members again, and agrees on its cluster version anew, so Urd's version and downgrade do not
+/// apply. `Identify` records ids that only Urd has, and a login changes no data.
 fn is_needed_in_etcd(command: &Command, has_changed_keys: bool) -> bool {
     match command {
         Command::DeleteRange(_) | Command::Txn(_) | Command::CompressedTxn(_) => has_changed_keys,

@@ -182,6 +182,7 @@ impl EntryDecoder {
     /// and then rejects it. A first learner passes. For others the database's members decide, or the limit if etcd had not
     /// applied the entry yet.
     fn admits_learner(&self, id: u64, index: u64) -> bool {
+        // An import into a new cluster has no limit, since it does not keep etcd's members.
         let Some(LearnerLimit { max, accepted: ids_in_database }) = &self.learner_limit else {
             return true;
         };

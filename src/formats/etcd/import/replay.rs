@@ -65,7 +65,8 @@ pub struct Continuation {
 
 impl<'a> Replay<'a> {
     /// Loads v2's keys from the `.snap` file, whose index is `self.begin`, and applies all later entries of etcd's WAL to
-    /// `store`, which already has the content of etcd's bbolt database. The TTLs in v2's events count from `now_unix_nanos`.
+    /// `store`, which already has the content of etcd's bbolt database. `now_unix_nanos` only sets the remaining TTLs that v2's
+    /// events show: keys keep their expiry times.
     pub fn apply(
         self,
         store: &mut Store,
@@ -91,8 +92,9 @@ impl<'a> Replay<'a> {
     }
 
     /// Applies the entries of etcd's log that are known to be committed to `store`, and returns the others in Urd's format. The
-    /// store also gets etcd's members, and the index and term of the last applied entry. `resumption` says how to
-    /// treat v2's keys, learners and removed members.
+    /// store also gets etcd's members, and the index and term of the last applied entry. `resumption` says how to treat v2's
+    /// keys, learners and removed members. `now_unix_nanos` only sets the remaining TTLs that v2's events show: keys keep their
+    /// expiry times.
     pub(super) fn resume(
         self,
         store: &mut Store,
@@ -120,6 +122,7 @@ impl<'a> Replay<'a> {
         import.store.continue_cluster(&members, &removed, Index(index), Term(term))?;
 
         let tail = tail.iter().map(|entry| {
+            // A lease checkpoint in Urd's format records the index at which its TTLs were read: take the previous one.
             let batch = import.decode(entry)?.into_batch_after_index(entry.index - 1);
             Ok((Position { index: entry.index, term: entry.term }, batch))
         });

@@ -130,8 +130,8 @@ impl EtcdFiles {
         Ok(())
     }
 
-    /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must already be imported. The TTLs in
-    /// v2's events count from `now_unix_nanos`.
+    /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must already be imported.
+    /// `now_unix_nanos` only sets the remaining TTLs that v2's events show: keys keep their expiry times.
     pub fn replay_log_into(
         &self,
         store: &mut Store,
@@ -143,8 +143,9 @@ impl EtcdFiles {
     }
 
     /// Prepares `store` to replace this etcd member in its cluster: adds the committed log entries, the members and the raft
-    /// position. etcd's database must already be imported into `store`. `learners_max` is the flag `--max-learners`.
-    /// `now_unix_nanos` is the time from which the TTLs in v2's events count.
+    /// position. Returns raft's hard state and the remaining entries. etcd's database must already be imported into `store`.
+    /// `learners_max` is the flag `--max-learners`. `now_unix_nanos` only sets the remaining TTLs that v2's events show: keys
+    /// keep their expiry times.
     pub fn resume(
         &self,
         store: &mut Store,
@@ -170,8 +171,8 @@ impl EtcdFiles {
             },
         };
         let continuation = self.replay()?.resume(store, now_unix_nanos, resumption)?;
-        // To check that etcd's database and log are of one cluster, accept any member that both name: a member that has just
-        // joined may not be in its own database yet. That proves nothing if the replay took its members from the database.
+        // The check passes if etcd's database lists the member that wrote the log. One that has just joined may be missing, so
+        // the closure accepts any other member of the log, unless the replay took its members from the database.
         let is_in_log = |id| store.members().get(id).is_some() || store.members().is_removed(id);
         self.check_same_cluster(|id| {
             !self.takes_members_from_database() && is_in_log(MemberId(id))
