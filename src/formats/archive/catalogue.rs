@@ -47,7 +47,7 @@ impl Catalogue {
         self.0.get(&id)
     }
 
-    /// All series, in the order in which they began.
+    /// All chains of files that continue each other (series), in the order in which they began.
     pub fn series(&self) -> Vec<&Series> {
         let mut all: Vec<&Series> = self.0.values().collect();
         all.sort_by_cached_key(|series| series.began_at());
@@ -58,7 +58,7 @@ impl Catalogue {
         self.0.values().flat_map(Series::files)
     }
 
-    /// The ranges of history that can be restored, series by series.
+    /// The ranges of history that can be restored, from each chain of archive files (series), the oldest chain first.
     pub fn spans(&self) -> Vec<RestorableSpan> {
         self.series().into_iter().flat_map(Series::spans).collect()
     }

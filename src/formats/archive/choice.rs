@@ -97,16 +97,17 @@ pub(super) fn is_default(catalogue: &Catalogue, id: SeriesId) -> bool {
 /// Whether the chain of archive files `series` has branched off `parent` at or after that one's last entry, and so has all its
 /// data.
 fn begins_at_end_of(series: &Series, parent: &Series) -> bool {
-    // `is_parent` also holds without a branch, within one timeline. `descent` then has no parent and no branch index.
+    // `is_parent` also holds if a cluster has merely begun a new chain. Only a branch, as by a restore, sets `descent.parent`,
+    // and `descent.branch`, the last raft index that both have.
     is_parent(parent, series)
         && series.descent().is_some_and(|descent| {
             descent.parent.is_some() && descent.branch >= parent.newest().end.index
         })
 }
 
-/// The series (chains of archive files) in `matching` that a restore may take: those with the highest priority, unless they are
-/// replaced. A series that began with the data of another one, its parent, replaces the ancestors that had ended by then. `all`
-/// has all series of the archive, oldest first.
+/// The series (chains of archive files) that a restore may take, among those `matching` the user's `--timeline`. Only the highest
+/// priority counts: `Used` (clients have written), then `Unused` (data, but no new writes), then `Empty`. A series also replaces
+/// those that its data came from, if they had ended by then. `all` has the whole archive, oldest first.
 fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series> {
     let effective_priority = |series: &Series| match series.newest().restore_priority {
         // A series that alone has the last entries of its parent counts as used.
@@ -131,6 +132,7 @@ fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series
     }
     let not_replaced: Vec<&Series> =
         top_ranked.iter().copied().filter(|series| !replaced.contains(&series.id())).collect();
+    // After an upgrade, the old release's series may reach further and replace them all, but not be in `matching` itself.
     if not_replaced.is_empty() { top_ranked } else { not_replaced }
 }
 
@@ -150,6 +152,8 @@ fn replaced_one(ancestor: &Series, descendant: &Series) -> Option<SeriesId> {
 /// from (its parent). Then only the snapshots of `series` have the changes in between.
 fn has_entries_beyond_parent(all_series: &[&Series], series: &Series) -> bool {
     let Some(descent) = series.descent() else { return false };
+    // `descent.parent` is the id of the history (timeline) that the data came from. That has several chains if a member could not
+    // continue one. `is_parent` also requires an older chain of the same original cluster.
     let is_branched_from = |parent: &&&Series| {
         descent.parent == Some(parent.id().timeline) && is_parent(parent, series)
     };
@@ -158,8 +162,9 @@ fn has_entries_beyond_parent(all_series: &[&Series], series: &Series) -> bool {
     parent_ends.max().is_some_and(|end| end < descent.branch)
 }
 
-/// Whether two related chains of archive files are of one cluster that is being upgraded. Its leaders of releases up to 0.2.0
-/// write `LEGACY`. Its later leaders write the timeline `UNNAMED`, since the cluster has no timeline id yet.
+/// Whether the chain of archive files `series` has the same raft log as `ancestor`, from which its data came. That happens in a
+/// rolling upgrade: leaders of releases up to 0.2.0 add to the chain `LEGACY`, and newer leaders to a chain whose history id
+/// (timeline) is still the placeholder `UNNAMED`.
 fn share_raft_log(ancestor: &Series, series: &Series) -> bool {
     ancestor.id() == SeriesId::LEGACY && series.id().timeline == UNNAMED
 }

@@ -185,7 +185,7 @@ pub(super) fn append_record(out: &mut Vec<u8>, record: &ArchivedEntry) {
     out.put_slice(&record.batch);
 }
 
-/// The CRC of a log file's record. It covers all other fields of the record.
+/// The CRC of a log file's record. It covers all other fields. `encoded_moment` has the entry's index, term, revision and time.
 fn record_crc(batch_bytes: u32, encoded_moment: &[u8], batch: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(&batch_bytes.to_le_bytes());

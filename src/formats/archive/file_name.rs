@@ -85,13 +85,15 @@ impl SeriesId {
         self.origin == other.origin && self.timeline == other.timeline
     }
 
-    /// Whether this chain of archive files is for data with the ids in `history`. That is `None` for a cluster that etcd or an
-    /// earlier release has formed.
+    /// Whether this chain of archive files has the two ids in `history`: of the original cluster, and of its branch since the
+    /// last restore. `number` only tells such chains apart, so any matches. Clusters formed by etcd or an earlier release have no
+    /// `history`.
     pub(super) fn belongs_to(self, history: Option<&ClusterHistory>) -> bool {
         self == Self::of(history, self.number)
     }
 
-    /// The prefix of the names of this series' files.
+    /// The prefix of the names of this chain's files. It has three random ids: of the original cluster (`origin`), of its branch
+    /// since the last restore (`timeline`), and of the chain (`number`).
     pub fn name_prefix(self) -> String {
         format!("{}-{}-{:08x}-", self.origin, self.timeline, self.number)
     }
@@ -197,8 +199,9 @@ impl ArchiveFile {
         self.series == SeriesId::LEGACY
     }
 
-    /// The file's name, which has all its fields, so that a listing alone describes an archive. A legacy file has the shorter
-    /// form of releases up to 0.2.0.
+    /// The file's name, which has all its fields, so that a listing alone describes an archive. `end_hash` is the hash of its
+    /// last raft entry, and `previous_hash` that of the entry which it continues. The checksum identifies the keys for which it
+    /// is encrypted. The priority ranks its cluster if a restore finds several. Releases up to 0.2.0 wrote the legacy form.
     pub fn name(&self) -> String {
         let Self {
             series,
@@ -302,8 +305,8 @@ impl NameFields<'_> {
         })
     }
 
-    /// Parses the ancestry of a series (chain of archive files): its parent timeline, the raft index of the branch from that, the
-    /// series that it continues, and its start time.
+    /// Parses the ancestry of a chain of archive files (series). `parent` is the id of the history that its data were restored
+    /// from, at the raft index `branch`. The continued series is an earlier chain of the same raft log. 0 means none for both.
     fn next_descent(&mut self) -> Option<SeriesDescent> {
         Some(SeriesDescent {
             parent: Timeline::unless_zero(self.next_hexadecimal()?),

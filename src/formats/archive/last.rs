@@ -20,6 +20,7 @@ pub(super) fn write(directory: &Path, file: &ArchiveFile) -> io::Result<()> {
     files::sync_path(directory)
 }
 
+/// Removes the file `last`, in which a stopped member has named the archive's newest file. It would be stale after an upload.
 pub(super) fn remove(directory: &Path) -> io::Result<()> {
     files::remove_if_present(&directory.join(LAST))
 }

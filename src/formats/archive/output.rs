@@ -108,9 +108,9 @@ impl FileTransfer for DraftFile {
     fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError> {
         self.write(part)?;
         if is_last {
-            self.finish().map(TransferProgress::Whole)
+            self.finish().map(TransferProgress::FileStored)
         } else {
-            Ok(TransferProgress::Part)
+            Ok(TransferProgress::PartAccepted)
         }
     }
 

@@ -100,21 +100,22 @@ fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// Restores the store as of `target` into the empty directory `disk`, as the first state of a new timeline. The caller must write
-/// a checkpoint to make it durable.
+/// Restores the store as of `target` into the empty directory `disk`. The data keep the id of their original cluster (origin),
+/// and begin a new branch of its history (timeline). The caller must write a checkpoint to make the store durable.
 pub async fn restore<D: Disk>(
     archive: &ArchiveSource,
     target: RestoreTarget,
     disk: D,
 ) -> Result<Restored<D>, RestoreError> {
     let mut restored = replay(archive, target, disk).await?;
-    // Data of etcd or of an earlier release have no origin and timeline yet, from which the new timeline could branch off.
+    // Data of etcd or of an earlier release have neither id yet. They branch off the placeholder timeline `UNNAMED`.
     if restored.store.members().history().is_none() {
         // All members that are restored from this cluster's archives must get the same origin.
         let origin = Origin::from_random(link::hash([restored.owner.cluster.0]));
         restored.store.restore_history(&ClusterHistory::new(origin, UNNAMED))?;
     }
     restored.store.branch_off()?;
+    // If the cluster was migrating from etcd at `target`, the store would go on refusing writes.
     restored.end_migration()?;
     restored.store.publish();
     Ok(restored)
@@ -193,7 +194,8 @@ impl<D: Disk> Restored<D> {
         Ok(())
     }
 
-    /// Opens a log file, which must have the same owner as the base.
+    /// Opens a log file. Its header must have the same cluster and member ids (owner) as the base, the snapshot with which this
+    /// restore began.
     fn open_log(
         &self,
         archive: &ArchiveSource,
@@ -252,6 +254,7 @@ impl<D: Disk> Restored<D> {
         let steps = match (self.store.migration_record(), self.store.lease_hold()) {
             (Some(&Mirror { revision, .. }), _) => vec![
                 Step::SetPhase(SetPhase { phase: Phase::Switching.into() }),
+                // Declares that compactions, leases and users are copied completely, which `Finish` requires.
                 Step::Settled(Settled {}),
                 Step::Finish(Finish { revision, holds_leases: false }),
             ],

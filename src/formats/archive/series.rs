@@ -52,6 +52,7 @@ impl RestoreFiles {
 }
 
 impl RestorableSpan {
+    /// The earliest state that this range restores: that of its oldest snapshot (base), after the last entry in it.
     pub fn begin(&self) -> Moment {
         self.oldest_base().end
     }
@@ -159,8 +160,9 @@ fn entry_before(log: &ArchiveFile) -> EntryId {
 pub(super) type FileOrder =
     (u64, Index, ArchiveFileKind, UtcTime, EntryHash, Index, EntryHash, u32, RestorePriority);
 
-/// Sorts the files of one chain by their last entries. Before that comes `legacy_timeline`, which is 0 except in files of
-/// releases up to 0.2.0. The other fields of the name break ties, so that the key identifies a file.
+/// Sorts the files of one chain by their last entries. Releases up to 0.2.0 numbered the branches of a cluster's history, which
+/// may repeat raft indexes, so that number (`legacy_timeline`, otherwise 0) comes first. The other fields of the name break ties,
+/// so that the key identifies a file.
 pub(super) fn sort_key(file: &ArchiveFile) -> FileOrder {
     (
         file.legacy_timeline,
@@ -202,7 +204,8 @@ impl Series {
         base.map(|base| base.descent)
     }
 
-    /// When the series began, as far as its files show.
+    /// When this chain of files began, as the names of its snapshots record it (`descent`). Without a snapshot, or for files of
+    /// releases up to 0.2.0, the time of the oldest file.
     pub fn began_at(&self) -> UtcTime {
         let oldest = self.files.first().map(|oldest| oldest.end.time);
         self.descent().map(|descent| descent.began_at).or(oldest).unwrap_or_default()
@@ -326,9 +329,10 @@ impl Series {
         let listed = *self.newest();
         let newest = newest_at_shutdown
             .map_or(listed, |recorded| std::cmp::max_by_key(listed, recorded, sort_key));
-        // `legacy_timeline` is 0 except in files of releases up to 0.2.0.
+        // Releases up to 0.2.0 numbered the branches of a cluster's history (`legacy_timeline`, otherwise 0). A later branch is
+        // newer even with lower indexes. All files of a span have the same number.
         if (newest.legacy_timeline, newest.end.index)
-            > (newest_span.oldest_base().legacy_timeline, reached.index)
+            > (newest_span.newest().legacy_timeline, reached.index)
         {
             return Err(NotArchived::Incomplete { reached, newest: Box::new(newest) });
         }

@@ -381,7 +381,8 @@ impl BucketClient {
             }
             "RequestTimeout" | "BadDigest" | "SlowDown" => refusal.is_transient = true,
             "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired" | "InvalidAccessKeyId" => {
-                refusal.is_transient |= self.keys.discard();
+                // True if the access keys were temporary: a retry then gets new ones.
+                refusal.is_transient |= self.keys.discard_if_temporary();
             }
             code if PATH_STYLE_REFUSALS.contains(&code) => {
                 refusal.reason += "; add style=virtual to the URL";

@@ -25,6 +25,8 @@ struct Bucket {
     client: Option<BucketClient>,
 }
 
+/// An archive in the S3 bucket at `address`. Files are encrypted for the public keys in `recipients`, if there are any. The S3
+/// client is made for the first request.
 pub(in crate::archive) fn storage(
     address: BucketAddress,
     recipients: Recipients,
@@ -120,10 +122,10 @@ struct Part {
 fn upload_part(upload: &mut Upload, part: &Part) -> Result<TransferProgress, ArchiveFileError> {
     upload.write(&part.bytes);
     if part.is_last {
-        return upload.finish().map(TransferProgress::Whole);
+        return upload.finish().map(TransferProgress::FileStored);
     }
     upload.send_full_parts()?;
-    Ok(TransferProgress::Part)
+    Ok(TransferProgress::PartAccepted)
 }
 
 /// The uploader's side of a base that another thread uploads.
@@ -156,7 +158,7 @@ impl FileTransfer for BackgroundUpload {
         }
         let outcome = match self.outcomes.recv_timeout(PART_WAIT) {
             Ok(outcome) => outcome,
-            Err(RecvTimeoutError::Timeout) => return Ok(TransferProgress::Waiting),
+            Err(RecvTimeoutError::Timeout) => return Ok(TransferProgress::PartInFlight),
             Err(RecvTimeoutError::Disconnected) => {
                 let thread_ended = io::Error::new(io::ErrorKind::NotFound, "its thread has ended");
                 Err(ArchiveFileError::io("upload", Path::new("a base"))(thread_ended))

@@ -24,7 +24,7 @@ pub(super) struct BaseUpload {
     /// The bytes that the storage gets next.
     next_part: Vec<u8>,
     /// Whether the storage has seen `next_part`, so that it must stay as it is.
-    is_part_offered: bool,
+    has_begun_sending_part: bool,
     has_failed_permanently: bool,
     last_progress_at: Duration,
     /// Failures of the current part.
@@ -45,7 +45,7 @@ impl BaseUpload {
             export: Some(export),
             transfer,
             next_part: file::encode_head(owner, &file),
-            is_part_offered: false,
+            has_begun_sending_part: false,
             has_failed_permanently: false,
             last_progress_at: now,
             part_failures: 0,
@@ -60,17 +60,17 @@ impl BaseUpload {
         now: Duration,
     ) -> Result<Option<u64>, ArchiveFileError> {
         // Once the storage has seen a part, it must get the same bytes until it confirms them.
-        if !self.is_part_offered {
+        if !self.has_begun_sending_part {
             self.fill_next_part(part_bytes).inspect_err(|_| self.has_failed_permanently = true)?;
-            self.is_part_offered = true;
+            self.has_begun_sending_part = true;
         }
         // The part is the last one if the export has ended.
         match self.transfer.send(&self.next_part, self.export.is_none()) {
-            Ok(TransferProgress::Waiting) => Ok(None),
-            Ok(TransferProgress::Whole(file_bytes)) => Ok(Some(file_bytes)),
-            Ok(TransferProgress::Part) => {
+            Ok(TransferProgress::PartInFlight) => Ok(None),
+            Ok(TransferProgress::FileStored(file_bytes)) => Ok(Some(file_bytes)),
+            Ok(TransferProgress::PartAccepted) => {
                 self.next_part.clear();
-                self.is_part_offered = false;
+                self.has_begun_sending_part = false;
                 self.last_progress_at = now;
                 self.part_failures = 0;
                 Ok(None)

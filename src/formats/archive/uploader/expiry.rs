@@ -49,7 +49,7 @@ impl Removals {
         for span in spans.iter().filter(|span| *span != current_span) {
             let last_file = span.newest();
             match series.overlapping_file(span) {
-                // Another copy of the cluster wrote the end of this range. Keep the files that restore it.
+                // A cluster that runs on a copy of the data directories may have written this span's end. Keep what restores it.
                 _ if !own_hashes.contains(&last_file.end_hash) => {
                     needed_by_other_copy.extend(span.newest_files().iter().map(sort_key));
                 }
@@ -57,7 +57,7 @@ impl Removals {
                 Some(overlapping) if current_span.logs.contains(overlapping) => {
                     repeated_uploads.insert(sort_key(&last_file));
                 }
-                // A file outside of the current logs overlaps its end, so its bases must not make other files expire.
+                // Another file has this span's last index too, so the span may be a dead end. Do not rely on the span's bases.
                 Some(_) => {}
                 None => usable_bases.extend(&span.bases),
             }
@@ -97,8 +97,8 @@ impl Removals {
     pub(super) fn set_waiting(&mut self, mut files: Vec<ArchiveFile>) {
         self.failure_order.retain(|failed, _| files.binary_search_by_key(failed, sort_key).is_ok());
         files.sort_by_cached_key(|file| self.failure_order.get(&sort_key(file)).copied());
-        // An old file is matched with this member's log through the chain of hashes in the later files. Those may be removed
-        // first, so remember the result.
+        // Only files whose entries this member has applied (own files) expire, so all of these are proven to be such. Remember
+        // that, because the proof needs the later files, which may be removed first.
         self.expired_own_hashes = files.iter().map(|file| file.end_hash).collect();
         self.waiting = files.into();
     }

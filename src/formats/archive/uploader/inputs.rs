@@ -33,7 +33,7 @@ pub struct UploaderSettings {
 #[derive(Clone, Copy, Debug)]
 pub struct UploaderSizes {
     /// Target size of a log. Once this many bytes of entries wait, they are uploaded before the interval is over.
-    pub log_bytes: usize,
+    pub log_file_bytes: usize,
     /// Number of logs after which a new base is due, since a restore makes a request for each.
     pub logs_max: usize,
     /// A new base is due once the logs since the last one have reached both this size and that base's size.
@@ -49,12 +49,14 @@ pub struct UploaderSizes {
 impl Default for UploaderSizes {
     fn default() -> Self {
         Self {
-            log_bytes: 16 * MIB,
-            // A new snapshot (base) is due after this many log files, or after this many bytes of them if the last one is
-            // smaller.
+            log_file_bytes: 16 * MIB,
+            // A new snapshot (base) is due after this many log files.
             logs_max: 10_000,
+            // It is also due once the log files have reached both this size and that of the last snapshot.
             base_log_bytes: ARCHIVE_BASE_LOG_BYTES,
+            // A snapshot is uploaded in parts of this size.
             part_bytes: 4 * MIB,
+            // Limits of memory: for entries that wait for their upload, and for the hashes of uploaded entries.
             backlog_bytes: 128 * MIB,
             uploaded_hashes_max: 1 << 16,
         }
@@ -91,7 +93,8 @@ pub struct AppliedRecord {
 }
 
 impl AppliedRecord {
-    /// `proposal` is the encoded id of the entry's proposal, or empty. The revision in `moment` is 0 if it is not known.
+    /// `moment` has the entry's index, and the time and the revision (0 if unknown) after it was applied. `proposal` is the
+    /// encoded id of its proposal, or empty. That id tells apart entries of copied clusters with the same index and term.
     pub fn new(moment: Moment, term: Term, proposal: &[u8], batch: Bytes) -> Self {
         Self { record: ArchivedEntry { moment, term, batch }, proposal: hash_proposal(proposal) }
     }

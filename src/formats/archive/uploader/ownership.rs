@@ -39,8 +39,8 @@ pub(super) struct LogEvidence<'a> {
 
 impl LogEvidence<'_> {
     /// Whether the member has applied the last entry of `file` (`Own`), may still get it (`Ahead`), or neither. The entry's hash
-    /// decides if the member knows it. Different hashes are no contradiction if one is a random placeholder for an unknown hash.
-    /// Legacy files, of releases up to 0.2.0, have none.
+    /// decides if it is in `backlog`, the member's recently applied entries. Different hashes are no contradiction if one is a
+    /// random placeholder for an unknown hash. Legacy files, of releases up to 0.2.0, have no hash.
     fn judge_last_entry(&self, file: &ArchiveFile) -> Verdict {
         let is_known_own =
             self.newest_own_file.is_some_and(|own_file| own_file.end_hash == file.end_hash);
@@ -97,8 +97,9 @@ impl LogEvidence<'_> {
         }
     }
 
-    /// Where the member's uploads continue, among the series of its timeline: after the newest file that ends a series, and whose
-    /// last entry the member has applied. Without one, `ArchiveAhead` if a series is ahead of the member, and else `NewSeries`.
+    /// Where the member's uploads continue. Its cluster's history since the last restore (timeline) may have several chains of
+    /// files (series), since a member begins one if it can continue none. Takes the newest file that ends a chain with an entry
+    /// that the member has applied. Without one, `ArchiveAhead` if a chain is ahead of the member, and else `NewSeries`.
     pub(super) fn resume_point(&self, catalogue: &Catalogue) -> ResumePoint {
         let points: Vec<ResumePoint> = self
             .series_of_own_timeline(catalogue)
@@ -117,13 +118,13 @@ impl LogEvidence<'_> {
     }
 
     /// Where the member's uploads continue while `base` (a snapshot) is being uploaded to its series (chain of files). That is
-    /// after `base` if the series is empty, or ends with an earlier entry of this member's log. Otherwise the series' end
-    /// decides. `NewSeries` if the member's data have got other history ids meanwhile.
+    /// after `base` if the series is empty, or ends with an earlier entry of this member's log.
     pub(super) fn resume_point_after_base(
         &self,
         catalogue: &Catalogue,
         base: &ArchiveFile,
     ) -> ResumePoint {
+        // File names have the ids of the cluster's data (history), which may have changed meanwhile, as at a migration's end.
         if !base.series.belongs_to(self.view.members().history()) {
             return ResumePoint::NewSeries;
         }
@@ -132,6 +133,7 @@ impl LogEvidence<'_> {
             Some(ResumePoint::After(file)) if file.end.index < base.end.index => {
                 ResumePoint::After(*base)
             }
+            // The series ends with a later applied entry (`After`), a future one (`ArchiveAhead`) or a foreign one (`NewSeries`).
             Some(point) => point,
         }
     }

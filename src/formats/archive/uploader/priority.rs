@@ -5,7 +5,7 @@ use urd_store::auth::{AuthRequest, ROOT};
 use urd_store::command::{Batch, Command};
 use urd_store::{Checked, View};
 
-use super::inputs::{UploaderInput, UploaderRole};
+use super::inputs::{AppliedRecord, UploaderInput, UploaderRole};
 use super::ownership::LogEvidence;
 use crate::archive::catalogue::Catalogue;
 use crate::archive::file::ArchivedEntry;
@@ -26,7 +26,8 @@ fn is_store_empty(view: &View) -> Checked<bool> {
         && !has_roles)
 }
 
-/// Whether an entry has a request by which a client changes data. Members propose the others by themselves.
+/// Whether an entry has a request by which a client changes data. `Mirror` counts, because it copies the writes of another
+/// cluster's clients, in a migration or to a standby.
 fn is_write(record: &ArchivedEntry) -> bool {
     let changes_data = |command: &Command| match command {
         Command::Put(_)
@@ -61,13 +62,14 @@ pub(super) fn of_log(
     Ok(previous.restore_priority)
 }
 
-/// The priority of a snapshot of `view`, by which a restore chooses among the clusters in an archive. It is that of the file
-/// `previous`, or `Used`, the highest, if clients have changed the data and the store is not empty.
+/// The priority of a snapshot of `view`, by which a restore chooses among the clusters in an archive. It is that of `previous`,
+/// this cluster's newest archive file, or `Used`, the highest, if clients have changed the data and the store is not empty.
 pub(super) fn of_base(
     previous: &ArchiveFile,
     view: &View,
     client_writes: &ClientWrites,
 ) -> Checked<RestorePriority> {
+    // `Empty`: the store was empty then, so any data that it has now are new.
     let has_changed = previous.restore_priority == RestorePriority::Empty
         || view.revision() > previous.end.revision
         || client_writes.has_write_since_process_start();
@@ -83,23 +85,23 @@ pub(super) fn of_base(
 pub(super) struct ClientWrites {
     /// The first term in which this process had a leader. Entries of earlier terms are replayed from its log.
     first_term: Option<Term>,
-    /// The first write in the last term that had one.
+    /// The last applied entry with a write.
     newest_write: Option<(Term, Index)>,
 }
 
 impl ClientWrites {
     /// Records the first term in which this process has a leader. Writes of earlier terms are only replayed from its log.
     pub(super) fn record_first_term(&mut self, input: &UploaderInput) {
+        // Unless `Unsettled`, the member knows a leader, and its last applied entry (`view.term()`) is of that leader's term.
         if input.role != UploaderRole::Unsettled && self.first_term.is_none() {
             self.first_term = Some(input.view.term());
         }
     }
 
-    /// Records the term and index of `record` if it is the first write of a client in its term. Later entries of that term are
-    /// not decoded.
-    pub(super) fn record(&mut self, record: &ArchivedEntry) {
-        if self.newest_write.is_none_or(|(term, _)| term < record.term) && is_write(record) {
-            self.newest_write = Some((record.term, record.moment.index));
+    /// Records the term and index of the last write of a client in the newly applied `entries`. Earlier ones are not decoded.
+    pub(super) fn record(&mut self, entries: &[AppliedRecord]) {
+        if let Some(write) = entries.iter().map(|entry| &entry.record).rfind(|it| is_write(it)) {
+            self.newest_write = self.newest_write.max(Some((write.term, write.moment.index)));
         }
     }
 
@@ -128,8 +130,9 @@ pub(super) struct NewSeriesEvidence<'a> {
 }
 
 impl NewSeriesEvidence<'_> {
-    /// The ancestry of a series (chain of archive files) that begins at `time`: the timeline that the member's data have branched
-    /// off, as by a restore, and the newest series whose last entry the member has applied.
+    /// The ancestry of a series (chain of archive files) that begins at `time`: the id of the history that the member's data have
+    /// branched off, as by a restore, the raft index of that branch, and the newest series whose last entry the member has
+    /// applied.
     pub(super) fn descent(&self, time: UtcTime) -> SeriesDescent {
         let view = self.log.view;
         let mut descent = SeriesDescent { began_at: time, ..SeriesDescent::default() };
@@ -137,7 +140,8 @@ impl NewSeriesEvidence<'_> {
             descent.parent = Some(branch.parent);
             descent.branch = branch.index;
         } else if self.wrote_legacy_files {
-            // The member has archived with a release up to 0.2.0, whose files name no timeline.
+            // The member has archived this same log with a release up to 0.2.0, whose files name no history. So the new series
+            // shares all entries with them that are applied by now.
             descent.parent = Some(UNNAMED);
             descent.branch = view.applied();
         }
@@ -151,7 +155,7 @@ impl NewSeriesEvidence<'_> {
         // origin, the id that data keep through restores, may be one. The number 0 does not affect the origin.
         let origin = SeriesId::of(view.members().history(), 0).origin;
         for series in &all_series {
-            if series.id().origin == origin || Self::is_named_in(&descent, series) {
+            if series.id().origin == origin || Self::is_source_of_data(&descent, series) {
                 let last_time = series.newest().end.time.max(series.began_at());
                 descent.began_at = descent.began_at.max(UtcTime(last_time.0 + 1));
             }
@@ -162,16 +166,16 @@ impl NewSeriesEvidence<'_> {
     /// Whether `descent`, the ancestry of a new chain of archive files, refers to the chain `series`: the new data were restored
     /// from its branch of history (timeline), or continue its raft log. The files of releases up to 0.2.0 count as the timeline
     /// `UNNAMED`.
-    fn is_named_in(descent: &SeriesDescent, series: &Series) -> bool {
+    fn is_source_of_data(descent: &SeriesDescent, series: &Series) -> bool {
         match series.id() {
             SeriesId::LEGACY => descent.parent == Some(UNNAMED),
             id => descent.parent == Some(id.timeline) || descent.continues(id),
         }
     }
 
-    /// The priority of a new series (chain of archive files) with the ancestry `descent`. A restore takes the series with the
-    /// highest one, `Used`. Data that come into an archive with other data are only `Unused`, unless clients have written since
-    /// this process started, or the data include all of a used series.
+    /// The priority of a new series (chain of archive files). A restore takes the series with the highest one, `Used`. If other
+    /// series have data already, the new one is only `Unused`, unless clients have written since this process started, or it
+    /// includes all of a used series. `descent` names the series that its data came from.
     pub(super) fn restore_priority(&self, descent: &SeriesDescent) -> Checked<RestorePriority> {
         if is_store_empty(self.log.view)? {
             return Ok(RestorePriority::Empty);
@@ -197,23 +201,52 @@ impl NewSeriesEvidence<'_> {
     fn includes_all_of(&self, series: &Series, descent: &SeriesDescent) -> bool {
         let view = self.log.view;
         let end = series.newest().end;
-        let id = series.id();
-        if id.belongs_to(view.members().history()) {
-            // Compare index and revision only if the member lacks that entry's hash. With a matching one it would continue the
-            // series.
+        // `series` is of this same cluster, with no restore in between.
+        if series.id().belongs_to(view.members().history()) {
+            // If the member knows its hash of that entry, the logs differ: with a matching one it would have continued `series`,
+            // and not called this. Otherwise it can only compare index and revision.
             let is_hash_unknown = self.log.backlog.entry_hash(end.index).is_none();
             return is_hash_unknown
                 && view.applied() > end.index
                 && view.revision() >= end.revision;
         }
         // The member has applied the last entry of `series`.
-        if descent.continues(id) {
+        if descent.continues(series.id()) {
             return true;
         }
-        let branched_after_end = Self::is_named_in(descent, series) && descent.branch >= end.index;
+        // The member's data were restored from `series`, at its last entry or later.
+        let branched_after_end =
+            Self::is_source_of_data(descent, series) && descent.branch >= end.index;
         // A restored copy has nothing to lose until a client writes. A member that has archived with a release up to 0.2.0 is no
         // copy: it was upgraded.
         branched_after_end
             && (self.wrote_legacy_files || self.client_writes.has_write_after(descent.branch))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_proto::etcdserverpb::PutRequest;
+    use urd_store::command::BatchBuilder;
+
+    use super::*;
+    use crate::archive::file_name::Moment;
+
+    #[test]
+    fn a_write_after_a_branch_in_the_same_term_counts() {
+        let put_at = |index| {
+            let mut batch = BatchBuilder::default();
+            batch.append_command(&Command::Put(PutRequest {
+                key: "key".into(),
+                ..PutRequest::default()
+            }));
+            let moment = Moment { index: Index(index), ..Moment::default() };
+            AppliedRecord::new(moment, Term(1), &[], batch.finish())
+        };
+        let mut writes = ClientWrites::default();
+        writes.record(&[put_at(1)]);
+        writes.record(&[put_at(2), put_at(3)]);
+        assert!(writes.has_write_after(Index(2)));
+        assert!(!writes.has_write_after(Index(3)));
     }
 }

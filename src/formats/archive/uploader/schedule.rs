@@ -13,7 +13,7 @@ const FULL_LISTING_INTERVAL: Duration = Duration::from_secs(600);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DueWork {
     /// List the newest files, and upload the entries that the archive lacks.
-    pub(super) uploads: bool,
+    pub(super) uploads_entries: bool,
     /// List the files that a restore needs, to notice that one has vanished.
     pub(super) lists_restore_files: bool,
     /// List all files.
@@ -41,11 +41,11 @@ impl Schedule {
         }
         let lists_all = now >= self.next_full_listing_at;
         let work = DueWork {
-            uploads: now >= self.next_upload_at || is_urgent,
+            uploads_entries: now >= self.next_upload_at || is_urgent,
             lists_restore_files: now >= self.next_restore_files_listing_at || lists_all,
             lists_all,
         };
-        if work.uploads || work.lists_restore_files { Some(work) } else { None }
+        if work.uploads_entries || work.lists_restore_files { Some(work) } else { None }
     }
 
     /// Whether the pause after an error still lasts.
@@ -54,7 +54,7 @@ impl Schedule {
     }
 
     /// Whether the last work began at least `ARCHIVE_RETRY_MIN` ago.
-    pub(super) fn has_paused_since_last_work(&self, now: Duration) -> bool {
+    pub(super) fn is_min_interval_over(&self, now: Duration) -> bool {
         now >= self.last_work_at + ARCHIVE_RETRY_MIN
     }
 
@@ -67,7 +67,7 @@ impl Schedule {
     ) {
         self.last_work_at = now;
         self.retry_at = None;
-        if work.uploads {
+        if work.uploads_entries {
             self.next_upload_at = now + settings.interval;
         }
         if work.lists_restore_files {

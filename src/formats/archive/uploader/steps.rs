@@ -84,19 +84,19 @@ impl Uploader {
         }
     }
 
-    /// The first entry that a start should pass to the uploader, as far as the member's log has it. `progress` is the newest file
-    /// that was archived before. The hashes of some earlier entries are needed to recognize files that were uploaded twice.
+    /// The index from which a starting member should pass its raft log to the uploader. That is some entries before the end of
+    /// `progress`, its newest archived file: a redundant file there is removed only if its last entry matches the log.
     pub fn needed_at_start(progress: Option<&ArchiveFile>) -> Index {
         Index(progress.map_or(0, |it| it.end.index.0).saturating_sub(EARLIER_ENTRIES).max(1))
     }
 
-    /// The newest file that is known to be this member's own. Keep it for the [next start](UploaderSettings::progress), and keep
-    /// the member's log from its last entry on.
+    /// The newest archive file whose entries this member is known to have applied, whoever uploaded it. The caller must save it
+    /// for the [next start](UploaderSettings::progress), and keep the raft log from that file's last entry on.
     pub fn progress(&self) -> Option<&ArchiveFile> {
         self.newest_own_file.as_ref()
     }
 
-    /// The newest file of this member's own that can be restored. The metrics show its revision.
+    /// The newest archive file that can be restored, and whose entries this member has applied. The metrics show its revision.
     pub fn restorable(&self) -> Option<&ArchiveFile> {
         self.newest_restorable.as_ref()
     }
@@ -106,8 +106,8 @@ impl Uploader {
     pub fn step(&mut self, input: &UploaderInput, entries: Vec<AppliedRecord>) -> bool {
         // Track whether clients write during the terms that this process takes part in: a restore prefers such a cluster.
         self.client_writes.record_first_term(input);
+        self.client_writes.record(&entries);
         for entry in entries {
-            self.client_writes.record(&entry.record);
             self.backlog.push(entry);
         }
         // A member without data has nothing to archive, so its archive counts as complete.
@@ -169,7 +169,8 @@ impl Uploader {
     /// last run (`progress`) must have that release's form.
     pub(super) fn wrote_legacy_files(&self, view: &View) -> bool {
         let members = view.members();
-        // Data of such a release have no log id, or got it after the upgrade (`is_late`). A parent shows a later restore.
+        // The store keeps the cluster's ids with its members. Data of such a release have no log id, or got it after the upgrade
+        // (`is_late`). If their history has a parent, they were restored from a backup since.
         let may_predate_log_ids = members.log().is_none_or(|log| log.is_late)
             && members.history().is_none_or(|history| history.parent().is_none());
         may_predate_log_ids && self.settings.progress.is_some_and(|progress| progress.is_legacy())
@@ -223,9 +224,9 @@ impl Uploader {
 
     /// Whether so many entries wait that `--archive-interval` is cut short. A member that cannot upload them, such as a follower,
     /// or a leader that finds the archive ahead of its log, can only list the archive to drop those that it has. It waits for
-    /// twice as many bytes, and lists at most once a second.
+    /// twice as many bytes, and lists at most once a second (the minimum interval).
     fn is_upload_urgent(&self, input: &UploaderInput) -> bool {
-        let log_bytes = self.settings.sizes.log_bytes;
+        // The first entry of this member's log that the archive lacks.
         let next_index = self.newest_own_file.map(|file| file.end.index.next());
         let has_next_entry =
             next_index.is_some_and(|it| self.backlog.starting_at(it).next().is_some());
@@ -233,10 +234,10 @@ impl Uploader {
             && self.step_state.archive_ahead_since.is_none()
             && has_next_entry
         {
-            return self.backlog.memory_bytes >= log_bytes;
+            return self.backlog.memory_bytes >= self.settings.sizes.log_file_bytes;
         }
-        self.backlog.memory_bytes >= 2 * log_bytes
-            && self.schedule.has_paused_since_last_work(input.now)
+        self.backlog.memory_bytes >= 2 * self.settings.sizes.log_file_bytes
+            && self.schedule.is_min_interval_over(input.now)
     }
 
     /// Updates the status after a step's work, and logs when the archive begins or ceases to fail. An error schedules a retry.
@@ -375,8 +376,8 @@ impl Uploader {
         self.newest_own_file = Some(file);
     }
 
-    /// Uploads what `resume_point` allows: continues a series after the member's own file, or begins a new series if it can
-    /// continue none. A leader that finds the archive ahead of its log waits for `stale_leadership_max` first, unless it is the
+    /// Uploads what `resume_point` allows: continues a chain of files (series) after one that matches the member's log, or begins
+    /// a new chain. A leader that finds the archive ahead of its log waits for `stale_leadership_max` first, unless it is the
     /// only member: it may have lost its leadership without knowing.
     fn upload(
         &mut self,
@@ -387,7 +388,7 @@ impl Uploader {
         let archive_ahead_since = self.step_state.archive_ahead_since.take();
         match resume_point {
             ResumePoint::After(file) if self.is_uploader(input.role) => {
-                self.continue_series(input, file, work.uploads)
+                self.continue_series(input, file, work.uploads_entries)
             }
             // A follower that stops uploads too: it may be the former leader, and the new one may be stopping as well.
             ResumePoint::After(file) if input.is_ending => self.upload_logs(input, file).map(drop),

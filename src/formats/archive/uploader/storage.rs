@@ -59,7 +59,7 @@ pub trait ArchiveStorage {
 
 /// A file that is being stored in parts. It appears only when it is complete. Dropping the transfer removes its parts.
 pub trait FileTransfer {
-    /// Sends the next part. After [`TransferProgress::Waiting`] or an error, the next call must have the same arguments.
+    /// Sends the next part. After [`TransferProgress::PartInFlight`] or an error, the next call must have the same arguments.
     fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError>;
 
     /// Whether a part may be sent again after an error.
@@ -68,9 +68,8 @@ pub trait FileTransfer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferProgress {
-    /// The part is still under way.
-    Waiting,
-    Part,
+    PartInFlight,
+    PartAccepted,
     /// The storage has confirmed the whole file, which has this size.
-    Whole(u64),
+    FileStored(u64),
 }

@@ -52,7 +52,7 @@ impl Uploader {
     }
 
     /// Begins a base (a snapshot) of the member's view as the file after `newest`, in the same series. `has_gap`: the archive
-    /// lacks entries between the two.
+    /// lacks entries between the two. Otherwise both must end with the same entry.
     fn begin_base_after(
         &mut self,
         input: &UploaderInput,
@@ -93,8 +93,9 @@ impl Uploader {
         files.is_some_and(|files| files.iter().all(|it| it.public_keys_checksum == keys_checksum))
     }
 
-    /// Whether the last base is too old, or the logs since then are too large or too many. Age matters because files expire only
-    /// once a later base is older than the retention.
+    /// Whether the last base (snapshot) is too old, or the logs from it to `newest` are too large or too many. Age matters
+    /// because files expire only once a later base is older than the retention. False if no base leads to `newest`: the caller
+    /// checks that separately.
     fn is_base_due(&self, newest: &ArchiveFile, time: UtcTime) -> bool {
         let Some(RestoreFiles { base, logs }) = self.inventory.files_to_restore(newest) else {
             return false;
@@ -204,8 +205,8 @@ impl Uploader {
         Ok(newest)
     }
 
-    /// The log file that continues the file `previous`, and its bytes: about `log_bytes` of entries, up to the member's view.
-    /// `None` if the backlog lacks the next entry, or the hash of the last one.
+    /// The log file that continues the file `previous`, and its bytes: about `log_file_bytes` of entries, up to the member's
+    /// view. `None` if the backlog lacks the next entry, or the hash of the last one.
     fn encode_next_log(
         &self,
         input: &UploaderInput,
@@ -216,7 +217,7 @@ impl Uploader {
         let mut records: Vec<ArchivedEntry> = Vec::new();
         let mut records_bytes = 0;
         for record in self.backlog.starting_at(first_index) {
-            if records_bytes >= self.settings.sizes.log_bytes
+            if records_bytes >= self.settings.sizes.log_file_bytes
                 || record.moment.index > input.view.applied()
             {
                 break;

@@ -50,7 +50,7 @@ impl AccessKeys {
     }
 
     /// Drops temporary keys that the server has refused. Returns whether the next request gets new ones.
-    pub(super) fn discard(&self) -> bool {
+    pub(super) fn discard_if_temporary(&self) -> bool {
         let Self::WebIdentity(identity) = self else { return false };
         identity.discard();
         true

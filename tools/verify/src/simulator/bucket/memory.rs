@@ -282,15 +282,15 @@ struct Parts {
 impl FileTransfer for Parts {
     fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError> {
         if self.connection.bucket.inner.borrow_mut().rng.u8(..8) == 0 {
-            return Ok(TransferProgress::Waiting);
+            return Ok(TransferProgress::PartInFlight);
         }
         if !is_last {
             self.connection.request(|_| ())?;
             self.bytes.extend_from_slice(part);
-            return Ok(TransferProgress::Part);
+            return Ok(TransferProgress::PartAccepted);
         }
         let whole = [self.bytes.as_slice(), part].concat();
-        self.connection.put(&self.piece, &whole).map(TransferProgress::Whole)
+        self.connection.put(&self.piece, &whole).map(TransferProgress::FileStored)
     }
 
     fn can_resend_failed_part(&self) -> bool {

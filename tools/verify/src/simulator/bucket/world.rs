@@ -50,7 +50,7 @@ impl BucketSimulation {
     pub(super) fn new(seed: u64, canary: Option<Canary>) -> Self {
         let mut rng = Rng::with_seed(seed);
         let sizes = UploaderSizes {
-            log_bytes: [100, 10_000][rng.usize(..2)],
+            log_file_bytes: [100, 10_000][rng.usize(..2)],
             logs_max: [4, 12, 1000][rng.usize(..3)],
             base_log_bytes: 1 << 20,
             part_bytes: [1, 1 << 20][rng.usize(..2)],
