@@ -104,7 +104,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Applies a request. Returns `Pending` when the budget `work` is spent: call it again with the same `progress`.
+    /// Applies a request. Returns `Pending` when the budget `work`, in units of about one copied byte, is spent: call it again
+    /// with the same `progress`.
     pub(super) fn apply(
         &mut self,
         command: &Command,
@@ -120,15 +121,16 @@ impl Applier<'_> {
         match command {
             Command::Put(put) => self.apply_put(put, ValueEncoding::Plain, progress, work),
             Command::CompressedPut(put) => {
-                self.apply_put(put, ValueEncoding::Marked, progress, work)
+                self.apply_put(put, ValueEncoding::WithCompressionByte, progress, work)
             }
             Command::Txn(txn) => self.apply_txn(txn, ValueEncoding::Plain, progress, work),
             Command::CompressedTxn(txn) => {
-                self.apply_txn(txn, ValueEncoding::Marked, progress, work)
+                self.apply_txn(txn, ValueEncoding::WithCompressionByte, progress, work)
             }
             Command::DeleteRange(request) => self.apply_delete(request, progress, work),
             Command::LeaseRevoke(request) => self.revoke_lease(LeaseId(request.id), progress, work),
             Command::LeaseExpiry(request) => self.expire_leases(request, progress, work),
+            // A step of a migration, which copies another cluster into this one.
             Command::Mirror(request) => {
                 ready!(self.migrator().apply(request, &mut progress.unwritten_changes, work))?;
                 Poll::Ready(Ok(CommandResponse::Mirror))
@@ -214,7 +216,8 @@ impl Applier<'_> {
     }
 
     /// Checks and applies a put, in its own revision, and takes its cost from the budget `work`. `value_encoding` says whether
-    /// its value begins with a compression byte. `prev_kv` is read later: the response only records that read.
+    /// its value begins with a compression byte. `prev_kv` is read later: the response only records that read. Never returns
+    /// `Pending`: the `Poll` comes from `write_keys`, which also serves requests that pause.
     fn apply_put(
         &mut self,
         request: &PutRequest,
@@ -223,6 +226,7 @@ impl Applier<'_> {
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
         let RequestProgress { change_count, response_builder, .. } = progress;
+        // `change_count` numbers the key changes within the new revision.
         let response = ready!(self.write_keys(value_encoding, change_count, |writer, _meta| {
             check_put(writer.engine(), request)?;
             Poll::Ready(Ok(response_builder.apply_put(writer, request, work)?))
@@ -261,10 +265,10 @@ impl Applier<'_> {
         let RequestProgress { change_count, response_builder, txn, .. } = progress;
         // A transaction that compares too many keys is rejected. All members must decide alike, so that holds only once all know
         // the limit, and never in entries from etcd's log.
-        let limits_compared_keys =
+        let has_compare_limit =
             self.state.members.version().has(Feature::LimitedCompares) && !self.is_from_etcd;
         let response = ready!(self.write_keys(value_encoding, change_count, |writer, meta| {
-            txn.apply(writer, response_builder, meta, limits_compared_keys, request, work)
+            txn.apply(writer, response_builder, meta, has_compare_limit, request, work)
         }))?;
         Poll::Ready(Ok(
             std::mem::take(response_builder).into_response(Operation::ResponseTxn(response))
@@ -363,8 +367,8 @@ impl Applier<'_> {
         change_count: &mut u32,
         request: impl FnOnce(&mut KeyWriter<'_>, &StoreMeta) -> Poll<Result<T, RequestFailure>>,
     ) -> Poll<Result<T, RequestFailure>> {
-        // Marked values begin with a byte that names their compression, so the store may now get a compressed one.
-        if value_encoding == ValueEncoding::Marked {
+        // The store may now get a compressed value.
+        if value_encoding == ValueEncoding::WithCompressionByte {
             self.state.record_has_compressed(self.engine)?;
         }
         let revision_before = self.state.meta.revision;
@@ -388,5 +392,15 @@ impl Applier<'_> {
         self.state.meta.revision = writer.revision();
         *change_count = 0;
         Poll::Ready(result)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "a request ends its revision")]
+    fn a_request_must_not_end_with_an_open_revision() {
+        super::RequestProgress { change_count: 1, ..Default::default() }.assert_ended();
     }
 }

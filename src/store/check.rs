@@ -74,6 +74,8 @@ pub(super) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
         _ if keys::is_v2(key) => v2::is_valid_record(key, value),
         _ if keys::is_auth(key) => auth::is_valid_record(key, value),
         _ if !keys::is_well_formed(key, value) => false,
+        // This record describes the cluster that a migration copies. It is only written with a valid `history`: the lineage of
+        // that cluster's data, which this cluster will continue.
         keys::SOURCE_KEY => {
             mirror::Source::decode(value).is_ok_and(|source| source.history().is_some())
         }

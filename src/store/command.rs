@@ -315,6 +315,7 @@ impl Command {
                 .map(|&lease| LeaseExpiry { as_of: *as_of, leases: vec![lease] })
                 .map(|expiry| Cow::Owned(Self::LeaseExpiry(expiry)))
                 .collect(),
+            // A step of a migration may carry the changes of several revisions of the cluster that it copies.
             Self::Mirror(request) => {
                 let parts = request.split_by_revision().into_iter();
                 parts.map(|part| Cow::Owned(Self::Mirror(part))).collect()
@@ -613,7 +614,8 @@ impl Batch {
         if is_readable { Ok((request_count, conf_changes)) } else { Err(DecodeError::Value) }
     }
 
-    /// Decodes a raft entry, and calls `visit` with each request and its user. Returns the entry's `FromEtcd` marker, if any.
+    /// Decodes a raft entry, and calls `visit` with each request and its user. Returns `Some` only if the entry was translated
+    /// from etcd's log.
     fn for_each_request(
         mut entry: Bytes,
         mut visit: impl FnMut(Command, Option<Caller>),

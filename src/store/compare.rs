@@ -80,10 +80,10 @@ impl Compares {
             .unwrap_or_else(|| UserKeyBounds::new(&compare.key, &compare.range_end));
         let mut holds = true;
         let walk_progress = walk_newest(reader, &mut unvisited_keys, work, |live, work| {
-            let Comparison { order, value_bytes } = compare_key(compare, &live)?;
+            let Comparison { order, read_value_bytes } = compare_key(compare, &live)?;
             has_keys = true;
             holds = relation_holds(compare, order);
-            let cost = work::COMPARED_KEY_COST + value_bytes;
+            let cost = work::COMPARED_KEY_COST + read_value_bytes;
             self.compared_cost += cost as u64;
             spend(work, cost);
             Ok(if holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
@@ -121,21 +121,25 @@ pub(super) fn value_operand(compare: &Compare) -> &[u8] {
 struct Comparison {
     order: Ordering,
     /// Bytes of the stored value that were read.
-    value_bytes: usize,
+    read_value_bytes: usize,
 }
 
-/// Orders the target field of `live` against the operand in `compare`.
+/// Orders the target field of `live` against the operand in `compare`. Also returns how many bytes of the value were read, which
+/// the caller charges to its work budget.
 fn compare_key(compare: &Compare, live: &LiveKeyValue<'_>) -> Checked<Comparison> {
     if compare.target != CompareTarget::Value as i32 {
-        return Ok(Comparison { order: compare_number(compare, Some(live)), value_bytes: 0 });
+        return Ok(Comparison { order: compare_number(compare, Some(live)), read_value_bytes: 0 });
     }
     let value = live.record.value;
     let operand = value_operand(compare);
     // For `=` and `!=`, different lengths decide without reading the stored value.
     if !compares_value_order(compare) && value.len != operand.len() {
-        return Ok(Comparison { order: value.len.cmp(&operand.len()), value_bytes: 0 });
+        return Ok(Comparison { order: value.len.cmp(&operand.len()), read_value_bytes: 0 });
     }
-    Ok(Comparison { order: value.read()?.with(|value| value.cmp(operand)), value_bytes: value.len })
+    Ok(Comparison {
+        order: value.read()?.with(|value| value.cmp(operand)),
+        read_value_bytes: value.len,
+    })
 }
 
 /// Orders a revision, the version or the lease of `live` against the operand in `compare`. A missing key (`None`) counts as zero,

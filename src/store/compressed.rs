@@ -128,20 +128,20 @@ fn mark_as_plain(value: &[u8]) -> Bytes {
     if value.is_empty() { Bytes::new() } else { [&[ValueForm::Plain as u8], value].concat().into() }
 }
 
-/// Whether the values of a request's puts begin with a byte that names their compression (`Marked`) or not (`Plain`).
+/// Whether the values of a request's puts begin with a byte that names their compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ValueEncoding {
     #[default]
     Plain,
-    Marked,
+    WithCompressionByte,
 }
 
 impl ValueEncoding {
-    /// The value of a put as it is to be stored: with `Marked`, without its first byte, which names the compression.
+    /// The value of a put as it is to be stored: without any first byte that names the compression.
     pub(super) fn value_of(self, request: &PutRequest) -> StoredValue<'_> {
         match self {
             Self::Plain => StoredValue::plain(&request.value),
-            Self::Marked => parse_marked(&request.value)
+            Self::WithCompressionByte => parse_marked(&request.value)
                 .expect("invariant: marked values were checked by decoding"),
         }
     }

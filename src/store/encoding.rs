@@ -57,12 +57,13 @@ impl KeyValueShape {
     }
 
     /// The lease to report for a key: 0 if this shape leaves it out.
-    pub(super) fn lease(self, lease: LeaseId) -> LeaseId {
+    pub(super) fn lease_or_zero(self, lease: LeaseId) -> LeaseId {
         if self == Self::WithoutValueAndLease { LeaseId(0) } else { lease }
     }
 }
 
-/// Copies a stored version, as [`KeyValueShape::load`] has loaded it for `shape`, into a `KeyValue` message.
+/// Copies a stored version into a `KeyValue` message. `shape` says which fields the response includes: a `keys_only` range may
+/// omit the lease. An omitted value is already empty in `live`.
 pub(super) fn to_key_value(live: &LoadedKeyValue<'_>, shape: KeyValueShape) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(live.key),
@@ -70,7 +71,7 @@ pub(super) fn to_key_value(live: &LoadedKeyValue<'_>, shape: KeyValueShape) -> K
         mod_revision: live.mod_revision().0,
         version: live.record.version,
         value: live.record.value.to_bytes(),
-        lease: shape.lease(live.record.lease).0,
+        lease: shape.lease_or_zero(live.record.lease).0,
     }
 }
 
@@ -103,7 +104,7 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
     pub(super) fn of(live: &'a LiveKeyValue<'a, V>, shape: KeyValueShape) -> Self {
         let value_bytes =
             if shape == KeyValueShape::Whole { live.record.value.length() } else { 0 };
-        Self { live, value_bytes, lease: shape.lease(live.record.lease) }
+        Self { live, value_bytes, lease: shape.lease_or_zero(live.record.lease) }
     }
 
     /// Length of the `KeyValue` as protobuf. Empty and zero fields take no bytes, and each tag takes one.

@@ -116,9 +116,10 @@ impl Store {
         self.publish_cluster_records()
     }
 
-    /// Founds a cluster: records the id of its new raft log, on which its initial members have agreed, and the data's origin and
-    /// timeline from that id. Earlier branches of the history stay. No raft entry records this change: each of these members
-    /// makes it. Raises the cluster version to `Feature::Histories`.
+    /// Founds a cluster: records the id of its new raft log, on which its initial members have agreed. That id has two random
+    /// numbers: `origin` names the data since their creation, and `timeline` names this cluster. Restored data keep their
+    /// `branches`: the points at which they left earlier clusters. No raft entry records this change: each initial member makes
+    /// it. Raises the cluster version to `Feature::Histories`.
     pub fn record_founding(&mut self, log: LogId) -> Checked<()> {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();

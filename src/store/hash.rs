@@ -150,14 +150,16 @@ impl HashScan {
         Some(Self::up_to(view, revision, previous_compacted))
     }
 
-    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at `compacted`. `step` then searches for a
-    /// live key, collects the superseded versions that HashKV skips, and hashes the older and the newer changes separately.
+    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at `compacted`. It skips the `superseded`
+    /// versions up to `compacted`. Changes after `compacted` may be hashed first, into `newer_changes`; `older_changes` gets the
+    /// rest.
     fn up_to(view: View, revision: Revision, compacted: Revision) -> Self {
         Self {
             view,
             revision,
             compacted,
             superseded: None,
+            // etcd skips fewer versions if no key exists at `revision`, and the hashes must be equal.
             live_key_search: Walk::new(
                 UserKeyBounds::all(),
                 ChangeId::last_of(revision),
@@ -223,8 +225,9 @@ impl HashScan {
         } = self;
         let reader = view.snapshot();
         let superseded = superseded.as_mut().expect("invariant: `step` has set it");
-        // First pass, which may take several calls: find the overwritten or deleted versions that HashKV skips. If it reads the
-        // changes after the compacted revision, it hashes them too, to spare a second read.
+        // First pass, which may take several calls: find the overwritten or deleted versions that HashKV skips. It begins after
+        // the last completed compaction, and ends at the revision that `superseded` was created with: `revision` or `compacted`.
+        // It hashes the changes that it meets after `compacted`, to spare a second read.
         let hash_if_later = |change: &HistoryChange<'_>| {
             let is_later = change.id.revision > (*compacted).max(Revision(0));
             let bytes = if is_later { newer_changes.add(change) } else { change.value.len() };

@@ -22,6 +22,8 @@ use super::table_scan::TableScan;
 
 /// Most marks that a store keeps. A further one drops the oldest.
 pub const MARKS_MAX: usize = 128;
+/// The timeline id in a request for a store that has no history yet.
+const NO_TIMELINE: u64 = 0;
 
 /// A random number with which a leader begins its term, so that members can tell two terms with the same number apart.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
@@ -52,11 +54,12 @@ pub struct Identify {
 }
 
 impl Identify {
-    /// A request to replace the history `current` by `next`. It has no effect if the history has changed meanwhile.
+    /// A request to replace the data's lineage, the list of clusters that they have passed through, by `next`. `timeline` is the
+    /// random id of the last of these. The request has no effect unless the store still has the id of `current`.
     #[must_use]
     pub fn history(current: Option<&ClusterHistory>, next: &ClusterHistory) -> Self {
-        let after = current.map_or(0, |current| current.timeline.0);
-        Self { history: next.encode(), after, ..Self::default() }
+        let expected_timeline = current.map_or(NO_TIMELINE, |current| current.timeline.0);
+        Self { history: next.encode(), after: expected_timeline, ..Self::default() }
     }
 
     /// A request to record `mark`: the random number with which a leader begins its term, so that members can tell two terms with
@@ -66,15 +69,16 @@ impl Identify {
         Self { mark: Some(mark), ..Self::default() }
     }
 
-    /// Adds the disks of members to the request.
+    /// Makes this request also record the random id of each given member's data directory. Peers can then notice a member that
+    /// returns with another directory.
     #[must_use]
     pub fn with_disks(mut self, disks: impl IntoIterator<Item = (MemberId, DiskId)>) -> Self {
         self.disks.extend(disks.into_iter().map(|(member, disk)| (member.0, disk.0)));
         self
     }
 
-    /// The cluster history that this request sets: the data's lineage, with a random timeline id for each founding, restore or
-    /// take-over. `None` if it sets none, or if the last id is still the placeholder of restored data without a cluster.
+    /// The lineage that this request gives the data: a random id (timeline) for each cluster that they have passed through.
+    /// `None` if it sets none, or if the last id is `PENDING`. A restored backup has that value until its members form a cluster.
     #[must_use]
     pub fn next_history(&self) -> Option<ClusterHistory> {
         ClusterHistory::decode(&self.history).filter(|next| next.timeline != Timeline::PENDING)
@@ -88,13 +92,14 @@ impl Identify {
     }
 
     /// Stores this request's parts. `recorded` has the stored values before the request.
-    /// - The cluster history: the data's lineage, with a random timeline id for each founding, restore or take-over. It is
+    /// - The cluster history: the data's lineage, with a random timeline id for each cluster that has had the data. It is
     ///   skipped if the timeline has changed since the proposal.
-    /// - The mark: a random number for a leader's term.
+    /// - The mark: a random number for a leader's term, by which members tell two terms with the same number apart.
     /// - The random ids of members' data directories, for members that have none yet.
     pub(super) fn apply(&self, engine: &mut Engine, recorded: &Recorded) -> Checked<()> {
-        // `self.after` is the timeline that the proposer saw, or 0 for none.
-        let current_timeline = recorded.history.as_ref().map_or(0, |history| history.timeline.0);
+        // `self.after` is the timeline that the proposer saw.
+        let current_timeline =
+            recorded.history.as_ref().map_or(NO_TIMELINE, |history| history.timeline.0);
         if let Some(next_history) = self.next_history()
             && current_timeline == self.after
         {
@@ -141,8 +146,9 @@ pub struct Recorded {
 }
 
 impl Recorded {
-    /// Reads the cluster's history, the id of its log, the random marks of its leaders' terms, and its members' disk ids. Fails
-    /// with the fault that `invalid` makes if a record is invalid.
+    /// Reads the random ids by which members notice foreign data: one for each cluster that has had the data (`history`), for the
+    /// raft log, for each recent leader's term (`marks`), and for each member's data directory (`disks`). Fails with the fault
+    /// that `invalid` makes if a record is invalid.
     pub(super) fn read(
         reader: &EngineReader,
         invalid: fn() -> StoreFault,

@@ -75,7 +75,7 @@ pub(super) const USERS_BEGIN: &[u8] = &[USER];
 pub(super) const USERS_END: &[u8] = &[USER + 1];
 pub(super) const ROLES_END: &[u8] = &[ROLE + 1];
 pub(super) const MIRROR_KEY: &[u8] = &[MIRROR];
-pub(super) const HOLD_KEY: &[u8] = &[MIRROR, 0];
+pub(super) const LEASE_HOLD_KEY: &[u8] = &[MIRROR, 0];
 pub(super) const SOURCE_KEY: &[u8] = &[MIRROR, 1];
 pub(super) const DOWNGRADE_KEY: &[u8] = &[DOWNGRADE];
 pub(super) const HAS_COMPRESSED_KEY: &[u8] = &[COMPRESSED];
@@ -136,7 +136,7 @@ pub(super) fn disk(id: MemberId) -> [u8; 9] {
     numbered(DISK, id.0)
 }
 
-/// The member id in a `disk` key; `None` if the key is of another table.
+/// The member id in a key of the table that has the random id of each member's data directory. `None` for any other key.
 pub(super) fn parse_disk_key(key: &[u8]) -> Option<MemberId> {
     parse_number(DISK, key).map(MemberId)
 }
@@ -195,11 +195,12 @@ pub(super) fn is_well_formed(key: &[u8], value: &[u8]) -> bool {
         Some(&ATTACHED) => key.len() >= LEASE_KEY_BYTES,
         Some(&META) => key == META_KEY,
         Some(&VERSION) => key == VERSION_KEY && value.len() == 1,
-        // The key of a migration's progress is only the table's byte. That of a staged part of a revision adds a number of 4
-        // bytes.
-        Some(&MIRROR) => matches!(key.len(), 1 | 5) || key == HOLD_KEY || key == SOURCE_KEY,
+        // A migration's records: its progress (only the table's byte), the stored parts of a large revision (plus a number of 4
+        // bytes), the record that keeps copied leases from expiring, and the description of the copied cluster.
+        Some(&MIRROR) => matches!(key.len(), 1 | 5) || key == LEASE_HOLD_KEY || key == SOURCE_KEY,
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
         Some(&COMPRESSED) => key == HAS_COMPRESSED_KEY,
+        // The random ids that identify the data: of their lineage, of the raft log, and of each leader's term (a mark).
         Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY || parse_mark_key(key).is_some(),
         Some(&ALARM) => parse_alarm_key(key).is_some(),
         _ => false,

@@ -46,7 +46,7 @@ pub struct LargeRead {
     current_read: Option<CurrentRead>,
     measured_reads: VecDeque<MeasuredRead>,
     /// Encoded size of the large response's key-values, counting only the ranges and `prev_kv`s that are completely measured.
-    measured_bytes: u64,
+    finished_reads_bytes: u64,
     /// Estimated memory that the unsent response holds, except for the range scan in progress.
     held_bytes: usize,
 }
@@ -73,7 +73,7 @@ impl LargeRead {
         let (view, scan) = scan.into_parts();
         let response = Operation::ResponseRange(RangeResponse::default());
         let read =
-            Self::draft(view, ResponseDraft { response, reads: Vec::new(), operation_count: 0 });
+            Self::draft(view, ResponseDraft { response, reads: Vec::new(), operation_count: 1 });
         let current_read = Some(CurrentRead {
             operation_index: 0,
             scan: Box::new(scan),
@@ -92,7 +92,7 @@ impl LargeRead {
             unmeasured_reads: draft.reads.into_iter(),
             current_read: None,
             measured_reads: VecDeque::new(),
-            measured_bytes: 0,
+            finished_reads_bytes: 0,
             held_bytes: draft.operation_count * OPERATION_BYTES,
         }
     }
@@ -119,7 +119,7 @@ impl LargeRead {
                 return Ok(false);
             };
             let bytes = measure.encoded.bytes;
-            self.measured_bytes += bytes;
+            self.finished_reads_bytes += bytes;
             self.held_bytes += scan.held_bytes();
             self.measured_reads.push_back(MeasuredRead { operation_index, scan, bytes, end });
             spend(&mut budget_bytes, work::OPERATION_COST);
@@ -129,10 +129,12 @@ impl LargeRead {
         }
     }
 
-    /// Encoded size of the key-values that were visited so far: a lower bound of the large response's length.
+    /// Encoded size of the key-values that were visited so far: a lower bound of the large response's length. The first
+    /// key-values may be encoded already. For the later ones, the finished reads and the current one have only added up the
+    /// sizes.
     pub fn bytes(&self) -> u64 {
         let current = self.current_read.as_ref().map_or(0, |read| read.measure.encoded.bytes);
-        self.encoded_key_values.len() as u64 + self.measured_bytes + current
+        self.encoded_key_values.len() as u64 + self.finished_reads_bytes + current
     }
 
     /// Estimated memory that the unsent response holds. It grows while [`LargeRead::measure`] computes the response's length,

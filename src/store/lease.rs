@@ -112,8 +112,14 @@ pub(super) fn remove(engine: &mut Engine, id: LeaseId) -> Checked<bool> {
     engine.remove(&keys::lease(id))
 }
 
+/// All keys that are attached to a lease, in ascending order.
+pub(super) fn attached_keys(reader: &EngineReader, id: LeaseId) -> Checked<AttachedKeys<'_>> {
+    // The empty key sorts before all others.
+    attached_keys_from(reader, id, &[])
+}
+
 /// The keys that are attached to a lease, in ascending order from `from` on.
-pub(super) fn attached_keys<'a>(
+pub(super) fn attached_keys_from<'a>(
     reader: &'a EngineReader,
     id: LeaseId,
     from: &[u8],
@@ -164,7 +170,7 @@ impl View {
         mut visit: impl FnMut(&[u8]),
     ) -> Checked<Option<Vec<u8>>> {
         let mut spent_bytes = 0;
-        let mut user_keys = attached_keys(self.snapshot(), id, from)?;
+        let mut user_keys = attached_keys_from(self.snapshot(), id, from)?;
         while let Some(user_key) = user_keys.try_next()? {
             if spent_bytes >= bytes_max {
                 return Ok(Some(user_key.to_vec()));
@@ -177,7 +183,7 @@ impl View {
 
     /// Counts the keys attached to a lease, up to `max`.
     pub fn count_attached(&self, id: LeaseId, max: usize) -> Checked<usize> {
-        let mut user_keys = attached_keys(self.snapshot(), id, &[])?;
+        let mut user_keys = attached_keys(self.snapshot(), id)?;
         let mut count = 0;
         while count < max && user_keys.try_next()?.is_some() {
             count += 1;

@@ -187,7 +187,7 @@ impl<'a> KeyWriter<'a> {
     pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<Checked<()>> {
         // Each batch starts at the first attached key again: deleting a key also detaches it.
         self.delete_in_batches(work, |engine, keys_to_delete, work| {
-            let mut attached_keys = lease::attached_keys(engine, id, &[])?;
+            let mut attached_keys = lease::attached_keys(engine, id)?;
             while let Some(user_key) = attached_keys.try_next()? {
                 if *work == 0 && !keys_to_delete.is_empty() {
                     RarePath::PausedRevocation.mark();

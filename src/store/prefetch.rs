@@ -252,7 +252,7 @@ impl Prefetch<'_> {
     /// Prefetches the record of a lease and the keys that revoking it will delete, until the budget is spent.
     fn prefetch_revocation(&mut self, id: LeaseId) -> Checked<()> {
         self.prefetch_lease(id)?;
-        let mut user_keys = attached_keys(self.view.snapshot(), id, &[])?;
+        let mut user_keys = attached_keys(self.view.snapshot(), id)?;
         while self.budget_bytes > 0
             && let Some(user_key) = user_keys.try_next()?
         {

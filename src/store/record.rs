@@ -52,7 +52,7 @@ impl<'a> LiveKeyValue<'a> {
         if !entry.is_live {
             return None;
         }
-        // After the metadata, the index entry has the value's uncompressed length.
+        // After the metadata, the index entry has the value's uncompressed length. `form` names its compression, if any.
         let make_value = |form, mut after_metadata: &[u8]| {
             let len = decode_varint(&mut after_metadata).expect(CHECKED_WHEN_STORED) as usize;
             UnreadValue { form, len, reader, id: entry.id }
@@ -154,6 +154,8 @@ impl KeyRecord<'_> {
         }
     }
 
+    /// Fills `buffer` with what the index keeps of this key version: its metadata and its value's uncompressed length, but not
+    /// the value. The create revision is stored relative to `change_id`, the put that made this version.
     #[inline]
     pub(super) fn encode_metadata_and_length(&self, change_id: ChangeId, buffer: &mut Vec<u8>) {
         self.encode_metadata(change_id, buffer);

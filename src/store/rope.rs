@@ -15,7 +15,8 @@ pub(super) struct Rope {
 }
 
 impl Rope {
-    /// An empty rope, with space for `bytes` of short parts.
+    /// An empty rope: a list of immutable `pieces`, followed by the buffer `tail`, into which small appends are copied. `bytes`
+    /// is the capacity of that buffer.
     pub(super) fn with_capacity(bytes: usize) -> Self {
         Self { pieces: Vec::new(), piece_bytes: 0, tail: BytesMut::with_capacity(bytes) }
     }
@@ -33,8 +34,8 @@ impl Rope {
         self.pieces.extend([self.tail.split().freeze(), part.clone()]);
     }
 
-    /// Appends `other` without its first `skipped_bytes`. They must all be in its first piece, or in its tail if it has no
-    /// pieces.
+    /// Appends `other` without its first `skipped_bytes`. A rope's bytes are its immutable `pieces`, followed by its write buffer
+    /// `tail`. The skipped bytes must all be in the first of these.
     pub(super) fn join(&mut self, other: Self, mut skipped_bytes: usize) {
         for piece in other.pieces.into_iter().chain([other.tail.freeze()]) {
             self.append(&piece.slice(std::mem::take(&mut skipped_bytes)..));

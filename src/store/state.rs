@@ -25,7 +25,7 @@ pub(super) struct StoreState {
     pub(super) mirror: Option<Arc<Mirror>>,
     pub(super) hold: Option<Hold>,
     /// Whether the store may contain [compressed values](super::compressed).
-    pub(super) has_compressed: bool,
+    pub(super) may_have_compressed_values: bool,
     pub(super) range_count_cache: Arc<RangeCountCache>,
 }
 
@@ -41,7 +41,7 @@ impl StoreState {
             // The progress of a migration, and the record that keeps its leases from expiring afterwards.
             mirror: mirror::open(reader)?.map(Arc::new),
             hold: Hold::open(reader)?,
-            has_compressed: reader.get(HAS_COMPRESSED_KEY)?.is_some(),
+            may_have_compressed_values: reader.get(HAS_COMPRESSED_KEY)?.is_some(),
             range_count_cache: Arc::default(),
         })
     }
@@ -56,8 +56,8 @@ impl StoreState {
 
     /// Records that the store may have compressed values.
     pub(super) fn record_has_compressed(&mut self, engine: &mut Engine) -> Checked<()> {
-        if !self.has_compressed {
-            self.has_compressed = true;
+        if !self.may_have_compressed_values {
+            self.may_have_compressed_values = true;
             // The record is empty: only its existence counts.
             engine.insert(HAS_COMPRESSED_KEY, &[])?;
         }

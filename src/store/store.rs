@@ -67,6 +67,7 @@ impl Store {
 
     /// Opens the store that `engine` holds. Fails if its tables are damaged, or were written by a newer version.
     pub fn open(engine: Engine) -> Result<Self, StoreFault> {
+        // Verify the checksums of the unversioned tables (leases, users and so on), unless they are too large to read now.
         engine.verify_small_tables()?;
         // The meta record has the store's numbers: its applied index and term, and its revisions.
         let mut meta = match engine.get(META_KEY)? {
@@ -75,8 +76,8 @@ impl Store {
             None if engine.statistics().records == 0 => return Ok(Self::with_empty_engine(engine)),
             None => return Err(StoreFault::new("there are records, but not the store's numbers")),
         };
-        // The engine needs a record's old value to replace it. Keep those of the meta record and of v2's index and counters, so
-        // that publishing reads no file.
+        // Publishing, which makes changes visible to readers, also saves the meta record and v2's index and counters. The engine
+        // needs a record's old value to replace it, so keep both values: publishing then reads no file.
         let stored_meta = Some(meta);
         let stored_v2 = engine.get(V2_NUMBERS_KEY)?.and_then(V2Meta::decode);
         // The engine itself knows how far it has removed compacted changes.
@@ -138,8 +139,8 @@ impl Store {
         self.damage.insert(damage).clone()
     }
 
-    /// Begins to apply an entry, or continues the paused one. If the budget `work` runs out, keeps its progress for the next
-    /// call.
+    /// Begins to apply an entry, or continues the paused one. If the budget `work`, in units of about one copied byte, runs out,
+    /// keeps the entry's progress for the next call.
     fn continue_entry(
         &mut self,
         index: Index,
@@ -308,9 +309,11 @@ impl Store {
         self.engine.begin_checkpoint()
     }
 
+    /// Panics unless all applied entries are complete and published (visible to readers). Publishing also stores the applied
+    /// index, which a checkpoint must have together with the data.
     fn assert_published(&self) {
         let is_published = !self.is_applying() && self.applied() == self.published.meta.applied;
-        assert!(is_published, "invariant: a checkpoint has whole entries, and their position");
+        assert!(is_published, "invariant: a checkpoint has whole entries, and their last index");
     }
 
     /// Installs the result of a background job. [`Engine::finish`] lists the errors.
@@ -318,7 +321,8 @@ impl Store {
         let statistics = self.engine.finish(result);
         // The job may have removed compacted changes.
         self.state.meta.finished_compaction = finished_compaction_of(&self.engine);
-        // Watchers and hashes learn from this bound which changes may be missing, so it must cover all that are removed.
+        // Watchers and hashes assume that the history is complete after the revision up to which removal has started. So raise
+        // that revision at least to the one up to which removal has finished.
         self.compactions.record_removal_started(self.state.meta.finished_compaction);
         self.state.meta.assert_valid();
         statistics
@@ -418,6 +422,7 @@ impl Store {
         self.state.meta.applied
     }
 
+    /// The term of the last applied raft entry.
     pub fn term(&self) -> Term {
         self.state.meta.term
     }

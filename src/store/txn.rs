@@ -105,23 +105,24 @@ struct StateBefore<'a> {
     reader: &'a EngineReader,
     meta: &'a StoreMeta,
     /// Whether compares fail once they have read `COMPARED_KEYS_MAX` more keys than the store has.
-    limits_compared_keys: bool,
+    has_compare_limit: bool,
 }
 
 impl TxnProgress {
     /// Runs a transaction until it ends or `work` is spent. The next call continues it. All compares and checks come first,
     /// against the state before the transaction. Then the operations run; `response_builder` records which key-values to read
-    /// later for the response.
+    /// later for the response. With `has_compare_limit`, the transaction is rejected if its compares read too many keys. It is
+    /// set once all members know that limit, except for entries from etcd's log.
     pub(super) fn apply(
         &mut self,
         writer: &mut KeyWriter<'_>,
         response_builder: &mut ResponseBuilder,
         meta: &StoreMeta,
-        limits_compared_keys: bool,
+        has_compare_limit: bool,
         request: &TxnRequest,
         work: &mut usize,
     ) -> Poll<Result<TxnResponse, RequestFailure>> {
-        let state_before = StateBefore { reader: writer.engine(), meta, limits_compared_keys };
+        let state_before = StateBefore { reader: writer.engine(), meta, has_compare_limit };
         ready!(self.choose_branches(&state_before, request, OUTERMOST_DEPTH, work))?;
         let mut run_operation = |request: &Request, work: &mut usize| {
             Poll::Ready(Ok(match request {
@@ -156,9 +157,10 @@ impl TxnProgress {
         }
         // A transaction that is not on the stack yet has still to evaluate its compares.
         if depth == self.checking_stack.len() {
-            let StateBefore { reader, limits_compared_keys, .. } = *state_before;
+            // If `has_compare_limit` is true, compares that read too many keys reject the transaction.
+            let StateBefore { reader, has_compare_limit, .. } = *state_before;
             let compares =
-                self.compares.all_hold(reader, &request.compare, limits_compared_keys, work);
+                self.compares.all_hold(reader, &request.compare, has_compare_limit, work);
             let succeeded = ready!(compares)?;
             self.chosen_branches.push_back(succeeded);
             self.checking_stack.push(BranchCheck { succeeded, checked_operations: 0 });
@@ -300,8 +302,9 @@ impl TxnRead {
     fn draft_response(&mut self, mut work: usize) -> Poll<Result<ResponseDraft, RequestFailure>> {
         let Self { view, request, progress, response_builder } = self;
         let newest = view.revision();
+        // The limit on the number of compared keys keeps a transaction from blocking all writes. A read blocks none.
         let state_before =
-            StateBefore { reader: view.snapshot(), meta: view.meta(), limits_compared_keys: false };
+            StateBefore { reader: view.snapshot(), meta: view.meta(), has_compare_limit: false };
         ready!(progress.choose_branches(&state_before, request, OUTERMOST_DEPTH, &mut work))?;
         let mut run_operation = |request: &Request, work: &mut usize| {
             let Request::RequestRange(range) = request else {

@@ -68,7 +68,8 @@ impl View {
         self.0.state.mirror.as_deref()
     }
 
-    /// Set after a migration while the leases copied from etcd must not expire here, because etcd may still renew them.
+    /// Set after a migration while the leases copied from etcd must not expire here, because etcd may still renew them. It has
+    /// etcd's cluster id, and the raft index at which the migration ended: leases granted up to it are held.
     pub fn lease_hold(&self) -> Option<Hold> {
         self.0.state.hold
     }
@@ -79,15 +80,15 @@ impl View {
     }
 
     /// Whether the data may contain [compressed values](super::compressed).
-    pub(super) fn has_compressed(&self) -> bool {
-        self.0.state.has_compressed
+    pub(super) fn may_have_compressed_values(&self) -> bool {
+        self.0.state.may_have_compressed_values
     }
 
     /// Whether Urd's first release could read this view: it has no compressed values, users and roles have never changed, no
     /// migration runs (`mirror`), and none has left leases that must not expire yet (`hold`).
     pub fn fits_first_release(&self) -> bool {
-        let StoreState { has_compressed, auth, mirror, hold, .. } = &self.0.state;
-        !has_compressed && !auth.has_changed() && mirror.is_none() && hold.is_none()
+        let StoreState { may_have_compressed_values, auth, mirror, hold, .. } = &self.0.state;
+        !may_have_compressed_values && !auth.has_changed() && mirror.is_none() && hold.is_none()
     }
 
     /// Index and term of the last raft entry that this view contains.

@@ -26,7 +26,7 @@ use super::request::AuthRequest;
 use super::state::{Access, Auth, Caller};
 use crate::command::Command;
 use crate::failure::{RequestFailure, separate_damage};
-use crate::lease::{Lease, attached_keys};
+use crate::lease::{Lease, attached_keys_from};
 use crate::view::View;
 
 /// Checks that `caller` has the permissions for `command`. Call it only while authentication is enabled.
@@ -133,8 +133,9 @@ impl<'a> Permit<'a> {
         }
         // One look-up for each permitted range is enough: the search for attached keys continues after that range's end.
         let mut start_key: &[u8] = &[];
-        while let Some(user_key) = attached_keys(self.reader, id, start_key)?.try_next()? {
-            // `None` means that the caller may use all keys.
+        while let Some(user_key) = attached_keys_from(self.reader, id, start_key)?.try_next()? {
+            // `access` is an error if the user is missing or unknown, or has an outdated auth revision. A lease without keys
+            // needs no permission, so that error arises only here. `None` means that the caller may use all keys.
             let Some(ranges) = self.access?.permitted_ranges(needed) else { return Ok(()) };
             let end = ranges.end_of_range_with(user_key).ok_or(Rejected::PermissionDenied)?;
             match end {

@@ -262,7 +262,8 @@ impl Auth {
         }
     }
 
-    /// Removes a user, and the user's share in the `RoleSet` that caches the permitted key ranges.
+    /// Removes a user. Users with the same roles share a reference-counted cache of their permitted key ranges (`role_set`),
+    /// which is freed with the last of them.
     pub(super) fn remove_user(&mut self, name: &str) {
         if let Some(user) = self.users.remove(name) {
             self.leave_role_set(user.role_set);

@@ -23,7 +23,7 @@ use crate::auth;
 use crate::compactions::Compactions;
 use crate::failure::RequestFailure;
 use crate::history::Identify;
-use crate::keys::{self, HOLD_KEY, MIRROR_KEY, SOURCE_KEY};
+use crate::keys::{self, LEASE_HOLD_KEY, MIRROR_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::meta::{NOT_COMPACTED, StoreMeta};
 use crate::mvcc::{KeyWriter, Scratch};
@@ -118,7 +118,7 @@ impl Migrator<'_> {
     /// Keeps all leases that exist now from expiring, since the etcd cluster `cluster_id` may still renew them.
     fn begin_hold(&mut self, cluster_id: u64) -> Checked<()> {
         let hold = Hold { cluster_id, index: self.index.0 };
-        self.engine.insert(HOLD_KEY, &hold.encode_to_vec())?;
+        self.engine.insert(LEASE_HOLD_KEY, &hold.encode_to_vec())?;
         self.state.hold = Some(hold);
         Ok(())
     }
@@ -138,7 +138,7 @@ impl Migrator<'_> {
             }
         }
         if request.ends_hold {
-            self.engine.remove(HOLD_KEY)?;
+            self.engine.remove(LEASE_HOLD_KEY)?;
             self.state.hold = None;
             self.lease_changes.push(LeaseChange::HoldEnded);
         }
@@ -147,6 +147,7 @@ impl Migrator<'_> {
 
     /// Ends the migration, by a finish or a failover. The same step adds a new timeline id to the cluster history (the data's
     /// lineage): from here on, this cluster's changes are not the source's. No id is added if neither cluster has a history yet.
+    /// `mirror` is the migration's progress record.
     fn take_over(&mut self, mirror: &mut Mirror, request: TakeOver) -> Result<(), RequestFailure> {
         let timeline = Timeline::unless_zero(request.timeline).ok_or(Rejected::MirrorMismatch)?;
         let next_history = self.branched_history(timeline, Revision(mirror.revision))?;
@@ -155,7 +156,7 @@ impl Migrator<'_> {
             End::Failover(request) => self.fail_over(mirror, request)?,
         }
         if let Some(next_history) = next_history {
-            // Store the new history as an `Identify` request in the log would. `recorded()` has the history that it replaces.
+            // `Identify` is a compare-and-swap of the history. Here it expects the stored history, so it always matches.
             let request = Identify::history(self.state.members.history(), &next_history);
             request.apply(self.engine, self.state.members.recorded())?;
             self.state.reload_members(self.engine)?;
@@ -224,7 +225,7 @@ impl Migrator<'_> {
         // Drop the stored parts of a revision that spans several raft entries: its last part will never arrive.
         drop_staged_parts(self.engine, mirror)?;
         self.remove_progress()?;
-        Ok(self.compact_and_mark_removed(raised_revision)?)
+        Ok(self.compact_and_cut_off_watchers(raised_revision)?)
     }
 
     /// Stores the migration's progress record, if it has changed.
@@ -277,16 +278,19 @@ impl Migrator<'_> {
         if !is_copying || !is_valid || !mirror.can_continue_from(request) {
             return Err(Rejected::MirrorMismatch);
         }
-        // `mirror.revision` is the last revision copied so far, or 0. An empty store has revision 1.
+        // `mirror.revision` is the last revision copied so far, or 0. A resumed copy may be ahead of this snapshot, and must not
+        // go back when copying ends at `snapshot_revision`.
         mirror.snapshot_revision = revision.max(mirror.revision);
         mirror.snapshot_compacted = compacted;
+        // The newest revision that the source is known to have.
         mirror.source_revision = mirror.source_revision.max(revision);
+        // An empty store has revision 1.
         if self.state.meta.revision > Revision(mirror.revision.max(1)) {
             // Clearing the copy to start over resets `mirror.revision`, but not the store's revision, so that has happened.
             // Advance to the revision and the compacted revision of the source's snapshot, so that watchers that missed changes
             // get a compaction error.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
-            self.compact_and_mark_removed(Revision(compacted))?;
+            self.compact_and_cut_off_watchers(Revision(compacted))?;
         }
         Ok(())
     }
@@ -345,12 +349,12 @@ impl Migrator<'_> {
         self.state.meta.revision = self.state.meta.revision.max(Revision(mirror.revision));
         mirror.set_phase(Phase::Following);
         // The copy lacks the changes that the source had compacted when it made its snapshot.
-        self.compact_and_mark_removed(Revision(mirror.snapshot_compacted))
+        self.compact_and_cut_off_watchers(Revision(mirror.snapshot_compacted))
     }
 
-    /// Compacts to `revision`, and records that changes before it may already be missing, so that lagging watchers do not read
-    /// them. After a normal compaction they may, until the removal begins.
-    fn compact_and_mark_removed(&mut self, revision: Revision) -> Result<(), Rejected> {
+    /// Compacts to `revision`, and at once keeps lagging watchers from reading earlier changes, since some may be missing. A
+    /// normal compaction lets watchers read those changes until their removal begins.
+    fn compact_and_cut_off_watchers(&mut self, revision: Revision) -> Result<(), Rejected> {
         self.compactions.record_removal_started(revision);
         self.compact_to(revision)
     }
@@ -407,11 +411,14 @@ impl Migrator<'_> {
 }
 
 /// Aborts a migration, or moves it between following the source and switching over from it. A switch has to compare leases, users
-/// and compactions with the source again, so `is_settled` is reset. Other steps begin and end the copying phase.
+/// and compactions with the source again, so `is_settled` is reset. Other steps begin and end the copying phase. An abort is
+/// final: `apply_step` refuses an aborted migration before it calls this function.
 fn set_phase(mirror: &mut Mirror, request: SetPhase) -> Result<(), Rejected> {
     let is_allowed = match (mirror.phase(), request.phase()) {
         (_, Phase::Aborted) => true,
-        (from, Phase::Following | Phase::Switching) => from != Phase::Copying,
+        (from, Phase::Following | Phase::Switching) => {
+            matches!(from, Phase::Following | Phase::Switching)
+        }
         (_, Phase::Copying) => false,
     };
     if !is_allowed {
@@ -455,7 +462,7 @@ fn copy_leases(engine: &mut Engine, index: Index, request: &Leases) -> Result<()
         lease::insert(engine, id, &Lease { ttl, remaining, granted })?;
     }
     for id in request.gone.iter().copied().map(LeaseId) {
-        if lease::attached_keys(engine, id, &[])?.try_next()?.is_none() {
+        if lease::attached_keys(engine, id)?.try_next()?.is_none() {
             lease::remove(engine, id)?;
         }
     }

@@ -10,7 +10,7 @@ use urd_base::ids::Index;
 use urd_engine::EngineReader;
 
 use crate::fault::StoreFault;
-use crate::keys::HOLD_KEY;
+use crate::keys::LEASE_HOLD_KEY;
 
 /// The record that keeps the leases copied from etcd from expiring after a migration, while etcd may still renew them.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -42,7 +42,7 @@ impl Hold {
 
     /// Reads the record that keeps leases migrated from etcd from expiring, if the store has one. Fails if it is damaged.
     pub(crate) fn open(reader: &EngineReader) -> Result<Option<Self>, StoreFault> {
-        reader.get(HOLD_KEY)?.map(Self::decode).transpose().map_err(|error| {
+        reader.get(LEASE_HOLD_KEY)?.map(Self::decode).transpose().map_err(|error| {
             StoreFault::new(&format!("the record of held leases is not readable: {error}"))
         })
     }

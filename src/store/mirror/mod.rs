@@ -281,7 +281,8 @@ impl Change {
         }
     }
 
-    /// The change's value in its stored form. `None` if this release cannot read it.
+    /// The change's value as it is stored: plain, or with the compression that `form` names. `None` if this release cannot read
+    /// it.
     pub(super) fn stored_value(&self) -> Option<StoredValue<'_>> {
         let form = ValueForm::from_number(u8::try_from(self.form).ok()?)?;
         Some(StoredValue::stored(form, &self.value)).filter(|value| value.is_well_formed())

@@ -55,7 +55,9 @@ pub(super) fn accept_changes(
     Ok(changes)
 }
 
-/// Reassembles the copied changes of a revision that was split over several raft entries. `last_part` is the final part.
+/// Reassembles the copied changes of a revision that was split over several raft entries. `last_part` is the final part. It has
+/// no `piece`: the leader puts those only into parts that another one follows. Its `after` is the last revision that was
+/// completely copied before.
 fn join_staged_parts(
     engine: &Engine,
     mirror: &Mirror,

@@ -6,21 +6,22 @@ use urd_wal::disk::{Disk, ReadDisk};
 use crate::tree;
 
 /// Bytes that one step of converting an earlier release's data buffers in memory, before they can be written to disk.
-pub(super) const STEP_BYTES: u64 = 128 << 20;
+pub(super) const CONVERSION_STEP_BYTES: u64 = 128 << 20;
 
-/// Opens the store's directory for writing. An earlier release's data are converted first, if `free_bytes` are enough.
+/// Opens the store's directory for writing. An earlier release's data are converted first. Fails if that needs more disk space
+/// than `free_bytes`.
 pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, EngineError> {
-    open_in_steps(disk, free_bytes, STEP_BYTES).await
+    open_in_steps(disk, free_bytes, CONVERSION_STEP_BYTES).await
 }
 
-/// Opens the store's directory for writing. If it has the B+tree of release 0.1.0, converts that first if `free_bytes` of disk
-/// space are enough, and buffers about `step_bytes` at a time.
+/// Opens the store's directory for writing. If it has the B+tree of release 0.1.0, converts that first, and buffers about
+/// `step_bytes` at a time. Fails if the conversion needs more disk space than `free_bytes`.
 pub async fn open_in_steps<D: Disk>(
     disk: &D,
     free_bytes: u64,
     step_bytes: u64,
 ) -> Result<Engine, EngineError> {
-    if tree::is_downgraded(disk).await? {
+    if tree::has_tree_format(disk).await? {
         return tree::convert_directory(disk, free_bytes, step_bytes).await;
     }
     urd_engine::open(disk).await
@@ -31,7 +32,7 @@ pub async fn read<D: ReadDisk>(
     disk: &D,
     warnings: &mut Vec<String>,
 ) -> Result<Engine, EngineError> {
-    if tree::is_downgraded(disk).await? {
+    if tree::has_tree_format(disk).await? {
         return tree::read_directory(disk, warnings).await;
     }
     urd_engine::read(disk).await

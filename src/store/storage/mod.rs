@@ -13,4 +13,4 @@ pub use urd_engine::{CHECKPOINT_FILE, EngineError};
 pub use self::directory::{open, open_in_steps, read};
 pub use self::receive::SnapshotImport;
 pub use self::send::SnapshotExport;
-pub use crate::tree::{CheckpointFile, downgrade, is_downgraded, read_checkpoint_file};
+pub use crate::tree::{CheckpointFile, downgrade, has_tree_format, read_checkpoint_file};

@@ -3,7 +3,7 @@
 use urd_engine::{EngineError, StagedStore};
 use urd_wal::disk::Disk;
 
-use super::directory::STEP_BYTES;
+use super::directory::CONVERSION_STEP_BYTES;
 use crate::tree;
 
 /// Writes a received snapshot to the store's directory. Only one import may use a directory at a time. After an error its files
@@ -21,8 +21,9 @@ enum Importer<D: Disk> {
 }
 
 impl<D: Disk> SnapshotImport<D> {
+    /// Prepares to receive a snapshot into `disk`. One from an earlier release is converted in steps, to bound the memory.
     pub fn new(disk: D) -> Self {
-        Self::in_steps(disk, STEP_BYTES)
+        Self::in_steps(disk, CONVERSION_STEP_BYTES)
     }
 
     /// An import that buffers about `conversion_step_bytes` at a time if it has to convert the snapshot of an earlier release.

@@ -1,5 +1,7 @@
 //! Damaged files make reads and entries fail. They never change a result.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use futures_lite::future::block_on;
 use urd_base::ids::{LeaseId, Revision, Term};
 use urd_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
@@ -7,7 +9,7 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::{Feed, delete, ok, open, put, range};
 use crate::command::{Batch, BatchBuilder, Command};
-use crate::{Checked, Store, View, storage, watch};
+use crate::{Checked, Store, View, keys, prefetch_leases, storage, watch};
 
 const PAGE_BYTES: usize = 4096;
 
@@ -85,4 +87,17 @@ fn a_flipped_bit_gives_the_right_result_or_damage() {
         }
     }
     assert!(failed_reads > 0 && failed_entries > 0, "{failed_reads}, {failed_entries}");
+}
+
+/// A prefetch has no result. A planted record that breaks the decoder's invariant shows which leases it reads.
+#[test]
+fn a_prefetch_reads_only_the_listed_leases() {
+    let mut store = Store::new();
+    store.insert_raw(&keys::lease(LeaseId(7)), b"x").unwrap();
+    let view = store.publish();
+    let reads_planted_record = |leases: &[LeaseId]| {
+        catch_unwind(AssertUnwindSafe(|| prefetch_leases(&view, leases, 1))).is_err()
+    };
+    assert!(!reads_planted_record(&[LeaseId(6), LeaseId(8)]));
+    assert!(reads_planted_record(&[LeaseId(6), LeaseId(7)]));
 }

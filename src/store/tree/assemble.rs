@@ -26,9 +26,7 @@ use super::page::{
     BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_OVERFLOW, LEAF_KEY_BYTES_MAX, PageKind, TreeNode,
 };
 use super::page_id::PageId;
-use super::run::{
-    OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, OVERFLOW_VERSION_AT, overflow_page_count,
-};
+use super::run::{OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, overflow_page_count};
 use super::stream::{
     self, CHUNK_BYTES, CHUNK_NUMBER_BYTES, END_BYTES, END_CRC_AT, HEADER_BYTES, Header,
 };
@@ -259,7 +257,9 @@ impl IncomingTree {
     /// overflowing.
     fn new(header: Header) -> Result<IncomingTree, PageMismatch> {
         let Stamp { index, term } = header.stamp;
-        for (what, number) in [("version", header.version), ("index", index.0), ("term", term.0)] {
+        for (what, number) in
+            [("version", header.commit_number), ("index", index.0), ("term", term.0)]
+        {
             if number > RECEIVED_NUMBER_MAX {
                 let expected = format!("{what}: up to {RECEIVED_NUMBER_MAX}");
                 return Err(PageMismatch::new(expected, number));
@@ -298,14 +298,19 @@ impl IncomingTree {
         self.verify_trailer_and_count_pages(page, bytes)?;
         let body = bytes.first_chunk().expect("invariant: a page is longer than its body");
         let node = untrusted::validate_node(page, body)?;
-        self.check_not_newer_than_snapshot(page, node.version())?;
+        self.check_not_newer_than_snapshot(page, node.commit_number())?;
         let depth = self.stack.len() as u64 + 1;
         // All leaves, and only leaves, are at the depth that the header names. `expected` is for the error message.
         let (expected, is_at_right_depth) = match node.kind() {
             PageKind::Leaf => ("a branch", depth == self.header.depth),
             PageKind::Branch => ("a leaf", depth < self.header.depth),
         };
-        ensure!(is_at_right_depth, page, format!("{expected} at depth {depth}"), "the other");
+        ensure!(
+            is_at_right_depth,
+            page,
+            expected = format!("{expected} at depth {depth}"),
+            found = "the other"
+        );
         // Only the root of an empty tree has no cells, and a root that is a branch has at least two children.
         let cells_min = match node.kind() {
             _ if depth > 1 => 1,
@@ -315,36 +320,47 @@ impl IncomingTree {
         ensure!(
             node.cell_count() >= cells_min,
             page,
-            format!("{cells_min} cells or more"),
-            node.cell_count()
+            expected = format!("{cells_min} cells or more"),
+            found = node.cell_count()
         );
         self.stack.push(OpenNode { page, node, cell_index: 0, is_key_checked: false });
         Ok(())
     }
 
-    /// Verifies the overflow pages of the current cell's long key: it must match the cell's prefix, and be next in order.
+    /// Verifies the overflow pages of the current cell's long key: it must match the cell's prefix, and be next in order. Error
+    /// messages call such consecutive pages a run.
     fn receive_long_key(&mut self, overflow: OverflowRef, bytes: &[u8]) -> Result<(), TreeDamage> {
         let key = self.verify_overflow(overflow, bytes)?;
-        let open_node = self.stack.last_mut().expect("invariant: a page refers to the run");
+        let open_node = self.stack.last_mut().expect("invariant: a node refers to these pages");
         let page = open_node.page;
         let inline_key_bytes_max = open_node.inline_key_bytes_max();
         let prefix = open_node.node.key(open_node.cell_index).inline_bytes();
-        ensure!(key.len() > inline_key_bytes_max, page, "a short key in its cell", "in a run");
-        ensure!(key.starts_with(prefix), page, "the run's first bytes", quote_key(prefix));
+        ensure!(
+            key.len() > inline_key_bytes_max,
+            page,
+            expected = "a short key in its cell",
+            found = "in a run"
+        );
+        ensure!(
+            key.starts_with(prefix),
+            page,
+            expected = "the run's first bytes",
+            found = quote_key(prefix)
+        );
         self.key_order.check_next(open_node, key)?;
         open_node.is_key_checked = true;
         Ok(())
     }
 
     /// Verifies the overflow pages of the current cell's long value, and adds the record to the new tree. The record's key is the
-    /// one whose order was checked last.
+    /// one whose order was checked last. `is_live_key` marks the newest version of a user key that is not deleted.
     fn receive_long_value(
         &mut self,
         overflow: OverflowRef,
         bytes: &[u8],
     ) -> Result<(), TreeDamage> {
         let value = self.verify_overflow(overflow, bytes)?;
-        let open_node = self.stack.last_mut().expect("invariant: a page refers to the run");
+        let open_node = self.stack.last_mut().expect("invariant: a node refers to these pages");
         self.build.add(
             &self.key_order.last_key,
             value,
@@ -354,7 +370,8 @@ impl IncomingTree {
         Ok(())
     }
 
-    /// Verifies the overflow pages of a long key or value, counts them as received, and returns that key or value.
+    /// Verifies the overflow pages of a long key or value, counts them as received, and returns that key or value. Error messages
+    /// call such consecutive pages a run.
     fn verify_overflow<'a>(
         &mut self,
         overflow: OverflowRef,
@@ -362,25 +379,35 @@ impl IncomingTree {
     ) -> Result<&'a [u8], TreeDamage> {
         let page = overflow.page;
         self.verify_trailer_and_count_pages(page, bytes)?;
-        ensure!(bytes[KIND_AT] == KIND_OVERFLOW, page, "a run", format!("kind {}", bytes[KIND_AT]));
+        ensure!(
+            bytes[KIND_AT] == KIND_OVERFLOW,
+            page,
+            expected = "a run",
+            found = format!("kind {}", bytes[KIND_AT])
+        );
         let len = u32_at(bytes, OVERFLOW_LEN_AT);
-        ensure!(len == overflow.len, page, format!("a run of {} bytes", overflow.len), len);
-        self.check_not_newer_than_snapshot(page, u64_at(bytes, OVERFLOW_VERSION_AT))?;
+        ensure!(
+            len == overflow.len,
+            page,
+            expected = format!("a run of {} bytes", overflow.len),
+            found = len
+        );
+        self.check_not_newer_than_snapshot(page, u64_at(bytes, OVERFLOW_COMMIT_AT))?;
         Ok(&bytes[OVERFLOW_HEADER_BYTES..][..len as usize])
     }
 
-    /// Fails if a page was written by a later version of the sender's copy-on-write tree than the one that the snapshot has.
+    /// Fails if a page was written by a later commit of the sender's copy-on-write tree than the one that the snapshot has.
     fn check_not_newer_than_snapshot(
         &self,
         page: PageId,
-        page_version: u64,
+        page_commit: u64,
     ) -> Result<(), TreeDamage> {
-        let tree_version = self.header.version;
+        let snapshot_commit = self.header.commit_number;
         ensure!(
-            page_version <= tree_version,
+            page_commit <= snapshot_commit,
             page,
-            format!("a version up to {tree_version}"),
-            page_version
+            expected = format!("a version up to {snapshot_commit}"),
+            found = page_commit
         );
         Ok(())
     }
@@ -399,8 +426,8 @@ impl IncomingTree {
         ensure!(
             page_count <= pages_max,
             page,
-            format!("a tree of up to {pages_max} pages"),
-            page_count
+            expected = format!("a tree of up to {pages_max} pages"),
+            found = page_count
         );
         Ok(())
     }
@@ -444,15 +471,20 @@ impl IncomingTree {
         // The page's total of live keys must be the sum over its entries. A branch's entries were checked against its children.
         let sum = (0..node.cell_count())
             .try_fold(0_u64, |sum, index| sum.checked_add(node.live_keys_of_cell(index)));
-        ensure!(sum == Some(node.live_keys()), page, format!("a sum of {sum:?}"), node.live_keys());
+        ensure!(
+            sum == Some(node.live_keys()),
+            page,
+            expected = format!("a sum of {sum:?}"),
+            found = node.live_keys()
+        );
         let Some(parent) = self.stack.last_mut() else { return Ok(()) };
         let live_keys_in_parent = parent.node.live_keys_of_cell(parent.cell_index);
         let live_keys_in_node = node.live_keys();
         ensure!(
             live_keys_in_parent == live_keys_in_node,
             parent.page,
-            format!("{live_keys_in_node} beneath page {page}"),
-            live_keys_in_parent
+            expected = format!("{live_keys_in_node} beneath page {page}"),
+            found = live_keys_in_parent
         );
         parent.next_cell();
         Ok(())
@@ -462,7 +494,12 @@ impl IncomingTree {
 /// Rejects an overlong key or value that `page` refers to, before memory is allocated for it.
 fn check_overflow_len(page: PageId, overflow: OverflowRef) -> Result<(), TreeDamage> {
     let is_bounded = overflow.len as usize <= OVERFLOW_BYTES_MAX;
-    ensure!(is_bounded, page, format!("a run up to {OVERFLOW_BYTES_MAX} bytes"), overflow.len);
+    ensure!(
+        is_bounded,
+        page,
+        expected = format!("a run up to {OVERFLOW_BYTES_MAX} bytes"),
+        found = overflow.len
+    );
     Ok(())
 }
 
@@ -483,8 +520,8 @@ impl KeyOrder {
                 ensure!(
                     key == CellKey::EMPTY,
                     open_node.page,
-                    "an empty first separator",
-                    key.len()
+                    expected = "an empty first separator",
+                    found = key.len()
                 );
             }
             CellKey::Inline(key) => {
@@ -492,8 +529,8 @@ impl KeyOrder {
                 ensure!(
                     key.len() <= key_bytes_max,
                     open_node.page,
-                    format!("a key up to {key_bytes_max}"),
-                    key.len()
+                    expected = format!("a key up to {key_bytes_max}"),
+                    found = key.len()
                 );
                 self.check_next(open_node, key)?;
             }
@@ -514,8 +551,8 @@ impl KeyOrder {
         ensure!(
             follows,
             open_node.page,
-            format!("a key after {}", quote_key(&self.last_key)),
-            quote_key(key)
+            expected = format!("a key after {}", quote_key(&self.last_key)),
+            found = quote_key(key)
         );
         self.last_kind = Some(kind);
         key.clone_into(&mut self.last_key);

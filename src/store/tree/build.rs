@@ -14,8 +14,8 @@ use super::page_id::PageId;
 use super::run::{overflow_page_count, write_overflow_pages};
 use crate::meta::Stamp;
 
-/// Each page records the version of the copy-on-write tree in which it was written. A newly built file has only this version.
-const TREE_VERSION: u64 = 1;
+/// Each page records the commit of the copy-on-write tree that wrote it. A newly built file has only this commit.
+const FIRST_COMMIT_NUMBER: u64 = 1;
 
 const _: () = assert!(FIRST_PAGE.0 == META_PAGES);
 
@@ -44,7 +44,7 @@ struct OpenPage {
 
 impl OpenPage {
     fn new(kind: PageKind) -> OpenPage {
-        OpenPage { node: TreeNode::new(kind, TREE_VERSION), separator: Vec::new() }
+        OpenPage { node: TreeNode::new(kind, FIRST_COMMIT_NUMBER), separator: Vec::new() }
     }
 }
 
@@ -96,7 +96,8 @@ impl Build {
         self.ready_pages.len()
     }
 
-    /// Completes the tree. Returns the remaining pages and the meta page, which must be written in this order.
+    /// Completes the tree. Returns the remaining pages and the meta page, which must be written in this order. `stamp` is the
+    /// index and term of the last raft entry that the data include.
     pub(super) fn finish(mut self, stamp: Stamp, format: TreeFormat) -> [Piece; 2] {
         // Complete the open page of each level below the root, from the leaf up. That may add a level.
         let mut level = 0;
@@ -110,11 +111,11 @@ impl Build {
         let meta = MetaPage {
             format,
             checkpoint_number: 1,
-            version: TREE_VERSION,
+            commit_number: FIRST_COMMIT_NUMBER,
             root,
             depth: self.open_pages.len() as u64,
             records: self.records,
-            end: self.next_page(),
+            end_page: self.next_page(),
             free_bitmap,
             stamp,
         };
@@ -161,7 +162,7 @@ impl Build {
     }
 
     fn add_overflow(&mut self, data: &[u8]) -> OverflowRef {
-        write_overflow_pages(data, TREE_VERSION, self.next_page(), &mut self.ready_pages)
+        write_overflow_pages(data, FIRST_COMMIT_NUMBER, self.next_page(), &mut self.ready_pages)
     }
 
     /// The id of the next page that is appended to `ready_pages`.

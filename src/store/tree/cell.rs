@@ -24,6 +24,7 @@ pub(super) const FLAG_KEY_OVERFLOWS: u8 = 2;
 pub(super) const FLAG_VALUE_OVERFLOWS: u8 = 4;
 
 /// Byte offsets of the fields in the header of a B+tree cell.
+const FLAGS_AT: usize = 0;
 pub(super) const KEY_LEN_AT: usize = 1;
 pub(super) const VALUE_LEN_AT: usize = 3;
 pub(super) const CHILD_AT: usize = 3;
@@ -149,7 +150,7 @@ impl<'a> LeafCell<'a> {
     /// Decodes the leaf cell at the start of `bytes`. `is_live_key` marks the newest version of a user key that is not deleted.
     #[inline]
     pub(super) fn read(bytes: &'a [u8]) -> LeafCell<'a> {
-        let flags = bytes[0];
+        let flags = bytes[FLAGS_AT];
         let key_len = u16_at(bytes, KEY_LEN_AT);
         let value_len = u16_at(bytes, VALUE_LEN_AT);
         let (key, rest) = bytes[LEAF_CELL_HEADER_BYTES..].split_at(key_len);
@@ -208,9 +209,10 @@ impl BranchCell<'_> {
     }
 }
 
-/// Reads the key of the cell at the start of `bytes`. `header_bytes` is the length of the cell's header.
+/// Reads the key of the cell at the start of `bytes`. `header_bytes` is the length of the cell's header. The cell's flags say
+/// whether the key is in overflow pages.
 #[inline]
 pub(super) fn read_cell_key(bytes: &[u8], header_bytes: usize) -> CellKey<'_> {
     let key_len = u16_at(bytes, KEY_LEN_AT);
-    CellKey::read(bytes[0], &bytes[header_bytes..header_bytes + key_len])
+    CellKey::read(bytes[FLAGS_AT], &bytes[header_bytes..header_bytes + key_len])
 }

@@ -39,7 +39,7 @@ impl PageMismatch {
 
 /// If `$holds` is false, makes the enclosing function return a [`TreeDamage`] error built from `$page`, `$expected` and `$found`.
 macro_rules! ensure {
-    ($holds:expr, $page:expr, $expected:expr, $found:expr) => {
+    ($holds:expr, $page:expr, expected = $expected:expr, found = $found:expr) => {
         if !$holds {
             return Err(TreeDamage::new($page, $expected, $found));
         }

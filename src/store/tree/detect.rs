@@ -11,7 +11,7 @@ use super::layout::PAGE_BYTES;
 const END_BYTES: u64 = 64;
 
 /// Whether the store's directory has the format of release 0.1.0: its checkpoint file is a tree, which the engine does not read.
-pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
+pub async fn has_tree_format<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
     let io_error = EngineError::of(disk, "read", CHECKPOINT_FILE);
     let listed = disk.list().await.map_err(&io_error)?;
     let Some(file) = listed.iter().find(|file| file.name == CHECKPOINT_FILE && file.bytes > 0)
@@ -23,7 +23,7 @@ pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
         .map_err(&io_error)?;
     // A tree begins with two meta pages. Check both, since one may be empty or torn.
     let pages: Vec<&[u8]> = file_start.as_ref().chunks(PAGE_BYTES).collect();
-    let has_tree_format =
+    let is_tree_meta_page =
         |page: &&[u8]| format_number(page).is_some_and(|it| it <= TreeFormat::NEWEST as u32);
     let has_data_files = listed.iter().any(|file| urd_engine::is_data_file(&file.name));
     // A file that ends with the engine's trailer is a manifest, even if damage makes its format number look like a tree's.
@@ -37,7 +37,7 @@ pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
     let has_newer_format =
         pages.first().and_then(|page| format_number(page)) > Some(TreeFormat::NEWEST as u32);
     // Without a tree's format number, a file that has no later one and no data files beside it still counts as a tree.
-    Ok(pages.iter().any(has_tree_format) || !has_newer_format && !has_data_files)
+    Ok(pages.iter().any(is_tree_meta_page) || !has_newer_format && !has_data_files)
 }
 
 /// The format number at the beginning of `page`. `None` without the magic bytes.

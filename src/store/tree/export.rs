@@ -27,11 +27,13 @@ pub(crate) struct Export {
 }
 
 impl Export {
-    /// Begins the snapshot stream of `tree` with its header. The pages follow depth first, from the root. `version` counts the
-    /// commits of the copy-on-write tree, and `stamp` is the index and term of its last raft entry.
+    /// Begins the snapshot stream of `tree` with its header. The pages follow depth first, from the root. `stamp` is the index
+    /// and term of the tree's last raft entry.
     pub(super) fn new(tree: Tree) -> Export {
-        let MetaPage { format, version, root, depth, records, end, stamp, .. } = tree.meta;
-        let header = Header { format, version, root, depth, records, pages: end.0, stamp };
+        let MetaPage { format, commit_number, root, depth, records, end_page, stamp, .. } =
+            tree.meta;
+        let header =
+            Header { format, commit_number, root, depth, records, pages: end_page.0, stamp };
         let mut export = Export {
             tree,
             pending_pages: vec![Reference::node(root)],
@@ -50,9 +52,11 @@ impl Export {
         Export { chunk_bytes: bytes.clamp(CHUNK_NUMBER_BYTES + 1, CHUNK_BYTES), ..self }
     }
 
-    /// The approximate fraction of the tree's pages that is already exported, 0 to 1.
+    /// The approximate fraction of the tree's pages that is already exported, 0 to 1. Page ids begin at 0, so `end_page`, the id
+    /// after the last page, is the number of pages.
     pub(crate) fn progress(&self) -> f64 {
-        self.exported_pages as f64 / self.tree.meta.end.0.max(self.exported_pages).max(1) as f64
+        self.exported_pages as f64
+            / self.tree.meta.end_page.0.max(self.exported_pages).max(1) as f64
     }
 
     /// The exported tree's next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It may wait for the disk, so do not

@@ -22,7 +22,7 @@ pub(super) const META_MAGIC_AT: usize = 0;
 pub(super) const META_FORMAT_AT: usize = 8;
 pub(super) const META_PAGE_BYTES_AT: usize = 12;
 pub(super) const META_NUMBER_AT: usize = 16;
-pub(super) const META_VERSION_AT: usize = 24;
+pub(super) const META_COMMIT_AT: usize = 24;
 pub(super) const META_ROOT_AT: usize = 32;
 pub(super) const META_DEPTH_AT: usize = 40;
 pub(super) const META_RECORDS_AT: usize = 48;
@@ -68,14 +68,15 @@ pub(super) struct MetaPage {
     pub(super) format: TreeFormat,
     /// Counts the file's checkpoints from 1.
     pub(super) checkpoint_number: u64,
-    /// A counter that earlier releases raised each time they published the B+tree to readers. No page's version may exceed it.
-    pub(super) version: u64,
+    /// Counts the commits of the copy-on-write tree: earlier releases raised it each time they published the tree to readers. No
+    /// page may have a higher one. `FORMAT.md` calls it the version.
+    pub(super) commit_number: u64,
     pub(super) root: PageId,
     /// Number of pages on a path from the root to a leaf, both included.
     pub(super) depth: u64,
     pub(super) records: u64,
     /// The id after the last page in use, which is the file's minimum length in pages.
-    pub(super) end: PageId,
+    pub(super) end_page: PageId,
     /// The first page of the bitmap of free pages.
     pub(super) free_bitmap: PageId,
     pub(super) stamp: Stamp,
@@ -108,7 +109,8 @@ impl MetaPage {
         self.page_id().0 * PAGE_BYTES as u64
     }
 
-    /// The meta page as it is stored in the file, with its trailer (page id and checksum).
+    /// The meta page as it is stored in the file, with its trailer (page id and checksum). `end_page` is the id after the
+    /// last page in use, and `stamp` is the last applied raft entry.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut page = vec![0; PAGE_BYTES];
         page[META_MAGIC_AT..META_FORMAT_AT].copy_from_slice(&MAGIC);
@@ -118,11 +120,11 @@ impl MetaPage {
         page[META_PAGE_BYTES_AT..META_NUMBER_AT].copy_from_slice(&page_bytes.to_le_bytes());
         for (at, number) in [
             (META_NUMBER_AT, self.checkpoint_number),
-            (META_VERSION_AT, self.version),
+            (META_COMMIT_AT, self.commit_number),
             (META_ROOT_AT, self.root.0),
             (META_DEPTH_AT, self.depth),
             (META_RECORDS_AT, self.records),
-            (META_END_AT, self.end.0),
+            (META_END_AT, self.end_page.0),
             (META_FREE_AT, self.free_bitmap.0),
             (META_INDEX_AT, self.stamp.index.0),
             (META_TERM_AT, self.stamp.term.0),
@@ -155,11 +157,11 @@ impl MetaPage {
         let meta = MetaPage {
             format,
             checkpoint_number: number(META_NUMBER_AT),
-            version: number(META_VERSION_AT),
+            commit_number: number(META_COMMIT_AT),
             root: PageId(number(META_ROOT_AT)),
             depth: number(META_DEPTH_AT),
             records: number(META_RECORDS_AT),
-            end: PageId(number(META_END_AT)),
+            end_page: PageId(number(META_END_AT)),
             free_bitmap: PageId(number(META_FREE_AT)),
             stamp: Stamp { index: Index(number(META_INDEX_AT)), term: Term(number(META_TERM_AT)) },
         };

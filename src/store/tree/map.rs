@@ -11,12 +11,10 @@ use urd_base::numbers::{u32_at, u64_at};
 use super::damage::{TreeDamage, ensure};
 use super::layout::{PAGE_BYTES, PAGES_MAX, verify_trailer};
 use super::page::{
-    BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, TreeNode, VERSION_AT,
+    BODY_BYTES, COMMIT_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, TreeNode,
 };
 use super::page_id::PageId;
-use super::run::{
-    OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, OVERFLOW_VERSION_AT, overflow_page_count,
-};
+use super::run::{OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, overflow_page_count};
 
 /// The type of page that a reference expects: a tree node, or overflow pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,30 +29,31 @@ pub(super) struct Map {
     bytes: Bytes,
     /// The name of the mapped file, for error messages.
     name: String,
-    /// The tree version of the opened checkpoint. A page with a higher one is invalid: a later, lost checkpoint has written it.
-    version_max: u64,
+    /// The commit number of the opened checkpoint. A page with a higher one is invalid: a later, lost checkpoint has written it.
+    commit_number_max: u64,
 }
 
 impl Map {
-    /// Maps an earlier release's B+tree file into memory. `name` is for error messages.
+    /// Maps an earlier release's B+tree file into memory. `name` is for error messages. The map accepts pages of any commit of
+    /// the copy-on-write tree, until the caller has read the meta page and sets `commit_number_max`.
     #[allow(unsafe_code)]
     pub(super) fn of_file(name: String, path: &Path) -> io::Result<Map> {
         // SAFETY: the bytes must not change, and the file must not shrink. This process never writes to a tree's file once it is
         // complete, and the data directory is locked. The bytes are read as `u8`, which has no invalid values.
         let mapped = unsafe { Mmap::map(&File::open(path)?) }?;
-        Ok(Map { bytes: Bytes::from_owner(mapped), name, version_max: u64::MAX })
+        Ok(Map { bytes: Bytes::from_owner(mapped), name, commit_number_max: u64::MAX })
     }
 
     /// Wraps the contents of a tree file that was read into memory instead of being mapped. It accepts pages of any commit of the
-    /// copy-on-write tree, until the caller has read the meta page and sets `version_max`.
+    /// copy-on-write tree, until the caller has read the meta page and sets `commit_number_max`.
     pub(super) fn loaded(name: String, bytes: Vec<u8>) -> Map {
-        Map { bytes: bytes.into(), name, version_max: u64::MAX }
+        Map { bytes: bytes.into(), name, commit_number_max: u64::MAX }
     }
 
-    /// Treats a page as damaged if a commit of the copy-on-write tree after number `version_max` has written it. Such a page is
-    /// from a later checkpoint, which was lost.
-    pub(super) fn with_versions_up_to(self, version_max: u64) -> Map {
-        Map { version_max, ..self }
+    /// Treats a page as damaged if a later commit of the copy-on-write tree has written it. Such a page is from a later
+    /// checkpoint, which was lost.
+    pub(super) fn refusing_commits_after(self, commit_number_max: u64) -> Map {
+        Map { commit_number_max, ..self }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -80,36 +79,41 @@ impl Map {
             [OVERFLOW_HEADER_BYTES..OVERFLOW_HEADER_BYTES + len]
     }
 
-    /// The node or the overflow pages at `id`, with the trailer. Verifies the checksum, the version, and that they match `shape`.
-    /// A checksum alone would accept the stale page that a lost write leaves.
+    /// The node or the overflow pages at `id`, with the trailer. Verifies the checksum, the commit number, and that they match
+    /// `shape`.
     pub(super) fn verified_pages(&self, shape: Shape, id: PageId) -> Result<&[u8], TreeDamage> {
         let end = self.end();
-        ensure!(id < end, id, format!("page {id} in the file"), format!("a file of {end} pages"));
+        ensure!(
+            id < end,
+            id,
+            expected = format!("page {id} in the file"),
+            found = format!("a file of {end} pages")
+        );
         let header = self.header(id);
         let page_count = header.page_count();
         ensure!(
             id.0 + page_count as u64 <= end.0,
             id,
-            format!("a run of {page_count} pages in the file"),
-            format!("a file of {end} pages")
+            expected = format!("a run of {page_count} pages in the file"),
+            found = format!("a file of {end} pages")
         );
         verify_trailer(id, self.pages(id, page_count)).map_err(|mismatch| mismatch.at(id))?;
         let kind = header.kind();
         ensure!(
             [KIND_LEAF, KIND_BRANCH, KIND_OVERFLOW].contains(&kind),
             id,
-            "a leaf, a branch or a run",
-            format!("kind {kind}")
+            expected = "a leaf, a branch or a run",
+            found = format!("kind {kind}")
         );
-        let version = header.version();
-        let version_max = self.version_max;
-        // Each page has the version of the copy-on-write tree that wrote it. A higher one than the opened checkpoint's is from a
+        let commit_number = header.commit_number();
+        let commit_number_max = self.commit_number_max;
+        // Each page has the number of the tree's commit that wrote it. A higher one than the opened checkpoint's is from a
         // later checkpoint, which was lost.
         ensure!(
-            version <= version_max,
+            commit_number <= commit_number_max,
             id,
-            format!("a page of publication {version_max} or before"),
-            format!("one of publication {version}")
+            expected = format!("a page of publication {commit_number_max} or before"),
+            found = format!("one of publication {commit_number}")
         );
         match (shape, kind) {
             (Shape::Overflow, KIND_OVERFLOW) | (Shape::Node, KIND_LEAF | KIND_BRANCH) => {
@@ -139,7 +143,7 @@ impl Map {
     }
 }
 
-/// Reads type, length and version from the header of a tree node or of overflow pages.
+/// Reads type, length and commit number from the header of a tree node or of overflow pages.
 struct Header<'a>(&'a [u8; BODY_BYTES]);
 
 impl Header<'_> {
@@ -157,7 +161,7 @@ impl Header<'_> {
     }
 
     /// The number of the copy-on-write tree's commit that wrote this page.
-    fn version(&self) -> u64 {
-        u64_at(self.0, if self.kind() == KIND_OVERFLOW { OVERFLOW_VERSION_AT } else { VERSION_AT })
+    fn commit_number(&self) -> u64 {
+        u64_at(self.0, if self.kind() == KIND_OVERFLOW { OVERFLOW_COMMIT_AT } else { COMMIT_AT })
     }
 }

@@ -33,7 +33,7 @@ mod verify;
 #[cfg(test)]
 mod tests;
 
-pub use detect::is_downgraded;
+pub use detect::has_tree_format;
 pub use downgrade::downgrade;
 pub(crate) use downgrade::export;
 pub(crate) use export::Export;

@@ -29,7 +29,7 @@ impl Tree {
 
     /// The tree file's size in bytes, up to the end of its last page in use.
     pub(super) fn bytes(&self) -> u64 {
-        self.meta.end.0 * PAGE_BYTES as u64
+        self.meta.end_page.0 * PAGE_BYTES as u64
     }
 }
 
@@ -60,7 +60,8 @@ pub(super) async fn open<D: ReadDisk>(
     };
     let Some(meta) = newest_meta(&map, warnings)? else { return Ok(None) };
     check_meta(&meta, map.end()).map_err(|what| damage_error(&map, meta.page_id().0, what))?;
-    Ok(Some(Tree { map: map.with_versions_up_to(meta.version), meta }))
+    // Each page names the commit of the copy-on-write tree that wrote it. None may be newer than this checkpoint.
+    Ok(Some(Tree { map: map.refusing_commits_after(meta.commit_number), meta }))
 }
 
 /// The newest valid meta page in the file. `None` if no checkpoint was completed.
@@ -99,18 +100,18 @@ fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<MetaPage>
 
 /// Checks that a meta page's numbers are in range for a file of `file_pages` pages: even a forged page can have a valid checksum.
 fn check_meta(meta: &MetaPage, file_pages: PageId) -> Result<(), String> {
-    let checkpoint = format!("checkpoint {} of {} pages", meta.checkpoint_number, meta.end);
-    if meta.end > file_pages {
+    let checkpoint = format!("checkpoint {} of {} pages", meta.checkpoint_number, meta.end_page);
+    if meta.end_page > file_pages {
         return Err(format!("{checkpoint} in a file of {file_pages} pages"));
     }
     for (what, page) in [("root", meta.root), ("free pages", meta.free_bitmap)] {
-        if !(FIRST_PAGE..meta.end).contains(&page) {
+        if !(FIRST_PAGE..meta.end_page).contains(&page) {
             return Err(format!("{checkpoint} with its {what} at page {page}"));
         }
     }
     for (what, number) in [
         ("number", meta.checkpoint_number),
-        ("version", meta.version),
+        ("version", meta.commit_number),
         ("count of records", meta.records),
         ("index", meta.stamp.index.0),
         ("term", meta.stamp.term.0),

@@ -61,7 +61,7 @@ pub(super) const CELL_COUNT_AT: usize = 2;
 pub(super) const HEAP_START_AT: usize = 4;
 pub(super) const HOLES_AT: usize = 6;
 pub(super) const LIVE_KEYS_AT: usize = 8;
-pub(super) const VERSION_AT: usize = 16;
+pub(super) const COMMIT_AT: usize = 16;
 pub(super) const SPLIT_HINT_AT: usize = 24;
 
 pub(super) const KIND_LEAF: u8 = 1;
@@ -82,16 +82,15 @@ pub(super) enum PageKind {
 }
 
 impl TreeNode {
-    /// An empty leaf or branch. Its cells will grow down from the end of the page. `version` is the tree's version that writes
-    /// it.
-    pub(super) fn new(kind: PageKind, version: u64) -> TreeNode {
+    /// An empty leaf or branch, written by the tree's commit `commit_number`. Its cells will grow down from the end of the page.
+    pub(super) fn new(kind: PageKind, commit_number: u64) -> TreeNode {
         let mut node = TreeNode { bytes: [0; BODY_BYTES] };
         node.bytes[KIND_AT] = match kind {
             PageKind::Leaf => KIND_LEAF,
             PageKind::Branch => KIND_BRANCH,
         };
         set_u16_at(&mut node.bytes, HEAP_START_AT, BODY_BYTES);
-        node.put_u64(VERSION_AT, version);
+        node.put_u64(COMMIT_AT, commit_number);
         node
     }
 
@@ -119,8 +118,8 @@ impl TreeNode {
 
     /// The number of the copy-on-write tree's commit that wrote this page.
     #[inline]
-    pub(super) fn version(&self) -> u64 {
-        u64_at(&self.bytes, VERSION_AT)
+    pub(super) fn commit_number(&self) -> u64 {
+        u64_at(&self.bytes, COMMIT_AT)
     }
 
     /// The page's bytes without its trailer (id and checksum).
@@ -209,11 +208,12 @@ impl TreeNode {
         self.cell_header_bytes() + u16_at(cell, KEY_LEN_AT) + value_len
     }
 
-    /// Appends a record to a leaf, and updates its slot and the page's count of live user keys. There must be space.
+    /// Appends a record to a leaf, and updates the page's count of live user keys. The cell's slot gets four bytes of the key,
+    /// which speed up searches. There must be space.
     pub(super) fn push_record(&mut self, cell: &LeafCell<'_>) {
         debug_assert_eq!(self.kind(), PageKind::Leaf);
         cell.write(self.push_cell(cell.len()));
-        self.fill_slot_head(cell.key.inline_bytes());
+        self.cache_key_bytes_in_slot(cell.key.inline_bytes());
         self.put_u64(LIVE_KEYS_AT, self.live_keys() + u64::from(cell.is_live_key));
     }
 
@@ -224,14 +224,14 @@ impl TreeNode {
         cell.write(self.push_cell(cell.len()));
         // The first child of a branch has no key.
         if self.cell_count() > self.first_keyed_cell() {
-            self.fill_slot_head(cell.key.inline_bytes());
+            self.cache_key_bytes_in_slot(cell.key.inline_bytes());
         }
         self.put_u64(LIVE_KEYS_AT, self.live_keys() + cell.live_keys);
     }
 
     /// Fills the slot of the cell just appended with the four bytes of its `key` that follow the page's common key prefix.
     /// If `key` does not share that prefix, shortens it and fills all slots again.
-    fn fill_slot_head(&mut self, key: &[u8]) {
+    fn cache_key_bytes_in_slot(&mut self, key: &[u8]) {
         let first_index = self.first_keyed_cell();
         let last_index = self.cell_count() - 1;
         let prefix_len_max =

@@ -229,7 +229,7 @@ impl TreeFormat {
     /// The lowest format that can hold the data of `view`. Auth data, a migration or compressed values raise it, so that releases
     /// without these features refuse the file instead of misreading it.
     pub(crate) fn of(view: &View) -> Self {
-        if view.has_compressed() {
+        if view.may_have_compressed_values() {
             Self::V3
         } else if view.fits_first_release() {
             Self::V1

@@ -7,15 +7,15 @@ use super::layout::{PAGE_BYTES, TRAILER_BYTES, write_trailer};
 use super::page::{KIND_AT, KIND_OVERFLOW};
 use super::page_id::PageId;
 
-/// Size of the header of overflow pages: kind (1), zero (3), length (4), version (8).
+/// Size of the header of overflow pages: kind (1), zero (3), length (4), commit number (8).
 pub(super) const OVERFLOW_HEADER_BYTES: usize = 16;
 pub(super) const OVERFLOW_LEN_AT: usize = 4;
-pub(super) const OVERFLOW_VERSION_AT: usize = 8;
+pub(super) const OVERFLOW_COMMIT_AT: usize = 8;
 
-/// Appends `data` to `out` as overflow pages that begin at page `id`, with the tree's `version` in their header.
+/// Appends `data` to `out` as overflow pages that begin at page `id`, with the tree's `commit_number` in their header.
 pub(super) fn write_overflow_pages(
     data: &[u8],
-    version: u64,
+    commit_number: u64,
     id: PageId,
     out: &mut Vec<u8>,
 ) -> OverflowRef {
@@ -25,7 +25,7 @@ pub(super) fn write_overflow_pages(
     let pages = &mut out[begin..];
     pages[KIND_AT] = KIND_OVERFLOW;
     pages[OVERFLOW_LEN_AT..][..4].copy_from_slice(&len.to_le_bytes());
-    pages[OVERFLOW_VERSION_AT..][..8].copy_from_slice(&version.to_le_bytes());
+    pages[OVERFLOW_COMMIT_AT..][..8].copy_from_slice(&commit_number.to_le_bytes());
     pages[OVERFLOW_HEADER_BYTES..][..data.len()].copy_from_slice(data);
     write_trailer(id, pages);
     OverflowRef { page: id, len }

@@ -32,7 +32,7 @@ pub(super) const MAGIC_AT: usize = 0;
 pub(super) const FORMAT_AT: usize = 8;
 pub(super) const PAGE_FORMAT_AT: usize = 12;
 pub(super) const PAGE_BYTES_AT: usize = 16;
-pub(super) const VERSION_AT: usize = 24;
+pub(super) const COMMIT_AT: usize = 24;
 pub(super) const ROOT_AT: usize = 32;
 pub(super) const DEPTH_AT: usize = 40;
 pub(super) const RECORDS_AT: usize = 48;
@@ -52,8 +52,8 @@ pub(super) const END_BYTES: usize = 20;
 pub(super) struct Header {
     /// The data format of the snapshot's records, which the receiving release must understand.
     pub(super) format: TreeFormat,
-    /// The B+tree's version: a counter that earlier releases raised for each published view. No page may have a higher version.
-    pub(super) version: u64,
+    /// Counts the commits of the sender's copy-on-write tree. No page may have a higher number.
+    pub(super) commit_number: u64,
     /// The id that the B+tree's root page has at the snapshot's sender.
     pub(super) root: PageId,
     /// Pages from the root to a leaf, both included.
@@ -106,7 +106,7 @@ impl Header {
             bytes[at..at + 4].copy_from_slice(&number.to_le_bytes());
         }
         for (at, number) in [
-            (VERSION_AT, self.version),
+            (COMMIT_AT, self.commit_number),
             (ROOT_AT, self.root.0),
             (DEPTH_AT, self.depth),
             (RECORDS_AT, self.records),
@@ -122,7 +122,7 @@ impl Header {
     }
 
     /// Decodes a snapshot stream's header. Checks the two format numbers before the checksum, so that a newer format is not
-    /// reported as damage. `version` counts the commits of the sender's copy-on-write tree.
+    /// reported as damage.
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, PageMismatch> {
         let magic = &bytes[MAGIC_AT..FORMAT_AT];
         if magic != MAGIC {
@@ -145,7 +145,7 @@ impl Header {
         let number = |at| u64_at(bytes, at);
         Ok(Header {
             format,
-            version: number(VERSION_AT),
+            commit_number: number(COMMIT_AT),
             root: PageId(number(ROOT_AT)),
             depth: number(DEPTH_AT),
             records: number(RECORDS_AT),
@@ -155,12 +155,13 @@ impl Header {
     }
 }
 
-/// Fails if the format number `found` is higher than `newest`, the highest one that this release reads.
-fn refuse_newer(what: &str, newest: u32, found: u32) -> Result<(), PageMismatch> {
+/// Fails if the format number `found` is higher than `newest`, the highest one that this release reads. In the error, `label`
+/// precedes the number, as in "pages of format 2", and `NEWER` tells the operator to start the newer release.
+fn refuse_newer(label: &str, newest: u32, found: u32) -> Result<(), PageMismatch> {
     if found <= newest {
         return Ok(());
     }
-    Err(PageMismatch::new(format!("{what} {newest}"), format!("{found}, {NEWER}")))
+    Err(PageMismatch::new(format!("{label} {newest}"), format!("{found}, {NEWER}")))
 }
 
 /// Encodes the trailer of a snapshot stream with `pages` pages, except for the final checksum, which also covers these bytes.

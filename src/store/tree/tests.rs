@@ -10,9 +10,9 @@ use crate::tree::cell::{
 };
 use crate::tree::export::Export;
 use crate::tree::file::{
-    MAGIC, META_DEPTH_AT, META_END_AT, META_FORMAT_AT, META_FREE_AT, META_INDEX_AT, META_MAGIC_AT,
-    META_NUMBER_AT, META_PAGE_BYTES_AT, META_PAGES, META_RECORDS_AT, META_ROOT_AT, META_TERM_AT,
-    META_VERSION_AT, MetaPage, TreeFormat,
+    MAGIC, META_COMMIT_AT, META_DEPTH_AT, META_END_AT, META_FORMAT_AT, META_FREE_AT, META_INDEX_AT,
+    META_MAGIC_AT, META_NUMBER_AT, META_PAGE_BYTES_AT, META_PAGES, META_RECORDS_AT, META_ROOT_AT,
+    META_TERM_AT, MetaPage, TreeFormat,
 };
 use crate::tree::layout::FIRST_PAGE;
 use crate::tree::layout::{
@@ -22,14 +22,14 @@ use crate::tree::layout::{
 use crate::tree::map::Map;
 use crate::tree::open::Tree;
 use crate::tree::page::{
-    BODY_BYTES, BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, CELL_COUNT_AT, COMMON_BYTES_MAX,
+    BODY_BYTES, BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, CELL_COUNT_AT, COMMIT_AT, COMMON_BYTES_MAX,
     HEADER_BYTES, HEAP_START_AT, HOLES_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW,
     LEAF_KEY_BYTES_MAX, LIVE_KEYS_AT, PREFIX_LEN_AT, PageKind, SLOT_BYTES, SLOT_HEAD_AT,
-    SLOT_OFFSET_AT, SPLIT_HINT_AT, TreeNode, USABLE_BYTES, VERSION_AT,
+    SLOT_OFFSET_AT, SPLIT_HINT_AT, TreeNode, USABLE_BYTES,
 };
 use crate::tree::page_id::PageId;
 use crate::tree::run::{
-    OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, OVERFLOW_VERSION_AT, write_overflow_pages,
+    OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, write_overflow_pages,
 };
 use crate::tree::{stream, untrusted};
 
@@ -78,7 +78,7 @@ fn fields_of_leaves_and_branches() {
             (HEAP_START_AT, "offset of the lowest cell or hole"),
             (HOLES_AT, "bytes in holes between cells"),
             (LIVE_KEYS_AT, "counted records in the page, or beneath it"),
-            (VERSION_AT, "version that wrote the page"),
+            (COMMIT_AT, "version that wrote the page"),
             (SPLIT_HINT_AT, "where cells were inserted recently"),
         ],
         HEADER_BYTES,
@@ -117,7 +117,7 @@ fn fields_of_runs() {
             (KIND_AT, "kind: 3"),
             (1, "zero"),
             (OVERFLOW_LEN_AT, "bytes of data"),
-            (OVERFLOW_VERSION_AT, "version that wrote the run"),
+            (OVERFLOW_COMMIT_AT, "version that wrote the run"),
         ],
         OVERFLOW_HEADER_BYTES,
     );
@@ -140,7 +140,7 @@ fn fields_of_the_file() {
             (META_FORMAT_AT, "format: 1, 2 or 3"),
             (META_PAGE_BYTES_AT, "bytes of a page"),
             (META_NUMBER_AT, "number of the checkpoint, from 1 on"),
-            (META_VERSION_AT, "version (publication) of the tree"),
+            (META_COMMIT_AT, "version (publication) of the tree"),
             (META_ROOT_AT, "root page"),
             (META_DEPTH_AT, "pages from the root to a leaf"),
             (META_RECORDS_AT, "records"),
@@ -163,7 +163,7 @@ fn fields_of_a_stream() {
             (stream::PAGE_FORMAT_AT, "format, as in a meta page"),
             (stream::PAGE_BYTES_AT, "bytes of a page"),
             (stream::PAGE_BYTES_AT + 4, "zero"),
-            (stream::VERSION_AT, "version (publication) of the tree"),
+            (stream::COMMIT_AT, "version (publication) of the tree"),
             (stream::ROOT_AT, "root page"),
             (stream::DEPTH_AT, "pages from the root to a leaf"),
             (stream::RECORDS_AT, "records"),
@@ -229,7 +229,7 @@ fn only_the_root_may_be_an_empty_leaf() {
     let receive = |pages: &[(PageId, &TreeNode)]| {
         let header = stream::Header {
             format: TreeFormat::V1,
-            version: 9,
+            commit_number: 9,
             root: pages[0].0,
             depth: pages.len() as u64,
             records: 0,
@@ -257,11 +257,11 @@ fn a_branch_without_cells_is_damage() {
     let meta = MetaPage {
         format: TreeFormat::V1,
         checkpoint_number: 1,
-        version: 9,
+        commit_number: 9,
         root: FIRST_PAGE,
         depth: 2,
         records: 0,
-        end: map.end(),
+        end_page: map.end(),
         free_bitmap: map.end(),
         stamp: Stamp::default(),
     };

@@ -25,35 +25,50 @@ pub(super) fn validate_node(
     body: &[u8; BODY_BYTES],
 ) -> Result<Box<TreeNode>, TreeDamage> {
     let kind = body[KIND_AT];
-    ensure!([KIND_LEAF, KIND_BRANCH].contains(&kind), page, "a leaf or a branch", kind);
+    ensure!(
+        [KIND_LEAF, KIND_BRANCH].contains(&kind),
+        page,
+        expected = "a leaf or a branch",
+        found = kind
+    );
     let prefix_len = usize::from(body[PREFIX_LEN_AT]);
     ensure!(
         prefix_len <= COMMON_BYTES_MAX,
         page,
-        format!("a common prefix up to {COMMON_BYTES_MAX}"),
-        prefix_len
+        expected = format!("a common prefix up to {COMMON_BYTES_MAX}"),
+        found = prefix_len
     );
     let cell_count = u16_at(body, CELL_COUNT_AT);
     // A page has its header, one slot for each cell, a free gap, and then the heap of cells, which may have holes.
     let heap_start = u16_at(body, HEAP_START_AT);
     let slots_end = HEADER_BYTES + cell_count * SLOT_BYTES;
-    ensure!(slots_end <= BODY_BYTES, page, "slots within the page", format!("{cell_count} cells"));
+    ensure!(
+        slots_end <= BODY_BYTES,
+        page,
+        expected = "slots within the page",
+        found = format!("{cell_count} cells")
+    );
     ensure!(
         (slots_end..=BODY_BYTES).contains(&heap_start),
         page,
-        format!("cells from {slots_end} on, up to {BODY_BYTES}"),
-        heap_start
+        expected = format!("cells from {slots_end} on, up to {BODY_BYTES}"),
+        found = heap_start
     );
     let gap_bytes = heap_start - slots_end;
     let hole_bytes = u16_at(body, HOLES_AT);
-    ensure!(gap_bytes + hole_bytes <= USABLE_BYTES, page, "holes within the page", hole_bytes);
+    ensure!(
+        gap_bytes + hole_bytes <= USABLE_BYTES,
+        page,
+        expected = "holes within the page",
+        found = hole_bytes
+    );
     for cell in 0..cell_count {
         let offset = u16_at(body, HEADER_BYTES + cell * SLOT_BYTES + SLOT_OFFSET_AT);
         ensure!(
             (heap_start..=BODY_BYTES).contains(&offset),
             page,
-            format!("a cell from {heap_start} on, up to {BODY_BYTES}"),
-            offset
+            expected = format!("a cell from {heap_start} on, up to {BODY_BYTES}"),
+            found = offset
         );
         let bytes = &body[offset..];
         if kind == KIND_LEAF {
@@ -70,30 +85,45 @@ pub(super) fn validate_node(
 
 /// Validates the flags and lengths of a leaf page's record. `bytes` runs from the record to the end of the page.
 fn check_leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
-    ensure!(bytes.len() >= LEAF_CELL_HEADER_BYTES, page, "a record", "the end of the page");
+    ensure!(
+        bytes.len() >= LEAF_CELL_HEADER_BYTES,
+        page,
+        expected = "a record",
+        found = "the end of the page"
+    );
     let flags = bytes[0];
     let value_len = u16_at(bytes, VALUE_LEN_AT);
     let known_flags = FLAG_LIVE_KEY | FLAG_KEY_OVERFLOWS | FLAG_VALUE_OVERFLOWS;
-    ensure!(flags & !known_flags == 0, page, "a record's flags", flags);
+    ensure!(flags & !known_flags == 0, page, expected = "a record's flags", found = flags);
     let value_overflows = flags & FLAG_VALUE_OVERFLOWS != 0;
     ensure!(
         !value_overflows || value_len == OVERFLOW_REF_BYTES,
         page,
-        "a run reference",
-        value_len
+        expected = "a run reference",
+        found = value_len
     );
     let key_len = checked_key_len(page, bytes)?;
     let end = LEAF_CELL_HEADER_BYTES + key_len + value_len;
-    ensure!(end <= bytes.len(), page, "a record within the page", end);
+    ensure!(end <= bytes.len(), page, expected = "a record within the page", found = end);
     Ok(())
 }
 
 /// Validates the flags and length of a branch page's pointer to a child. `bytes` runs from that cell to the end of the page.
 fn check_branch_cell(page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
-    ensure!(bytes.len() >= BRANCH_CELL_HEADER_BYTES, page, "a child", "the end of the page");
-    ensure!(bytes[0] & !FLAG_KEY_OVERFLOWS == 0, page, "a child's flags", bytes[0]);
+    ensure!(
+        bytes.len() >= BRANCH_CELL_HEADER_BYTES,
+        page,
+        expected = "a child",
+        found = "the end of the page"
+    );
+    ensure!(
+        bytes[0] & !FLAG_KEY_OVERFLOWS == 0,
+        page,
+        expected = "a child's flags",
+        found = bytes[0]
+    );
     let end = BRANCH_CELL_HEADER_BYTES + checked_key_len(page, bytes)?;
-    ensure!(end <= bytes.len(), page, "a child within the page", end);
+    ensure!(end <= bytes.len(), page, expected = "a child within the page", found = end);
     Ok(())
 }
 
@@ -106,8 +136,8 @@ fn checked_key_len(page: PageId, cell: &[u8]) -> Result<usize, TreeDamage> {
     ensure!(
         !key_overflows || len == LONG_KEY_CELL_BYTES,
         page,
-        format!("a key part of {LONG_KEY_CELL_BYTES} bytes"),
-        len
+        expected = format!("a key part of {LONG_KEY_CELL_BYTES} bytes"),
+        found = len
     );
     Ok(len)
 }
@@ -124,12 +154,17 @@ fn check_key_prefix_and_slots(id: PageId, node: &TreeNode) -> Result<(), TreeDam
         ensure!(
             has_prefix,
             id,
-            format!("{prefix_len} first bytes as {}", quote_key(first_key)),
-            quote_key(key)
+            expected = format!("{prefix_len} first bytes as {}", quote_key(first_key)),
+            found = quote_key(key)
         );
         let expected = Head::new(key, prefix_len);
         let found = node.head(index);
-        ensure!(found == expected, id, format!("{expected:?}"), format!("{found:?}"));
+        ensure!(
+            found == expected,
+            id,
+            expected = format!("{expected:?}"),
+            found = format!("{found:?}")
+        );
     }
     Ok(())
 }
@@ -143,27 +178,37 @@ fn check_layout(id: PageId, node: &TreeNode) -> Result<(), TreeDamage> {
     ensure!(
         used_bytes == node.used_bytes(),
         id,
-        format!("{used_bytes} bytes in use"),
-        node.used_bytes()
+        expected = format!("{used_bytes} bytes in use"),
+        found = node.used_bytes()
     );
     ensure!(
         used_bytes <= USABLE_BYTES,
         id,
-        format!("up to {USABLE_BYTES} bytes in use"),
-        used_bytes
+        expected = format!("up to {USABLE_BYTES} bytes in use"),
+        found = used_bytes
     );
     cells.sort_unstable();
     let mut previous_end = node.heap_start();
     for (offset, len) in cells {
-        ensure!(offset >= previous_end, id, format!("a cell at {previous_end} or later"), offset);
-        ensure!(len <= CELL_BYTES_MAX, id, format!("a cell up to {CELL_BYTES_MAX} bytes"), len);
+        ensure!(
+            offset >= previous_end,
+            id,
+            expected = format!("a cell at {previous_end} or later"),
+            found = offset
+        );
+        ensure!(
+            len <= CELL_BYTES_MAX,
+            id,
+            expected = format!("a cell up to {CELL_BYTES_MAX} bytes"),
+            found = len
+        );
         previous_end = offset + len;
     }
     ensure!(
         previous_end <= node.body().len(),
         id,
-        "cells within the page",
-        format!("one up to {previous_end}")
+        expected = "cells within the page",
+        found = format!("one up to {previous_end}")
     );
     Ok(())
 }

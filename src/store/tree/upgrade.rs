@@ -75,6 +75,7 @@ fn convert_in_memory(tree: Tree) -> Result<Engine, EngineError> {
     let mut engine = Engine::new();
     let is_copied = verify_for_conversion(tree)?.step(&mut engine, u64::MAX)?;
     assert!(is_copied, "invariant: a step without a limit copies all");
+    // The engine's snapshots, which readers use, have only the writes that are published.
     engine.publish();
     Ok(engine)
 }

@@ -19,7 +19,8 @@ impl Tree {
         while let Some((shape, id, levels_left)) = pending_pages.pop() {
             self.map.verified_pages(shape, id)?;
             let was_seen = std::mem::replace(&mut seen[id.0 as usize], true);
-            ensure!(!was_seen, id, "one reference to the page", "two");
+            ensure!(!was_seen, id, expected = "one reference to the page", found = "two");
+            // Only leaves and branches refer to further pages. The overflow pages of a long key or value do not.
             if shape == Shape::Node {
                 let node = self.map.node(id);
                 untrusted::validate_node(id, node.body())?;
@@ -27,10 +28,15 @@ impl Tree {
                 ensure!(
                     is_leaf == (levels_left == 1),
                     id,
-                    format!("{levels_left} levels from here"),
-                    "others"
+                    expected = format!("{levels_left} levels from here"),
+                    found = "others"
                 );
-                ensure!(is_leaf || node.cell_count() > 0, id, "a branch with cells", "none");
+                ensure!(
+                    is_leaf || node.cell_count() > 0,
+                    id,
+                    expected = "a branch with cells",
+                    found = "none"
+                );
                 if is_leaf {
                     records += node.cell_count() as u64;
                 }
@@ -41,8 +47,8 @@ impl Tree {
         ensure!(
             records == self.meta.records,
             self.meta.root,
-            format!("{} records", self.meta.records),
-            records
+            expected = format!("{} records", self.meta.records),
+            found = records
         );
         Ok(())
     }

@@ -31,7 +31,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     if member.identity()?.is_none() {
         return Err(Failure::Unusable(format!("{shown_dir} has no member of Urd")));
     }
-    if block_on(storage::is_downgraded(&ReadOnlyDisk::new(&member.engine_dir)))? {
+    if block_on(storage::has_tree_format(&ReadOnlyDisk::new(&member.engine_dir)))? {
         // The store already has the earlier release's format. Remove newer-format files that an interrupted downgrade has left.
         member.change_store(async |disk| Ok(urd_engine::remove_files(disk).await?))?;
     } else {

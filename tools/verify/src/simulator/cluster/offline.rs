@@ -175,7 +175,7 @@ async fn read_store(disk: &MemoryDisk) -> Checking<Store> {
 
 /// A start without free space must leave the file of release 0.1.0 as it is. That file has all data of the `checkpoint`.
 async fn check_tree(disk: &MemoryDisk, checkpoint: &View) -> Checking<()> {
-    if storage::open(disk, 0).await.is_ok() || !storage::is_downgraded(disk).await? {
+    if storage::open(disk, 0).await.is_ok() || !storage::has_tree_format(disk).await? {
         return Err("the store is converted without free space".into());
     }
     let CheckpointFile::Whole(engine) =
