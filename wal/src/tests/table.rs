@@ -57,11 +57,23 @@ fn no_verdict_cuts_before_a_later_marker() {
     }
 }
 
+/// Turns `ProofOfLoss` into `proof of loss`.
+fn in_words(name: &str) -> String {
+    let mut text = String::new();
+    for letter in name.chars() {
+        if letter.is_uppercase() && !text.is_empty() {
+            text.push(' ');
+        }
+        text.push(letter.to_ascii_lowercase());
+    }
+    text
+}
+
 fn words<T: std::fmt::Debug>(set: &[T], all: usize) -> String {
     if set.len() == all {
         return "any".to_owned();
     }
-    let words: Vec<_> = set.iter().map(|value| format!("{value:?}").to_lowercase()).collect();
+    let words: Vec<_> = set.iter().map(|value| in_words(&format!("{value:?}"))).collect();
     words.join(", ")
 }
 
