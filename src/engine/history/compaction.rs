@@ -23,9 +23,14 @@ const CHANGES_PER_YIELD: usize = 4096;
 
 /// Yields the CPU at one in `CHANGES_PER_YIELD` positions of a loop.
 fn yield_at_intervals(position: usize) {
-    if (position + 1).is_multiple_of(CHANGES_PER_YIELD) {
+    if is_yield_due(position) {
         yield_cpu();
     }
+}
+
+/// Whether the change at `position`, counted from 0, is the last of a group of `CHANGES_PER_YIELD`. So a short loop never yields.
+fn is_yield_due(position: usize) -> bool {
+    position % CHANGES_PER_YIELD == CHANGES_PER_YIELD - 1
 }
 
 pub(crate) struct Compaction {
@@ -73,8 +78,10 @@ impl Compaction {
     /// replaced, and the deletions before that revision. The history changes only when the result is installed.
     pub(crate) fn run(&self) -> Checked<CompactionResult> {
         let history = &self.history;
+        // One job handles only about `changes_max` changes, so it may end before the target. A later job continues there.
         let end_revision = self.end_revision()?;
         RarePath::CompactionCutShort.mark_if(end_revision < self.target_revision);
+        // `frozen` lists the segments that writes no longer change. In the job's copy of the history, these are all segments.
         let mut result = CompactionResult {
             dead_by_segment: vec![None; history.frozen.len()],
             compacted_before: end_revision.next(),
@@ -196,5 +203,16 @@ impl CompactionResult {
         history.kept_record_bytes -= self.removed_record_bytes;
         history.compacted_before = self.compacted_before;
         parts.extract_if(.., |part| part.kept_records() == 0).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_compaction_yields_once_for_each_full_group_of_changes() {
+        let yields: Vec<_> = (0..10_000).filter(|position| is_yield_due(*position)).collect();
+        assert_eq!(yields, [4095, 8191]);
     }
 }

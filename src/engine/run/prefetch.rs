@@ -234,3 +234,51 @@ impl Run {
         prefetch_lines(from_block, BLOCK_BYTES.div_ceil(CACHE_LINE_BYTES));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use urd_base::ids::Revision;
+
+    use super::*;
+    use crate::blob::{Blob, BlobStorage, FileChecksummer};
+    use crate::map::MappedFile;
+    use crate::run::build::RunBuilder;
+
+    /// The file of a run with the keys 0 to 1999, in about 60 leaves.
+    fn run_file() -> Vec<u8> {
+        let mut builder = RunBuilder::new(0, Revision(0));
+        let mut body = Vec::new();
+        for number in 0..2000_u32 {
+            let entry = IndexEntry {
+                key: &number.to_be_bytes(),
+                id: ChangeId::default(),
+                is_live: true,
+                was_live: false,
+                payload: &[7; 100],
+            };
+            builder.push(&entry, None, &mut body);
+        }
+        builder.finish(&mut body);
+        FileChecksummer::default().finish(body)
+    }
+
+    #[test]
+    fn a_descent_for_direct_reads_keeps_its_leaf_out_of_the_page_cache() {
+        // A hole replaces the first leaves. It is not cached, and a prefetch would cache it without waiting for the disk.
+        let hole_bytes = 64 << 10;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().write_all_at(&run_file()[hole_bytes..], hole_bytes as u64).unwrap();
+        let map = || MappedFile::open(file.path()).unwrap();
+        let blob = Blob::of_file("run".to_owned(), 1, BlobStorage::Mapped(map())).unwrap();
+        blob.expect_scattered_reads(true);
+        let runs = [Arc::new(Run::open(blob).unwrap())];
+
+        let first_key: &[u8] = &[0; 4];
+        let descents = descend(&runs, [first_key].into_iter(), Residence::DiskUncached).unwrap();
+        assert!(descents[0].current_run().is_some());
+        assert_eq!(descents[0].node_offset, 0);
+        assert!(!map().is_cached(0));
+    }
+}
