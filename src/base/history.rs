@@ -161,8 +161,9 @@ impl ClusterHistory {
     }
 }
 
-/// Writes `origin 1f…, timeline 9c…`.
 impl fmt::Display for ClusterHistory {
+    /// Writes two random ids. All copies of a cluster's data keep the origin. The timeline changes where copies may diverge, as
+    /// at a restore.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "origin {}, timeline {}", self.origin, self.timeline)
     }
@@ -210,8 +211,9 @@ impl LogId {
     }
 }
 
-/// Writes `origin 1f…, timeline 9c…`.
 impl fmt::Display for LogId {
+    /// Writes two random ids. All copies of a cluster's data keep the origin. The timeline changes where copies may diverge, as
+    /// at a restore.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "origin {}, timeline {}", self.origin, self.timeline)
     }

@@ -58,8 +58,9 @@ pub struct TakeoverReport {
 }
 
 impl TakeoverReport {
-    /// The report of a member that has read no order to switch programs (`is_prepared`), and no request of `urdctl` for a sign of
-    /// life (`roll_call`, the revision at which that request was put).
+    /// A member's first status for `urdctl takeover`, which switches a cluster between etcd and Urd. `is_prepared` becomes true
+    /// once the member has read the order to switch. `roll_call` becomes the revision of the last put by which `urdctl` has asked
+    /// the members for a sign of life.
     pub fn new(runs: MemberProgram, version: String, checks: Vec<TakeoverCheck>) -> Self {
         Self { runs, version, checks, is_prepared: false, roll_call: Revision(0) }
     }
@@ -103,8 +104,8 @@ impl TakeoverKeys {
         format!("urd-takeover/{}/order", self.0)
     }
 
-    /// The key that `urdctl` puts to learn which members of the cluster `self.0` are running. Each answers with the put's
-    /// revision in its report.
+    /// The key that `urdctl` puts to learn which members of the cluster `self.0` are running. Each answers by writing the put's
+    /// revision into its status, the JSON value of `urd-takeover/CLUSTER/members/MEMBER`.
     pub fn roll_call(self) -> String {
         format!("urd-takeover/{}/roll-call", self.0)
     }

@@ -17,8 +17,8 @@ use crate::run::IndexEntry;
 
 const SMALL_TABLES_BYTES: usize = 32 << 20;
 
-/// Hashes a change; the sums of these hashes must be equal in the index and the history. `previous` is the key's previous change,
-/// unless that is compacted.
+/// Hashes a change; the sums of these hashes must be equal in the index and the history. `previous` is the put that `entry`
+/// overwrites or deletes. It is `None` if the key did not exist, or if `entry` itself is at or before the compacted revision.
 fn hash_change(entry: &IndexEntry<'_>, previous: Option<ChangeId>) -> u64 {
     let mut hasher = twox_hash::XxHash64::with_seed(0);
     (entry.key, entry.id, entry.is_live, entry.payload, previous).hash(&mut hasher);
@@ -76,7 +76,8 @@ impl EngineReader {
     /// on whether the key existed between them, and the sizes of the existing records must add up to `table_bytes`.
     fn check_tables(&self) -> Checked<()> {
         let mut table_bytes = 0;
-        check_key_chains(&self.tables, |entry, newer_id, _| {
+        check_key_chains(&self.tables, |entry, newer_id, _older_entry| {
+            // Only a key's newest entry, which has no `newer_id`, counts for the size.
             if newer_id.is_none() && entry.is_live {
                 table_bytes += table_record_bytes(entry.key, entry.payload.len());
             }

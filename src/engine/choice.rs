@@ -63,6 +63,7 @@ pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) 
     }
     // Postpone rewrites and merges that free space until the compaction is complete, when they free more.
     let is_compaction_complete = compact_until.is_none() && !plan.is_running(JobKind::Compaction);
+    // There are two indexes: of the clients' keys, and of the unversioned tables (leases, users and so on).
     for role in [FileRole::Keys, FileRole::Tables] {
         if let Some(runs) = runs_to_merge(plan, data, role, is_compaction_complete) {
             return NextJob::Merge { role, runs };

@@ -221,7 +221,9 @@ async fn write_contents<D: Disk>(
                 }
             }
         });
-        let pieces = pieces.take(steps_per_cancel_check).filter(|(_, piece)| !piece.is_empty());
+        // Each call of `next_piece` is one short step of work. Its piece is empty until `write_bytes` have accumulated.
+        let pieces =
+            pieces.take(steps_per_cancel_check).filter(|(_offset, bytes)| !bytes.is_empty());
         // Sync whenever half of `write_bytes` is unsynced. Only the last piece can be shorter than that, so a write to the raft
         // log never queues behind much more than one piece at the disk.
         file.write_pieces(pieces, write_bytes / 2).await.map_err(&io_error)?;

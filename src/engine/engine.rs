@@ -88,7 +88,8 @@ impl Engine {
         engine
     }
 
-    /// Caches key look-ups that were done in advance on a snapshot. The next call, or [`Engine::publish`], drops them.
+    /// Caches key look-ups that were done in advance on a snapshot. The next call, or [`Engine::publish`], drops them. They are
+    /// ignored if a compaction has reached the snapshot's revision: it may have removed the tombstone of a key deleted since.
     pub fn cache_look_ups(&mut self, look_ups: CachedLookUps) {
         self.data.keys.cache_look_ups(look_ups, self.data.history.compacted_before);
     }

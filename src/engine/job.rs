@@ -49,7 +49,7 @@ pub(crate) struct CheckpointWork {
 pub(crate) enum JobWork {
     Checkpoint(CheckpointWork),
     Compaction(Compaction),
-    Output(OutputFile),
+    MergeOrRewrite(OutputFile),
 }
 
 /// Background work of the engine. Run it, and pass the result to [`Engine::finish`](crate::Engine::finish).
@@ -78,7 +78,8 @@ impl EngineJob {
         self.kind
     }
 
-    /// Runs the job in the engine's directory. Long computations run on the disk's threads.
+    /// Runs the job in the engine's directory. Long computations run on the disk's threads. The result repeats the job's
+    /// `number`, by which the engine finds it among its running jobs.
     pub async fn run<D: Disk>(self, disk: &D) -> JobResult {
         let Self { kind, number, work, sizes, is_canceled } = self;
         let mut files = Vec::new();
@@ -89,7 +90,7 @@ impl EngineJob {
                     disk.compute(move || compaction.run()).await,
                 );
             }
-            JobWork::Output(output) => directory::write(disk, output, &sizes, &is_canceled)
+            JobWork::MergeOrRewrite(output) => directory::write(disk, output, &sizes, &is_canceled)
                 .await
                 .map(|file| files.push(file)),
             JobWork::Checkpoint(checkpoint) => {

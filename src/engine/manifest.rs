@@ -62,7 +62,7 @@ impl Manifest {
         }
     }
 
-    /// Lists a file as the newest one of its `role`.
+    /// Lists a new file as the newest one of its kind (`role`). It has no bitmap of compacted records (`dead`) yet.
     pub(crate) fn add(&mut self, role: FileRole, id: FileId) {
         let position = self.files.partition_point(|listed| listed.role <= role);
         self.files.insert(position, ListedFile { role, id, dead: None });

@@ -24,6 +24,7 @@ pub async fn open<D: Disk>(disk: &D) -> Result<Engine, EngineError> {
         // Data files without a manifest show the caller that the manifest was lost, so keep them until the next checkpoint.
         for file in disk.list().await.map_err(&io_error)? {
             if let Some((role, number)) = parse_file_name(&file.name) {
+                // The file is only deleted, never read, so the checksum of its contents (fingerprint) is not needed.
                 let id = FileId { number, bytes: file.bytes, fingerprint: 0 };
                 engine.plan.obsolete_files.push((role, id));
                 engine.plan.next_file_number = engine.plan.next_file_number.max(number + 1);
@@ -32,8 +33,7 @@ pub async fn open<D: Disk>(disk: &D) -> Result<Engine, EngineError> {
         return Ok(engine);
     }
     let obsolete = engine.plan.obsolete_files.iter().map(|(_, file)| *file);
-    let files = engine.file_ids().chain(obsolete);
-    let listed: BTreeSet<u64> = files.map(|file| file.number).collect();
+    let listed: BTreeSet<u64> = engine.file_ids().chain(obsolete).map(|file| file.number).collect();
     // Remove the data files that the manifest does not list, and temporary manifests (`checkpoint.*`).
     remove_if(disk, |name| {
         file_number(name).is_some_and(|number| !listed.contains(&number))

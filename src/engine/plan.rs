@@ -27,12 +27,12 @@ pub(crate) struct RunningJob {
 /// The steps of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Defragmentation {
-    /// Step 1: write the data in memory to files. Ends with the first checkpoint that began after job number `after_job`.
-    Flush { after_job: u64 },
+    /// Step 1: write the data in memory to files. Ends with the first checkpoint whose job number is above `last_earlier_job`.
+    Flush { last_earlier_job: u64 },
     /// Defragmentation, step 2: copy the kept data of the old files, those with numbers below `first_new_file`, to new files.
     Copy { first_new_file: u64 },
-    /// Step 3: delete the old files. Ends with the first checkpoint that began after job number `after_job`.
-    Commit { after_job: u64 },
+    /// Step 3: delete the old files. Ends with the first checkpoint whose job number is above `last_earlier_job`.
+    Commit { last_earlier_job: u64 },
 }
 
 /// The engine's running background jobs, and the files that the next checkpoints write or delete.
@@ -105,7 +105,7 @@ impl JobPlan {
         sizes: EngineSizes,
     ) -> EngineJob {
         let input_runs = match &work {
-            JobWork::Output(OutputFile { source: FileSource::Merge(merge), .. }) => {
+            JobWork::MergeOrRewrite(OutputFile { source: FileSource::Merge(merge), .. }) => {
                 merge.inputs.clone()
             }
             _ => Vec::new(),
@@ -140,6 +140,7 @@ impl JobPlan {
             kind,
             input_runs,
             is_canceled,
+            // Set if `Engine::clear_keys` drops all keys during the job, whose files of keys are then discarded.
             were_keys_cleared: false,
         });
         job

@@ -195,12 +195,11 @@ impl EngineReader {
         self.history.compacted()
     }
 
-    /// Bytes of the changes that no compaction has marked as dead, plus those of unversioned records such as leases and users.
-    ///
-    /// Each key counts once, as in etcd's file, so that data which fit etcd's quota fit this one. So the index does not count.
-    /// The tables repeat the keys that have a lease. That share is not recorded, so the tables count only as far as they
-    /// exceed the size of all keys.
+    /// Bytes of the changes that no compaction has removed, plus those of the unversioned tables (leases, users and so on). A key
+    /// counts once per version, as in etcd's file, so that data which fit etcd's quota fit this one. So the index, which repeats
+    /// the keys, does not count.
     pub fn bytes_in_use(&self) -> u64 {
+        // The tables repeat the keys that have a lease. That share is not recorded, so subtract the size of all keys.
         self.history.kept_record_bytes + self.table_bytes.saturating_sub(self.history.key_bytes())
     }
 

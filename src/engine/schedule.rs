@@ -97,27 +97,28 @@ impl Engine {
                 let output = self.data.plan_merge(role, runs, self.plan.allocate_file_number());
                 Some(self.plan.register_job(
                     JobKind::Merge,
-                    JobWork::Output(output),
+                    JobWork::MergeOrRewrite(output),
                     self.data.sizes,
                 ))
             }
             NextJob::Rewrite { segments } => {
                 RarePath::Rewrite.mark();
+                // `frozen` lists the history segments that writes no longer change, among them all that are in files.
                 let parts = &self.data.history.frozen[segments];
                 let output = OutputFile::from_segments(self.plan.allocate_file_number(), parts);
                 Some(self.plan.register_job(
                     JobKind::Rewrite,
-                    JobWork::Output(output),
+                    JobWork::MergeOrRewrite(output),
                     self.data.sizes,
                 ))
             }
             NextJob::CommitDefragmentation => {
                 RarePath::DefragmentationCommit.mark();
                 // All old files are copied, so there is nothing to merge or rewrite. The checkpoint that begins here deletes
-                // them, which ends the defragmentation.
+                // them, which ends the defragmentation. It is recognized by a job number above `last_earlier_job`.
                 self.plan.found_no_merge_or_rewrite = true;
                 self.plan.defragmentation =
-                    Some(Defragmentation::Commit { after_job: self.plan.last_job_number });
+                    Some(Defragmentation::Commit { last_earlier_job: self.plan.last_job_number });
                 Some(self.begin_checkpoint())
             }
             NextJob::Wait => None,
@@ -284,17 +285,19 @@ impl Engine {
         // A defragmentation has three steps: flush the memory, copy the old files, and commit, which deletes them. The first and
         // the last end with a checkpoint that began after the step did.
         plan.defragmentation = match plan.defragmentation {
-            Some(Defragmentation::Flush { after_job }) if job_number > after_job => {
+            Some(Defragmentation::Flush { last_earlier_job }) if job_number > last_earlier_job => {
                 Some(Defragmentation::Copy { first_new_file: plan.next_file_number })
             }
-            Some(Defragmentation::Commit { after_job }) if job_number > after_job => None,
+            Some(Defragmentation::Commit { last_earlier_job }) if job_number > last_earlier_job => {
+                None
+            }
             other => other,
         };
     }
 
     /// Lets the next jobs free all space that dead changes and removed records take. `false` cancels the defragmentation.
     pub fn set_defragmenting(&mut self, enabled: bool) {
-        let first_step = Defragmentation::Flush { after_job: self.plan.last_job_number };
+        let first_step = Defragmentation::Flush { last_earlier_job: self.plan.last_job_number };
         self.plan.defragmentation = if enabled { Some(first_step) } else { None };
     }
 

@@ -19,7 +19,8 @@ pub struct StoredFile {
 }
 
 impl StoredFile {
-    /// The manifest. Nothing lists it, so it has no fingerprint.
+    /// The manifest, the file that stores the expected checksum (fingerprint) of each data file. No file stores one for the
+    /// manifest, so `verify` ignores the 0.
     pub fn manifest() -> Self {
         Self { name: CHECKPOINT_FILE.to_owned(), fingerprint: 0 }
     }

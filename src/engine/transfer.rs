@@ -123,7 +123,8 @@ impl EngineExport {
         self.sent_bytes as f64 / self.estimated_bytes.max(self.sent_bytes).max(1) as f64
     }
 
-    /// The snapshot's next chunk, or `None` after the last one. It may wait for the disk, so do not call it on a shard.
+    /// The snapshot's next chunk, or `None` after the last one. It may wait for the disk, so do not call it on a thread that
+    /// serves requests.
     ///
     /// # Errors
     /// A file is damaged. The stream cannot go on.
@@ -131,6 +132,7 @@ impl EngineExport {
         if !self.refill()? {
             return Ok(None);
         }
+        // The header says where the data belong. `role` is the kind of their file: history, keys, tables or manifest.
         let ChunkPosition { role, file_number, offset } = self.position;
         let bytes = self.unsent.len().min(self.chunk_data_bytes);
         let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + bytes);

@@ -98,7 +98,7 @@ impl WriteError {
         }
     }
 
-    /// Converts the failed write to a plain I/O error, for `Log::open`. That appends no entry, so the process need not end.
+    /// The I/O error that caused the failure. A short write has none, so it is wrapped in one.
     pub(crate) fn into_source(self) -> io::Error {
         match self {
             WriteError::Io { source, .. } => source,

@@ -454,7 +454,8 @@ pub(crate) struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    /// An encoder at the start of `buffer`. `previous_crc` is the checksum of the previous write's last frame.
+    /// An encoder at the start of `buffer`. `stamp` has the segment's id, which each frame stores, and the salt of the checksums.
+    /// `previous_crc` is the checksum of the previous write's last frame.
     pub(crate) fn new(buffer: &'a mut [u8], stamp: WriteStamp, previous_crc: u32) -> Encoder<'a> {
         Encoder { buffer, offset: 0, stamp, previous_crc }
     }

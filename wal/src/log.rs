@@ -10,6 +10,7 @@
 //! ```
 
 pub(crate) mod check;
+mod fail_guard;
 pub(crate) mod offline;
 pub(crate) mod read;
 mod space;
@@ -21,6 +22,7 @@ use std::rc::Rc;
 
 use urd_base::coverage::RarePath;
 
+use self::fail_guard::FailGuard;
 use self::space::SpaceWaiters;
 use crate::disk::{Disk, File};
 use crate::error::{AppendError, CloseError, LogFileError, OpenError, WriteError};
@@ -85,6 +87,8 @@ impl<F> Segment<F> {
         (self.header.bytes - self.end) as usize
     }
 
+    /// A segment that recovery has read. It is never written again, so its file is not opened. Writes are numbered anew at each
+    /// start, and the number 0 counts as durable.
     fn from_scan(scan: &SegmentScan) -> Segment<F> {
         Segment {
             header: scan.header,
@@ -184,6 +188,7 @@ impl<D: Disk> Log<D> {
         let warnings = [disk.warnings(), warnings].concat();
         let next_id = recover::repair(&disk, &scan).await?;
         let mut log = Log::from_repaired(disk, options, scan, next_id);
+        // Begin a new segment, since a killed process's writes may still reach the old ones. Its first write records their end.
         log.write_opening().await?;
         let recovered = Recovered {
             first: log.first_index(),
@@ -230,8 +235,7 @@ impl<D: Disk> Log<D> {
         self.files.ready = Some(self.make_opening_segment().await?);
         self.roll();
         let file = self.disk.path(&segment::segment_name(self.tail().header.id));
-        let write = self.encode_write(None, &[]);
-        let completed = write.done.await.map_err(|error| LogFileError {
+        let completed = self.encode_write(None, &[]).done.await.map_err(|error| LogFileError {
             action: "write the opening",
             file,
             source: error.into_source(),
@@ -297,6 +301,7 @@ impl<D: Disk> Log<D> {
     pub fn append_bytes_max(&self) -> usize {
         let block = self.disk.block_bytes();
         let usable = (self.options.segment_bytes - format::first_write_offset(block)) as usize;
+        // A segment's end is reserved for hard states and tiny entries, so that a member with a full disk can vote and lead.
         let reserved = options::reserve_bytes(self.options.segment_bytes, block);
         // Leave space for the frames that the first write of a segment has besides its entries.
         usable - reserved - OVERHEAD_BYTES_MAX - format::frame_bytes(format::START_BYTES)
@@ -317,8 +322,9 @@ impl<D: Disk> Log<D> {
         self.waiters.wake_writes();
     }
 
-    /// Whether there is space now for an append whose entries take `bytes` (see [`append_bytes_max`](Log::append_bytes_max)).
-    /// Call it before raft gets the entries: their append cannot be refused afterwards.
+    /// Whether there is space now for an append whose entries take `bytes` (see [`append_bytes_max`](Log::append_bytes_max)),
+    /// without the reserve that lets a member vote on a full disk. False while earlier writes wait because the disk is full. Call
+    /// it before raft gets the entries: their append cannot be refused afterwards.
     pub fn has_space(&self, bytes: usize) -> bool {
         let bytes = bytes + OVERHEAD_BYTES_MAX;
         !self.has_failed.get()
@@ -356,6 +362,8 @@ impl<D: Disk> Log<D> {
         if bytes > bytes_max {
             return Err(AppendError::TooLarge { bytes, bytes_max });
         }
+        // Measure the write for the current segment, where it needs no link to the previous one (`start`). If a snapshot has just
+        // replaced all entries, the write also records that (`restart`).
         let batch =
             WriteBatch { start: None, hard_state, restart: self.pending_restart(), entries };
         // A tiny append may use the reserve at the segment's end, so that a member with a full disk can still vote and lead.
@@ -436,6 +444,7 @@ impl<D: Disk> Log<D> {
     /// A background job that recycles trimmed segments and creates the next one; `None` if one runs already or none is needed.
     /// Run it, and pass its result to [`Log::finish_preparation`]. Cheap: call this after every append, trim and finished job.
     pub fn prepare(&mut self) -> Option<PrepareSegment<D>> {
+        // A new segment file is filled with zeros by several jobs, in step with the appends. This job fills up to this offset.
         let fill_target = self.fill_target();
         let next_needs_work = match &self.files.filling {
             Some(filling) => filling.filled_bytes < fill_target,
@@ -484,6 +493,7 @@ impl<D: Disk> Log<D> {
         let PreparedSegment { next, spares, to_recycle, error } = prepared;
         debug_assert!(self.files.is_preparing, "invariant: this log has begun the work");
         self.files.is_preparing = false;
+        // A later job continues a file that is partly zeroed (`Filling`). A `Planned` segment has no file yet to keep.
         match next {
             Some(NextSegment::Ready(ready)) => self.files.ready = Some(ready),
             Some(NextSegment::Filling(filling)) => self.files.filling = Some(filling),
@@ -514,10 +524,11 @@ impl<D: Disk> Log<D> {
         if self.in_flight() > 0 {
             return Err(CloseError::InFlight(self.in_flight()));
         }
-        // No write is repeated from here on, so none may wait for space. If writes could wait so far, a full disk is no error.
-        let could_wait = self.waiters.may_wait.replace(false);
+        // A caller that has set `may_wait`, by `let_writes_wait_for_space`, tolerates a full disk, and the last writes are
+        // optional. They must not wait for space, though: nothing would retry them.
+        let tolerates_full_disk = self.waiters.may_wait.replace(false);
         match self.write_closing(hard_state).await {
-            Err(error) if could_wait && error.is_full() => {}
+            Err(error) if tolerates_full_disk && error.is_full() => {}
             written => written?,
         }
         let ready = self.files.ready.take().map(|ready| ready.file);
@@ -621,8 +632,8 @@ impl<D: Disk> Log<D> {
     fn roll(&mut self) {
         let ReadySegment { header, file } =
             self.files.ready.take().expect("invariant: called only if there is one");
+        // No append waits for a new segment any more, so the following one need not be zeroed at full speed.
         self.files.is_next_awaited.set(false);
-        let first_write = WriteNumber(self.writes.last_submitted().0 + 1);
         assert!(
             self.segments.back().is_none_or(|tail| tail.header.id < header.id),
             "invariant: ids grow"
@@ -632,7 +643,7 @@ impl<D: Disk> Log<D> {
             origin: SegmentOrigin::ThisProcess,
             end: format::first_write_offset(header.block_bytes),
             highest_index: 0,
-            first_write,
+            first_write: WriteNumber(self.writes.last_submitted().0 + 1),
             file: Some(file),
         });
     }
@@ -660,6 +671,7 @@ impl<D: Disk> Log<D> {
         assert!(!self.has_failed.get(), "invariant: nothing is written after a failed write");
         let start = self.start_frame();
         let restart = self.pending_restart();
+        // Each write records how far the log was durable (a sync marker). After an empty write, an idle log needs no further one.
         self.ends_with_marker = hard_state.is_none() && restart.is_none() && entries.is_empty();
         if let Some(state) = hard_state {
             self.hard_state = Some(state.to_vec());
@@ -778,23 +790,5 @@ impl<D: Disk> Log<D> {
             self.files.ready.iter().all(|ready| ready.header.id > self.tail().header.id),
             "invariant: prepared segments follow the log"
         );
-    }
-}
-
-/// A guard that a log write holds until it succeeds. If dropped earlier, it marks the log as failed, which stops all writes.
-struct FailGuard(Option<Rc<Cell<bool>>>);
-
-impl FailGuard {
-    fn disarm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for FailGuard {
-    /// Marks the log as failed, unless the guarded write has succeeded: then `disarm` has left `None`.
-    fn drop(&mut self) {
-        if let Some(log_has_failed) = &self.0 {
-            log_has_failed.set(true);
-        }
     }
 }

@@ -76,17 +76,19 @@ impl DirectoryScan {
             || self.unused_files.contains(&segment::segment_name(id))
     }
 
-    /// Classifies the next scanned segment for good: it continues the log, comes after a gap or damage, or is unused. A segment
-    /// names the write that it continues from; any later writes in the previous segment are dropped from the scan.
+    /// Classifies the next scanned segment for good: it continues the log, comes after a gap or damage, or is unused. A segment's
+    /// first write links to the place that it continues from; the scan of the previous segment is cut there.
     fn add_segment(&mut self, mut segment: SegmentScan) {
         let next_link = self.link_and_cut_predecessor(&segment);
-        // Whether the log continues here does not depend on later writes, so any value of them will do.
         let findings = TailFindings {
+            // The kind of bytes after the last valid write so far, such as zeros or a torn write.
             trailing: self.trailing(),
             next_link,
+            // A placeholder: this only tells a torn tail from damage, where the log does not continue.
             later_writes: LaterWrites::Nothing,
         };
         if next_link == NextSegmentLink::Absent {
+            // The segment was prepared, but has no write at all.
             self.unused_files.push(segment::segment_name(segment.id()));
         } else if self.segments_after_gap.is_empty()
             && findings.recovery_rule().verdict == RecoveryVerdict::Continue
@@ -333,11 +335,11 @@ pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<DirectoryScan, OpenErr
                 scan.id_max = scan.id_max.max(id);
                 scan.unused_files.push(file.name);
             }
-            LogFileName::Fill => scan.unused_files.push(file.name),
+            LogFileName::BeingZeroed => scan.unused_files.push(file.name),
             LogFileName::Unknown => scan.unknown_files.push(file.name),
         }
     }
-    // Replay the last segment: no segment follows it, so its end is final.
+    // `add_segment` replays a segment only when it adds the next one, which fixes its end. So the last one is still left.
     scan.replay_last_segment();
     Ok(scan)
 }

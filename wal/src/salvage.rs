@@ -39,8 +39,10 @@ impl Fragment {
     /// they are all dropped. `base` is the index before the first entry.
     fn apply(&mut self, frame: &Frame<'_>) {
         match frame.kind {
+            // A write's header and a segment's link to the previous one hold no raft data.
             FrameKind::Write | FrameKind::Start => {}
             FrameKind::HardState => self.hard_state = Some(frame.payload.to_vec()),
+            // A snapshot up to this index has replaced all entries.
             FrameKind::Restart => self.restart(frame.index),
             FrameKind::Entry => {
                 let previous_index = frame.index.saturating_sub(1);

@@ -189,10 +189,11 @@ struct DecodedWrite {
 }
 
 impl SegmentScan {
-    /// Adds a valid write to the scan: its records, its end, and its sync marker (how far the log was durable when it was
-    /// encoded).
+    /// Adds a valid write to the scan: the `events` to replay, such as entries and hard states, its end, and its sync marker (how
+    /// far the log was durable when it was encoded).
     fn add_write(&mut self, write: DecodedWrite) {
         let written_at = self.end_position();
+        // Only a segment's first write has a link, which says where the previous segment ends.
         self.link = self.link.or(write.link);
         self.marker_in_valid_writes = self
             .marker_in_valid_writes

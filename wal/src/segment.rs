@@ -44,7 +44,7 @@ pub const OWNER_PREFIX: &str = "urd-";
 /// The end of the name that begins with [`OWNER_PREFIX`].
 pub const OWNER_SUFFIX: &str = ".wal";
 
-/// Whether `name` begins with [`OWNER_PREFIX`] and ends with [`OWNER_SUFFIX`].
+/// Whether `name` is that of the file, `urd-TOKEN.wal`, by which a member marks the log's directory as belonging to its data.
 pub fn is_owner_file(name: &str) -> bool {
     name.starts_with(OWNER_PREFIX) && name.ends_with(OWNER_SUFFIX)
 }
@@ -60,7 +60,7 @@ const SPARE_COUNT_BOUNDS: RangeInclusive<usize> = 2..=10;
 pub(crate) enum LogFileName {
     Segment(SegmentId),
     Spare(SegmentId),
-    Fill,
+    BeingZeroed,
     Unknown,
 }
 
@@ -70,7 +70,7 @@ impl LogFileName {
     pub(crate) fn parse(name: &str) -> LogFileName {
         let (stem, suffix) = name.split_at(name.rfind('.').unwrap_or(name.len()));
         match (parse_id(stem), suffix) {
-            (_, FILL_SUFFIX) => LogFileName::Fill,
+            (_, FILL_SUFFIX) => LogFileName::BeingZeroed,
             (Some(id), SEGMENT_SUFFIX) => LogFileName::Segment(id),
             (Some(id), SPARE_SUFFIX) => LogFileName::Spare(id),
             _ => LogFileName::Unknown,

@@ -63,7 +63,9 @@ pub(crate) struct WriteContext {
 }
 
 impl WriteBatch<'_> {
-    /// Total size of this log write's frames, without the padding.
+    /// Total size of this log write's frames, without the padding. A start frame links a new segment to the previous one. A
+    /// restart frame records that a snapshot has replaced all entries; the snapshot's index is in its header, so it has no
+    /// payload.
     pub(crate) fn bytes(&self) -> usize {
         let head = format::frame_bytes(format::WRITE_HEAD_BYTES);
         let start = self.start.map_or(0, |_| format::frame_bytes(format::START_BYTES));
@@ -74,7 +76,8 @@ impl WriteBatch<'_> {
     }
 
     /// Encodes this log write's frames at the start of `buffer`, which may be longer than needed. Calls `on_entry` with each
-    /// entry's location in the log. Returns the last frame's checksum.
+    /// entry's location in the log. Returns the last frame's checksum. A start frame links a new segment to the previous one. A
+    /// restart frame records that a snapshot has replaced all entries.
     pub(crate) fn encode(
         &self,
         buffer: &mut [u8],
@@ -85,7 +88,8 @@ impl WriteBatch<'_> {
         let bytes = to_u32(self.bytes());
         let head = WriteHead { durable_end: context.durable_end, bytes };
         let mut encoder = Encoder::new(buffer, stamp, context.previous_crc);
-        // The head, start and hard state frames carry the index of the log's last entry before this write.
+        // The head, start and hard state frames carry the index of the log's last entry before this write. A payload is given as
+        // two slices to concatenate, but only entries need the second.
         encoder.push_frame(FrameKind::Write, context.last_index, [&head.encode(), &[]]);
         if let Some(start) = self.start {
             encoder.push_frame(FrameKind::Start, context.last_index, [&start.encode(), &[]]);

@@ -27,6 +27,7 @@ pub fn boolean(text: &str) -> Result<bool, String> {
 
 /// Parses a number without a sign. As in Go, it may have a prefix (`0x`, `0o`, `0b` or `0`) and `_` between digits.
 pub fn unsigned(text: &str) -> Result<u64, String> {
+    // Without a sign, the digits to parse are also the full text, on which an error bases its advice.
     parse_digits(text, text)
 }
 

@@ -26,6 +26,8 @@ use crate::sizes::EngineSizes;
 
 /// Number of recent segments at which they are frozen together. Each freezing copies the list of all frozen segments.
 const RECENT_SEGMENTS_MAX: usize = 24;
+/// A segment up to this size is cheap to copy, so it is joined with new records however few they are.
+const TINY_SEGMENT_BYTES: usize = 256;
 
 /// A history segment, with the bitmap of its records that compactions have removed.
 #[derive(Clone)]
@@ -46,15 +48,17 @@ impl HistoryPart {
         self.segment.records(self.dead.as_deref())
     }
 
+    /// The bytes in the segment that belong to records which compactions have removed.
     pub(crate) fn dead_bytes(&self) -> u64 {
         self.dead.as_ref().map_or(0, |dead| dead.bytes)
     }
 
+    /// The segment's size without the records that compactions have removed (dead records).
     pub(crate) fn bytes_without_dead(&self) -> u64 {
         self.segment.blob.len() as u64 - self.dead_bytes()
     }
 
-    /// The size of the records that no compaction has removed, with their slots.
+    /// The size of the records that no compaction has removed, with their entries in the segment's table of ids and offsets.
     pub(crate) fn kept_record_bytes(&self) -> u64 {
         self.bytes_without_dead().saturating_sub(FOOTER_BYTES as u64)
     }
@@ -181,6 +185,8 @@ impl History {
             self.buffer.allocate(sizes.memory_segment_bytes, change);
         }
         let record_bytes = self.buffer.push(change);
+        // The counters cover the records that no compaction has removed. Each record also takes `SLOT_BYTES` in its segment's
+        // table of ids and offsets.
         self.kept_records += 1;
         self.kept_bytes += bytes_in_history_and_index(record_bytes, change.key.len());
         self.kept_record_bytes += (record_bytes + SLOT_BYTES) as u64;
@@ -213,6 +219,7 @@ impl History {
         self.recent.push(HistoryPart::new(segment));
         self.buffer.data.clear();
         self.buffer.slot_table.slots.clear();
+        // Each snapshot copies the list `recent`. Keep it short: move its segments to the shared list, where none is joined.
         if self.recent.len() >= RECENT_SEGMENTS_MAX {
             self.freeze();
         }
@@ -227,7 +234,8 @@ impl History {
         let mut first_joined = self.recent.len();
         while let Some(part) = self.recent[..first_joined].last()
             && joined_bytes.max(part.segment.blob.len()) < small_bytes
-            && part.segment.blob.len() <= 2 * joined_bytes + 256
+            && part.segment.blob.len() <= 2 * joined_bytes + TINY_SEGMENT_BYTES
+            // A segment stores revisions as 32-bit distances from its first one.
             && last_revision.0 - part.first_id.revision.0 <= REVISION_SPAN_MAX
         {
             joined_bytes += part.segment.blob.len();

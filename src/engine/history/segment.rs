@@ -50,7 +50,7 @@ pub struct HistoryChange<'a> {
 }
 
 impl<'a> HistoryChange<'a> {
-    /// The most bytes that the change adds to a segment, with its slot.
+    /// The most bytes that the change adds to a segment: its record, and its entry (slot) in the table of ids and offsets.
     #[inline]
     fn segment_bytes_max(&self) -> usize {
         RECORD_HEAD_BYTES_MAX + self.key.len() + self.metadata.len() + self.value.len() + SLOT_BYTES
@@ -460,6 +460,7 @@ impl RecordBuffer {
         std::mem::take(&mut self.data)
     }
 
+    /// A reader of the buffered records. They are in no file, and have no bitmap of compacted records (`dead`).
     pub(crate) fn records(&self) -> Records<'_> {
         let SlotTable { slots, first_id, last_id, .. } = &self.slot_table;
         Records {

@@ -44,7 +44,9 @@ pub(super) struct CachedEntry<'a> {
 
 impl fmt::Debug for CachedLookUps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Found").field("since", &self.stale_from).finish_non_exhaustive()
+        f.debug_struct("CachedLookUps")
+            .field("stale_from", &self.stale_from)
+            .finish_non_exhaustive()
     }
 }
 

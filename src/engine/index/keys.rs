@@ -17,7 +17,7 @@ pub struct KeyCursor<'a> {
     /// The cursors of the runs. Each is at the newest entry of a key.
     queue: RunQueue<'a>,
     /// The index run in which this iterator found the key that it yielded last.
-    last_run: Option<&'a Run>,
+    run_of_last_key: Option<&'a Run>,
 }
 
 impl<'a> KeyCursor<'a> {
@@ -27,7 +27,7 @@ impl<'a> KeyCursor<'a> {
         let mut cursors = Vec::with_capacity(index.runs.len() + 1);
         cursors.extend(runs.map(|run| RunCursor::new(run)));
         cursors.push(RunCursor::of_leaf(index.buffer_as_leaf()));
-        Self { index, until, direction, queue: RunQueue::new(cursors), last_run: None }
+        Self { index, until, direction, queue: RunQueue::new(cursors), run_of_last_key: None }
     }
 
     /// Iterates over the keys from `from` on in ascending order, each with its newest entry up to the change `until`.
@@ -66,14 +66,16 @@ impl<'a> KeyCursor<'a> {
         );
         let mut deleted_keys = 0;
         while self.peek().is_some_and(|key| end.is_none_or(|end| key < end)) {
+            // `entry` is the key's newest put or deletion. Only a read of the past can find none.
             let Some((key, entry)) = self.try_next()? else { break };
             if let Some(live) = entry.filter(|entry| entry.is_live) {
                 return Ok(Some(live));
             }
             deleted_keys += 1;
-            // After many deleted keys, jump to the last key of the current run before which no live key is left.
+            // After many deleted keys, search the sorted part of the index (run) in which `key` was found. Jump to its furthest
+            // key that can be reached without passing a live key of any run.
             if deleted_keys % DELETED_KEYS_BEFORE_JUMP == 0
-                && let Some(run) = self.last_run
+                && let Some(run) = self.run_of_last_key
                 && let Some(jump_target) = self.index.end_of_deleted_keys(run, key)?
                 && jump_target > key
             {
@@ -88,7 +90,7 @@ impl<'a> KeyCursor<'a> {
     pub fn try_next(&mut self) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
         let Some((key, mut cursor_index)) = self.queue.sorted.pop() else { return Ok(None) };
         // `next_live` searches this run for the end of a long stretch of deleted keys.
-        self.last_run = self.queue.cursors[cursor_index].run;
+        self.run_of_last_key = self.queue.cursors[cursor_index].run;
         // Several runs may have the key, and come newest first. Take the first entry up to `until`, and move all past the key.
         let mut visible_entry = None;
         loop {

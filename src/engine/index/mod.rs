@@ -41,6 +41,7 @@ impl Index {
     /// Caches `look_ups`, key look-ups that were done in advance. Discards them if they are from another index, or older than the
     /// revision `compacted_before`: a key may have been deleted since, and a merge may have dropped its tombstone.
     pub(crate) fn cache_look_ups(&mut self, look_ups: CachedLookUps, compacted_before: Revision) {
+        // `stale_from` is the first revision whose changes the look-ups may lack, so it must not be compacted.
         let is_valid = Arc::ptr_eq(&look_ups.index_identity, &self.identity)
             && compacted_before <= look_ups.stale_from;
         self.cached_look_ups = if is_valid { Some(look_ups) } else { None };
@@ -61,6 +62,7 @@ impl Index {
             buffer_slots: Vec::new(),
             buffer_cells: Vec::new(),
             live_keys: self.live_keys,
+            // By this shared pointer, the original recognizes look-ups that were made in the copy, and may reuse them.
             identity: Arc::clone(&self.identity),
             cached_look_ups: None,
         }
@@ -134,8 +136,8 @@ impl Index {
         Ok(find_newest(runs, key, hash, until)?.or(cached.entry))
     }
 
-    /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache. Does nothing while look-ups made in advance
-    /// are cached: with those, only the newest, small runs are searched.
+    /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache. Does nothing if the keys of the next writes
+    /// were already looked up in a snapshot (`cached_look_ups`): then only the few small runs with later changes are searched.
     #[inline]
     pub(crate) fn prefetch_filter_blocks(&self, key: &[u8]) {
         if self.cached_look_ups.is_none() {

@@ -43,6 +43,7 @@ struct Level {
 }
 
 impl Default for Level {
+    /// An empty B-tree node. `totals` will sum up the creations and deletions of keys below it, for its parent's pointer to it.
     fn default() -> Self {
         Self { node: NodeBuilder::default(), totals: ChildPointer::EMPTY }
     }

@@ -27,7 +27,7 @@ pub(crate) struct RunCursor<'a> {
     is_full_scan: bool,
     leaf: RunNode<'a>,
     entry_index: usize,
-    /// The byte offset of `leaf` in the run. A seek does not set it.
+    /// The byte offset of `leaf` in the run.
     pub(super) leaf_offset: usize,
     /// The byte offset, in the run, of the node that follows the cursor's current leaf.
     next_node_offset: usize,
@@ -71,8 +71,10 @@ impl<'a> RunCursor<'a> {
     /// Moves to the first entry that is not before `(key, id)`. Entries are sorted by key, each key's newest change first.
     #[inline]
     pub(crate) fn seek(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
+        // A cursor without a run reads the index's write buffer, all of which is in `self.leaf`.
         if let Some(run) = self.run {
-            let (leaf, next_node_offset) = run.node(run.leaf_offset_of(key, id)?)?;
+            self.leaf_offset = run.leaf_offset_of(key, id)?;
+            let (leaf, next_node_offset) = run.node(self.leaf_offset)?;
             self.leaf = leaf;
             self.next_node_offset = next_node_offset;
         }
@@ -82,9 +84,11 @@ impl<'a> RunCursor<'a> {
 
     /// Moves to the newest index entry of the greatest key below `key`. If `key` is `None`, of the run's greatest key.
     pub(crate) fn seek_before(&mut self, key: Option<&[u8]>) -> Checked<()> {
+        // A key's entries are sorted newest first, so the highest id gives the position before all of them.
         let count_before = |node: &RunNode<'_>| {
             key.map_or(Ok(node.len()), |it| node.count_before(it, ChangeId::MAX))
         };
+        // A cursor without a run reads the index's write buffer, all of which is in `self.leaf`.
         self.entry = match self.run {
             Some(run) => run.last_entry_before(count_before)?,
             None => count_before(&self.leaf)?

@@ -22,15 +22,15 @@ pub(crate) struct Merge {
 }
 
 impl Merge {
-    /// Begins a merge of `inputs`. `has_filter` gives the new run a Bloom filter. The index's oldest run needs none, since nearly
-    /// all look-ups that reach it find their key.
+    /// Begins a merge of `inputs`. Of each key's entries below the revision `compacted_before`, it keeps at most the newest.
+    /// `has_filter` gives the new run a Bloom filter. The index's oldest run needs none, since nearly all look-ups that reach it
+    /// find their key.
     pub(crate) fn new(inputs: Vec<Arc<Run>>, compacted_before: Revision, has_filter: bool) -> Self {
         let filter_bytes = if has_filter { filter::bytes_for(total_entries(&inputs)) } else { 0 };
-        let builder = RunBuilder::new(filter_bytes, compacted_before);
         Self {
             resume_positions: vec![RunPosition::default(); inputs.len()],
             inputs,
-            builder,
+            builder: RunBuilder::new(filter_bytes, compacted_before),
             compacted_before,
         }
     }
@@ -45,7 +45,8 @@ impl Merge {
         Ok(is_complete)
     }
 
-    /// Merges `runs` and the newer entries of `leaf` in one step. Returns the bytes of the new run.
+    /// Merges `runs` and the newer entries of `leaf` in one step, and returns the bytes of the new run. Of each key's entries
+    /// below the revision `compacted_before`, it keeps at most the newest.
     pub(crate) fn at_once(
         runs: &[Arc<Run>],
         leaf: RunNode<'_>,
@@ -62,6 +63,7 @@ impl Merge {
         let mut builder = RunBuilder::new(filter::bytes_for(entry_count), compacted_before);
         // The capacity is only an estimate.
         let mut out = Vec::with_capacity(total_bytes(runs) as usize + 64 * leaf.len() + 256);
+        // With no limit on the bytes to read, one call completes the merge.
         merge(&mut RunQueue::new(cursors), compacted_before, usize::MAX, &mut builder, &mut out)?;
         Ok(out)
     }

@@ -89,11 +89,12 @@ impl Footer {
         })
     }
 
-    /// Whether the nodes and a filter of whole blocks fit in `bytes_before_footer`, and the counts fit the nodes.
+    /// Whether a run's footer is plausible. The B-tree nodes and a Bloom filter of whole blocks must fit `bytes_before_footer`.
     fn fits(&self, bytes_before_footer: u64) -> bool {
         self.nodes_end <= bytes_before_footer
             && self.filter_bytes <= bytes_before_footer - self.nodes_end
             && self.filter_bytes.is_multiple_of(filter::BLOCK_BYTES as u64)
+            // Each entry takes at least one byte, and changes the number of existing keys by at most one.
             && self.entry_count <= self.nodes_end
             && self.live_key_delta.unsigned_abs() <= self.entry_count
     }
@@ -169,6 +170,7 @@ impl Run {
         self.footer.entry_count == 0
     }
 
+    /// The byte offset in the run at which its last B-tree node ends. The Bloom filter and the footer come after it.
     fn nodes_end(&self) -> usize {
         self.footer.nodes_end as usize
     }

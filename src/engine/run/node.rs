@@ -244,14 +244,15 @@ impl<'a> RunNode<'a> {
         is_before: impl Fn(Ordering) -> bool,
     ) -> Checked<usize> {
         let prefix_bytes = usize::from(self.prefix_bytes);
+        // Search only the entries that match `key` in the two bytes after the node's common prefix (the hint).
         let count = self.partition_point(self.positions_with_hint_of(key), |entry| {
             Ok(is_before(entry.compare_with(key, id)))
         })?;
         if prefix_bytes == 0 {
             return Ok(count);
         }
-        // The binary search skipped the prefix that all keys of the node share, so compare it with `key` now. Read the prefix
-        // from an entry next to the search result, which is probably in the CPU's cache.
+        // The hints ignore the prefix that all keys of the node share, so compare it with `key` now. Any entry has it. To save a
+        // cache miss, take the one that the caller reads next: the last counted child of a branch, or a leaf's next entry.
         let nearby_index = if self.is_branch() { count.saturating_sub(1) } else { count };
         let nearby_index = nearby_index.min(self.len() - 1);
         let common_prefix =

@@ -69,6 +69,7 @@ impl LiveKeyCounter<'_> {
             return Ok(*self.budget_entries > 0);
         }
         let KeyBounds { from, to } = bounds;
+        // A key's entries are sorted newest first, so the highest id gives the position before all of them.
         let first_child = from.map_or(Ok(0), |from| node.child_index_for(from, ChangeId::MAX))?;
         let last_child =
             to.map_or(Ok(node.len() - 1), |to| node.child_index_for(to, ChangeId::MAX))?;

@@ -31,9 +31,9 @@ enum Given {
     MergingKeys(usize),
 }
 
-const FLUSH: Given = Defragmenting(Defragmentation::Flush { after_job: 0 });
+const FLUSH: Given = Defragmenting(Defragmentation::Flush { last_earlier_job: 0 });
 const COPY: Given = Defragmenting(Defragmentation::Copy { first_new_file: u64::MAX });
-const COMMIT: Given = Defragmenting(Defragmentation::Commit { after_job: 0 });
+const COMMIT: Given = Defragmenting(Defragmentation::Commit { last_earlier_job: 0 });
 
 fn running(kind: JobKind) -> RunningJob {
     let is_canceled = Arc::default();

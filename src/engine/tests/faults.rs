@@ -77,12 +77,14 @@ fn a_power_cut_at_any_step_leaves_a_checkpoint() {
         let survival = Survival::ALL[step as usize % Survival::ALL.len()];
         // Any subset of the names that are not synced may survive.
         for seed in 0..16 {
-            block_on(crate::read(&disk.after_crash(Survival::Pieces, step << 8 | seed))).unwrap();
+            block_on(crate::read(&disk.after_crash(Survival::WholeWrites, step << 8 | seed)))
+                .unwrap();
         }
         // A start after a kill deletes files, and the power is cut after that.
         let killed = disk.after_kill(step);
         open_small(&killed).unwrap();
-        for after in [disk.after_crash(survival, step), killed.after_crash(Survival::Pieces, step)]
+        for after in
+            [disk.after_crash(survival, step), killed.after_crash(Survival::WholeWrites, step)]
         {
             let engine = open_small(&after).unwrap();
             assert!(has_either(&engine, &models), "step {step}");

@@ -81,7 +81,7 @@ pub enum Survival {
     None,
     All,
     /// Each unsynced write survives a power cut whole or not at all.
-    Pieces,
+    WholeWrites,
     /// Of each unsynced write, a random number of leading sectors survives a power cut.
     Prefixes,
     /// Each sector of an unsynced write survives a power cut or not, at random.
@@ -90,7 +90,7 @@ pub enum Survival {
 
 impl Survival {
     pub const ALL: [Survival; 5] =
-        [Survival::None, Survival::All, Survival::Pieces, Survival::Prefixes, Survival::Sectors];
+        [Self::None, Self::All, Self::WholeWrites, Self::Prefixes, Self::Sectors];
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -503,7 +503,7 @@ impl Content {
                 let survives = match survival {
                     Survival::None => false,
                     Survival::All => true,
-                    Survival::Pieces => survives_whole,
+                    Survival::WholeWrites => survives_whole,
                     Survival::Prefixes => (nth as u64) < surviving_prefix,
                     Survival::Sectors => random.coin(),
                 };
@@ -529,7 +529,7 @@ fn surviving_names(
         let survives = match survival {
             Survival::None => false,
             Survival::All => true,
-            Survival::Pieces | Survival::Prefixes | Survival::Sectors => random.coin(),
+            Survival::WholeWrites | Survival::Prefixes | Survival::Sectors => random.coin(),
         };
         if !survives || inodes_with_lost_change.contains(&inode) {
             inodes_with_lost_change.push(inode);
@@ -686,7 +686,7 @@ impl MemoryFile {
         let number = state.next_write_number;
         state.next_write_number += 1;
         let polls_bound = u64::from(state.latency.write) + 1;
-        let polls = state.random.below(polls_bound);
+        let latency_polls = state.random.below(polls_bound);
         if fault != Some(InjectedFault::Drop) {
             let content = state.files.entry(self.inode).or_default();
             let offset = offset as usize;
@@ -694,7 +694,7 @@ impl MemoryFile {
             let durability = self.durability;
             content.unsynced.push(UnsyncedWrite { number, offset, data, durability, progress });
         }
-        Ok(Submitted { number, length, polls })
+        Ok(Submitted { write_number: number, length, latency_polls })
     }
 
     /// Completes a write: makes it visible to readers, and durable if the file was opened for synchronous writes.
@@ -714,18 +714,19 @@ impl MemoryFile {
 }
 
 struct Submitted {
-    number: u64,
+    write_number: u64,
     length: usize,
-    polls: u64,
+    latency_polls: u64,
 }
 
 impl File for MemoryFile {
     type Buffer = Vec<u8>;
 
+    /// Simulates a write that is pending for some polls. A power cut may keep it after `submit`; readers see it after `finish`.
     async fn write(&self, offset: u64, buffer: Vec<u8>) -> io::Result<usize> {
-        let Submitted { number, length, polls } = self.submit(offset, buffer)?;
-        simulate_latency(&self.state, polls).await;
-        self.finish(number);
+        let Submitted { write_number, length, latency_polls } = self.submit(offset, buffer)?;
+        simulate_latency(&self.state, latency_polls).await;
+        self.finish(write_number);
         Ok(length)
     }
 

@@ -176,13 +176,14 @@ impl Piece {
         range.start < self.offset + self.bytes.len() as u64 && self.offset < range.end
     }
 
+    /// Whether io_uring has reported the result of this write, and of the `fdatasync` that follows it if `flushes` is set.
     fn is_complete(&self) -> bool {
         self.write_result.is_some() && (!self.flushes || self.flush_result.is_some())
     }
 
     /// The result of a complete piece. System calls do what the ring has left undone: the rest of a short write, so that its
     /// cause is reported, and requests for which the kernel could not start a worker.
-    fn complete(self, file: &File) -> io::Result<()> {
+    fn finish_by_system_calls(self, file: &File) -> io::Result<()> {
         let written = unless_cancelled(self.write_result)?.unwrap_or(0);
         let is_flushed =
             unless_cancelled(self.flush_result)?.is_some() && written == self.bytes.len();
@@ -217,7 +218,7 @@ impl Writer<'_> {
         // A request's `user_data` is twice its piece's number, plus 1 for a flush.
         let piece_number = self.first_piece_number + self.in_flight.len() as u64;
         let file = Fd(self.file.as_raw_fd());
-        // A longer piece becomes a short write, whose rest `Piece::complete` writes.
+        // A longer piece becomes a short write, whose rest `Piece::finish_by_system_calls` writes.
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let write = opcode::Write::new(file, bytes.as_ptr(), length).offset(offset).build();
         let link = if flushes { squeue::Flags::IO_LINK } else { squeue::Flags::empty() };
@@ -238,7 +239,7 @@ impl Writer<'_> {
         self.ring.submit_and_wait_for(0);
     }
 
-    /// Waits for the oldest pieces until at most `in_flight_max` are in flight. Returns the first error among them.
+    /// Waits for the oldest writes (pieces of the file) until at most `in_flight_max` are in flight. Returns their first error.
     fn wait_until_at_most(&mut self, in_flight_max: usize) -> io::Result<()> {
         while self.in_flight.len() > in_flight_max {
             let Some(piece) = self.in_flight.pop_front_if(|piece| piece.is_complete()) else {
@@ -246,7 +247,8 @@ impl Writer<'_> {
                 continue;
             };
             self.first_piece_number += 1;
-            piece.complete(self.file)?;
+            // io_uring has reported its results, but the write may have been short or cancelled.
+            piece.finish_by_system_calls(self.file)?;
         }
         Ok(())
     }
