@@ -12,27 +12,34 @@ use super::connect::Connector;
 use super::failover::{Timeout, run_until};
 use super::http1::{HttpCause, HttpRequest, HttpSession};
 use super::link::{Endpoints, RESPONSE_BYTES_MAX, Target};
-use super::{CALL_TIMEOUT, Client};
+use super::{CALL_TIMEOUT, Client, ClientCall};
 
 impl Client {
     /// Sends an HTTP GET for `path` to the cluster's current endpoint, and returns the response's body.
     ///
     /// # Errors
     /// `Unavailable` if no endpoint can be used, or if no successful response arrives in time.
-    pub async fn get(&self, path: &'static str) -> Result<Bytes, Status> {
-        self.run_cancellable(async move |endpoints| endpoints.get(path).await).await
+    pub fn get(&self, path: &'static str) -> ClientCall<'_, Result<Bytes, Status>> {
+        Box::pin(self.run_cancellable(async move |endpoints| endpoints.get(path).await))
     }
 
     /// Fetches the page at `path` from each endpoint, within the dial timeout. Returns each URL with its page, or with the
     /// reason why there is none.
-    pub async fn get_each(&self, path: &'static str) -> Vec<(String, Result<Bytes, String>)> {
-        let get = async move |_: Rc<Endpoints>, target: Arc<Target>| {
-            fetch(target.http1_connector(), path).await.map_err(|error| error.to_string())
-        };
-        let fetched = self
-            .run_on_thread(move |endpoints| async move { Ok(endpoints.run_on_each(get).await) });
-        // The list is empty only if the client's thread has ended.
-        fetched.await.unwrap_or_default()
+    pub fn get_each(
+        &self,
+        path: &'static str,
+    ) -> ClientCall<'_, Vec<(String, Result<Bytes, String>)>> {
+        Box::pin(async move {
+            let get = async move |_: Rc<Endpoints>, target: Arc<Target>| {
+                fetch(target.http1_connector(), path).await.map_err(|error| error.to_string())
+            };
+            let fetched =
+                self.run_on_thread(
+                    move |endpoints| async move { Ok(endpoints.run_on_each(get).await) },
+                );
+            // The list is empty only if the client's thread has ended.
+            fetched.await.unwrap_or_default()
+        })
     }
 }
 

@@ -86,6 +86,9 @@ const RESPONSES_MAX: usize = 64;
 /// Work that runs on the client's thread.
 type Job = Box<dyn FnOnce(Rc<Endpoints>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
+/// A call of a [`Client`]. It is boxed, so that the callers' crates do not compile tonic and the failover again.
+pub type ClientCall<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
 /// A client of an etcd cluster, which runs on a separate thread. Clones share the thread and its connection.
 #[derive(Clone)]
 pub struct Client {
@@ -171,14 +174,13 @@ impl Client {
         self.unary_raw(timeout, path, Raw::from_message(&request)).await?.decode_response()
     }
 
-    /// Makes a unary call with an encoded request and response. The future is boxed, so that the callers' crates do not compile
-    /// it again.
+    /// Makes a unary call with an encoded request and response.
     fn unary_raw(
         &self,
         timeout: Duration,
         path: &'static str,
         request: Raw,
-    ) -> Pin<Box<dyn Future<Output = Result<Raw, Status>> + Send + '_>> {
+    ) -> ClientCall<'_, Result<Raw, Status>> {
         Box::pin(self.run_on_thread(move |endpoints| async move {
             endpoints.unary(timeout, path, request).await
         }))
@@ -188,12 +190,11 @@ impl Client {
     ///
     /// # Errors
     /// etcd refuses the login, or `Unavailable` with the reason of each endpoint.
-    pub async fn reach(&self, timeout: Duration) -> Result<(), Status> {
+    pub fn reach(&self, timeout: Duration) -> ClientCall<'_, Result<(), Status>> {
         let deadline = Timeout::Deadline(Instant::now() + timeout);
-        self.run_on_thread(move |endpoints| async move {
+        Box::pin(self.run_on_thread(move |endpoints| async move {
             endpoints.connection(deadline).await.map(drop)
-        })
-        .await
+        }))
     }
 
     /// Whether authentication is enabled, as of a linearizable read. Tries a login without a name, which works with any etcd.
@@ -209,15 +210,15 @@ impl Client {
 
     /// The granted and the remaining TTL of each lease, in the order of `ids`. The granted TTL is 0 if the lease does not exist.
     /// Dropping the future cancels the requests that are not sent yet.
-    pub async fn lease_times(
+    pub fn lease_times(
         &self,
         ids: Vec<LeaseId>,
-    ) -> Result<Vec<LeaseTimeToLiveResponse>, Status> {
+    ) -> ClientCall<'_, Result<Vec<LeaseTimeToLiveResponse>, Status>> {
         let request_ttl = async |endpoints: Rc<Endpoints>, id| {
             let request = LeaseTimeToLiveRequest { id, keys: false };
             endpoints.unary(CALL_TIMEOUT, "/etcdserverpb.Lease/LeaseTimeToLive", request).await
         };
-        self.run_cancellable(async move |endpoints: Rc<Endpoints>| {
+        Box::pin(self.run_cancellable(async move |endpoints: Rc<Endpoints>| {
             let mut responses = Vec::with_capacity(ids.len());
             for batch in ids.chunks(LEASE_REQUESTS_MAX) {
                 let start_request = |id: &LeaseId| {
@@ -229,8 +230,7 @@ impl Client {
                 }
             }
             Ok(responses)
-        })
-        .await
+        }))
     }
 
     /// Restricts the client to endpoints of the cluster with this id.
@@ -239,21 +239,25 @@ impl Client {
     }
 
     /// Each endpoint's URL, with its member's status or the reason why the endpoint cannot be used.
-    pub async fn statuses(&self) -> Vec<(String, Result<StatusResponse, String>)> {
-        let asked =
-            self.run_on_thread(|endpoints| async move { Ok(endpoints.statuses().await) }).await;
-        asked.unwrap_or_default()
+    pub fn statuses(&self) -> ClientCall<'_, Vec<(String, Result<StatusResponse, String>)>> {
+        Box::pin(async move {
+            let asked =
+                self.run_on_thread(|endpoints| async move { Ok(endpoints.statuses().await) }).await;
+            asked.unwrap_or_default()
+        })
     }
 
     /// Renews a lease. Returns its TTL in seconds, or 0 if the lease does not exist.
-    pub async fn keep_alive(&self, id: i64) -> Result<i64, Status> {
-        let request = LeaseKeepAliveRequest { id };
-        // Keep the sender until the response has arrived: dropping it would end the stream's requests.
-        let (_requests, mut responses) =
-            self.streaming::<_, LeaseKeepAliveResponse>(KEEP_ALIVE, request).await?;
-        let response =
-            responses.next().await.unwrap_or_else(|| Err(Status::unavailable("no response")));
-        Ok(response?.ttl)
+    pub fn keep_alive(&self, id: i64) -> ClientCall<'_, Result<i64, Status>> {
+        Box::pin(async move {
+            let request = LeaseKeepAliveRequest { id };
+            // Keep the sender until the response has arrived: dropping it would end the stream's requests.
+            let (_requests, mut responses) =
+                self.streaming::<_, LeaseKeepAliveResponse>(KEEP_ALIVE, request).await?;
+            let response =
+                responses.next().await.unwrap_or_else(|| Err(Status::unavailable("no response")));
+            Ok(response?.ttl)
+        })
     }
 
     /// Makes a call with one request and a stream of responses, such as `Maintenance/Snapshot`.
