@@ -114,7 +114,7 @@ fn each_coverage_mark_stands_once_in_its_crate() {
         let text = read(&path);
         if text.contains("RarePath::") {
             let lines = Source::parse(&path, &text).product_lines();
-            sources.push((path, text.lines().take(lines).collect::<String>()));
+            sources.push((path, text.lines().take(lines).map(str::trim).collect::<String>()));
         }
     }
     let list = read("src/base/coverage.rs");
