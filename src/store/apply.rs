@@ -343,13 +343,14 @@ impl Applier<'_> {
     }
 
     /// Deletes the keys of a lease that exists, and then the lease. Returns `Pending` when the budget `work` is spent: call it
-    /// again to continue.
+    /// again with the same `change_count`, which counts the deletions so far to give them their sub revisions.
     fn remove_lease(
         &mut self,
         id: LeaseId,
         change_count: &mut u32,
         work: &mut usize,
     ) -> Poll<Result<(), RequestFailure>> {
+        // Deletions have no values, so nothing is compressed.
         ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _meta| {
             writer.delete_attached(id, work).map_err(RequestFailure::from)
         }))?;

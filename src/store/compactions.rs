@@ -10,15 +10,8 @@ use super::meta::StoreMeta;
 pub(super) struct Compactions {
     /// The revision up to which a compaction has begun to remove old versions of keys, so that they may be missing.
     pub(super) removal_started: Revision,
-    /// `None` if there was no compaction since the store was opened.
-    pub(super) last: Option<CompactionSpan>,
-}
-
-/// The compacted revision before and after a compaction.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct CompactionSpan {
-    pub(super) from: Revision,
-    pub(super) to: Revision,
+    /// The compacted revision before the last compaction. `None` if there was none since the store was opened.
+    pub(super) previous_compacted: Option<Revision>,
 }
 
 impl Compactions {
@@ -35,7 +28,7 @@ impl Compactions {
         if revision > meta.revision {
             return Err(Rejected::FutureRevision);
         }
-        self.last = Some(CompactionSpan { from: meta.compacted, to: revision });
+        self.previous_compacted = Some(meta.compacted);
         meta.compacted = revision;
         Ok(())
     }

@@ -157,19 +157,19 @@ pub(super) fn parse_marked(marked: &[u8]) -> Option<StoredValue<'_>> {
 
 /// Decompresses the value of a put, which gives the request as its client sent it.
 pub(super) fn decompress_put(request: &PutRequest) -> PutRequest {
-    PutRequest { value: decompress_marked(&request.value), ..request.clone() }
+    PutRequest { value: decompress_value(&request.value), ..request.clone() }
 }
 
 /// Decompresses the values of a transaction, which gives the request as its client sent it.
 pub(super) fn decompress_txn(request: &TxnRequest) -> TxnRequest {
     let mut request = request.clone();
-    for_each_put_mut(&mut request, &mut |put| put.value = decompress_marked(&put.value));
+    for_each_put_mut(&mut request, &mut |put| put.value = decompress_value(&put.value));
     request
 }
 
 /// Decompresses a value whose first byte names its compression. An invalid value gives an empty one, so that a tool can print any
 /// log. A leader appends no such value: it has compressed the value itself, or `Batch::check` has verified it.
-fn decompress_marked(marked: &[u8]) -> Bytes {
+fn decompress_value(marked: &[u8]) -> Bytes {
     parse_marked(marked)
         .filter(|value| value.is_readable())
         .map(StoredValue::to_bytes)

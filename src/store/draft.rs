@@ -76,7 +76,7 @@ struct DeletionStart {
 
 impl ResponseBuilder {
     /// Postpones the read of a validated range request, and returns its response without key-values. `last_change` is the store's
-    /// last change before this operation.
+    /// last change before this operation. `work` is the budget left before a pause, in units of about one copied byte.
     pub(super) fn defer_range(
         &mut self,
         request: &RangeRequest,

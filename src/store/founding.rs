@@ -83,10 +83,10 @@ impl Store {
         // Record where the data leave the old timeline. `record_founding` below names the new one.
         self.branch_off()?;
         let mut random = SplitMix64::new(seed);
-        // The origin names the data from their beginning, so it is new only if they have none yet.
+        // All copies of the data share one origin, while each cluster has a new timeline. So keep the origin, if there is one.
         let new_origin = Origin::from_random(random.draw());
         let origin = self.members().history().map_or(new_origin, |history| history.origin);
-        // `is_late` is only for a log that had entries before it got its id.
+        // `is_late` is for an id that a raft entry sets, which lagging members lack. Here the only member has it from the start.
         self.record_founding(LogId {
             origin,
             timeline: Timeline::from_random(random.draw()),
@@ -101,10 +101,11 @@ impl Store {
         self.publish_cluster_records()
     }
 
-    /// Records that restored data leave their timeline, the line of entries that they came from, after their last entry. Forgets
-    /// the id of that log and its members' disks. The next timeline is [pending](Timeline::PENDING) until
-    /// [`Store::record_founding`]. Later calls leave the branch where it is.
+    /// Records that restored data leave their old cluster after their last entry, and forgets the ids of its raft log and disks.
+    /// The data's history has a random id (timeline) for each cluster that has had them. The next id is
+    /// [pending](Timeline::PENDING) until [`Store::record_founding`]; further calls before that add no branch.
     pub fn branch_off(&mut self) -> Checked<()> {
+        // Data from etcd or an earlier release have no history to branch from.
         if let Some(history) = self.members().history()
             && history.timeline != Timeline::PENDING
         {

@@ -137,10 +137,10 @@ impl HashScan {
         Ok(Self::up_to(view, revision, compacted))
     }
 
-    /// Begins a HashKV up to the last compacted revision, over the data as they were before that compaction. `None` if superseded
-    /// changes may have been removed since, or if nothing was compacted since the member started.
+    /// Begins a HashKV up to the last compacted revision, as if only the compaction before it (`previous_compacted`) had
+    /// happened. `None` if the last compaction has begun to remove versions, or if there was none since the member started.
     pub fn before_compaction(view: View) -> Option<Self> {
-        let previous_compacted = view.compacted_before()?;
+        let previous_compacted = view.previous_compacted()?;
         // Superseded changes are removed some time after their compaction. `started_compaction` is the revision up to which that
         // has begun. Without any compaction it may be 0, while the compacted revision is -1.
         if view.started_compaction() > previous_compacted.max(Revision(0)) {
@@ -150,21 +150,21 @@ impl HashScan {
         Some(Self::up_to(view, revision, previous_compacted))
     }
 
-    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at `compacted`. It skips the `superseded`
-    /// versions up to `compacted`. Changes after `compacted` may be hashed first, into `newer_changes`; `older_changes` gets the
-    /// rest.
+    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at `compacted`. `step` does the work.
     fn up_to(view: View, revision: Revision, compacted: Revision) -> Self {
         Self {
             view,
             revision,
             compacted,
+            // The versions to skip, which `step` has yet to collect.
             superseded: None,
-            // etcd skips fewer versions if no key exists at `revision`, and the hashes must be equal.
+            // As in etcd, a version counts as superseded as of `revision` if any key exists then, or else as of `compacted`.
             live_key_search: Walk::new(
                 UserKeyBounds::all(),
                 ChangeId::last_of(revision),
                 Direction::Ascending,
             ),
+            // Collecting reads the newer changes, and hashes them on the way. The two CRCs are joined at the end.
             newer_changes: ChangeHasher::default(),
             older_changes: ChangeHasher::default(),
             next_change: ChangeId::first_of(Revision(0)),
@@ -187,7 +187,8 @@ impl HashScan {
         if !self.hash_slice(budget_bytes)? {
             return Ok(None);
         }
-        // The history was hashed in two consecutive parts. Join their CRCs.
+        // Join the CRCs. `newer_changes` has the changes after the compacted revision that were hashed while `superseded` was
+        // collected, to spare a second read. `older_changes` has the rest.
         let hash = self.older_changes.hash_after(crc32c(ETCD_KEY_BUCKET));
         let hash = self.newer_changes.hash_after(hash);
         Ok(Some(HashKv { hash, compact_revision: self.compacted, revision: self.revision }))
@@ -225,9 +226,9 @@ impl HashScan {
         } = self;
         let reader = view.snapshot();
         let superseded = superseded.as_mut().expect("invariant: `step` has set it");
-        // First pass, which may take several calls: find the overwritten or deleted versions that HashKV skips. It begins after
-        // the last completed compaction, and ends at the revision that `superseded` was created with: `revision` or `compacted`.
-        // It hashes the changes that it meets after `compacted`, to spare a second read.
+        // First pass, which may take several calls: find the overwritten or deleted versions that HashKV skips. It may begin
+        // before `compacted`, since versions are removed in the background. It ends at `revision`, or as in etcd at `compacted`
+        // if no key exists at `revision`. It hashes the changes after `compacted` (-1 if there is none), to spare a second read.
         let hash_if_later = |change: &HistoryChange<'_>| {
             let is_later = change.id.revision > (*compacted).max(Revision(0));
             let bytes = if is_later { newer_changes.add(change) } else { change.value.len() };
@@ -272,10 +273,12 @@ pub struct StoreHash {
 }
 
 impl StoreHash {
+    /// Begins a hash of the unversioned tables (leases, users and so on), and then of all changes of keys.
     pub fn new(view: View) -> Self {
         Self {
             view,
             hash: crc32c(&[]),
+            // The empty key sorts first. `None` would mean that the tables are done.
             next_table_key: Some(Vec::new()),
             next_change: Default::default(),
         }

@@ -104,7 +104,8 @@ impl Identify {
             && current_timeline == self.after
         {
             engine.insert(keys::HISTORY_KEY, &next_history.encode())?;
-            // A log that an earlier release or etcd began has no id, and gets it late: from this entry.
+            // Peers compare log ids to notice a member of another cluster. A log that an earlier release or etcd began gets its
+            // id late, from this entry. `origin` is a random id that all copies of the data share.
             if recorded.log.is_none() {
                 let log = LogId {
                     origin: next_history.origin,

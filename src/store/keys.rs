@@ -112,6 +112,7 @@ pub(super) fn parse_member_key(key: &[u8]) -> Option<MemberId> {
     parse_number(MEMBER, key).map(MemberId)
 }
 
+/// The key of the record that marks a member as removed: the table's byte, then the id.
 pub(super) fn removed_member(id: MemberId) -> [u8; 9] {
     numbered(REMOVED, id.0)
 }

@@ -67,11 +67,12 @@ struct MeasuredRead {
 }
 
 impl LargeRead {
-    /// Continues a range request after its response turned out to be large. `encoded_key_values` has the key-values that are
-    /// already encoded. The running `scan` becomes the response's only read, for operation 0.
+    /// Continues a range request whose response turned out to be large. `encoded_key_values` has its first key-values. `scan`
+    /// reads the rest, whose encoded size `measure` will add up. `held_bytes` estimates the unsent response's memory.
     pub fn range(scan: RangeScan, encoded_key_values: Bytes) -> Self {
         let (view, scan) = scan.into_parts();
         let response = Operation::ResponseRange(RangeResponse::default());
+        // A draft is a response without its key-values.
         let read =
             Self::draft(view, ResponseDraft { response, reads: Vec::new(), operation_count: 1 });
         let current_read = Some(CurrentRead {
@@ -82,12 +83,13 @@ impl LargeRead {
         Self { held_bytes: encoded_key_values.len(), encoded_key_values, current_read, ..read }
     }
 
-    /// Prepares to read from `view` the key-values that the response in `draft` lacks. Each read is first measured: its encoded
-    /// size is added up, since gRPC sends a message's length first. `held_bytes` estimates the unsent response's memory.
+    /// Prepares to read from `view` the key-values that the response in `draft` lacks. Later calls of `measure` add up their
+    /// encoded size, since gRPC sends a message's length first. `held_bytes` estimates the unsent response's memory.
     pub fn draft(view: View, draft: ResponseDraft) -> Self {
         Self {
             view,
             response: draft.response,
+            // Only `Self::range` begins with some key-values already encoded.
             encoded_key_values: Bytes::new(),
             unmeasured_reads: draft.reads.into_iter(),
             current_read: None,
@@ -175,23 +177,23 @@ struct MessageBuilder {
 }
 
 impl MessageBuilder {
-    /// Appends an operation's response to the outgoing message. The key-values of a range come before its other fields, those of
-    /// a put or a deletion after them.
+    /// Appends an operation's response to the outgoing message. `response` lacks its key-values: they come from a queue of
+    /// deferred reads, with one for each range and `prev_kv`. Those of a range precede its other fields; the others follow them.
     fn add_response(&mut self, response: Operation) {
         match response {
             Operation::ResponseRange(response) => {
-                let end = self.add_key_values(KVS_TAG);
+                let end = self.add_deferred_read(KVS_TAG);
                 let ScanEnd { more, count } = end.expect("invariant: each range is read");
                 let tail = RangeResponse { more, count, ..response };
                 self.message.push_bytes(tail.encode_to_vec().into());
             }
             Operation::ResponsePut(response) => {
                 self.message.push_bytes(response.encode_to_vec().into());
-                self.add_key_values(PREV_KV_TAG);
+                self.add_deferred_read(PREV_KV_TAG);
             }
             Operation::ResponseDeleteRange(response) => {
                 self.message.push_bytes(response.encode_to_vec().into());
-                self.add_key_values(PREV_KVS_TAG);
+                self.add_deferred_read(PREV_KVS_TAG);
             }
             Operation::ResponseTxn(mut response) => {
                 let operations = std::mem::take(&mut response.responses);
@@ -205,7 +207,7 @@ impl MessageBuilder {
 
     /// Adds the key-values of the response's next range, put or deletion, as a scan that runs while the response is sent. Returns
     /// the scan's `more` and `count`, or `None` if that operation reads no key-values. `tag` is the protobuf tag of their field.
-    fn add_key_values(&mut self, tag: u8) -> Option<ScanEnd> {
+    fn add_deferred_read(&mut self, tag: u8) -> Option<ScanEnd> {
         let operation_index = self.operation_index;
         self.operation_index += 1;
         // `measured_reads` has the scans in the order of their operations, each with the encoded size of its key-values.

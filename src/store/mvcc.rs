@@ -96,7 +96,8 @@ impl<'a> KeyWriter<'a> {
         change
     }
 
-    /// Applies a put that [`check_put`] has accepted. Returns whether the key existed.
+    /// Applies a put that [`check_put`] has accepted, and returns whether the key existed. Takes its cost from the budget `work`,
+    /// in units of about one copied byte.
     pub(super) fn put(&mut self, request: &PutRequest, work: &mut usize) -> Checked<bool> {
         let change_id = self.take_next_change_id();
         let (insertion_point, previous) = self.look_up_key(&request.key)?;
@@ -116,6 +117,7 @@ impl<'a> KeyWriter<'a> {
         spend(work, work::OPERATION_COST + request.key.len() + value.stored_bytes().len());
         let existed = previous.is_some();
         let record = KeyRecord { create_revision, version, lease, value };
+        // This also detaches the key from `lease_before`, if its lease changes.
         self.write_change(insertion_point, lease_before, change_id, &request.key, Some(&record));
         Ok(existed)
     }
@@ -183,7 +185,7 @@ impl<'a> KeyWriter<'a> {
         })
     }
 
-    /// Deletes the keys attached to a lease, in key order. `Pending` if the budget `work` runs out first.
+    /// Deletes a lease's keys in key order. `Pending` if the budget `work`, in units of about one copied byte, runs out first.
     pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<Checked<()>> {
         // Each batch starts at the first attached key again: deleting a key also detaches it.
         self.delete_in_batches(work, |engine, keys_to_delete, work| {

@@ -84,7 +84,8 @@ impl<'a> LoadedKeyValue<'a> {
         if !change.is_live {
             return None;
         }
-        let make_value = |form, _| StoredValue::stored(form, change.value);
+        let make_value =
+            |compression, _encoded_length| StoredValue::stored(compression, change.value);
         let record =
             KeyRecord::read(change.id, change.metadata, make_value).expect(CHECKED_WHEN_STORED);
         Some(Self { key: change.key, id: change.id, record })
@@ -108,10 +109,13 @@ pub(super) fn is_valid_change(change: &HistoryChange<'_>) -> bool {
     if !change.is_live {
         return true;
     }
-    let record = VersionRecord::read(change.id, change.metadata, |form, rest| (form, rest));
-    let Some((form, mut after_metadata)) = record.map(|record| record.value) else { return false };
-    let value = StoredValue::stored(form, change.value);
-    value.is_readable() && decode_varint(&mut after_metadata) == Ok(value.len() as u64)
+    let is_value_valid = |compression, mut encoded_length: &[u8]| {
+        let value = StoredValue::stored(compression, change.value);
+        value.is_readable() && decode_varint(&mut encoded_length) == Ok(value.len() as u64)
+    };
+    // `read` passes the metadata's last field to the closure, and returns the closure's result as `value`.
+    VersionRecord::read(change.id, change.metadata, is_value_valid)
+        .is_some_and(|record| record.value)
 }
 
 impl<V> VersionRecord<V> {
@@ -145,6 +149,7 @@ impl KeyRecord<'_> {
         buffer.clear();
         let has_lease = self.lease != LeaseId(0);
         let lease_flag = if has_lease { HAS_LEASE } else { 0 };
+        // `form` names the value's compression, if any.
         buffer.push(lease_flag | (self.value.form() as u8) << FORM_SHIFT);
         // The create revision is stored as its distance from the change's revision.
         encode_varint((change_id.revision.0 - self.create_revision.0) as u64, buffer);

@@ -152,8 +152,8 @@ impl Scan {
             _ => Direction::Ascending,
         };
         let mut walk = Walk::new(bounds, until, direction);
-        // This only tells the walk whether to prefetch values. A sort reads the values for the response later.
-        walk.reads_values =
+        // A sort reads the values for the response later.
+        walk.prefetches_values =
             if needs_sort { target == SortTarget::Value } else { !request.keys_only };
         Ok(Self {
             walk,
@@ -171,6 +171,7 @@ impl Scan {
                 false => Order::ByKey,
             },
             limit,
+            // `limit` cuts the response after any sort; this bounds the keys that are collected at all. Neither stops `counter`.
             matches_max: match limit {
                 _ if request.count_only => Some(0),
                 Some(limit) if cuts_before_sort => Some(limit.saturating_add(1)),
@@ -243,7 +244,7 @@ impl Scan {
         if matches!(self.order, Order::ByKey) {
             // Run a copy of this scan to its end, into a sink that only adds up lengths.
             let scan_ahead = measure.scan_ahead.get_or_insert_with(|| Box::new(self.clone()));
-            scan_ahead.walk.reads_values = false;
+            scan_ahead.walk.prefetches_values = false;
             let Some(end) = scan_ahead.step(reader, budget, &mut measure.encoded)? else {
                 return Ok(None);
             };
@@ -261,9 +262,10 @@ impl Scan {
         Ok(Some(end))
     }
 
-    /// Visits the range's next keys until `budget` is spent. Those that pass the filters (`matches`) go to `sink`, or into the
-    /// sort. `limit` bounds the response: in key order, one further match sets `more`. `matches_max` bounds the matches that are
-    /// considered at all. After either bound, the walk goes on only if it has to count the remaining keys.
+    /// Visits the range's next keys until `budget` is spent. Those that pass the filters (`matches`) go to `sink` or into the
+    /// sort, with the fields that `shape` selects. `limit` bounds the response: in key order, one further match sets `more`.
+    /// `matches_max` is 0 for `count_only`, and `limit + 1` where etcd sorts only that many keys. After either bound, the walk
+    /// goes on only if it has to count the remaining keys.
     fn walk_slice(
         &mut self,
         reader: &EngineReader,

@@ -87,7 +87,7 @@ impl Store {
         }
         let state = StoreState::open(&engine, meta)?;
         // Assume that all compacted changes may be gone: the data may come from a member or an etcd that has removed them.
-        let compactions = Compactions { removal_started: meta.compacted, last: None };
+        let compactions = Compactions { removal_started: meta.compacted, previous_compacted: None };
         let mut store =
             Self { engine, state, compactions, stored_meta, stored_v2, ..Self::default() };
         store.publish_engine();

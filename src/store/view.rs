@@ -106,8 +106,8 @@ impl View {
     }
 
     /// The compacted revision as it was before the last compaction. `None` without a compaction since the store was opened.
-    pub(crate) fn compacted_before(&self) -> Option<Revision> {
-        self.0.compactions.last.filter(|last| last.to == self.compacted()).map(|last| last.from)
+    pub(crate) fn previous_compacted(&self) -> Option<Revision> {
+        self.0.compactions.previous_compacted
     }
 
     /// Superseded changes up to this revision have been removed. A *physical* compaction waits for this.

@@ -64,17 +64,18 @@ pub(super) struct Walk {
     /// The part of the range that the walk has yet to visit.
     unvisited: UserKeyBounds,
     /// Whether the walk's callback reads the keys' values. This flag only affects prefetching.
-    pub(super) reads_values: bool,
+    pub(super) prefetches_values: bool,
 }
 
 impl Walk {
     /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
     pub(super) fn new(bounds: UserKeyBounds, until: ChangeId, direction: Direction) -> Self {
-        Self { until, direction, unvisited: bounds, reads_values: false }
+        Self { until, direction, unvisited: bounds, prefetches_values: false }
     }
 
-    /// Visits keys until none is left, `visit` breaks, or `budget` is spent. Each key costs the byte count that `visit` returns,
-    /// plus a fixed amount. Reads at least one key, if there is one. Do not call it again after `Done`.
+    /// Visits keys until none is left, `visit` breaks, or `budget` is spent. Each key costs the byte count that `visit` returns.
+    /// A range adds a fixed cost per key; for a single key, the caller's cost per operation covers that. Reads at least one key,
+    /// if there is one. Do not call it again after `Done`.
     pub(super) fn run(
         &mut self,
         reader: &EngineReader,
@@ -120,7 +121,7 @@ impl Walk {
                 return Ok(WalkProgress::Done);
             }
             batch_len = BATCH_KEYS_MAX.min(2 * batch_len);
-            if self.reads_values {
+            if self.prefetches_values {
                 let live =
                     batch.iter().filter_map(|(_, entry)| entry.filter(|entry| entry.is_live));
                 reader.prefetch_changes(live.map(|entry| entry.id))?;

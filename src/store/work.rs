@@ -15,6 +15,7 @@ pub(super) const COMPARED_KEY_COST: usize = 64;
 /// Cost of deleting a key or a v2 node, without the bytes of its name, in units of about one copied byte.
 pub(super) const DELETED_KEY_COST: usize = 2048;
 
+/// Subtracts `units` from `work`, the budget left before the caller must pause. A unit is about the time to copy one byte.
 pub(super) fn spend(work: &mut usize, units: usize) {
     *work = work.saturating_sub(units);
 }

@@ -220,8 +220,10 @@ impl<'a> Access<'a> {
         key: &[u8],
         range_end: &[u8],
     ) -> Result<(), Rejected> {
-        let is_covered =
-            self.permitted_ranges(access).is_none_or(|ranges| ranges.contains(key, range_end));
+        let is_covered = match self {
+            Self::Root => true,
+            Self::Granted(grants) => grants.permitted_ranges(access).contains(key, range_end),
+        };
         if is_covered { Ok(()) } else { Err(Rejected::PermissionDenied) }
     }
 }
@@ -287,6 +289,7 @@ impl Auth {
             self.role_sets[index].user_count += 1;
             return index;
         }
+        // `grants` caches the permitted key ranges. The first permission check fills it.
         let new_set = RoleSet { roles: Arc::clone(roles), user_count: 1, grants: Arc::default() };
         if let Some(unused_index) = self.role_sets.iter().position(|it| it.user_count == 0) {
             self.role_sets[unused_index] = new_set;

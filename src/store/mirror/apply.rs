@@ -145,9 +145,9 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Ends the migration, by a finish or a failover. The same step adds a new timeline id to the cluster history (the data's
-    /// lineage): from here on, this cluster's changes are not the source's. No id is added if neither cluster has a history yet.
-    /// `mirror` is the migration's progress record.
+    /// Ends the migration whose progress is `mirror`: with a complete copy (finish), or because the source is lost (failover).
+    /// From here on, this cluster's changes are not the source's. So it adds a new id (timeline) to the history, the list of
+    /// clusters that have had the data, unless neither cluster has such a list.
     fn take_over(&mut self, mirror: &mut Mirror, request: TakeOver) -> Result<(), RequestFailure> {
         let timeline = Timeline::unless_zero(request.timeline).ok_or(Rejected::MirrorMismatch)?;
         let next_history = self.branched_history(timeline, Revision(mirror.revision))?;
@@ -278,17 +278,16 @@ impl Migrator<'_> {
         if !is_copying || !is_valid || !mirror.can_continue_from(request) {
             return Err(Rejected::MirrorMismatch);
         }
-        // `mirror.revision` is the last revision copied so far, or 0. A resumed copy may be ahead of this snapshot, and must not
-        // go back when copying ends at `snapshot_revision`.
+        // `mirror.revision` is the last revision copied so far, or 0. Copying ends at `snapshot_revision`, which must not go back
+        // if a resumed copy gets an older snapshot, as from a lagging member of the source.
         mirror.snapshot_revision = revision.max(mirror.revision);
         mirror.snapshot_compacted = compacted;
         // The newest revision that the source is known to have.
         mirror.source_revision = mirror.source_revision.max(revision);
         // An empty store has revision 1.
         if self.state.meta.revision > Revision(mirror.revision.max(1)) {
-            // Clearing the copy to start over resets `mirror.revision`, but not the store's revision, so that has happened.
-            // Advance to the revision and the compacted revision of the source's snapshot, so that watchers that missed changes
-            // get a compaction error.
+            // The store is ahead only if copied keys were deleted to start over, which resets just `mirror.revision`. Advance to
+            // the snapshot's revisions, so that watchers that missed changes get a compaction error.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
             self.compact_and_cut_off_watchers(Revision(compacted))?;
         }
@@ -339,7 +338,7 @@ impl Migrator<'_> {
 
     /// Moves the migration from copying the source's snapshot to following its changes.
     fn end_copying(&mut self, mirror: &mut Mirror) -> Result<(), Rejected> {
-        // `mirror.revision` is the last copied revision. It is negative while the copy is being cleared.
+        // `mirror.revision` is the last copied revision. It is negative while the copied data are being deleted to start over.
         let is_copying = mirror.phase() == Phase::Copying && mirror.revision >= 0;
         if !is_copying || mirror.revision > mirror.snapshot_revision {
             return Err(Rejected::MirrorMismatch);

@@ -34,8 +34,9 @@ pub struct Release {
 }
 
 impl Hold {
-    /// Whether a lease that was granted at raft index `granted` must not expire yet, because etcd may still renew it. That holds
-    /// for grants up to `self.index`, the entry that ended the migration. Releasing a lease gives it a later `granted`.
+    /// Whether a lease granted at raft index `granted` must not expire yet, because its client may still renew it at the old
+    /// etcd. That holds for grants up to `self.index`, the entry that ended the migration. Once the lease has expired at etcd,
+    /// the leader moves its `granted` past that index.
     pub fn covers(self, granted: Index) -> bool {
         granted.0 <= self.index
     }

@@ -24,9 +24,9 @@ impl Source {
         Self { history: history.encode(), index: index.0 }
     }
 
-    /// Reads what is stored about the cluster that a migration copies: the lineage of its data, and a copied raft index. `None`
-    /// if that cluster is etcd, or has reported no lineage yet. An invalid record counts as none: it is validated before it is
-    /// written, and the store's consistency check reports it.
+    /// Reads the record about a migration's source: the ids of the clusters that have had its data, and the index up to which its
+    /// raft log is copied. `None` if the source is etcd, or has not reported them yet. An invalid record counts as none: it is
+    /// validated before it is written, and the store's consistency check reports it.
     pub fn read(reader: &EngineReader) -> Checked<Option<Self>> {
         Ok(reader.get(SOURCE_KEY)?.and_then(|record| Self::decode(record).ok()))
     }

@@ -51,6 +51,7 @@ pub(super) fn accept_changes(
         mirror.revision = last.revision;
         meta.revision = meta.revision.max(Revision(last.revision));
     }
+    // The source's newest known revision. The last copied one, `mirror.revision`, may lag behind it.
     mirror.source_revision = request.source_revision.max(mirror.revision);
     Ok(changes)
 }

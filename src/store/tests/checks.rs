@@ -51,7 +51,10 @@ impl Bench {
         View::new(ViewParts {
             snapshot: self.engine.publish(),
             state: StoreState { meta: self.meta, ..StoreState::default() },
-            compactions: Compactions { removal_started: self.meta.finished_compaction, last: None },
+            compactions: Compactions {
+                removal_started: self.meta.finished_compaction,
+                previous_compacted: None,
+            },
         })
     }
 

@@ -420,7 +420,8 @@ impl IncomingTree {
     ) -> Result<(), TreeDamage> {
         verify_trailer(page, bytes).map_err(|mismatch| mismatch.at(page))?;
         self.pages += (bytes.len() / PAGE_BYTES) as u64;
-        // Both the received tree and the rebuilt one must leave page ids for the bitmap of free pages.
+        // `self.build` packs the received records into a new tree, whose size may differ. Both trees must leave page ids for the
+        // bitmap of free pages.
         let page_count = self.build.next_page().0.max(FIRST_PAGE.0 + self.pages);
         let pages_max = PAGES_MAX - PAGES_RESERVED;
         ensure!(
@@ -497,7 +498,7 @@ fn check_overflow_len(page: PageId, overflow: OverflowRef) -> Result<(), TreeDam
     ensure!(
         is_bounded,
         page,
-        expected = format!("a run up to {OVERFLOW_BYTES_MAX} bytes"),
+        expected = format!("a key or value of up to {OVERFLOW_BYTES_MAX} bytes"),
         found = overflow.len
     );
     Ok(())

@@ -24,6 +24,7 @@ impl Tree {
 
     /// Reports an invalid record, described by `what`, as damage of the tree's file.
     pub(super) fn invalid(&self, what: String) -> EngineError {
+        // The record's page is not known here, so the error names page 0.
         damage_error(&self.map, 0, what)
     }
 

@@ -262,6 +262,7 @@ impl TreeNode {
         // Record in the header that cells were inserted in ascending order. Earlier releases use this hint to split the page.
         // The hint has the cell's index in 12 bits, and then two bits each for recent insertions in rising and in falling order.
         let rising = index.min(3);
+        // Those releases count an insertion at the hint's previous index as falling, and an empty page's hint has index 0.
         let falling = usize::from(index == 0);
         set_u16_at(&mut self.bytes, SPLIT_HINT_AT, index | rising << 12 | falling << 14);
         &mut self.bytes[offset..offset + len]

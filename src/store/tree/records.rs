@@ -132,9 +132,9 @@ impl TreeConverter {
 
     /// Estimates the peak disk space for converting the B+tree to engine files, including the temporary space for merging them.
     pub(super) fn bytes_needed(&self) -> u64 {
-        // A `REV_TABLE` record has the user key of a change, and a `KV_TABLE` record its value. All others are records of the
-        // tables. The estimate allows three copies of a user key, one of a value and two of any other record, plus fixed
-        // overheads in bytes.
+        // A `REV_TABLE` record has the user key of a change, and a `KV_TABLE` record its value. The others are leases, users and
+        // so on. Allow three copies of a user key, one of a value and two of any other record. 80 and 12 are rough allowances in
+        // bytes for the ids, lengths and offsets that the engine stores with each.
         let sizes = self.tree.records_from(&[]).map(|(key, value)| match key.first() {
             Some(&REV_TABLE) => 3 * value.len() + 80,
             Some(&KV_TABLE) => value.len(),
@@ -249,9 +249,11 @@ pub(super) fn build_tree<E: From<Box<Damage>>>(
     let reader = view.snapshot();
     let mut writer = TreeWriter { build: Build::default(), write };
     writer.add_table_records(reader.cursor_in(&[], vec![REV_TABLE])?)?;
+    // The pass by key reads the index, which may lack the deletions at the compacted revision. So collect them here.
     let tombstones = writer.add_changes_by_revision(view)?;
     writer.add_table_records(reader.cursor_at(&[REV_TABLE])?)?;
     writer.add_versions_by_key(reader, tombstones)?;
+    // The stamp is the index and term of the last applied raft entry.
     writer.build.finish(view.stamp(), TreeFormat::of(view)).into_iter().try_for_each(writer.write)
 }
 

@@ -414,7 +414,7 @@ impl NodeWriter<'_> {
             ..EventNode::default()
         };
         let prev_node = Some(existing.to_node(path.as_str(), self.now));
-        Ok(V2Event { action, node, prev_node, index: self.next_index() })
+        Ok(V2Event { action, index: node.modified_index, node, prev_node })
     }
 
     fn is_empty_directory(&self, path: &V2Path) -> Checked<bool> {

@@ -100,7 +100,7 @@ impl V2Listing {
         self.read_bytes
     }
 
-    /// Estimated memory of the nodes read so far, including their JSON.
+    /// Estimated memory of the nodes read so far. Keys and values count twice: in the nodes, and in their JSON.
     pub fn held_bytes(&self) -> usize {
         2 * self.read_bytes + NODE_BYTES * self.read_nodes
     }

@@ -112,6 +112,7 @@ pub(super) fn parse_expiring_key(key: &[u8]) -> Option<ExpiringNode> {
 /// The common prefix of all `expiring` keys.
 pub(super) const EXPIRING_PREFIX: &[u8] = &[V2_EXPIRING];
 
+/// The key under which the event with the v2 index `index` is stored: the table's byte, then the index.
 pub(super) fn history(index: u64) -> [u8; 9] {
     numbered(V2_HISTORY, index)
 }

@@ -37,10 +37,11 @@ pub(crate) struct V2Meta {
 
 impl Default for V2Meta {
     /// v2's index and counters in a new single-member cluster. The index is above 0, because etcd writes each member and the
-    /// cluster version to its v2 store. No event is stored or evicted yet.
+    /// cluster version to its v2 store.
     fn default() -> Self {
         Self {
             index: FIRST_INDEX,
+            // A watch from below this index fails as outdated. No event is evicted yet, so none may fail.
             first_event_index: 1,
             event_bytes: 0,
             counts: Counts::default(),

@@ -77,7 +77,7 @@ impl Bench {
             },
             compactions: Compactions {
                 removal_started: self.view.started_compaction(),
-                last: None,
+                previous_compacted: None,
             },
         }))
         .len()
