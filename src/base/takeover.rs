@@ -94,7 +94,8 @@ impl TakeoverCheck {
 pub struct TakeoverKeys(pub ClusterId);
 
 impl TakeoverKeys {
-    /// The first key of the range that has all keys, and its exclusive end: `0` is the character after `/`.
+    /// The start and exclusive end of the keys by which `urdctl takeover` coordinates the cluster with the id `self.0`. `0` is
+    /// the character after `/`.
     pub fn range(self) -> [String; 2] {
         ['/', '0'].map(|last| format!("urd-takeover/{}{last}", self.0))
     }

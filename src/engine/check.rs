@@ -144,8 +144,8 @@ fn check_key_chains<'a>(
     Ok(())
 }
 
-/// Checks a history segment. For each change that is not compacted, adds its size to `kept_bytes` and subtracts its hash from
-/// `hash_sum`, the total of the index entries' hashes.
+/// Checks a history segment. For each record that no compaction has removed (made dead), adds its size to `kept_bytes` and
+/// subtracts its hash from `hash_sum`, the index entries' total. `compacted_before` is the compacted revision plus 1.
 fn check_segment(
     part: &HistoryPart,
     compacted_before: Revision,
@@ -173,7 +173,7 @@ fn check_segment(
         let HistoryChange { key, id, is_live, .. } = change;
         // Do not compare a deletion at the compacted revision with the index: only the history is certain to keep it.
         if is_live || id.revision.0 != compacted_before.0 - 1 {
-            // Build the change's index entry. The hash ignores `was_live`, and the previous version of a compacted change.
+            // Build the change's index entry. The hash ignores `was_live`, and up to the compacted revision also `previous`.
             let entry = IndexEntry { key, id, is_live, was_live: false, payload: change.metadata };
             let previous = if id.revision >= compacted_before { change.previous } else { None };
             *hash_sum = hash_sum.wrapping_sub(hash_change(&entry, previous));

@@ -75,8 +75,8 @@ pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) 
     if let Some(segments) = segments_to_rewrite(plan, data) {
         return NextJob::Rewrite { segments };
     }
-    // No merge or rewrite can begin. If no job runs either, a defragmentation has copied all old files, and can delete them.
     match plan.defragmentation {
+        // A defragmentation copies the old files by merges and rewrites. None is left, so a checkpoint can delete those files.
         Some(Defragmentation::Copy { .. }) if plan.running.is_empty() => {
             NextJob::CommitDefragmentation
         }
@@ -111,8 +111,8 @@ fn checkpoint_or_compaction(
     None
 }
 
-/// The positions of the run files to merge in the index of `role`. Prefers a defragmentation, then a merge that drops many
-/// compacted entries, then one of the newest runs of a similar size.
+/// The positions of the sorted files (runs) to merge in the index of the clients' keys or of the unversioned tables (`role`).
+/// Prefers a defragmentation, then a merge that drops many compacted entries, then one of the newest runs of a similar size.
 fn runs_to_merge(
     plan: &JobPlan,
     data: &EngineReader,
@@ -129,6 +129,7 @@ fn runs_to_merge(
         if let Some(runs) = runs_to_defragment(plan, file_runs, compacted_before) {
             return Some(runs);
         }
+        // While an MVCC compaction is due or running, wait: afterwards the same merge drops more.
         if is_compaction_complete && let Some(runs) = runs_with_garbage(data, role, file_runs) {
             return Some(runs);
         }

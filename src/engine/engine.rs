@@ -202,6 +202,7 @@ impl Engine {
             "invariant: the caller knows the record"
         );
         if before != value {
+            // The write buffer sorts a key's entries newest first, so the highest id gives the position for a new one.
             let position = self.data.tables.buffer_position_of(key, ChangeId::MAX);
             self.write_table_record(position, key, before.map(<[u8]>::len), value);
         }

@@ -102,8 +102,8 @@ impl OutputFile {
         if self.is_complete {
             return Ok(None);
         }
-        // Fill the buffer only a sixteenth of a step beyond `unit_bytes`: whole units are returned, and the excess must be
-        // copied.
+        // Aim beyond `unit_bytes`: a merge may write less than it reads, and would approach the end in ever smaller steps. Keep
+        // the excess small, since it is copied to the next buffer.
         let missing_bytes = unit_bytes - self.body.len() + unit_bytes.min(STEP_BYTES) / 16;
         // A step ends with a whole record, so it may exceed `missing_bytes`. The margin is a guess that fits most records: a
         // longer one only reallocates the buffer.

@@ -112,8 +112,9 @@ impl EngineReader {
     /// The newest change of `key` up to `until`. `None` if there is none, or if it was a deletion that has been compacted away.
     #[inline]
     pub fn find(&self, key: &[u8], until: ChangeId) -> Checked<Option<IndexEntry<'_>>> {
+        // Request the Bloom filters of all runs at once, so that the search's CPU cache misses overlap.
         self.keys.prefetch_filter_blocks(key);
-        Ok(self.keys.find(key, until)?.0)
+        self.keys.find(key, until).map(|(entry, _buffer_position)| entry)
     }
 
     /// Iterates in ascending order over the keys from `from` on, each with its newest index entry up to the change `until`.
@@ -126,10 +127,12 @@ impl EngineReader {
         KeyCursor::descending_before(&self.keys, end, until)
     }
 
-    /// All uncompacted versions of the keys from `from` on, sorted by key, each key's newest first. May miss unpublished ones.
+    /// All versions that compactions have kept of the keys from `from` on, sorted by key, each key's newest first. Skips the
+    /// write buffer, so it may miss changes since the last `Engine::publish`.
     pub fn versions(&self, from: &[u8]) -> Checked<VersionCursor<'_>> {
         let entries = self.keys.entries(from)?;
         let compacted_before = self.history.compacted_before;
+        // `compacted_key` will be the last key seen below `compacted_before`, so that its older versions are skipped.
         Ok(VersionCursor { entries, compacted_before, compacted_key: None })
     }
 
@@ -239,6 +242,7 @@ impl EngineReader {
         keys: impl Iterator<Item = &'a [u8]>,
         residence: Residence,
     ) -> Checked<CachedLookUps> {
+        // An index shares `identity` with its snapshots. By it, the engine ignores look-ups that were made in another index.
         CachedLookUps::new(&self.keys.runs, &self.keys.identity, keys, residence)
     }
 

@@ -44,7 +44,7 @@ impl EngineReader {
             rest = later;
         }
         for role in [FileRole::Keys, FileRole::Tables] {
-            let (index, _) = self.index(role);
+            let (index, _compacted_before) = self.index(role);
             if index.runs_in_files() < index.runs.len() {
                 outputs.push(self.plan_merge(
                     role,
@@ -191,7 +191,8 @@ impl Engine {
         // The job's result may make another merge or rewrite worthwhile.
         self.plan.found_no_merge_or_rewrite = false;
         for (output, blob) in files {
-            // Schedule the file for deletion if its job has failed, or if `clear_keys` has dropped its data meanwhile.
+            // Discard the file if its job has failed, or if `clear_keys` has dropped the clients' keys meanwhile. That leaves the
+            // unversioned tables (leases, users and so on) alone.
             if result.is_err() || job.were_keys_cleared && output.role != FileRole::Tables {
                 self.plan.schedule_deletion(output.role, &blob);
             } else {
@@ -295,8 +296,10 @@ impl Engine {
         };
     }
 
-    /// Lets the next jobs free all space that dead changes and removed records take. `false` cancels the defragmentation.
+    /// Lets the next jobs free all space that compacted changes and removed records take. `false` cancels that.
     pub fn set_defragmenting(&mut self, enabled: bool) {
+        // First, a checkpoint must write the data in memory to files. One that has begun already may lack some, and does not
+        // count.
         let first_step = Defragmentation::Flush { last_earlier_job: self.plan.last_job_number };
         self.plan.defragmentation = if enabled { Some(first_step) } else { None };
     }

@@ -210,9 +210,11 @@ impl<D: Disk> EngineImport<D> {
         let format = input.u32().ok_or(NO_HEADER)?;
         let position = ChunkPosition::decode(&mut input).ok_or(NO_HEADER)?;
         if format > FORMAT {
+            // The message continues a sentence about the received data.
             return Err(format!("their format is {format}, {NEWER}"));
         }
         let data = input.unread;
+        // `role` numbers the kinds of files: history, key index, table index, and last the manifest.
         let is_known_kind = format == FORMAT && position.role <= MANIFEST_ROLE;
         let has_whole_pages = !data.is_empty() && data.len().is_multiple_of(PAGE_BYTES);
         if !is_known_kind || !has_whole_pages || !position.follows(self.received_end) {

@@ -115,7 +115,7 @@ struct Files<F> {
     to_close: Vec<Rc<F>>,
     is_preparing: bool,
     /// Whether the last [`PrepareSegment`], which creates and recycles segments, has failed. Any error counts as a full disk.
-    last_job_failed: bool,
+    has_preparation_failed: bool,
 }
 
 impl<F> Default for Files<F> {
@@ -128,7 +128,7 @@ impl<F> Default for Files<F> {
             to_recycle: Vec::new(),
             to_close: Vec::new(),
             is_preparing: false,
-            last_job_failed: false,
+            has_preparation_failed: false,
         }
     }
 }
@@ -173,6 +173,7 @@ impl<D: Disk> Log<D> {
     /// Opens the log in the disk's directory, or begins one there. On return everything in [`Recovered`] is durable, and so is a
     /// sync marker for it. No other process may use the directory.
     pub async fn open(disk: D, options: LogOptions) -> Result<(Log<D>, Recovered), OpenError> {
+        // Require no minimum length: every log reaches the default position, 0.
         Log::open_reaching(disk, options, LogPosition::default()).await
     }
 
@@ -213,7 +214,7 @@ impl<D: Disk> Log<D> {
             options,
             segments: scan.log_segments.iter().map(Segment::from_scan).collect(),
             last_frame_crc: tail.map_or(0, SegmentScan::last_crc),
-            // A placeholder: the opening write follows, and sets it.
+            // Whether the last write only records how far the log is durable. `open` writes next, which sets the real value.
             ends_with_marker: true,
             last_written_index: tail.map_or(0, SegmentScan::last_index),
             // No `Log::restart`, which drops all entries after a snapshot, is waiting to become durable.
@@ -326,6 +327,7 @@ impl<D: Disk> Log<D> {
     /// without the reserve that lets a member vote on a full disk. False while earlier writes wait because the disk is full. Call
     /// it before raft gets the entries: their append cannot be refused afterwards.
     pub fn has_space(&self, bytes: usize) -> bool {
+        // Allow for a hard state in the same write. This also keeps accepted entries that far below the limit of `append`.
         let bytes = bytes + OVERHEAD_BYTES_MAX;
         !self.has_failed.get()
             && !self.waiters.has_waiting_writes()
@@ -502,7 +504,7 @@ impl<D: Disk> Log<D> {
         self.files.spares.extend(spares);
         // Requeue the segments that could not be recycled at the front, since the oldest segment must be recycled first.
         self.files.to_recycle.splice(0..0, to_recycle);
-        self.files.last_job_failed = error.is_some();
+        self.files.has_preparation_failed = error.is_some();
         self.check_invariants();
         error.map_or(Ok(()), Err)
     }
@@ -620,7 +622,8 @@ impl<D: Disk> Log<D> {
             return Ok(Target::Tail);
         }
         self.files.is_next_awaited.set(true);
-        if self.files.last_job_failed {
+        if self.files.has_preparation_failed {
+            // Any failure to prepare a segment leaves the log without space, whatever its cause.
             RarePath::LogFull.mark();
             return Err(AppendError::Full);
         }

@@ -59,11 +59,12 @@ impl DirectoryScan {
         self.log_segments.last().map_or(TrailingBytes::Blank, |tail| tail.trailing.kind)
     }
 
-    /// Whether the log's last segment ends with a whole write, and a later segment continues from a later place in it. A copy has
-    /// that form if it read the first of the two before the writer had filled it.
+    /// Whether the unbroken part of the log ends with a whole write, and the next file continues from a later place in the same
+    /// segment. A copy has such a gap if it read that segment before the writer had filled it.
     fn was_copied_before_segment_switch(&self) -> bool {
         let link = self.segments_after_gap.first().and_then(|next| next.link);
         let Some((tail, link)) = self.log_segments.last().zip(link) else { return false };
+        // Only zeros or a recycled file's old contents may follow the last write.
         matches!(tail.trailing.kind, TrailingBytes::Blank | TrailingBytes::Leftover)
             // A sync marker after the valid writes would show a hole in the segment, not just a missing end.
             && tail.marker_after_end.is_none()
@@ -84,7 +85,7 @@ impl DirectoryScan {
             // The kind of bytes after the last valid write so far, such as zeros or a torn write.
             trailing: self.trailing(),
             next_link,
-            // A placeholder: this only tells a torn tail from damage, where the log does not continue.
+            // Any value will do: the verdict `Continue`, the only one tested here, does not depend on this field.
             later_writes: LaterWrites::Nothing,
         };
         if next_link == NextSegmentLink::Absent {
@@ -93,10 +94,12 @@ impl DirectoryScan {
         } else if self.segments_after_gap.is_empty()
             && findings.recovery_rule().verdict == RecoveryVerdict::Continue
         {
+            // Only now is the previous segment's end final.
             self.replay_last_segment();
             self.log_segments.push(segment);
         } else {
             if self.segments_after_gap.is_empty() {
+                // The first link that fails later helps to tell a torn tail from damage.
                 self.next_link = next_link;
             }
             // A segment after a gap is never replayed. Only its link and its sync markers are needed.
@@ -105,12 +108,12 @@ impl DirectoryScan {
         }
     }
 
-    /// Whether `segment` continues the log read so far. The oldest segment is not compared with a predecessor, which was trimmed.
-    /// A segment without any write was never used, and counts as absent. Segment ids need not be consecutive. If `segment` links
-    /// to an earlier write of its predecessor, the predecessor's later writes are dropped from the scan.
+    /// Whether `segment` continues the log read so far. Its link has the end position and checksum of the write that it follows.
+    /// Later writes in the predecessor are dropped from the scan: they are a killed process's, and were never acknowledged. The
+    /// oldest segment's predecessor was trimmed, so any link will do. A segment without any write counts as absent.
     fn link_and_cut_predecessor(&mut self, segment: &SegmentScan) -> NextSegmentLink {
         let Some(link) = segment.link else {
-            // The first write, which has the link, is not valid. The sync marker of any write shows that the segment was used.
+            // The first write, which has the link, is not valid. A later write's sync marker shows that the segment was used.
             return if segment.marker_after_end.is_some() {
                 NextSegmentLink::FirstWriteLost
             } else {
@@ -378,7 +381,8 @@ fn scan_segment<D: ReadDisk>(
     Ok(scan::scan(map.as_ref(), header))
 }
 
-/// Scans the files, and decides whether the log can be opened and reaches `known_end`. Returns the scan, and warnings.
+/// Scans the files, and decides whether the log can be opened and reaches `known_end`, a durable position that the caller has
+/// recorded outside the log. Returns the scan, and warnings.
 pub(crate) async fn examine<D: ReadDisk>(
     disk: &D,
     known_end: KnownEnd,
@@ -388,6 +392,7 @@ pub(crate) async fn examine<D: ReadDisk>(
     let (findings, marker) = findings_at_end(&scan);
     let mut warnings = Vec::new();
     match findings.recovery_rule().verdict {
+        // The last valid write is followed by the next segment, or by nothing.
         RecoveryVerdict::Continue | RecoveryVerdict::End => {}
         RecoveryVerdict::Cut => {
             let LogDamage { file, offset, found, .. } = damage_at_end(disk, &scan, None);

@@ -240,6 +240,7 @@ pub(crate) struct SegmentFlaw {
 }
 
 impl SegmentFlaw {
+    /// Describes why a segment's valid writes end. `kind` says what follows them, such as zeros or a torn write.
     fn new(kind: TrailingBytes, description: impl fmt::Display) -> Self {
         Self { kind, description: description.to_string() }
     }

@@ -130,14 +130,14 @@ fn filling_name(id: SegmentId) -> String {
     format!("{id}{FILL_SUFFIX}")
 }
 
-/// Creates the log segment that `header` describes in a new file.
+/// Creates the log segment that `header` describes, in a new file of `header.bytes` bytes.
 pub(crate) async fn make<D: Disk>(
     disk: &D,
     header: SegmentHeader,
 ) -> FileResult<ReadySegment<D::File>> {
     let steps = async {
         let mut filling = FillingFile::create(disk, header).await?;
-        filling.fill(disk, header.bytes).await?;
+        filling.write_zeros_up_to(disk, header.bytes).await?;
         filling.finish(disk).await
     };
     remove_files_on_error(disk, header.id, &filling_name(header.id), steps).await
@@ -174,7 +174,11 @@ impl<F: File> FillingFile<F> {
     }
 
     /// Writes zeros up to the offset `target_offset` at least, or to the end of the file.
-    async fn fill(&mut self, disk: &impl Disk<File = F>, target_offset: u32) -> FileResult<()> {
+    async fn write_zeros_up_to(
+        &mut self,
+        disk: &impl Disk<File = F>,
+        target_offset: u32,
+    ) -> FileResult<()> {
         let name = filling_name(self.header.id);
         while self.filled_bytes < target_offset.min(self.header.bytes) {
             let bytes = FILL_CHUNK_BYTES.min(self.header.bytes - self.filled_bytes);
@@ -204,7 +208,7 @@ impl<F: File> FillingFile<F> {
         disk: &impl Disk<File = F>,
         target_offset: u32,
     ) -> FileResult<NextSegment<F>> {
-        self.fill(disk, target_offset).await?;
+        self.write_zeros_up_to(disk, target_offset).await?;
         if self.filled_bytes < self.header.bytes {
             return Ok(NextSegment::Filling(self));
         }

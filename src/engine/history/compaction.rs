@@ -186,7 +186,7 @@ impl CompactionResult {
     }
 
     /// Applies the compaction's result to `history`, whose first segments must be those that the job has read. Returns the
-    /// segments that are removed because all their records are dead.
+    /// segments that are dropped because compactions have removed all their records (marked them as dead).
     pub(crate) fn install(self, history: &mut History) -> Vec<HistoryPart> {
         let parts = Arc::make_mut(&mut history.frozen);
         assert!(
@@ -199,6 +199,7 @@ impl CompactionResult {
             }
         }
         history.kept_records -= self.removed_records;
+        // `kept_bytes` includes the records' index entries; `kept_record_bytes` does not.
         history.kept_bytes -= self.removed_bytes;
         history.kept_record_bytes -= self.removed_record_bytes;
         history.compacted_before = self.compacted_before;

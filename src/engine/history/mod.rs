@@ -39,10 +39,12 @@ pub(crate) struct HistoryPart {
 }
 
 impl HistoryPart {
+    /// Wraps a new segment, which has no bitmap of records removed by compactions (`dead`) yet.
     pub(crate) fn new(segment: Segment) -> Self {
         Self { first_id: segment.first_id, segment: Arc::new(segment), dead: None }
     }
 
+    /// A reader of all the segment's records. It includes those that compactions have removed, which the bitmap `dead` marks.
     #[inline]
     pub(crate) fn records(&self) -> Records<'_> {
         self.segment.records(self.dead.as_deref())
@@ -302,7 +304,7 @@ impl History {
         }
     }
 
-    /// The location of the record `id`, even of a dead one. `None` if no segment has it.
+    /// The location of the record `id`, even if a compaction has marked it as removed. `None` if no segment has it.
     #[inline(always)]
     fn location_of(&self, id: ChangeId) -> Checked<Option<RecordLocation<'_>>> {
         let segment_number = self.segment_number_of(id);

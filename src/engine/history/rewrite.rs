@@ -69,9 +69,9 @@ impl Rewrite {
     }
 }
 
-/// Finds the first range of history segments that is worth rewriting as one: segments with many dead records (`is_sparse`) and
-/// their small neighbours, or at least four small ones of a similar size. So each rewrite either frees space or doubles a
-/// segment's size, which bounds write amplification.
+/// Finds the first range of history segments that is worth rewriting as one: segments with many compacted records (`is_sparse`)
+/// and the small ones between them, or at least four small ones of a similar size. So each rewrite either frees space or doubles
+/// a segment's size, which bounds write amplification.
 pub(crate) fn range_worth_rewriting(
     parts: &[HistoryPart],
     sizes: &EngineSizes,
@@ -88,6 +88,7 @@ pub(crate) fn range_worth_rewriting(
         for (count, part) in (1..).zip(candidates) {
             total_bytes += part.bytes_without_dead();
             largest_bytes = largest_bytes.max(part.bytes_without_dead());
+            // A dense segment at either end would be copied for little gain.
             let frees_space = is_sparse(&parts[first]) && is_sparse(part);
             let doubles_size = count >= JOINED_SEGMENTS_MIN && largest_bytes * 2 <= total_bytes;
             if frees_space || doubles_size {

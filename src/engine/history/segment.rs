@@ -143,7 +143,7 @@ impl DeadRecords {
 /// A decoded entry of a segment's table of records.
 struct RecordSlot {
     /// The record's revision minus the segment's first.
-    revision_distance: u32,
+    revisions_after_first: u32,
     sub: u32,
     record_end: u32,
 }
@@ -172,12 +172,14 @@ impl<'a> Records<'a> {
         self.dead.is_some_and(|dead| dead.has(index))
     }
 
+    /// The error for damage at byte `offset` of the segment. Records in memory have no `file`, so an empty blob supplies the
+    /// name.
     #[cold]
     fn damage(&self, offset: usize, what: &str) -> Box<Damage> {
         self.file.unwrap_or(&Blob::in_memory(Vec::new())).damage(offset, what)
     }
 
-    /// Reads entry `index` of the segment's table of records.
+    /// Reads entry `index` of the segment's table of records. `self.file` is `None` for a segment in memory.
     #[inline(always)]
     fn slot(&self, index: usize) -> Checked<RecordSlot> {
         if let Some(file) = self.file {
@@ -187,7 +189,7 @@ impl<'a> Records<'a> {
         }
         let (numbers, _) = self.slots[index].as_chunks();
         Ok(RecordSlot {
-            revision_distance: u32::from_le_bytes(numbers[0]),
+            revisions_after_first: u32::from_le_bytes(numbers[0]),
             sub: u32::from_le_bytes(numbers[1]),
             record_end: u32::from_le_bytes(numbers[2]),
         })
@@ -196,9 +198,9 @@ impl<'a> Records<'a> {
     /// The change id of record `index`. Only a damaged file has a revision that saturates.
     #[inline(always)]
     pub(crate) fn id(&self, index: usize) -> Checked<ChangeId> {
-        let RecordSlot { revision_distance, sub, .. } = self.slot(index)?;
+        let RecordSlot { revisions_after_first, sub, .. } = self.slot(index)?;
         Ok(ChangeId {
-            revision: Revision(self.first_revision.0.saturating_add(revision_distance.into())),
+            revision: Revision(self.first_revision.0.saturating_add(revisions_after_first.into())),
             sub,
         })
     }

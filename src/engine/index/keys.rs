@@ -127,6 +127,7 @@ pub struct TableCursor<'a> {
 }
 
 impl<'a> TableCursor<'a> {
+    /// A cursor over the newest version (`ChangeId::MAX`) of each key in `from..end`. Without `end`, it goes on to the last key.
     pub(crate) fn new(index: &'a Index, from: &[u8], end: Option<Vec<u8>>) -> Checked<Self> {
         Ok(Self { keys: KeyCursor::ascending_from(index, from, ChangeId::MAX)?, end })
     }

@@ -91,7 +91,8 @@ impl RunBuilder {
         footer.entry_count += 1;
         footer.oldest_revision = footer.oldest_revision.min(revision);
         footer.newest_revision = footer.newest_revision.max(revision);
-        // Update the totals by which keys are counted without reading the leaf. Only creations and deletions change them.
+        // `totals` lets a count of keys skip this leaf. It has the leaf's creations minus deletions (`prefix_sum`; `end_node`
+        // adds the earlier siblings), and their span of revisions: only a count as of a revision within it must read the leaf.
         if entry.live_key_delta() != 0 {
             footer.creations_and_deletions += 1;
             footer.live_key_delta += entry.live_key_delta();
@@ -153,6 +154,7 @@ impl RunBuilder {
         );
         let separator =
             IndexEntry { is_live: false, was_live: false, payload: &payload, ..first_entry };
+        // `None`: there is no encoded cell to copy, so `push` encodes the entry.
         parent.node.push(&separator, None);
         self.footer.nodes_end += current.node.bytes() as u64;
         current.node.finish(level > 0, out);
@@ -175,6 +177,7 @@ impl RunBuilder {
                     .u64()
                     .expect("it was encoded here");
                 self.footer.height = level as u64 - 1;
+                // The height has no limit, but the simulator must reach a tree with three levels of branches.
                 RarePath::TallRun.mark_if(self.footer.height >= 3);
                 break;
             }

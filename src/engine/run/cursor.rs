@@ -129,6 +129,7 @@ impl<'a> RunCursor<'a> {
         while self.next_node_offset < run.nodes_end() {
             self.leaf_offset = self.next_node_offset;
             let (node, next_node_offset) = match self.is_full_scan {
+                // Verify even the checksums of pages that were read before: a merge writes new ones, which would hide damage.
                 true => run.read_node_with(self.leaf_offset, Blob::read_reverified)?,
                 false => run.node(self.leaf_offset)?,
             };

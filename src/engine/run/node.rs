@@ -19,7 +19,7 @@ const PREFETCHED_CELL_LINES: usize = 4;
 
 const IS_BRANCH: u8 = 1;
 /// Node flag: each slot is a 32-bit offset, instead of a 16-bit offset and two bytes of the key.
-const IS_WIDE: u8 = 2;
+const HAS_32_BIT_OFFSETS: u8 = 2;
 
 const IS_LIVE: u64 = 1;
 const WAS_LIVE: u64 = 2;
@@ -62,7 +62,7 @@ impl<'a> IndexEntry<'a> {
     }
 
     /// Parses one cell (an encoded entry) of a B-tree node. `None` if it is malformed. The first varint has the payload's length
-    /// above two bits of flags.
+    /// above two flags: whether the key exists just after this change (`is_live`), and just before it (`was_live`).
     #[inline(always)]
     fn decode(input: &mut ByteReader<'a>) -> Option<Self> {
         let payload_bytes_and_flags = input.varint()?;
@@ -118,9 +118,10 @@ impl<'a> RunNode<'a> {
         Some(Self { slots: slots.as_chunks().0, cells, flags, prefix_bytes, blob })
     }
 
-    /// A leaf over the encoded entries in `cells`. `slots` has their 32-bit offsets in sorted order.
+    /// A leaf over the encoded entries in `cells`. `slots` has their offsets in sorted order. It has no file (`blob`) to name in
+    /// a report of damage.
     pub(crate) fn leaf_over(slots: &'a [[u8; SLOT_BYTES]], cells: &'a [u8]) -> Self {
-        Self { slots, cells, flags: IS_WIDE, prefix_bytes: 0, blob: None }
+        Self { slots, cells, flags: HAS_32_BIT_OFFSETS, prefix_bytes: 0, blob: None }
     }
 
     pub(super) fn is_branch(&self) -> bool {
@@ -137,7 +138,7 @@ impl<'a> RunNode<'a> {
     #[inline(always)]
     fn cell_offset(&self, index: usize) -> usize {
         let slot = u32::from_le_bytes(self.slots[index]);
-        (if self.flags & IS_WIDE == 0 { slot & 0xffff } else { slot }) as usize
+        (if self.flags & HAS_32_BIT_OFFSETS == 0 { slot & 0xffff } else { slot }) as usize
     }
 
     /// Decodes the node's entry `index`, and returns it with its encoded bytes.
@@ -207,7 +208,7 @@ impl<'a> RunNode<'a> {
     /// positions if the slots are wide, and so have no hints.
     #[inline(always)]
     fn positions_with_hint_of(&self, key: &[u8]) -> Range<usize> {
-        if self.flags & IS_WIDE != 0 {
+        if self.flags & HAS_32_BIT_OFFSETS != 0 {
             return 0..self.len();
         }
         let wanted = key_hint(key, self.prefix_bytes.into());
@@ -340,7 +341,7 @@ impl NodeBuilder {
         out.extend_from_slice(&bytes.to_le_bytes());
         out.extend_from_slice(&count.to_le_bytes());
         out.extend([
-            u8::from(is_branch) * IS_BRANCH + u8::from(is_wide) * IS_WIDE,
+            u8::from(is_branch) * IS_BRANCH + u8::from(is_wide) * HAS_32_BIT_OFFSETS,
             prefix_bytes as u8,
         ]);
         for &offset in &self.offsets {

@@ -29,7 +29,7 @@ impl LiveKeyCounter<'_> {
     /// False if `budget_entries` ran out first.
     pub(crate) fn add_run(&mut self, run: &Run, bounds: KeyBounds<'_>) -> Checked<bool> {
         let footer = &run.footer;
-        // The root is the last node of a run, so an earlier call that has passed it has counted the whole run.
+        // `resume_offset` is how far earlier calls got in this run; the caller resets it for each run. The root is stored last.
         let is_counted = self.resume_offset > footer.root_offset;
         if is_counted
             || footer.creations_and_deletions == 0

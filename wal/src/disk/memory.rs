@@ -402,6 +402,7 @@ impl State {
         Inode(self.next_inode - 1)
     }
 
+    /// Whether the power is cut: the write, sync or directory change number `crash_at` (from 0) has begun. It never completes.
     fn crashed(&self) -> bool {
         self.crash_at.is_some_and(|number| self.operations > number)
     }

@@ -181,8 +181,8 @@ impl Piece {
         self.write_result.is_some() && (!self.flushes || self.flush_result.is_some())
     }
 
-    /// The result of a complete piece. System calls do what the ring has left undone: the rest of a short write, so that its
-    /// cause is reported, and requests for which the kernel could not start a worker.
+    /// Finishes a write whose results io_uring has reported. System calls do what it has left undone: the rest of a short write,
+    /// so that its cause is reported, and requests that the kernel has cancelled, as when it could not start a worker.
     fn finish_by_system_calls(self, file: &File) -> io::Result<()> {
         let written = unless_cancelled(self.write_result)?.unwrap_or(0);
         let is_flushed =

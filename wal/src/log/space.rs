@@ -51,6 +51,8 @@ impl SpaceWaiters {
         error: WriteError,
         write: impl AsyncFn() -> Result<(), WriteError>,
     ) -> Result<(), WriteError> {
+        // If this future is dropped, the count stays raised. That is harmless: the caller's `FailGuard` then stops the log for
+        // good.
         self.waiting_writes.set(self.waiting_writes.get() + 1);
         let mut result = Err(error);
         while let Err(error) = &result
