@@ -108,6 +108,15 @@ fn a_written_store_is_read_back() {
 }
 
 #[test]
+fn a_store_without_keys_has_none_in_its_events() {
+    let (store, _) = load(STORE.as_bytes());
+    let json = write::store(&store.view(), &[], false).unwrap();
+    assert!(!str::from_utf8(&json).unwrap().contains("/2/enabled"));
+    let contents = V2Contents::read(&json).unwrap();
+    assert_eq!((contents.index, contents.events.len()), (9, 0));
+}
+
+#[test]
 fn events_without_an_order_are_omitted() {
     let other = STORE.replace(r#""modifiedIndex":9"#, r#""modifiedIndex":10"#);
     let contents = V2Contents::read(other.as_bytes()).unwrap();

@@ -11,8 +11,8 @@ use super::fields::{CLIENTS, CLUSTER, etcd_path};
 use super::{Parts, nodes};
 
 /// Encodes `view` as the JSON of etcd's v2 store. `cluster` has the v2 nodes for members and cluster version, with full paths
-/// below [`CLUSTER`], parents first. Clients' keys, users and roles are included only if `has_keys`. Invalid UTF-8 in values is
-/// replaced, as in etcd's own files. All nodes are in memory meanwhile, as they will be in etcd.
+/// below [`CLUSTER`], parents first. Clients' keys, users and roles, and their events, are included only if `has_keys`. Invalid
+/// UTF-8 in values is replaced, as in etcd's own files. All nodes are in memory meanwhile, as they will be in etcd.
 pub fn store(view: &View, cluster: &[EventNode], has_keys: bool) -> Checked<Vec<u8>> {
     let mut root = nodes::StoredNode::directory("/");
     for key in [CLUSTER, CLIENTS] {
@@ -26,13 +26,18 @@ pub fn store(view: &View, cluster: &[EventNode], has_keys: bool) -> Checked<Vec<
             root.insert(&EventNode { key: etcd_path(&node.key), ..node })
         })?;
     }
+    let history = if has_keys {
+        event_history(view)?
+    } else {
+        Hub::new(Vec::new(), view.v2_index(), CAPACITY as usize)
+    };
     let mut stats = BTreeMap::new();
     for (name, count) in view.v2_statistics().by_name() {
         stats.insert(name.to_owned(), *count);
     }
     let parts = Parts {
         root,
-        watcher_hub: Some(event_history(view)?),
+        watcher_hub: Some(history),
         current_index: view.v2_index(),
         stats,
         current_version: 2,
