@@ -251,7 +251,7 @@ fn compress(path: &Path) -> io::Result<()> {
         output.set_permissions(original.metadata()?.permissions())?;
         let mut encoder = GzEncoder::new(output, Compression::default());
         io::copy(&mut original, &mut encoder)?;
-        encoder.finish()
+        encoder.finish()?.sync_all()
     };
     if let Err(error) = write_compressed() {
         fs::remove_file(&compressed_path).ok();
