@@ -75,6 +75,7 @@ const READS: &[&str] = &[
     "/etcdserverpb.Auth/RoleList",
 ];
 
+/// Whether the gRPC method with this `path` changes nothing, so that its request may be sent again.
 pub(super) fn is_read(path: &str) -> bool {
     READS.contains(&path)
 }
@@ -300,6 +301,7 @@ impl Policy for ServerPolicy {
             .await
     }
 
+    /// Why a call has failed with `status`, as text for logs and errors.
     fn reason(&self, _: &TargetLink, status: &Status) -> String {
         failure_text(status)
     }
@@ -314,7 +316,8 @@ impl Policy for ServerPolicy {
 }
 
 impl Endpoints {
-    /// Makes a call with one request and one response, and fails over to other endpoints until the timeout.
+    /// Makes a call with one request and one response, and fails over to other endpoints until the timeout. After a broken
+    /// connection only a read is sent again.
     pub(super) async fn unary<Q: Message + Clone + 'static, A: Message + Default + 'static>(
         &self,
         timeout: Duration,
@@ -327,6 +330,7 @@ impl Endpoints {
             CallFailure::Ended(status) | CallFailure::Refused(status) => status,
             CallFailure::Broken(target, reason) => target.unanswered_status(path, &reason),
             CallFailure::TimedOut(link) => {
+                // Give up the connection, so that the next call tries the next endpoint.
                 self.leave(&link, NO_RESPONSE);
                 link.target.unanswered_status(path, NO_RESPONSE)
             }

@@ -92,6 +92,7 @@ impl Endpoints {
                 if !is_read(path) && !was_not_sent(&status) {
                     return Err(link.target.unanswered_status(path, &reason));
                 }
+                // Fail over without a pause. Connecting anew fails once the deadline has passed.
                 continue;
             }
             // Check whether the member has refused the request without running it, so that another endpoint can be tried.

@@ -48,6 +48,6 @@ pub use self::server_name::HANDSHAKE_RECORD;
 pub use self::stream::{Encrypted, MaybeTlsStream};
 pub use self::verifier::check_client;
 pub use self::watch::{CertificateExpiry, expiries, watch};
-pub use self::web::web_client;
+pub use self::web::web_tls_config;
 pub use urd_base::tls::{CipherSuite, TlsVersion};
 pub use urd_base::tls::{ServerDomain, Settings};

@@ -124,7 +124,8 @@ pub(super) fn is_chain_valid<'a>(
     let mut all_have_policies = true;
     for (policies, is_self_issued) in intermediates {
         all_have_policies &= !policies.asserted_oids.is_empty();
-        // A mapping from or to `anyPolicy` is invalid (RFC 5280, 6.1.4).
+        // A mapping from or to `anyPolicy` is invalid (RFC 5280, 6.1.4). Go notices that only while mappings are allowed, and
+        // before the first certificate without policies.
         let maps_any =
             policies.mappings.iter().any(|(from, to)| from == ANY_POLICY || to == ANY_POLICY);
         if all_have_policies && until_no_mapping > 0 && maps_any {

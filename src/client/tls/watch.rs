@@ -90,7 +90,7 @@ pub(super) struct WatchedIdentity {
 }
 
 impl WatchedIdentity {
-    /// Starts to watch `identity`. Its files count as loaded in their current state.
+    /// Starts to watch `identity`, whose files count as loaded. `purpose`, such as "client", labels log messages.
     pub(super) fn new(identity: &TlsIdentity, purpose: &'static str) -> Self {
         Self {
             purpose,

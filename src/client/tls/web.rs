@@ -32,7 +32,7 @@ use super::verifier::check_signature;
 ///
 /// # Errors
 /// If `rustls` supports no version of TLS with its own cipher suites.
-pub fn web_client(authorities: &[Vec<u8>]) -> Result<ClientConfig, Error> {
+pub fn web_tls_config(authorities: &[Vec<u8>]) -> Result<ClientConfig, Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities.iter().map(|der| der.as_slice().into()));

@@ -131,8 +131,8 @@ impl ArchiverThread {
         let mut saved_progress = self.settings.progress;
         let storage: Box<dyn ArchiveStorage> = match destination {
             ArchiveDestination::Bucket(address, recipients) => bucket::storage(address, recipients),
-            ArchiveDestination::Directory(path, opened) => {
-                let Some(directory) = self.open_with_retries(&path, opened) else { return };
+            ArchiveDestination::Directory(path, first_attempt) => {
+                let Some(directory) = self.open_with_retries(&path, first_attempt) else { return };
                 // Without a saved progress, use the newest file that this member wrote there with a release up to 0.2.0.
                 self.settings.progress = saved_progress.or(directory.newest_own_legacy);
                 Box::new(directory)
@@ -156,7 +156,7 @@ impl ArchiverThread {
             let has_new_entries = !entries.is_empty();
             let has_unfinished_base = uploader.step(&input, entries);
             // The progress is the newest archived file with this member's entries. The raft log must keep the entries from its
-            // end on.
+            // end on. Until the member has data, the uploader has not adopted the saved progress: do not overwrite it.
             if input.view.applied().0 > 0 {
                 let progress = uploader.progress().copied();
                 self.queue

@@ -77,12 +77,12 @@ fn split_hash(name: &str) -> (&str, Option<EntryHash>) {
     (name, None)
 }
 
-/// Whether a restore without `--timeline` gives the data of the series (chain of archive files) `id`. Unless its priority is
-/// `Used`, no client has written to a series.
+/// Whether a restore without `--timeline` gives the data of the series (chain of archive files) `id`. The priority `Used` marks a
+/// series that clients have written to.
 pub(super) fn is_default(catalogue: &Catalogue, id: SeriesId) -> bool {
     let all_series = catalogue.series();
     let Some(series) = catalogue.get(id) else { return false };
-    // The second argument has the series that match the user's name: without a name, all.
+    // The series among which a restore chooses. The second argument has those that match `--timeline`: here all.
     match candidates(&all_series, &all_series)[..] {
         [default_series] if default_series.id() == id => true,
         // Until its first write, a cluster that was restored from the newest state has the data of its parent.
@@ -98,16 +98,16 @@ pub(super) fn is_default(catalogue: &Catalogue, id: SeriesId) -> bool {
 /// data.
 fn begins_at_end_of(series: &Series, parent: &Series) -> bool {
     // `is_parent` also holds if a cluster has merely begun a new chain. Only a branch, as by a restore, sets `descent.parent`,
-    // and `descent.branch`, the last raft index that both have.
+    // and `descent.branch_index`, the last raft index that both have.
     is_parent(parent, series)
         && series.descent().is_some_and(|descent| {
-            descent.parent.is_some() && descent.branch >= parent.newest().end.index
+            descent.parent.is_some() && descent.branch_index >= parent.newest().end.index
         })
 }
 
 /// The series (chains of archive files) that a restore may take, among those `matching` the user's `--timeline`. Only the highest
-/// priority counts: `Used` (clients have written), then `Unused` (data, but no new writes), then `Empty`. A series also replaces
-/// those that its data came from, if they had ended by then. `all` has the whole archive, oldest first.
+/// priority counts: `Used` (clients have written), then `Unused` (data, but no new writes), then `Empty`. `all` has the whole
+/// archive, oldest first.
 fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series> {
     let effective_priority = |series: &Series| match series.newest().restore_priority {
         // A series that alone has the last entries of its parent counts as used.
@@ -124,22 +124,24 @@ fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series
     if highest_priority == Some(RestorePriority::Empty) {
         return top_ranked.last().copied().into_iter().collect();
     }
+    // A series replaces an ancestor (a source of its data) that ended before it began. But in a rolling upgrade both archive the
+    // same raft log, and the one that reaches further replaces the other.
     let mut replaced = Vec::new();
     for series in &top_ranked {
         replaced.extend(
-            ancestors(all, series).iter().filter_map(|ancestor| replaced_one(ancestor, series)),
+            ancestors(all, series).iter().filter_map(|ancestor| obsolete_of_pair(ancestor, series)),
         );
     }
     let not_replaced: Vec<&Series> =
         top_ranked.iter().copied().filter(|series| !replaced.contains(&series.id())).collect();
-    // After an upgrade, the old release's series may reach further and replace them all, but not be in `matching` itself.
+    // None is left if such an ancestor replaces them all, and is not in `matching` itself.
     if not_replaced.is_empty() { top_ranked } else { not_replaced }
 }
 
 /// Which of two chains of archive files is obsolete, if `descendant` began with data of `ancestor`: the ancestor, or `None` if it
 /// went on afterwards. But during an upgrade, old and new leaders archive one raft log to two chains: then the one that ends
 /// earlier is obsolete.
-fn replaced_one(ancestor: &Series, descendant: &Series) -> Option<SeriesId> {
+fn obsolete_of_pair(ancestor: &Series, descendant: &Series) -> Option<SeriesId> {
     let ancestor_end = ancestor.newest().end;
     match share_raft_log(ancestor, descendant) {
         true if ancestor_end.index > descendant.newest().end.index => Some(descendant.id()),
@@ -148,18 +150,18 @@ fn replaced_one(ancestor: &Series, descendant: &Series) -> Option<SeriesId> {
     }
 }
 
-/// Whether the chain of archive files `series` began with data that are newer than the last file of the cluster that they came
-/// from (its parent). Then only the snapshots of `series` have the changes in between.
+/// Whether the chain of archive files `series` was restored from data that are newer than the last file of their source cluster.
+/// Then only the snapshots of `series` have the changes in between.
 fn has_entries_beyond_parent(all_series: &[&Series], series: &Series) -> bool {
     let Some(descent) = series.descent() else { return false };
-    // `descent.parent` is the id of the history (timeline) that the data came from. That has several chains if a member could not
-    // continue one. `is_parent` also requires an older chain of the same original cluster.
+    // The source cluster, whose timeline id is `descent.parent`, may have written several chains. `is_parent` checks that one is
+    // older than `series`. `branch_index` is the last raft index in the restored data.
     let is_branched_from = |parent: &&&Series| {
         descent.parent == Some(parent.id().timeline) && is_parent(parent, series)
     };
     let parent_ends =
         all_series.iter().filter(is_branched_from).map(|parent| parent.newest().end.index);
-    parent_ends.max().is_some_and(|end| end < descent.branch)
+    parent_ends.max().is_some_and(|end| end < descent.branch_index)
 }
 
 /// Whether the chain of archive files `series` has the same raft log as `ancestor`, from which its data came. That happens in a
@@ -213,7 +215,7 @@ fn why_skipped(other: &Series, chosen: &Series, ancestors: &[&Series]) -> Option
         _ if ancestors.iter().any(|ancestor| ancestor.id() == other.id()) => {
             let descent = chosen.descent()?;
             let is_parent = descent.parent == Some(other.id().timeline);
-            if !is_parent || descent.branch >= other.newest().end.index {
+            if !is_parent || descent.branch_index >= other.newest().end.index {
                 return None;
             }
             "its last entries come after the branch"
@@ -237,8 +239,9 @@ pub(super) fn ask_for_timeline_error(reason: String, series: &[&Series]) -> NotA
 }
 
 impl SeriesChoice<'_> {
-    /// The files that restore `target`: a base snapshot, and the logs after it. They come from the chosen series, or from one
-    /// that it descends from. `newest_at_shutdown` is the file that the member recorded when it stopped, to detect lost files.
+    /// The files that restore `target`: a base snapshot, and the logs after it. They come from the chosen series (a chain of
+    /// files, which users know as a timeline), or from an ancestor: an earlier chain with whose data it began.
+    /// `newest_at_shutdown` is the file that the member recorded when it stopped, to detect lost files.
     pub fn plan(
         &self,
         target: RestoreTarget,

@@ -133,6 +133,7 @@ impl ArchiveStorage for ArchiveDirectory {
         NOT_ENCRYPTED
     }
 
+    /// The directory's complete archive files in `scope`, each with its size in bytes.
     fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, ArchiveFileError> {
         self.list_files(scope).map_err(ArchiveFileError::io("list", &self.path))
     }
@@ -144,6 +145,7 @@ impl ArchiveStorage for ArchiveDirectory {
         draft.finish()
     }
 
+    /// Begins to write `file` under a temporary name. Reserves space for its estimated size, `bytes`.
     fn begin(
         &mut self,
         file: &ArchiveFile,

@@ -34,7 +34,7 @@ const END_MAGIC: [u8; 8] = *b"urd-aend";
 const FORMAT: u32 = 3;
 pub(super) const HEAD_BYTES: usize = 52;
 pub(super) const RECORD_HEAD_BYTES: usize = 40;
-pub(super) const END_BYTES: usize = 52;
+pub(super) const TRAILER_BYTES: usize = 52;
 
 /// Why a file of an archive cannot be read or written.
 #[derive(Debug, Error)]
@@ -120,7 +120,7 @@ fn kind_number(kind: ArchiveFileKind) -> u32 {
 
 /// The number that ties a file's head to its name: the hash of its last entry, or the number in a name of releases up to
 /// 0.2.0.
-fn identifier_in_name(file: &ArchiveFile) -> u64 {
+fn end_hash_or_legacy_number(file: &ArchiveFile) -> u64 {
     if file.is_legacy() { file.legacy_timeline } else { file.end_hash.0 }
 }
 
@@ -141,8 +141,9 @@ fn has_valid_checksum(bytes: &[u8]) -> bool {
 /// Encodes the header of an archive file. It repeats parts of the name, so that a reader notices a file with a wrong name.
 pub(super) fn encode_head(owner: ArchiveOwner, file: &ArchiveFile) -> Vec<u8> {
     let kind = kind_number(file.kind).to_le_bytes();
-    let numbers = [owner.cluster.0, owner.member.0, identifier_in_name(file), file.first_index.0]
-        .map(u64::to_le_bytes);
+    let numbers =
+        [owner.cluster.0, owner.member.0, end_hash_or_legacy_number(file), file.first_index.0]
+            .map(u64::to_le_bytes);
     with_checksum(&[&MAGIC, &FORMAT.to_le_bytes(), &kind, numbers.as_flattened()])
 }
 
@@ -168,7 +169,7 @@ pub(super) fn decode_head(
         return Err(ArchiveFileError::damaged(path, "the checksum of its head is wrong"));
     }
     let from_head = (u32_at(head, 12), u64_at(head, 32), Index(u64_at(head, 40)));
-    if from_head != (kind_number(file.kind), identifier_in_name(file), file.first_index) {
+    if from_head != (kind_number(file.kind), end_hash_or_legacy_number(file), file.first_index) {
         return Err(ArchiveFileError::damaged(path, "its head does not fit its name"));
     }
     Ok(ArchiveOwner { cluster: ClusterId(u64_at(head, 16)), member: MemberId(u64_at(head, 24)) })
@@ -227,7 +228,7 @@ pub(super) fn decode_record(
 }
 
 /// Encodes a log file's trailer: the record count, and the last record's index, term, revision and time.
-pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> Vec<u8> {
+pub(super) fn encode_trailer(records: u64, last: Moment, term: Term) -> Vec<u8> {
     with_checksum(&[&END_MAGIC, &records.to_le_bytes(), encode_moment(last, term).as_flattened()])
 }
 
@@ -239,7 +240,7 @@ pub(super) struct LogTrailer {
 }
 
 /// Decodes a log file's trailer. `None` if it is damaged.
-pub(super) fn decode_end(trailer: &[u8; END_BYTES]) -> Option<LogTrailer> {
+pub(super) fn decode_trailer(trailer: &[u8; TRAILER_BYTES]) -> Option<LogTrailer> {
     if !has_valid_checksum(trailer) {
         return None;
     }

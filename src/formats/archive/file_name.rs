@@ -68,9 +68,9 @@ impl SeriesId {
     /// All files of releases up to 0.2.0.
     pub const LEGACY: Self = Self { origin: Origin(0), timeline: Timeline(0), number: 0 };
 
-    /// The id of a chain of archive files: the random ids of a cluster's data (origin) and of their branch since the last restore
-    /// (timeline), and `number`. The timeline is `UNNAMED` if the data have no such ids, or if the members have not agreed on one
-    /// after a restore (`PENDING`).
+    /// The id of a chain of archive files. Its parts are random: the ids of a cluster's data (origin) and of their branch since
+    /// the last restore (timeline), and a `number` that tells apart the chains of one branch. The timeline is `UNNAMED` if the
+    /// data have no such ids, or if the members have not agreed on one after a restore (`PENDING`).
     pub fn of(history: Option<&ClusterHistory>, number: u32) -> Self {
         match history {
             Some(ClusterHistory { origin, timeline, .. }) if *timeline != Timeline::PENDING => {
@@ -80,14 +80,13 @@ impl SeriesId {
         }
     }
 
-    /// Whether both series have the same origin and timeline. Their numbers may differ.
+    /// Whether both chains of archive files stem from one cluster (`origin`), with no restore in between (`timeline`).
     pub fn has_timeline_of(self, other: Self) -> bool {
         self.origin == other.origin && self.timeline == other.timeline
     }
 
     /// Whether this chain of archive files has the two ids in `history`: of the original cluster, and of its branch since the
-    /// last restore. `number` only tells such chains apart, so any matches. Clusters formed by etcd or an earlier release have no
-    /// `history`.
+    /// last restore. Any `number` matches. `None`, for a cluster without such ids, matches the chains with placeholder ids.
     pub(super) fn belongs_to(self, history: Option<&ClusterHistory>) -> bool {
         self == Self::of(history, self.number)
     }
@@ -154,7 +153,7 @@ pub struct SeriesDescent {
     /// The timeline that the series' timeline has left.
     pub parent: Option<Timeline>,
     /// The parent's last entry that the series' timeline has too.
-    pub branch: Index,
+    pub branch_index: Index,
     /// The number of another series whose last entry the first member of this series had applied, or 0.
     pub continued_series_number: u32,
     /// When the series began.
@@ -232,11 +231,11 @@ impl ArchiveFile {
             ArchiveFileKind::Base => {
                 // A snapshot also names the ancestry of its series (chain of files): the parent timeline, the raft index of the
                 // branch from it, and the series that this one continues.
-                let SeriesDescent { parent, branch, continued_series_number, began_at } =
+                let SeriesDescent { parent, branch_index, continued_series_number, began_at } =
                     self.descent;
                 let parent = parent.map_or(0, |parent| parent.0);
                 format!(
-                    "{common}-{previous_hash}-{parent:x}-{branch}-{continued_series_number:x}-{}.{BASE}",
+                    "{common}-{previous_hash}-{parent:x}-{branch_index}-{continued_series_number:x}-{}.{BASE}",
                     began_at.compact()
                 )
             }
@@ -306,11 +305,11 @@ impl NameFields<'_> {
     }
 
     /// Parses the ancestry of a chain of archive files (series). `parent` is the id of the history that its data were restored
-    /// from, at the raft index `branch`. The continued series is an earlier chain of the same raft log. 0 means none for both.
+    /// from, at `branch_index`. The continued series is an earlier chain of the same raft log. 0 means none for both.
     fn next_descent(&mut self) -> Option<SeriesDescent> {
         Some(SeriesDescent {
             parent: Timeline::unless_zero(self.next_hexadecimal()?),
-            branch: Index(self.next_decimal()?),
+            branch_index: Index(self.next_decimal()?),
             continued_series_number: self.next_hexadecimal_u32()?,
             began_at: self.next_time()?,
         })
@@ -331,7 +330,8 @@ impl NameFields<'_> {
     /// Parses a name in the current form of `ArchiveFile::name`. It begins with the id of the series, the chain of files that it
     /// is part of. Only a base (a snapshot) also names that chain's ancestry (`descent`).
     fn parse_current(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
-        // The fields are in the order of the name.
+        // The fields are in the order of the name. `end` is the index, revision and time of the file's last raft entry. The
+        // priority ranks its cluster if a restore finds several.
         Some(ArchiveFile {
             series: self.next_series()?,
             end: self.next_moment()?,

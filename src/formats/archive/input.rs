@@ -7,8 +7,8 @@ use urd_base::ids::Index;
 use urd_base::limits::MIB;
 
 use super::file::{
-    ArchiveFileError, ArchiveOwner, ArchivedEntry, END_BYTES, HEAD_BYTES, LogTrailer, decode_end,
-    decode_head, decode_record, payload_bytes,
+    ArchiveFileError, ArchiveOwner, ArchivedEntry, HEAD_BYTES, LogTrailer, TRAILER_BYTES,
+    decode_head, decode_record, decode_trailer, payload_bytes,
 };
 use super::file_name::ArchiveFile;
 
@@ -97,9 +97,9 @@ impl ArchiveReader {
 }
 
 /// Reads the trailer of a log file, and then goes back to its first record.
-fn read_trailer(input: &mut impl Input) -> io::Result<[u8; END_BYTES]> {
-    let mut trailer = [0; END_BYTES];
-    input.seek(SeekFrom::End(-(END_BYTES as i64)))?;
+fn read_trailer(input: &mut impl Input) -> io::Result<[u8; TRAILER_BYTES]> {
+    let mut trailer = [0; TRAILER_BYTES];
+    input.seek(SeekFrom::End(-(TRAILER_BYTES as i64)))?;
     input.read_exact(&mut trailer)?;
     input.seek(SeekFrom::Start(HEAD_BYTES as u64))?;
     Ok(trailer)
@@ -115,16 +115,17 @@ pub(super) struct LogReader {
 }
 
 impl LogReader {
-    /// Checks the trailer of the log `file`, of which `source` has read the header.
+    /// Begins to read the log `file`, of which `source` has read the header. Its trailer and its name must agree on `end`: the
+    /// index, revision and time of the last entry.
     pub(super) fn new(
         mut source: ArchiveReader,
         file: &ArchiveFile,
     ) -> Result<Self, ArchiveFileError> {
         // Count the trailer now, so that only the records remain unread.
-        source.count_as_read(END_BYTES as u64)?;
+        source.count_as_read(TRAILER_BYTES as u64)?;
         let trailer =
             read_trailer(&mut source.input).map_err(ArchiveFileError::io("read", &source.path))?;
-        let Some(LogTrailer { record_count, end }) = decode_end(&trailer) else {
+        let Some(LogTrailer { record_count, end }) = decode_trailer(&trailer) else {
             return Err(source.damaged("it does not end as a log of an archive"));
         };
         if end != file.end {

@@ -30,8 +30,9 @@ impl EntryHash {
         Self(hash([proposal, index.0, term.0, crc32fast::hash(batch).into()]) & !PLACEHOLDER_BIT)
     }
 
-    /// The hash of the next raft entry, if that has no proposal id: this hash takes the place of the id. If this one is only a
-    /// random placeholder for an unknown hash, the result is marked as one too.
+    /// The hash of the next raft entry, if that lacks the id that a member gives to its proposals. That id tells apart equal
+    /// entries of copied clusters, so this hash takes its place. If this one is only a random placeholder for an unknown hash,
+    /// the result is marked as one too.
     pub(super) fn next(self, index: Index, term: Term, batch: &[u8]) -> Self {
         Self(Self::of_proposal(self.0, index, term, batch).0 | (self.0 & PLACEHOLDER_BIT))
     }

@@ -75,8 +75,8 @@ pub fn check_files(archive: &ArchiveSource) -> Result<(), RestoreError> {
     }
 }
 
-/// Checks that the archive has the files of its newest state. Passes if no timeline is named and several may be meant, because
-/// that is no fault of the files.
+/// Checks that the archive has the files of its newest state. Passes if there is no single such state: the archive is empty, or
+/// has several clusters' histories, and the user has chosen none with `--timeline`.
 fn check_newest(archive: &ArchiveSource) -> Result<(), RestoreError> {
     if archive.timeline.is_none() && choose(archive.catalogue(), None).is_err() {
         return Ok(());
@@ -84,7 +84,7 @@ fn check_newest(archive: &ArchiveSource) -> Result<(), RestoreError> {
     plan(archive, RestoreTarget::Newest).map(drop)
 }
 
-/// Checks that no file of the archive is truncated: a log must have its trailer, and a base must end with a whole chunk.
+/// Checks that no archive file is truncated: a log must have its trailer, and a base (a snapshot) must end with a whole chunk.
 fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
     for file in archive.catalogue().files() {
         let checked = archive.open_reader(file).and_then(|(mut reader, _)| match file.kind {

@@ -67,6 +67,7 @@ impl RestorableSpan {
         self.logs.last().copied().filter(|log| log.end.index > base.end.index).unwrap_or(base)
     }
 
+    /// The snapshot (base) with which this gapless range of archive files begins.
     fn oldest_base(&self) -> ArchiveFile {
         *self.bases.first().expect("invariant: a span has a base")
     }
@@ -76,7 +77,7 @@ impl RestorableSpan {
     }
 
     /// The newest base snapshot, and the log files after it.
-    pub(super) fn newest_files(&self) -> RestoreFiles {
+    pub(super) fn files_to_restore_end(&self) -> RestoreFiles {
         self.files_from_newest_base(|_| true)
     }
 
@@ -239,8 +240,8 @@ impl Series {
         Some(Self { files })
     }
 
-    /// A file that covers the last index of `span`, but ends with another entry (the hash differs), and so does not
-    /// continue `span`. Two members have then uploaded at the same moment.
+    /// A file that has the last index of `span` (a gapless range of files) again, and ends with another entry. A continuation
+    /// would begin after that index, so two members have uploaded at the same moment.
     pub fn overlapping_file(&self, span: &RestorableSpan) -> Option<&ArchiveFile> {
         let last_file = span.newest();
         self.files.iter().rfind(|other| {
@@ -295,7 +296,7 @@ impl Series {
         let Some(newest_span) = spans.last() else { return Err(NotArchived::Nothing) };
         let completeness = self.check_complete(newest_span, newest_at_shutdown);
         match target {
-            RestoreTarget::Newest => completeness.map(|()| newest_span.newest_files()),
+            RestoreTarget::Newest => completeness.map(|()| newest_span.files_to_restore_end()),
             RestoreTarget::Revision(revision) => {
                 let span = self.span_with_revision(&spans, revision)?;
                 // A base at exactly `revision` may lack history: a compaction can precede it without raising the revision.
@@ -392,7 +393,7 @@ impl<'a> RestorableFiles<'a> {
         restorable
     }
 
-    /// Whether a restorable file ends with `entry`.
+    /// Whether a restorable log file or snapshot (base) ends with `entry`.
     fn can_restore(&self, entry: EntryId) -> bool {
         self.logs.contains_key(&entry) || self.bases.contains_key(&entry)
     }

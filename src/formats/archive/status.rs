@@ -37,7 +37,8 @@ pub struct ArchiveStatus {
 }
 
 impl ArchiveStatus {
-    /// Records when the archiver has started. Until it has a restorable file, the metric of the archive's age counts from then.
+    /// Records when the archiver has started. The metric of the archive's age counts from `complete_until_ms`, normally the time
+    /// up to which all entries are archived. While nothing is restorable, it counts from the start.
     pub(super) fn start(&self, time: UtcTime) {
         self.started_ms.store(time.0, Relaxed);
         self.complete_until_ms.store(time.0, Relaxed);

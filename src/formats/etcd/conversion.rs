@@ -134,6 +134,7 @@ impl Conversion {
     pub fn add(&mut self, copied: &CopiedChanges) -> Result<(), ConversionFailure> {
         let first_compacted =
             *self.first_compacted_revision.get_or_insert(copied.compacted_revision);
+        // A compaction that had finished before the first read is harmless: it removed each deletion with the key's puts.
         let has_no_new_compaction =
             copied.compacted_revision == first_compacted && !copied.is_compacting;
         let has_missed_nothing =
@@ -148,6 +149,7 @@ impl Conversion {
             let (record, after_record) = unread.split_at(key_bytes + value_bytes);
             let (key, value) = record.split_at(key_bytes);
             unread = after_record;
+            // The next read continues after this key. `None` below is the placeholder that `--bump-revision` writes.
             key.clone_into(&mut self.last_change_key);
             let Some(change) = restore::change(key, value)? else { continue };
             self.loader.add::<EtcdFileError>(&change).map_err(EtcdFileError::from)?;
@@ -160,7 +162,8 @@ impl Conversion {
         Ok(())
     }
 
-    /// Checks that each live key has its lease. `contents` must come from the same state of the database as the last changes.
+    /// Fails as `Outdated` if live keys name a missing lease (orphans). They are already added with that lease, so the conversion
+    /// must begin again, and give them none. `contents` must come from the same state of the database as the last changes.
     pub fn check_leases(&self, contents: &ImportedTables) -> Result<(), ConversionFailure> {
         let orphans = self.loader.find_orphans(contents).map_err(EtcdFileError::from)?;
         orphans.map_or(Ok(()), |it| Err(ConversionFailure::Outdated(it)))

@@ -72,7 +72,7 @@ pub fn to_bytes(view: View) -> io::Result<BytesMut> {
 #[derive(Debug)]
 pub struct ExportPlan {
     view: View,
-    history_measure: HistoryMeasure,
+    key_changes_measure: HistoryMeasure,
     /// The snapshot's buckets, sorted by name.
     buckets: Vec<PlannedBucket>,
     /// Position in `buckets` of the first bbolt bucket for which the sizes of the leaf pages are not all computed yet.
@@ -82,8 +82,8 @@ pub struct ExportPlan {
 }
 
 impl ExportPlan {
-    /// Begins an etcd snapshot of `view`: lists its bbolt buckets, sorted by name, each with the source of its entries. The two
-    /// buckets `urd` and `urdHistory` are Urd's own.
+    /// Begins an etcd snapshot of `view`: lists its bbolt buckets, sorted by name, each with the source of its entries. Urd adds
+    /// two buckets: `urd` for v2's keys, and `urdHistory` for the cluster's ids and past restores.
     pub fn new(view: View) -> Self {
         let bucket = |name, source| PlannedBucket { name, source, leaves: Vec::new() };
         let listed = |mut entries: Vec<_>| {
@@ -106,8 +106,9 @@ impl ExportPlan {
         if let Some(entries) = history::entries(&view) {
             buckets.push(bucket(buckets::URD_HISTORY, listed(entries)));
         }
-        let history_measure = HistoryMeasure::new(view.clone(), LEAF_BYTES);
-        Self { view, history_measure, buckets, next_bucket: 0, next_key: Vec::new() }
+        // This divides the changes of keys into bbolt's leaves, and adds up their sizes.
+        let key_changes_measure = HistoryMeasure::new(view.clone(), LEAF_BYTES);
+        Self { view, key_changes_measure, buckets, next_bucket: 0, next_key: Vec::new() }
     }
 
     /// Omits Urd's own buckets, for an etcd data directory. That has v2's keys in a `.snap` file: etcd updates them only there,
@@ -124,7 +125,7 @@ impl ExportPlan {
         let PlannedBucket { source, leaves, .. } = bucket;
         let is_measured = match source {
             // The changes come as blocks, one for each leaf, once all of them are measured.
-            BucketSource::Changes => match self.history_measure.step(records)? {
+            BucketSource::Changes => match self.key_changes_measure.step(records)? {
                 Some(blocks) => {
                     leaves.extend(blocks.iter().map(leaf_of_block));
                     true

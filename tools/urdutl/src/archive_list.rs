@@ -65,7 +65,7 @@ impl ListedRange {
                     UNNAMED => SeriesId::LEGACY.to_string(),
                     parent => parent.to_string(),
                 }),
-                branch_index: descent.parent.map(|_| descent.branch.0),
+                branch_index: descent.parent.map(|_| descent.branch_index.0),
                 is_default: default_series == Some(id) && !is_side_branch,
             }
         };

@@ -208,13 +208,14 @@ impl BucketClient {
         Ok(self.list(name, None)?.into_iter().find(|object| object.name == name))
     }
 
-    /// Downloads a byte range of the object `name`, which must not be empty. The result begins at `range.start`. It is shorter if
-    /// the object ends earlier, and is the whole object if the store ignores a range from 0: callers must accept any length.
+    /// Downloads a non-empty byte range of the object `name`. The result begins at `range.start`. It is shorter if the object
+    /// ends earlier, and is the whole object if the store ignores a range from 0: callers must accept any length.
     pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, ArchiveFileError> {
         let header = Some(("range", format!("bytes={}-{}", range.start, range.end - 1)));
         let request = S3Request { header, ..self.request("read", name, "GET") };
         let sign =
             |keys: &Credentials| request.sign(self.bucket.get_object(Some(keys), &request.key));
+        // `Ok` is the parser of the response, which leaves it as it is.
         let response = self.send(&request, sign, Ok)?;
         if response.status != StatusCode::PARTIAL_CONTENT && range.start > 0 {
             return Err(self.invalid_response(&request, "the store ignores ranges"));

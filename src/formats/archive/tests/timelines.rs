@@ -70,7 +70,7 @@ fn a_restore_takes_the_newest_descendant_or_asks() {
     let unused = |timeline, parent| series(timeline, parent, 11, 19, RestorePriority::Unused);
     let empty = |timeline, since| series(timeline, 0, since, since + 8, RestorePriority::Empty);
     let mut later = unused(20, 10);
-    later[0].descent.branch = Index(10);
+    later[0].descent.branch_index = Index(10);
     for (case, all, expected) in [
         ("a child with later entries of its parent", vec![first(), later], Ok(19)),
         ("a child", vec![first(), used(20, 10, 11, 19)], Ok(19)),

@@ -17,7 +17,7 @@ const FAILURES_MAX: u64 = 3;
 /// The expired files that wait for their removal.
 #[derive(Default)]
 pub(super) struct Removals {
-    waiting: VecDeque<ArchiveFile>,
+    planned: VecDeque<ArchiveFile>,
     /// The expired files whose removal has failed, each with the value of `failure_count` after its last attempt.
     failure_order: BTreeMap<FileOrder, u64>,
     /// The hashes of the files that were last found expired. The files that led to them may be gone by now.
@@ -51,14 +51,15 @@ impl Removals {
             match series.overlapping_file(span) {
                 // A cluster that runs on a copy of the data directories may have written this span's end. Keep what restores it.
                 _ if !own_hashes.contains(&last_file.end_hash) => {
-                    needed_by_other_copy.extend(span.newest_files().iter().map(sort_key));
+                    needed_by_other_copy.extend(span.files_to_restore_end().iter().map(sort_key));
                 }
-                // A log of the current range has the last entry of this one again, so its last file is a repeated upload.
+                // A log of the current span has the last entry of this one again, so its last file is a repeated upload.
                 Some(overlapping) if current_span.logs.contains(overlapping) => {
                     repeated_uploads.insert(sort_key(&last_file));
                 }
                 // Another file has this span's last index too, so the span may be a dead end. Do not rely on the span's bases.
                 Some(_) => {}
+                // An earlier part of this member's log, before a gap. Its bases still restore the moments in it.
                 None => usable_bases.extend(&span.bases),
             }
         }
@@ -94,21 +95,22 @@ impl Removals {
 
     /// Sets the expired files that wait for their removal. Those whose removal has failed come last, the latest failure at the
     /// end, so that they do not hold up the others. `files` must be sorted by `sort_key`.
-    pub(super) fn set_waiting(&mut self, mut files: Vec<ArchiveFile>) {
+    pub(super) fn set_planned(&mut self, mut files: Vec<ArchiveFile>) {
         self.failure_order.retain(|failed, _| files.binary_search_by_key(failed, sort_key).is_ok());
         files.sort_by_cached_key(|file| self.failure_order.get(&sort_key(file)).copied());
-        // Only files whose entries this member has applied (own files) expire, so all of these are proven to be such. Remember
-        // that, because the proof needs the later files, which may be removed first.
+        // A file expires only if a chain of hashes through later files links it to this member's log. Those files may be removed
+        // first, so remember which hashes were linked.
         self.expired_own_hashes = files.iter().map(|file| file.end_hash).collect();
-        self.waiting = files.into();
+        self.planned = files.into();
     }
 
-    pub(super) fn drop_waiting(&mut self) {
-        self.waiting.clear();
+    /// Cancels the planned removals of expired files. A later check of the archive plans them again.
+    pub(super) fn cancel_planned(&mut self) {
+        self.planned.clear();
     }
 
     pub(super) fn take_next(&mut self) -> Option<ArchiveFile> {
-        self.waiting.pop_front()
+        self.planned.pop_front()
     }
 
     /// Records that the removal of `file` has failed. Returns true if no failed removal was on record before.
@@ -119,7 +121,7 @@ impl Removals {
         self.failure_order.insert(sort_key(file), self.failure_count);
         // After a few failures, remove nothing until the next check of the archive.
         if self.failure_count.is_multiple_of(FAILURES_MAX) {
-            self.drop_waiting();
+            self.cancel_planned();
         }
         is_first_failure
     }

@@ -59,6 +59,6 @@ impl Inventory {
         // A span is a range of files without a gap.
         let spans = self.catalogue.get(file.series)?.spans();
         let span = spans.iter().find(|span| span.newest().end_hash == file.end_hash)?;
-        Some(span.newest_files())
+        Some(span.files_to_restore_end())
     }
 }

@@ -107,13 +107,13 @@ impl ClientWrites {
 
     /// Whether a client has written in the first term in which this process had a leader, or in a later one. Writes of earlier
     /// terms were only replayed from the log. One of that first term counts even if it came before the process began.
-    /// `newest_write` has the last term in which the archiver has seen a client's write.
     fn has_write_since_process_start(&self) -> bool {
         self.newest_write
             .zip(self.first_term)
             .is_some_and(|((term, _), first_term)| term >= first_term)
     }
 
+    /// Whether this process has applied or replayed a client's write after `index` of its raft log.
     fn has_write_after(&self, index: Index) -> bool {
         self.newest_write.is_some_and(|(_, write_index)| write_index > index)
     }
@@ -138,12 +138,12 @@ impl NewSeriesEvidence<'_> {
         let mut descent = SeriesDescent { began_at: time, ..SeriesDescent::default() };
         if let Some(branch) = view.members().history().and_then(|history| history.parent()) {
             descent.parent = Some(branch.parent);
-            descent.branch = branch.index;
+            descent.branch_index = branch.index;
         } else if self.wrote_legacy_files {
             // The member has archived this same log with a release up to 0.2.0, whose files name no history. So the new series
             // shares all entries with them that are applied by now.
             descent.parent = Some(UNNAMED);
-            descent.branch = view.applied();
+            descent.branch_index = view.applied();
         }
         let all_series = self.catalogue.series();
         let applied_series = all_series
@@ -152,8 +152,9 @@ impl NewSeriesEvidence<'_> {
             .max_by_key(|series| series.newest().end.index);
         descent.continued_series_number = applied_series.map_or(0, |series| series.id().number);
         // The series must begin after all files of its ancestors, even if their clocks were ahead. Any series with the same
-        // origin, the id that data keep through restores, may be one. The number 0 does not affect the origin.
-        let origin = SeriesId::of(view.members().history(), 0).origin;
+        // origin, the id that data keep through restores, may be one. So may one from before the data got that id.
+        let any_series_number = 0;
+        let origin = SeriesId::of(view.members().history(), any_series_number).origin;
         for series in &all_series {
             if series.id().origin == origin || Self::is_source_of_data(&descent, series) {
                 let last_time = series.newest().end.time.max(series.began_at());
@@ -203,24 +204,24 @@ impl NewSeriesEvidence<'_> {
         let end = series.newest().end;
         // `series` is of this same cluster, with no restore in between.
         if series.id().belongs_to(view.members().history()) {
-            // If the member knows its hash of that entry, the logs differ: with a matching one it would have continued `series`,
-            // and not called this. Otherwise it can only compare index and revision.
+            // A member that still has the hash of its entry at `end.index` would have continued `series`, unless the logs differ.
+            // Without the hash, assume that a higher index and revision include `series`.
             let is_hash_unknown = self.log.backlog.entry_hash(end.index).is_none();
             return is_hash_unknown
                 && view.applied() > end.index
                 && view.revision() >= end.revision;
         }
-        // The member has applied the last entry of `series`.
+        // The member has applied the last entry of `series`, before its cluster got new ids, as at a migration's end.
         if descent.continues(series.id()) {
             return true;
         }
         // The member's data were restored from `series`, at its last entry or later.
         let branched_after_end =
-            Self::is_source_of_data(descent, series) && descent.branch >= end.index;
+            Self::is_source_of_data(descent, series) && descent.branch_index >= end.index;
         // A restored copy has nothing to lose until a client writes. A member that has archived with a release up to 0.2.0 is no
-        // copy: it was upgraded.
+        // copy: it was upgraded. For a former standby this is only an estimate: `branch_index` counts in its source's log.
         branched_after_end
-            && (self.wrote_legacy_files || self.client_writes.has_write_after(descent.branch))
+            && (self.wrote_legacy_files || self.client_writes.has_write_after(descent.branch_index))
     }
 }
 

@@ -53,12 +53,13 @@ impl Schedule {
         self.retry_at.is_some_and(|retry_at| now < retry_at)
     }
 
-    /// Whether the last work began at least `ARCHIVE_RETRY_MIN` ago.
+    /// Whether the last listing or upload began at least `ARCHIVE_RETRY_MIN` ago. Times count from the archiver's start.
     pub(super) fn is_min_interval_over(&self, now: Duration) -> bool {
         now >= self.last_work_at + ARCHIVE_RETRY_MIN
     }
 
-    /// Schedules the next run of each kind of `work` that begins `now`.
+    /// Schedules the next run of each kind of `work` that begins `now`: an upload, a listing of the newest snapshot and the logs
+    /// after it (the restore files), and a listing of the whole archive.
     pub(super) fn record_start(
         &mut self,
         work: DueWork,
@@ -71,7 +72,7 @@ impl Schedule {
             self.next_upload_at = now + settings.interval;
         }
         if work.lists_restore_files {
-            // Files expire after such a listing, so a short retention needs more of them.
+            // Files expire after such a listing, so a short retention needs more of them. Zero keeps all files.
             let mut interval = ARCHIVE_CHECK_INTERVAL;
             if !settings.retention.is_zero() {
                 interval = interval.min(settings.retention.max(settings.interval));
@@ -92,7 +93,7 @@ impl Schedule {
         self.next_restore_files_listing_at = now;
     }
 
-    /// Makes an upload due at `time` at the latest.
+    /// Makes an upload due at the latest at `time`, which counts from the archiver's start.
     pub(super) fn upload_by(&mut self, time: Duration) {
         self.next_upload_at = self.next_upload_at.min(time);
     }

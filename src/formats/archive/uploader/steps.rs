@@ -84,8 +84,8 @@ impl Uploader {
         }
     }
 
-    /// The index from which a starting member should pass its raft log to the uploader. That is some entries before the end of
-    /// `progress`, its newest archived file: a redundant file there is removed only if its last entry matches the log.
+    /// The index from which a starting member should pass its raft log to the uploader: shortly before the end of `progress`, its
+    /// newest archived file. The earlier entries are optional. Their hashes identify recent duplicate uploads, to remove them.
     pub fn needed_at_start(progress: Option<&ArchiveFile>) -> Index {
         Index(progress.map_or(0, |it| it.end.index.0).saturating_sub(EARLIER_ENTRIES).max(1))
     }
@@ -169,28 +169,29 @@ impl Uploader {
     /// last run (`progress`) must have that release's form.
     pub(super) fn wrote_legacy_files(&self, view: &View) -> bool {
         let members = view.members();
-        // The store keeps the cluster's ids with its members. Data of such a release have no log id, or got it after the upgrade
-        // (`is_late`). If their history has a parent, they were restored from a backup since.
+        // Such a release gave its raft log no random id, so there is none, or one from after the upgrade (`is_late`). `history`
+        // records the restores of the data: with a parent, they have been replaced by a backup since.
         let may_predate_log_ids = members.log().is_none_or(|log| log.is_late)
             && members.history().is_none_or(|history| history.parent().is_none());
         may_predate_log_ids && self.settings.progress.is_some_and(|progress| progress.is_legacy())
     }
 
-    /// Adjusts the schedule when the member first has data, changes its raft role, or stops. A member that begins or ceases to be
-    /// the one that uploads drops its unfinished base (a snapshot) and its planned removals.
+    /// Adjusts the schedule when the member changes its raft role, or stops. A member that begins or ceases to be the one that
+    /// uploads drops its unfinished base (a snapshot) and its planned removals.
     fn handle_state_changes(&mut self, input: &UploaderInput) {
         let former_role = self.step_state.role.replace(input.role);
         if former_role.is_none() {
+            // This is the first call. Continue after the file that the last run has saved, if it fits the data in the view.
             self.adopt_saved_progress(&input.view);
         }
         if former_role != Some(input.role) {
-            // End a leader's wait for an archive that is ahead of its log. An upload is due, after any pause for an error.
+            // Reset the time for which a leader has seen archived entries that it lacks, and make an upload due.
             self.step_state.archive_ahead_since = None;
             self.schedule.upload_by(input.now);
         }
         if former_role.is_some_and(|it| self.is_uploader(it) != self.is_uploader(input.role)) {
             self.base_upload = None;
-            self.removals.drop_waiting();
+            self.removals.cancel_planned();
             // A new leader lists all files, unless it stops and has no time for that.
             if input.role == UploaderRole::Leader && !input.is_ending {
                 self.schedule.schedule_full_listing();
@@ -207,7 +208,8 @@ impl Uploader {
     /// or have an entry with another hash there.
     fn adopt_saved_progress(&mut self, view: &View) {
         let Some(progress) = self.settings.progress else { return };
-        // `is_late`: the data got their timeline after an upgrade or a take-over, so their earlier files have none.
+        // `log()` has the ids of the raft log. `is_late`: etcd or an earlier release began that log, without ids, so its first
+        // archive files have the placeholder timeline `UNNAMED`.
         let is_same_timeline = progress.series.belongs_to(view.members().history())
             || (progress.series.timeline == UNNAMED
                 && view.members().log().is_some_and(|it| it.is_late));
@@ -222,9 +224,9 @@ impl Uploader {
         }
     }
 
-    /// Whether so many entries wait that `--archive-interval` is cut short. A member that cannot upload them, such as a follower,
-    /// or a leader that finds the archive ahead of its log, can only list the archive to drop those that it has. It waits for
-    /// twice as many bytes, and lists at most once a second (the minimum interval).
+    /// Whether so many entries wait in memory that `--archive-interval` is cut short. A member that cannot upload, such as a
+    /// follower, only lists the archive, and frees the entries that others have uploaded. It waits for twice as many bytes, and
+    /// for the minimum interval of a second.
     fn is_upload_urgent(&self, input: &UploaderInput) -> bool {
         // The first entry of this member's log that the archive lacks.
         let next_index = self.newest_own_file.map(|file| file.end.index.next());
@@ -243,7 +245,8 @@ impl Uploader {
     /// Updates the status after a step's work, and logs when the archive begins or ceases to fail. An error schedules a retry.
     fn record_outcome(&mut self, outcome: Result<(), ArchiveFileError>, now: Duration) {
         let Err(error) = outcome else {
-            // While a failed part of a base is being sent again, a step without an error proves nothing.
+            // A snapshot (base) is uploaded in parts. While a failed part is being sent again, a step without error proves
+            // nothing.
             let has_recovered = self.base_upload.as_ref().is_none_or(|base| !base.is_failing());
             if has_recovered && self.status.is_failing.swap(false, Relaxed) {
                 tracing::info!("the archive works again");
@@ -270,8 +273,9 @@ impl Uploader {
         work: DueWork,
     ) -> Result<(), ArchiveFileError> {
         self.schedule.record_start(work, &self.settings, input.now);
+        // After a failed listing, remove no old files: the newer ones that replace them may have vanished.
         let resume_point =
-            self.list_and_locate(input, work).inspect_err(|_| self.removals.drop_waiting())?;
+            self.list_and_locate(input, work).inspect_err(|_| self.removals.cancel_planned())?;
         let uploaded = self.upload(input, resume_point, work);
         self.update_metrics(input);
         // Files expire only after a listing has confirmed those that a restore needs. They do so even if the upload has failed:
@@ -282,8 +286,9 @@ impl Uploader {
         uploaded
     }
 
-    /// Lists as much of the archive as `work` needs, and finds where the member's uploads continue. Lists all files before it
-    /// returns `NewSeries`.
+    /// Lists as much of the archive as `work` needs, and finds where the member's uploads continue. That updates
+    /// `newest_own_file`, the newest file that matches its raft log. Lists all files before it decides on a new chain of files
+    /// (`NewSeries`).
     fn list_and_locate(
         &mut self,
         input: &UploaderInput,
@@ -294,10 +299,10 @@ impl Uploader {
             self.inventory.refresh(&mut *self.storage, scope)?;
         }
         let former_newest = self.newest_own_file;
-        let mut resume_point = self.find_resume_point(&input.view);
+        let mut resume_point = self.update_resume_point(&input.view);
         if resume_point == ResumePoint::NewSeries && scope != Some(ListingScope::All) {
             self.inventory.refresh(&mut *self.storage, ListingScope::All)?;
-            resume_point = self.find_resume_point(&input.view);
+            resume_point = self.update_resume_point(&input.view);
         }
         // Count the listings in which a follower finds no new file for its applied entries. The leader may have begun a new chain
         // of files, so a few such listings lead to a full one.
@@ -309,8 +314,9 @@ impl Uploader {
         Ok(resume_point)
     }
 
-    /// The files to list for `work`. An upload needs those from the newest file that matches the member's log (`newest_own`) on,
-    /// and a restore those from the snapshot before it. In any doubt, all. `None` if no other member can have added any.
+    /// The files to list for `work`; `None` for no listing. An upload needs those from the newest file that matches the member's
+    /// log (`newest_own`) on, if other members can add any. The periodic check that a restore would find its files needs those
+    /// from the snapshot before it. In any doubt, all.
     fn listing_scope(&self, work: DueWork) -> Option<ListingScope> {
         // If a follower keeps finding no new file, the leader may have begun another series (chain of files).
         let suspects_new_series =
@@ -338,7 +344,7 @@ impl Uploader {
     ///
     /// Every leader uploads. A file counts as this member's own if it belongs to this member's log, that is, if the member has
     /// applied its last entry. A series can be continued only if its last file is such a one.
-    fn find_resume_point(&mut self, view: &View) -> ResumePoint {
+    fn update_resume_point(&mut self, view: &View) -> ResumePoint {
         let catalogue = &self.inventory.catalogue;
         // The member's applied index and the hashes of its recent entries, with which the files' last entries are compared.
         let evidence = self.log_evidence(view);
@@ -427,14 +433,14 @@ impl Uploader {
         self.base_upload = None;
         tracing::info!(index = %file.end.index, revision = %file.end.revision, bytes, timeline = %file.series, "archived a base");
         self.inventory.add(file, bytes);
-        // Logs that were uploaded meanwhile may reach further than the base.
+        // Make the base the newest file of this member's log, and free its entries, unless logs have passed it meanwhile.
         if self
             .newest_own_file
             .is_none_or(|it| it.series != file.series || it.end.index <= file.end.index)
         {
             self.record_archived(file);
         }
-        // Make a listing due, after which the files that this base replaces can expire.
+        // The files that this base replaces expire once a listing has confirmed that a restore finds all newer ones.
         self.schedule.schedule_restore_files_listing();
         self.update_metrics(input);
         Ok(())
@@ -459,6 +465,7 @@ impl Uploader {
     /// else in any.
     fn find_newest_restorable(&self, view: &View) -> Option<ArchiveFile> {
         let catalogue = &self.inventory.catalogue;
+        // The hashes of the member's recent entries, which show whether it has applied a file's last entry.
         let evidence = self.log_evidence(view);
         let current_series = self.newest_own_file.and_then(|file| catalogue.get(file.series));
         let mut newest = current_series.and_then(|series| evidence.newest_restorable(series));
@@ -478,10 +485,10 @@ impl Uploader {
         newest
     }
 
-    /// Chooses the expired files, which later steps remove. While no removal is safe, it plans none, and keeps the record of
-    /// failed ones.
+    /// Chooses the expired files, which later steps remove. That is safe only if the newest file matches this member's log and
+    /// can be restored. Otherwise no removal stays planned.
     fn plan_removals(&mut self, input: &UploaderInput) -> Result<(), ArchiveFileError> {
-        self.removals.drop_waiting();
+        self.removals.cancel_planned();
         let Some(mut expired) = self.expired_if_safe(input) else { return Ok(()) };
         if let Some(first_expired) = expired.first() {
             // Routine listings cover only the newest files. List the whole series (chain of files), since another copy of the
@@ -491,7 +498,7 @@ impl Uploader {
             let Some(confirmed) = self.expired_if_safe(input) else { return Ok(()) };
             expired = confirmed;
         }
-        self.removals.set_waiting(expired);
+        self.removals.set_planned(expired);
         Ok(())
     }
 

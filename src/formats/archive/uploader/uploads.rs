@@ -23,7 +23,7 @@ impl Uploader {
     }
 
     /// Uploads the entries after the file `newest` if they are due. Then begins a base (a snapshot) if one is due, if entries are
-    /// missing, or if `newest` cannot be restored with the current keys.
+    /// missing, or if `newest` cannot be restored with the current encryption keys.
     pub(super) fn continue_series(
         &mut self,
         input: &UploaderInput,
@@ -108,14 +108,16 @@ impl Uploader {
             || (!logs.is_empty() && !retention.is_zero() && base_age >= retention)
     }
 
-    /// Begins a new series of files with a base (a snapshot), because the member can continue none. Counts a gap if its timeline
-    /// has a series already. The inventory must have all files of the archive.
+    /// Begins a new series (chain of files) with a base (a snapshot), because the member can continue none. Counts a gap if the
+    /// cluster has written another since its last restore, that is, in its timeline. Messages call each series a timeline. The
+    /// inventory must have all files of the archive.
     pub(super) fn begin_series(&mut self, input: &UploaderInput) -> Result<(), ArchiveFileError> {
         self.base_upload = None;
         // The number 0 is reserved for the files of releases up to 0.2.0.
         let number = (self.random.draw() as u32).max(1);
         let series = SeriesId::of(input.view.members().history(), number);
         let mut base = self.describe_base(input, series);
+        // The member's recent raft log and the archive's list of files, which show where the data came from.
         let evidence = self.new_series_evidence(input, &self.inventory.catalogue);
         // The name records the series' ancestry (descent), and its priority when a restore has to choose among several.
         base.descent = evidence.descent(input.time);
@@ -136,8 +138,9 @@ impl Uploader {
         Ok(())
     }
 
-    /// The ancestry of the chain of files `series`, derived as for a new chain: from the member's log and the rest of the
-    /// archive. Only the names of snapshots record it, and those of `series` have all vanished, or were never completed.
+    /// The ancestry of the chain of files `series`: the chains that its data came from, and its start time. Only the names of
+    /// snapshots record it, and `series` has none. So derive it as for a chain that begins now, from the member's raft log and
+    /// the rest of the archive (the evidence).
     fn recompute_descent(&self, input: &UploaderInput, series: SeriesId) -> SeriesDescent {
         let mut other_series = self.inventory.catalogue.clone();
         other_series.remove_files_of(series, |_| true);
@@ -245,12 +248,12 @@ impl Uploader {
             restore_priority: priority::of_log(previous, &records, &input.view)?,
             ..ArchiveFile::default()
         };
-        let mut bytes = Vec::with_capacity(file::HEAD_BYTES + records_bytes + file::END_BYTES);
+        let mut bytes = Vec::with_capacity(file::HEAD_BYTES + records_bytes + file::TRAILER_BYTES);
         bytes.extend(file::encode_head(self.owner(), &log));
         for record in &records {
             file::append_record(&mut bytes, record);
         }
-        bytes.extend(file::encode_end(records.len() as u64, end, log.term));
+        bytes.extend(file::encode_trailer(records.len() as u64, end, log.term));
         Ok(Some((log, bytes)))
     }
 }

@@ -290,7 +290,8 @@ fn write_page_header(
 
 /// Appends the header of a single bbolt page that has no elements.
 fn write_empty_page_header(out: &mut BytesMut, page: u64, kind: u16) {
-    write_page_header(out, page, kind, 0, 1);
+    let page_count = 1;
+    write_page_header(out, page, kind, 0, page_count);
 }
 
 fn pad_to_page(out: &mut BytesMut) {

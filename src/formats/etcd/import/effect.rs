@@ -101,6 +101,7 @@ impl EntryDecoder {
             _ => self.decode_request(entry)?,
         };
         if !self.imports_v2_keys {
+            // Changes of members or of the cluster version, which etcd keeps in its v2 store, must not raise v2's index either.
             effect.v2_changes = 0;
             effect.command.take_if(|it| matches!(it, Command::V2(_) | Command::V2Expiry(_)));
         }

@@ -66,6 +66,7 @@ impl EtcdMembers {
 
     /// Sets a member's name and client URLs from the JSON of a v2 request, and returns the member. `None` if it is unknown.
     pub(crate) fn set_attributes_from_json(&mut self, id: u64, json: &[u8]) -> Option<&EtcdMember> {
+        // Malformed JSON clears both, and need not fail the import: a member publishes them again at each start.
         let EtcdMember { name, client_urls, .. } = serde_json::from_slice(json).unwrap_or_default();
         self.set_attributes(MemberAttributesSet {
             member: id,

@@ -73,12 +73,12 @@ impl<'a> Replay<'a> {
         now_unix_nanos: i64,
     ) -> Result<ReplayReport, ImportError> {
         let entries = self.entries_to_replay()?;
-        // Operators compare members by their last entries. Failed campaigns raise the hard state's term, so it is the last
-        // resort.
+        // The report names the last entry, by which operators find the member with the newest data. The hard state's term is only
+        // a fallback, since failed campaigns raise it without an entry.
         let term = self.log.term(self.begin).unwrap_or(self.log.state.term);
         let before = Position { index: self.begin, term };
         let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
-        // `None`: the data go to a new cluster, so nothing of etcd's cluster is resumed.
+        // `None`: the data go to a new cluster, which needs neither etcd's limit of learners nor its removed members.
         let mut import = self.begin_import(store, now_unix_nanos, None)?;
         for entry in entries {
             import.apply(entry)?;
@@ -102,7 +102,7 @@ impl<'a> Replay<'a> {
         resumption: Resumption,
     ) -> Result<Continuation, ImportError> {
         let entries = self.entries_to_replay()?;
-        let (state, _) = self.end()?;
+        let (state, _) = self.hard_state_and_last_entry()?;
         // Leave the empty entries of new leaders at the end of the WAL unapplied, so that they stay in Urd's raft log. A follower
         // that lacks only those entries then needs no snapshot.
         let last_to_apply =
@@ -116,6 +116,7 @@ impl<'a> Replay<'a> {
         }
 
         let EtcdMembers { members, removed } = &import.decoder.members;
+        // `removed` may also have ids from etcd's database. If the replay has one as a member, the replay wins.
         let removed: Vec<_> =
             removed.iter().filter(|id| !members.contains_key(id)).map(|id| MemberId(*id)).collect();
         let members: Vec<_> = members.values().map(to_member_message).collect();
@@ -130,8 +131,8 @@ impl<'a> Replay<'a> {
     }
 
     /// The raft hard state with which the etcd member would restart, and the index and term of its last log entry.
-    pub(super) fn end(&self) -> Result<(HardState, Position), ImportError> {
-        // The entries that the database or the `.snap` file has are committed, even if the log's hard state lags.
+    pub(super) fn hard_state_and_last_entry(&self) -> Result<(HardState, Position), ImportError> {
+        // The entries in the database or in the `.snap` file (up to `begin`) are committed, even if the hard state lags.
         let commit = self.log.state.commit.max(self.consistent_index).max(self.begin);
         let mut last = Position { index: commit, term: self.term_at(commit)? };
         for entry in self.entries_to_replay()?.into_iter().filter(|entry| entry.index > commit) {
@@ -146,6 +147,7 @@ impl<'a> Replay<'a> {
         // If etcd crashed between writing a new term's entries and its hard state, use the last entry's term, with no vote.
         let HardState { term, vote, .. } = self.log.state;
         let (term, vote) = if term < last.term { (last.term, 0) } else { (term, vote) };
+        // Numbers from outside have a limit, so that incrementing them cannot overflow.
         if term.max(last.index) > RECEIVED_NUMBER_MAX {
             return Err(ImportError::entry(last.index, "index or term out of range"));
         }
@@ -235,7 +237,8 @@ impl Import<'_> {
                 return Err(ImportError::V2(MalformedV2::new(format!("its index is {index}"))));
             }
             for event in events {
-                // `None` is a change that clients cannot see.
+                // `None` is a change that clients cannot see. `refresh`: it only renewed a TTL, which the store records
+                // separately.
                 let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
                 self.store.v2_importer().add_event(event, refresh)?;
             }
@@ -278,6 +281,7 @@ impl Import<'_> {
         match &effect.command {
             Some(Command::V2(request)) => drop(self.store.v2_importer().apply(request)?),
             Some(Command::V2Expiry(expiry)) => self.store.v2_importer().expire(expiry)?,
+            // An entry without a command changes no data, like a new leader's empty entry.
             None
             | Some(
                 Command::MemberAdd(_)
@@ -293,6 +297,7 @@ impl Import<'_> {
             }
             Some(_) => {
                 let applied = self.store.applied();
+                // Convert the effect to an Urd entry. A lease checkpoint needs the index at which its TTLs were read: `applied`.
                 let batch = Batch::decode(effect.into_batch_after_index(applied.0))
                     .map_err(|error| ImportError::entry(entry.index, error))?;
                 self.store.apply(applied.next(), self.store.term(), &batch)?;

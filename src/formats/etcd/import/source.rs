@@ -89,6 +89,7 @@ impl EtcdFiles {
         self.snapshot = snapshot;
         if let Some(snapshot) = &self.snapshot {
             self.replay_after = snapshot.position.index;
+            // If the leader sent this snapshot, etcd may have stopped before it installed the `.snap.db` that came with it.
             return self.switch_to_received_database(snap_dir);
         }
         // Without a `.snap` file the log must begin at entry 1, unless the cluster's version has no v2 API.
@@ -171,8 +172,8 @@ impl EtcdFiles {
             },
         };
         let continuation = self.replay()?.resume(store, now_unix_nanos, resumption)?;
-        // The check passes if etcd's database lists the member that wrote the log. One that has just joined may be missing, so
-        // the closure accepts any other member of the log, unless the replay took its members from the database.
+        // etcd's database and log are of one cluster if a member id in the database also occurs in the replayed log. That proves
+        // nothing if the replay took its members from the database.
         let is_in_log = |id| store.members().get(id).is_some() || store.members().is_removed(id);
         self.check_same_cluster(|id| {
             !self.takes_members_from_database() && is_in_log(MemberId(id))
@@ -181,7 +182,7 @@ impl EtcdFiles {
     }
 
     /// Fails if etcd's database and log are of different clusters: the database lists neither the member that wrote the log, nor
-    /// any member id for which `is_in_log` is true.
+    /// any other that the log's membership has or had (`is_in_log`).
     fn check_same_cluster(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), ImportError> {
         // Accept any members in a database that has applied no entry after the `.snap` file (`replay_after`): a restore by etcd
         // 3.4 keeps the old cluster's. But check them if the replay has no other source of members.
@@ -190,6 +191,7 @@ impl EtcdFiles {
         }
         let ids = self.member_ids(&[buckets::MEMBERS, buckets::MEMBERS_REMOVED])?;
         let log_member = self.log.owner.member;
+        // The id is 0 if the log does not record who wrote it.
         let lacks_ids = ids.is_empty() || log_member == 0;
         if lacks_ids || ids.contains(&log_member) || ids.into_iter().any(is_in_log) {
             return Ok(());
@@ -199,7 +201,7 @@ impl EtcdFiles {
 
     /// The hard state with which the member would start, and the position of its last entry.
     pub fn end(&self) -> Result<(HardState, Position), ImportError> {
-        self.replay()?.end()
+        self.replay()?.hard_state_and_last_entry()
     }
 
     /// Prepares the replay of etcd's log. If the log lacks its first entries, and no `.snap` file replaces them, the members come

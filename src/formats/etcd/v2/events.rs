@@ -107,7 +107,8 @@ impl StoredEvent {
         }
     }
 
-    /// Converts the event to one of Urd's store. `None` if clients do not see the event.
+    /// Converts the event to one of Urd's store. `None` for an unknown action, or if its node is no client's key, user or role:
+    /// etcd also keeps its members and its version in the v2 store.
     fn into_event(self) -> Option<(V2Event, IsRefresh)> {
         let Self { action, node, prev_node, refresh } = self;
         let actions = [

@@ -10,7 +10,7 @@ use urd_base::pem;
 use urd_client::http1::{
     HttpAgent, HttpAnswer, HttpCause, HttpLimits, HttpRequest, Route, Timeouts,
 };
-use urd_client::tls::web_client;
+use urd_client::tls::web_tls_config;
 
 use super::super::variables::Variables;
 use super::retry::{FailedAttempt, RETRY_TIME};
@@ -45,8 +45,9 @@ impl BucketServer {
         }
         let proxy = variables.first(&PROXY_VARIABLES).unwrap_or_default();
         let no_proxy = variables.first(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
+        // The CAs are read only if the server or the proxy uses TLS.
         let route =
-            Route::to(url, proxy, no_proxy, || Ok(web_client(&ca_certificates(variables)?)?))?;
+            Route::to(url, proxy, no_proxy, || Ok(web_tls_config(&ca_certificates(variables)?)?))?;
         let agent = HttpAgent::start(route, TIMEOUTS, LIMITS)?;
         Ok(Self { origin: format!("{scheme}://{authority}"), agent })
     }

@@ -90,6 +90,7 @@ impl WebIdentity {
         Ok(session.keys.clone())
     }
 
+    /// Drops the cached temporary credentials, which S3 has refused. The next request fetches new ones.
     pub(super) fn discard(&self) {
         *self.session.lock() = None;
     }
