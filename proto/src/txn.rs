@@ -33,7 +33,7 @@ pub trait Nesting: Message + Default {
     const OPS_FIELDS: &[u32];
     /// The list of operations with this field number, which is one of `OPS_FIELDS`.
     fn ops(&mut self, field: u32) -> &mut Vec<Self::Op>;
-    /// Takes the nested transaction out of `op`. Returns an empty transaction if `op` is another kind of operation.
+    /// Empties `op`, and returns its nested transaction, or else an empty one.
     fn take_nested(op: &mut Self::Op) -> Self;
     fn into_op(self) -> Self::Op;
 }
@@ -46,7 +46,8 @@ impl Nesting for TxnRequest {
         if field == SUCCESS_FIELD { &mut self.success } else { &mut self.failure }
     }
 
-    /// Takes the nested transaction out of `op`. Returns an empty transaction if `op` is another kind of operation.
+    /// Empties `op`, and returns its nested transaction, or else an empty one. Any other operation is dropped: the decoder has
+    /// met a transaction in the same protobuf `oneof`, where the last field wins.
     fn take_nested(op: &mut RequestOp) -> Self {
         match op.request.take() {
             Some(Request::RequestTxn(txn)) => txn,
@@ -68,7 +69,8 @@ impl Nesting for TxnResponse {
         &mut self.responses
     }
 
-    /// Takes the nested transaction's response out of `op`. Returns an empty one if `op` is another kind of response.
+    /// Empties `op`, and returns its nested transaction's response, or else an empty one. Any other response is dropped: the
+    /// decoder has met a transaction's in the same protobuf `oneof`, where the last field wins.
     fn take_nested(op: &mut ResponseOp) -> Self {
         match op.response.take() {
             Some(Response::ResponseTxn(txn)) => txn,

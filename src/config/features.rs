@@ -8,7 +8,8 @@ use super::gates::{
 };
 use super::settings::FlagValues;
 
-/// The value of `gate` in `--feature-gates`, by name or through `AllAlpha`; `None` if unset. `gate` must have an effect in Urd.
+/// The value of `gate` in `--feature-gates`, by name or through `AllAlpha`; `None` if unset. `gate` must be an alpha gate, as all
+/// are that Urd implements.
 pub(super) fn gate_value(settings: &FlagValues, gate: &str) -> Result<Option<bool>, ConfigFailure> {
     let gates = settings.read("feature-gates", parse)?;
     // `AllAlpha` does not turn on `AutoPromoteLearners`, because etcd 3.7 lacks that gate.
@@ -16,7 +17,7 @@ pub(super) fn gate_value(settings: &FlagValues, gate: &str) -> Result<Option<boo
     Ok(gates.get(gate).or(all_alpha).copied())
 }
 
-/// Whether `--feature-gates` sets `gate` to true. `gate` must be one that has an effect in Urd.
+/// Whether `--feature-gates` turns on the alpha gate `gate`.
 pub(super) fn is_on(settings: &FlagValues, gate: &str) -> Result<bool, ConfigFailure> {
     Ok(gate_value(settings, gate)? == Some(true))
 }

@@ -293,11 +293,12 @@ impl FlagValues {
         first_reason.map_or(Ok(()), |why| Err(ConfigFailure::Refused { flags, why }))
     }
 
-    /// Warns of each flag that is set and has no effect in Urd.
+    /// Warns of each flag that is set and has no effect in Urd, unless its value is harmless: it asks for what Urd does anyway.
     pub(super) fn warn_of_ignored_flags(&self, warnings: &mut Vec<String>) {
         for flag in self.flags_without_harmless_value() {
             let text = match (flag.support, self.why_safe_to_ignore(flag.name).as_deref()) {
                 (Support::NoEffect { why }, _) => format!("has no effect: {why}"),
+                // Of the refused flags, only etcd's removed `--ca-file` and `--peer-ca-file` can be safe to ignore.
                 (Support::Removed { why }, _) | (Support::Refused { .. }, Some(why)) => {
                     format!("was removed from etcd and has no effect: {why}")
                 }

@@ -47,6 +47,8 @@ const fn renamed(name: &'static str, kind: FlagKind, to: &'static str) -> Flag {
     Flag { name, kind, default: "", support: Support::Renamed { to }, values_without_warning: &[] }
 }
 
+/// An old boolean flag `name`, whose value is passed to the feature gate that has replaced it. So it needs no default, and no
+/// values that are exempt from the warning of unsupported flags.
 const fn gate(name: &'static str, gate: &'static str) -> Flag {
     Flag {
         name,

@@ -77,12 +77,14 @@ impl Connections {
             open_connections: RefCell::new(Slab::new()),
             deadlines: Deadlines::new(),
             spare_send_buffers: RefCell::new(Vec::new()),
+            // Connections that have read their share of one poll, and yield to other tasks.
             paused_at_poll_limit: RefCell::default(),
             delayed_ping_acks: Rc::default(),
             slow_calls: RefCell::default(),
             handshakes: Rc::default(),
             created_at: Instant::now(),
             tick: Cell::new(0),
+            // The shard takes requests: it neither drains nor sends clients to other members.
             intake: Cell::new(Intake::Open),
             connection_closed: Signal::default(),
             clock_wakeup: Rc::clone(&clock_wakeup),

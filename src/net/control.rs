@@ -85,6 +85,7 @@ impl Control {
         self.phase_since.set(tick);
     }
 
+    /// Restarts the keepalive timeout, since bytes of any kind have arrived. `tick` is the shard's coarse clock for timeouts.
     pub(super) fn record_received(&self, tick: u64) {
         self.last_received_tick.set(tick);
         self.ping_sent_tick.set(None);

@@ -154,7 +154,7 @@ impl Bound {
         self.address
     }
 
-    /// Accepts connections on this thread's executor.
+    /// Accepts connections on this thread's executor. The listener keeps the guard that removes a unix socket's file on drop.
     pub fn listen(self) -> Listener {
         Listener { listener: self.listener.into(), _file: self.file }
     }

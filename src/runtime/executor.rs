@@ -120,6 +120,7 @@ impl Drop for Executor {
         // The executor stays current, since destructors in its tasks may spawn new tasks. Blocking work is not waited for.
         let _entered = self.make_current();
         match self.kind.take() {
+            // `drop_tasks` runs the executor, where a second panic would abort the process. tokio's shutdown polls no task.
             Some(ExecutorKind::Uring(executor)) if !thread::panicking() => executor.drop_tasks(),
             Some(ExecutorKind::Epoll(runtime)) => runtime.shutdown_background(),
             Some(ExecutorKind::Uring(_)) | None => {}

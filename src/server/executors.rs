@@ -79,7 +79,7 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
     cpus: &[usize],
     body: impl FnOnce() -> T + Send + 'static,
 ) -> Result<JoinHandle<()>, SystemError> {
-    let cpu = *cpus.get(id).or(cpus.last()).ok_or_else(cpus::none)?;
+    let cpu = *cpus.get(id).or(cpus.last()).ok_or_else(cpus::no_cpu_error)?;
     spawn(name, cpu, body)
 }
 

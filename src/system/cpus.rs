@@ -43,11 +43,11 @@ pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
 /// Chooses the CPU of a server with one shard. Servers with different `salt` tend to get different CPUs.
 pub fn one(salt: &impl Hash) -> Result<usize, CpuError> {
     let cpus = assign(NonZeroUsize::new(1), &allowed_cpus()?, stable_hash(salt));
-    cpus.first().copied().ok_or_else(none)
+    cpus.first().copied().ok_or_else(no_cpu_error)
 }
 
 /// The error for an empty list of CPUs.
-pub fn none() -> CpuError {
+pub fn no_cpu_error() -> CpuError {
     CpuError("no CPU to run on".to_owned())
 }
 

@@ -19,6 +19,7 @@ impl Metrics {
                 disk.log_writes.observe(took);
                 add(&disk.log_bytes, bytes);
             }
+            // The time from raft's commit until readers see the entries. `Applied` records that time for their requests.
             Measurement::Commit(took) => {
                 disk.commits.observe(took);
                 add(&server.slow_applies, usize::from(took > slow_commit));
@@ -33,6 +34,7 @@ impl Metrics {
                 self.record_write_stages([queue, log_write, replication, apply], requests as u64);
             }
             Measurement::Checkpoint(took) => {
+                // One histogram has etcd's name and bucket bounds for writes, the other Urd's name and longer bounds.
                 disk.checkpoint_writes.observe(took);
                 disk.checkpoints.observe(took);
             }

@@ -37,7 +37,7 @@ impl StageHistograms {
     }
 }
 
-/// The quantile `fraction` (0 to 1), in seconds, of the samples added since `before`, an earlier copy of `histogram`.
+/// The quantile `fraction` (above 0, at most 1), in seconds, of the samples added since `before`, an earlier copy of `histogram`.
 /// Interpolates within a bucket, as Prometheus does. `None` without new samples.
 fn quantile_since(histogram: &Histogram<24>, before: &Histogram<24>, fraction: f64) -> Option<f32> {
     let new_samples =

@@ -62,6 +62,7 @@ pub fn serve<S: Service>(
     let server = Server { wire: Rc::clone(&client.wire) };
     async move {
         let handler = service_fn(|request| async {
+            // The two defaults are a new memory budget, and a client without an address or a certificate.
             let response = match read_whole_body(request, message_bytes_max, &Arc::default()).await
             {
                 Ok(request) => service.http(Scope::Clients, &Rc::default(), request).await,

@@ -54,8 +54,8 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    /// Creates the state that an HTTP/2 connection's task shares with its calls. Requests in the service are charged to the
-    /// memory budget separately, because only the end of their calls frees them.
+    /// Creates the state that an HTTP/2 connection's task shares with its calls. Requests are in service while their handlers
+    /// run. The memory budget counts them apart from buffers, as bytes that sending responses cannot free.
     pub(super) fn new(
         connections: Rc<Connections>,
         control: Rc<Control>,
@@ -117,6 +117,7 @@ impl Calls {
         let unread_bytes = session.unread_bytes();
         self.buffers_charge.borrow_mut().set(unread_bytes + session.bodies_bytes);
         self.in_service_charge.borrow_mut().set(2 * self.bytes_in_service.get());
+        // Under memory pressure, a connection is closed if its responses stay unread for too long.
         self.control.record_unread(unread_bytes, self.connections.current_tick());
     }
 
@@ -414,6 +415,7 @@ impl Reply for CallResponder {
         self.calls.congested()
     }
 
+    /// The id of the call's connection, unique within its shard.
     fn connection(&self) -> u64 {
         self.calls.client.connection
     }

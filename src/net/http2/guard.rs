@@ -53,7 +53,7 @@ impl Flood {
 #[derive(Debug)]
 pub(super) struct FloodGuard {
     limits: FloodLimits,
-    shard_uptime_seconds: u64,
+    last_refill_second: u64,
     idle_frames_in_second: u32,
     /// A leaky bucket of the client's RST_STREAM frames, which drains at `resets_per_second`.
     recent_resets: u32,
@@ -66,7 +66,8 @@ impl FloodGuard {
     pub(super) fn new(limits: FloodLimits) -> Self {
         Self {
             limits,
-            shard_uptime_seconds: 0,
+            // Any past second will do, since a refill leaves full budgets as they are.
+            last_refill_second: 0,
             idle_frames_in_second: 0,
             recent_resets: 0,
             last_ping_at: None,
@@ -76,10 +77,10 @@ impl FloodGuard {
 
     /// Advances the time to `second`, which refills the client's budgets of resets and of frames without useful content.
     pub(super) fn refill_budgets(&mut self, second: u64) {
-        if second != self.shard_uptime_seconds {
+        if second != self.last_refill_second {
             let seconds_passed =
-                u32::try_from(second.saturating_sub(self.shard_uptime_seconds)).unwrap_or(u32::MAX);
-            self.shard_uptime_seconds = second;
+                u32::try_from(second.saturating_sub(self.last_refill_second)).unwrap_or(u32::MAX);
+            self.last_refill_second = second;
             self.idle_frames_in_second = 0;
             self.recent_resets = self
                 .recent_resets

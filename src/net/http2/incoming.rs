@@ -98,7 +98,8 @@ impl Incoming {
             Some(Box::new(HeaderBlock { stream, ends_stream, bytes, continuations: 0 }));
     }
 
-    /// Adds a CONTINUATION frame to the header block. Returns the block when it is complete.
+    /// Adds a CONTINUATION frame to the header block. Returns the block when it is complete. The caller has already refused a
+    /// CONTINUATION without an open block.
     pub(super) fn continue_block(
         &mut self,
         head: FrameHeader,

@@ -219,7 +219,8 @@ impl<S: Service> Connection<'_, S> {
     fn queue_due_goaway_and_ping(&mut self) {
         let sheds = self.connections.is_shedding() && self.served.scope.has_grpc();
         if !sheds {
-            // Accept the client: `send` withholds a new connection's SETTINGS until this is set, or a request arrives.
+            // A connection that arrives during shedding gets no GOAWAY, and no SETTINGS until this is set or a request arrives.
+            // Its gRPC client waits for them, and uses other members meanwhile.
             self.server_preface = ServerPreface::AllowedBeforeShedding;
         }
         let is_draining = self.control.must_drain.get()
@@ -244,6 +245,7 @@ impl<S: Service> Connection<'_, S> {
 
     /// Reads and handles frames from the socket. Returns true if it has stopped at the limit of bytes or requests per poll.
     fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
+        // At the limit of requests, `handle_frames` leaves the remaining bytes in `self.unread` for the next poll.
         let unread = std::mem::take(&mut self.unread);
         self.handle_frames(&unread)?;
         // Stop reading while the send buffer is full: handling frames may add to it.
@@ -492,7 +494,7 @@ impl<S: Service> Connection<'_, S> {
 
     /// Sends the frames that flow control and the socket allow. Returns true if calling `send` again would send more.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
-        // While the member sends clients to other members, a new connection gets no frame before its first request.
+        // A member that cannot serve withholds its first SETTINGS. gRPC clients wait for them, and use other members meanwhile.
         if self.server_preface == ServerPreface::Withheld {
             return Ok(false);
         }

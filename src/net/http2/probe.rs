@@ -128,7 +128,8 @@ impl Probe {
         }
     }
 
-    /// Handles the head of a new request as a real connection does. `is_complete`: it has no body.
+    /// Handles the head of a new request as a real connection does. `is_complete`: it has no body. Returns what the fuzzer sees,
+    /// a started or a refused call, or `None` if there is nothing yet.
     fn on_request_head(
         &mut self,
         slot: usize,
@@ -139,6 +140,7 @@ impl Probe {
             Some(RequestTarget::Refused(http_status, status)) => {
                 Some(self.refuse(slot, http_status, &status))
             }
+            // A gRPC method's path without gRPC's content type gets a plain HTTP error, and no gRPC status.
             Some(RequestTarget::Unsupported) => {
                 self.respond_http(slot, ERROR_BODY_BYTES);
                 Some(Effect::Refused(Code::Unimplemented))

@@ -128,7 +128,7 @@ impl Session {
         }
     }
 
-    /// Sends the next part of a message or body.
+    /// Sends the next part of a gRPC message or an HTTP body. Counts down the message's announced length. For a body it stays 0.
     pub(super) fn send_part(&mut self, slot: usize, part: Bytes) {
         if let Some(stream) = unanswered_stream(&mut self.streams, slot) {
             stream.response.missing_message_bytes =

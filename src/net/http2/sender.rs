@@ -105,6 +105,7 @@ impl Sender {
     pub(super) fn acknowledge_ping(&mut self, payload: [u8; 8]) {
         self.write_held_ping_ack();
         self.held_ping_ack = Some(payload);
+        // A PING after no data is a keepalive, which must not wait.
         if self.data_bytes_since_ping_ack == 0 || self.may_need_larger_window() {
             self.write_held_ping_ack();
         }
@@ -338,7 +339,8 @@ impl Sender {
         }
     }
 
-    /// Writes the fields `grpc-status` and `grpc-message`. The status OK enters the client's HPACK table, and then takes a byte.
+    /// Writes the fields `grpc-status` and `grpc-message`. The status OK, which has no message, enters the client's HPACK table,
+    /// and then takes a byte.
     fn put_grpc_status(&mut self, status: &Status) {
         let table = &mut self.hpack_table;
         let is_ok = status.code == Code::Ok;

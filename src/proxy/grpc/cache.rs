@@ -203,6 +203,7 @@ fn written_ranges(method: Method, message: &Bytes) -> Vec<KeyRange> {
         | Method::Campaign
         | Method::Proclaim
         | Method::Resign => return vec![ALL_KEYS],
+        // A compaction changes no value. Reads of compacted revisions stay cached for at most `AGE_MAX`.
         _ => return Vec::new(),
     };
     let mut key_ranges = Vec::new();

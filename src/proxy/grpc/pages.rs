@@ -39,7 +39,7 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
             }
         },
         "/proxy/metrics" => {
-            let text = metrics::text(&saved_work(proxy), &proxy.calls);
+            let text = metrics::text(&cache_and_watch_savings(proxy), &proxy.calls);
             with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text)
         }
         "/health" | "/proxy/health" if request.method() != http::Method::GET => {
@@ -58,18 +58,18 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
 
 /// The response to a health check, in etcd's form. The error of `checked` is the reason why the check has failed.
 fn health_response(checked: Result<(), String>) -> Response<Bytes> {
-    let reason = checked.err().unwrap_or_default();
     // The JSON is formatted by hand, so that its fields have the same order as in etcd.
-    let body =
-        |health| format!("{{\"health\":\"{health}\",\"reason\":{}}}", serde_json::json!(reason));
-    match reason.is_empty() {
-        true => plain(StatusCode::OK, body("true")),
-        false => plain(StatusCode::SERVICE_UNAVAILABLE, body("false") + "\n"),
+    let body = |health, reason: &str| {
+        format!("{{\"health\":\"{health}\",\"reason\":{}}}", serde_json::json!(reason))
+    };
+    match checked {
+        Ok(()) => plain(StatusCode::OK, body("true", "")),
+        Err(reason) => plain(StatusCode::SERVICE_UNAVAILABLE, body("false", &reason) + "\n"),
     }
 }
 
 /// Metrics of the work that shared watches and cached reads have saved the cluster.
-fn saved_work(proxy: &Proxy) -> Saved {
+fn cache_and_watch_savings(proxy: &Proxy) -> Saved {
     let watch_counts = proxy.hub.borrow().counts();
     let cache = proxy.cache.borrow();
     Saved {

@@ -47,7 +47,7 @@ impl Turns {
         &self.memory
     }
 
-    /// Whether the connection or the user has so many large reads that another one must be refused. Counts the refusal.
+    /// Whether the connection or the user that `share` names has too many large reads queued for another. Counts the refusal.
     pub fn refuse_if_queue_full(&self, share: &Share) -> bool {
         let queued_reads = self.waiting_reads.borrow().count_queued(share);
         let refuses = queued_reads.user >= WAITING_PER_USER_MAX

@@ -85,8 +85,9 @@ impl Exchange {
             exchange: Rc::clone(&exchange),
             requests,
             connection: connection.client.connection,
+            // From this the service learns how much other work waits on the connection.
             backlog: Rc::clone(&connection.backlog),
-            small_message: None,
+            collected_response: None,
         };
         (reply, ClientEnd { exchange })
     }
@@ -121,6 +122,7 @@ impl Exchange {
         Ok(charge_until_dropped(&self.memory, json.into()))
     }
 
+    /// A converter to JSON for a response whose protobuf encoding has exactly `message_bytes` bytes.
     fn new_json_writer(&self, message_bytes: usize) -> JsonWriter {
         JsonWriter::new(method_type(self.route.method).response, message_bytes)
     }
@@ -160,7 +162,7 @@ pub(super) struct GatewayReply {
     connection: u64,
     backlog: Rc<dyn ConnectionBacklog>,
     /// The parts so far of a response message that is small enough to be converted to JSON at once.
-    small_message: Option<SmallMessage>,
+    collected_response: Option<SmallMessage>,
 }
 
 struct SmallMessage {
@@ -307,7 +309,7 @@ impl ReplyStream for GatewayReply {
         // Collect the parts of a small message, to convert it to JSON at once. A large one is converted part by part.
         let mut memory_charge = HeldMemory::until_call_end(Arc::clone(&self.exchange.memory));
         memory_charge.set(message_bytes);
-        self.small_message = Some(SmallMessage {
+        self.collected_response = Some(SmallMessage {
             bytes: BytesMut::with_capacity(message_bytes),
             message_bytes,
             _memory_charge: memory_charge,
@@ -318,16 +320,17 @@ impl ReplyStream for GatewayReply {
         self.poll_ready(context).map_ok(|()| QUEUED_BYTES_MAX)
     }
 
+    /// Takes the next bytes of a protobuf response, whose length (`message_bytes`) the service has announced before.
     fn send_part(&mut self, part: Bytes) {
         // Only the parts of a small message are collected. Those of a large one are converted to JSON as the client reads.
-        let Some(small_message) = &mut self.small_message else {
+        let Some(collected_response) = &mut self.collected_response else {
             return self.queue(QueuedItem::Part(part));
         };
-        small_message.bytes.extend_from_slice(&part);
-        if let Some(small_message) =
-            self.small_message.take_if(|it| it.bytes.len() >= it.message_bytes)
+        collected_response.bytes.extend_from_slice(&part);
+        if let Some(collected_response) =
+            self.collected_response.take_if(|it| it.bytes.len() >= it.message_bytes)
         {
-            self.send_as_json(small_message.bytes.freeze());
+            self.send_as_json(collected_response.bytes.freeze());
         }
     }
 

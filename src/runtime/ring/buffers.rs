@@ -60,6 +60,7 @@ impl ReceiveBuffers {
         Ok(buffers)
     }
 
+    /// The number of buffers that now hold received data, and are not yet given back to the kernel.
     pub(super) fn filled_count(&self) -> u16 {
         self.filled_count.get()
     }

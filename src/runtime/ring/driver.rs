@@ -67,10 +67,11 @@ impl RingExecutor {
         // Sockets and new tasks find their executor through these thread-local variables.
         let _ring = Entered::new(&RING, ring);
         let _wakers = Entered::new(&WAKERS, wakers);
-        ring.is_driven.set(true);
+        ring.is_executor_running.set(true);
         wakers.is_running.set(true);
         let output = self.glommio.run(async {
             let driver_task = glommio::spawn_local(Rc::clone(&self.driver).drive());
+            // `TrackedFuture` reports the future's wake-ups to the driver, which must not sleep while it is runnable.
             let output = TrackedFuture::new(future).await;
             // This ends the driver, and defers further wake-ups, so that glommio's queue runs empty and its `run` returns.
             wakers.is_running.set(false);
@@ -78,7 +79,7 @@ impl RingExecutor {
             output
         });
         // The driver has ended, so submit the requests that the tasks have queued last.
-        ring.is_driven.set(false);
+        ring.is_executor_running.set(false);
         ring.submit_and_reap();
         output
     }

@@ -84,7 +84,7 @@ pub(crate) struct Ring {
     queued_entries: RefCell<VecDeque<squeue::Entry>>,
     must_submit_soon: Cell<bool>,
     /// Whether the executor runs. Otherwise nothing submits the queued requests.
-    pub(super) is_driven: Cell<bool>,
+    pub(super) is_executor_running: Cell<bool>,
     pub(super) busy_sockets: BusySockets,
 }
 
@@ -118,7 +118,7 @@ impl Ring {
             request_owners: RefCell::default(),
             queued_entries: RefCell::default(),
             must_submit_soon: Cell::new(false),
-            is_driven: Cell::new(false),
+            is_executor_running: Cell::new(false),
             busy_sockets: BusySockets::new(Instant::now()),
         })
     }

@@ -66,7 +66,7 @@ impl Drop for RingStream {
         self.inbound.close(&self.ring);
         self.outbound.close(&self.ring);
         // While the executor does not run, nothing else submits the cancellations, and the socket would stay open.
-        if !self.ring.is_driven.get() {
+        if !self.ring.is_executor_running.get() {
             self.ring.submit_and_reap();
         }
     }

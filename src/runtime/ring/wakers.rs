@@ -81,7 +81,8 @@ impl Wakers {
     /// Marks the executor as awake, and schedules the tasks that other threads have woken.
     pub(super) fn deliver_posted_wake_ups(&self) {
         self.mailbox.is_asleep.store(false, SeqCst);
-        // Without a limit, a thread that keeps posting wake-ups would keep the tasks from running.
+        // Without a limit, a thread that keeps posting wake-ups would keep the tasks from running. The exact number does not
+        // matter: the executor does not sleep while any are left, and calls this again.
         let wake_ups_max = 2 * self.task_wakers.borrow().len();
         for slot in self.posted_slots.try_iter().take(wake_ups_max) {
             self.wake(slot);

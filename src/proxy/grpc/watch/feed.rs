@@ -191,6 +191,7 @@ impl Feed {
             (FROM_NOW, Some(_)) => {
                 self.was_created_at_cluster && self.next_revision > self.joinable_after
             }
+            // The watch buffers its recent events. It has, or will get, all from `first_revision` on.
             (start, first_revision) => {
                 first_revision.is_some_and(|first_revision| first_revision <= start)
             }

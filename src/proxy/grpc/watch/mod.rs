@@ -81,6 +81,7 @@ impl RequestReader<'_> {
     ) -> Result<bool, Status> {
         let Client { proxy, stream_key, .. } = *self.client;
         let mut requests_read = 0;
+        // Go on only if no create request is waiting for its permission check: clients expect responses in order.
         while poll_done(&mut self.pending_create, context) && !self.has_sent_last_request {
             // Limit the requests of one poll, and read none while the client leaves too many responses unread.
             if requests_read >= REQUESTS_PER_POLL_MAX || proxy.hub.borrow().is_full(stream_key) {
@@ -145,6 +146,7 @@ fn poll_client_stream(
 ) -> Poll<Result<(), Status>> {
     let Client { proxy, stream_key, .. } = *requests.client;
     let has_stopped_early = requests.take_requests(stream, context)?;
+    // A cancellation also ends the requests, so it needs a separate poll only after the last one.
     if requests.has_sent_last_request && stream.poll_cancelled(context).is_ready() {
         return Poll::Ready(Err(CANCELLED));
     }
@@ -187,8 +189,10 @@ async fn check_read_permission(
         ..RangeRequest::default()
     };
     let metadata = Metadata { token: client.token.clone(), needs_leader: false };
-    // Send the `Range` that tests the permission through the proxy's cache: many clients may begin the same watch at once.
+    // Use the proxy's cache, since many clients may begin the same watch at once. It keeps a response for one second, and only
+    // for the same token, so a revocation takes effect that much later.
     client.proxy.respond(Method::Range, metadata, range.encode_to_vec().into()).await?;
+    // The proxy may use this token for the watches that the clients of this user (`identity`) share.
     client.proxy.users.borrow_mut().record_accepted_token(&client.identity, &client.token);
     Ok(())
 }

@@ -43,11 +43,12 @@ impl ProxyWatchHub {
         if upstream.requests.is_empty() { Poll::Pending } else { Poll::Ready(true) }
     }
 
-    /// Handles a broken stream to the cluster: requests each of its watches again, from the revision where it stopped.
+    /// Handles a broken stream to the cluster: requests each of its shared watches (feeds) again, from where it stopped.
     pub fn handle_upstream_loss(&mut self, upstream_key: usize) {
         let upstream = &mut self.upstreams[upstream_key];
         upstream.requests.clear();
         let confirmed = std::mem::take(&mut upstream.feed_by_watch_id).into_values();
+        // An unconfirmed feed is `None` if it has ended in the proxy since it was requested.
         let mut feed_keys: Vec<usize> =
             confirmed.chain(upstream.unconfirmed_feeds.drain(..).flatten()).collect();
         feed_keys.sort_unstable();
@@ -169,8 +170,9 @@ impl ProxyWatchHub {
     /// revision move to another shared watch instead.
     fn fail_feed(&mut self, feed_key: usize, response: &WatchResponse) {
         let feed = &mut self.feeds[feed_key];
-        // Mark the ended watch so that no watcher joins it, and no cancel request is sent for it.
+        // `Paused` means that the cluster has no such watch, so no cancel request is sent for it.
         feed.state = FeedState::Paused;
+        // Let no watcher join: neither one that starts now, nor one with a start revision.
         feed.was_created_at_cluster = false;
         feed.first_revision = Some(Revision(i64::MAX));
         let compact_revision = response.compact_revision;
