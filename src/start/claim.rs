@@ -18,6 +18,7 @@ use crate::error::RunError;
 use crate::first_flags::FirstFlags;
 use crate::listeners::listen;
 use crate::member_list::MemberList;
+use crate::repair::session::known_members;
 use crate::resolver::CachingResolver;
 use crate::{bootstrap, discovery};
 
@@ -65,13 +66,15 @@ impl IdentityClaim {
         !self.is_first_start && self.running_members.is_none()
     }
 
-    /// Completes the stored `identity` of a directory that has a member. `disk_record` has the ids of its disk and its raft log.
+    /// Finds a restarting member's identity and cluster, from its stored `identity`. `disk_record` has the random ids of its data
+    /// directory and its raft log.
     fn of_later_start(
         config: &Config,
         mut identity: StoredIdentity,
         mut disk_record: Option<DiskRecord>,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
+        // Keep `--name` and the `--initial-...` flags, to warn later if they differ from the member's data.
         let first_flags = FirstFlags::new(config, &identity);
         if config.discovery.is_some() {
             tracing::info!("ignoring the flags for discovery, which count for a first start only");
@@ -93,7 +96,12 @@ impl IdentityClaim {
         if let Some(log_id) = disk_record.as_ref().and_then(|it| it.log)
             && config.force_new_cluster
         {
-            forcing::check_majority_is_lost(config, identity.member_id, log_id, start)?;
+            forcing::check_majority_is_lost(
+                identity.member_id,
+                known_members(config, &identity),
+                log_id,
+                start,
+            )?;
         }
         let has_checkpoint = std::fs::metadata(config.engine_dir().join(CHECKPOINT_FILE))
             .is_ok_and(|file| file.len() > 0);

@@ -3,29 +3,26 @@
 use std::sync::Arc;
 
 use urd_base::history::LogId;
-use urd_config::Config;
 use urd_member::admission::{AdmissionRequest, AdmissionResponse, RunningMember};
+use urd_proto::etcdserverpb::Member;
 use urd_runtime as runtime;
 use urd_system::SystemError;
 
 use super::wire;
 use crate::context::StartContext;
 use crate::error::RunError;
-use crate::repair::known::KnownMembers;
 
-/// Refuses `--force-new-cluster` while the cluster runs without this member: there would be two clusters then. Asks the members
-/// that the data directory lists. One that does not respond in time counts as gone.
+/// Refuses `--force-new-cluster` while the cluster runs without this member: there would be two clusters then. Asks the other
+/// `known_members`. One that does not respond in time counts as gone.
 ///
 /// # Errors
 /// A majority of the members with the raft log `log_id` runs, the members cannot be asked, or a signal has arrived.
 pub fn check_majority_is_lost(
-    config: &Config,
     own_id: u64,
+    known_members: Vec<Member>,
     log_id: LogId,
     start: StartContext<'_>,
 ) -> Result<(), RunError> {
-    let known_members =
-        KnownMembers::read(&config.state_dir()).map(|it| it.members()).unwrap_or_default();
     let others = known_members.into_iter().filter(|member| member.id != own_id);
     let peer_urls: Vec<Vec<String>> = others.map(|member| member.peer_ur_ls).collect();
     if peer_urls.is_empty() {

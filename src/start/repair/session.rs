@@ -72,7 +72,7 @@ pub(crate) fn is_repair_due(config: &Config) -> bool {
 }
 
 /// The cluster's members without opening the store: from the file `members`, or else the initial ones.
-fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
+pub(crate) fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
     let first = || identity.initial_members.iter().map(to_member_message).collect();
     KnownMembers::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }
@@ -83,7 +83,7 @@ pub(crate) fn has_peers(config: &Config, identity: &StoredIdentity) -> bool {
     known_members(config, identity).len() != 1 && !config.force_new_cluster
 }
 
-/// Repairs the member's files.
+/// Repairs the member's files. Returns whether they are intact now, or the cluster has removed the member.
 ///
 /// # Errors
 /// The member has no peers and cannot repair its files alone, or a signal has arrived.
@@ -116,7 +116,7 @@ pub(crate) fn run(
         config: config.clone(),
         // This member takes no part in raft meanwhile, so its peers count it as not connected.
         options: peer::TransportOptions { skips_raft_connections: true, ..options },
-        // The store of an initial member begins at index 1, and that of a member which has joined at 0.
+        // The raft index that the repair assumes for a store without a checkpoint: 0 if the member has joined, and else 1.
         initial_index: if identity.initial_members.is_empty() { Index(0) } else { Index(1) },
         cpus: cpus.to_vec(),
         members,
@@ -259,7 +259,9 @@ impl Session {
     fn disk_records(&self) -> Result<Rc<dyn DiskRecords>, RunError> {
         let state_dir = self.config.state_dir();
         Ok(match disk_file::read(&state_dir)? {
-            Some(record) => Roster::new(self.options.member, state_dir, record, None),
+            Some(record) => {
+                Roster::new(self.options.member, state_dir, record, /* open_member */ None)
+            }
             None => Rc::new(Anonymous),
         })
     }
@@ -381,7 +383,7 @@ struct RepairPeers {
 }
 
 impl RepairPeers {
-    /// Makes all `members` except this one the peers that the repair connects to, and asks for data.
+    /// Sets the peers of the repair to all `members` except this one.
     fn set_members(&self, members: &[Member]) {
         let peers = member_list::peers(members.iter(), self.own_id);
         self.peer_ids.replace(peers.iter().map(|peer| peer.id).collect());
