@@ -237,6 +237,7 @@ fn a_nested_directory_keeps_its_log_wherever_that_is() {
         ),
         ("", Some("data/member/wal"), "data/member/wal"),
         ("mv ~/urd/wal log; ln ../../../log ~/urd/wal", None, "log"),
+        ("mv ~/urd/wal ~/urd/log; ln log ~/urd/wal", None, "data/member/wal"),
         // A copy that has followed the link, and has been running since.
         ("rm ~/wal; add ~/wal/SEGMENT", None, "data/member/wal"),
     ] {

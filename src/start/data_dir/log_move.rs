@@ -18,14 +18,14 @@ use super::{log_end, log_owner};
 /// The name of a log that has been copied out of the state directory, until it is deleted.
 const COPIED_LOG_NAME: &str = "wal.copied";
 
-/// The place of a log within a state directory. Earlier releases keep it there. A new member arrives in that form, so that one
-/// rename installs all its files.
+/// The place of a log within a state directory, before it moves to `member/wal`. Earlier releases keep it there. A restore or a
+/// conversion of etcd's data builds it there, so that one rename installs all files.
 pub(crate) fn inner_log_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("wal")
 }
 
-/// The segments in the directory `log`, and then the file whose random token pairs the log with its member. That file is last, so
-/// that an interrupted copy does not pass for the member's log.
+/// The segments in the directory `log`, and last the token file, which names the log's owner. Callers remove files in this order
+/// and copy them in reverse, so that a kill never leaves segments without their owner.
 fn log_file_names(log: &Path) -> Vec<String> {
     let segments = names(log).filter(|name| is_of_log(name));
     segments.chain(names(log).filter(|name| log_owner::is_log_token_file(name))).collect()
@@ -86,15 +86,16 @@ pub(crate) fn move_out_of_state_dir(
         // An interrupted call may have left the original of a log that it has copied.
         return remove(&state.join(COPIED_LOG_NAME));
     }
-    // Remove a link that dangles, such as that of release 0.2.0.
+    // Release 0.2.0 links `member/wal` to `member/urd/wal`. That dangles once the upgrade has renamed `member/urd`.
     if default_log.is_symlink() && !default_log.exists() {
         remove(&default_log)?;
     }
-    // The log is only linked from the state directory. Link it from `member/wal` instead, unless that leads to the same place, or
-    // is the `--wal-dir` and so must not be replaced.
-    if let Ok(target) = fs::read_link(&inner_log) {
-        // A relative link was made when the inner log was `member/urd/wal`, as in release 0.2.0: one level deeper than
-        // `member/wal`.
+    // The inner log is a link out of the state directory. Link its target from `member/wal` instead, unless that leads to the
+    // same place, or is the `--wal-dir` and so must not be replaced.
+    if let Ok(target) = fs::read_link(&inner_log)
+        && (target.is_absolute() || target.starts_with(".."))
+    {
+        // The upgrade has moved the link unchanged from `member/urd/wal`, which is one level deeper than `member/wal`.
         let target = target.strip_prefix("..").unwrap_or(&target);
         if !is_same(&default_log, &default_log.with_file_name(target))
             && !is_wal_dir(&default_log, wal_dir)
@@ -106,8 +107,7 @@ pub(crate) fn move_out_of_state_dir(
         }
         return remove(&inner_log);
     }
-    // If the inner log is the member's current one, any log in `member/wal` is a former member's or a partial copy, and `copy`
-    // sets it aside.
+    // The current log is in `member/wal` if `--wal-dir` points there, and the inner log lacks the member's token.
     let is_default_in_use = is_wal_dir(&default_log, wal_dir)
         && has_log(&default_log)
         && !log_owner::is_log_of_member(&state, &inner_log);
@@ -115,8 +115,8 @@ pub(crate) fn move_out_of_state_dir(
         // The member has run with `--wal-dir`. The inner log is a leftover, or empty.
         return remove_or_rename_aside(&inner_log);
     }
-    // The rename fails if `member/wal` is a link, a mount point or not empty.
-    if fs::rename(&inner_log, &default_log).is_ok() {
+    // The rename fails if `member/wal` is a link, a mount point or not empty. It would break a link within the state directory.
+    if !inner_log.is_symlink() && fs::rename(&inner_log, &default_log).is_ok() {
         sync(&state)?;
         return sync(parent(&default_log));
     }
