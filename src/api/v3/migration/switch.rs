@@ -26,7 +26,7 @@ use urd_client::{CALL_TIMEOUT, Client, LEARNER};
 use urd_proto::etcdserverpb::{
     AlarmType, HashKvRequest, HashKvResponse, RangeRequest, RangeResponse,
 };
-use urd_proto::urdpb::{Check, FinishResponse};
+use urd_proto::urdpb::{Check, FinishResponse, Watchers};
 use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
 use urd_rpc::reply::response_to;
@@ -458,7 +458,8 @@ fn needs_upgrade(finding: &str) -> String {
     format!("{finding}, which is only safe with cluster version {version}: upgrade all members")
 }
 
-/// Checks the alarms that etcd has before a switch, which will stop etcd's writes by raising `CORRUPT` there.
+/// Checks etcd's alarms before writes switch to this cluster, which stops etcd's writes by raising `CORRUPT` there. Either text
+/// is a line in the report of `urdctl migrate finish`.
 async fn check_etcd_alarms<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
     let alarms = alarms::all(client).await.map_err(|status| status.message.into_owned())?;
     if alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
@@ -479,15 +480,21 @@ async fn check_etcd_clients<N: StateAccess>(node: &N, client: &Client) -> Result
     if !can_hold_leases(node) && has_leases(node).map_err(|status| status.message.into_owned())? {
         return Err(needs_upgrade("etcd has leases, and goes on renewing them after the switch"));
     }
-    let endpoints = watchers::count(client).await;
-    if endpoints.iter().all(|endpoint| !endpoint.problem.is_empty()) {
-        return Ok("its watchers cannot be counted; they get no events after the switch".to_owned());
-    }
+    Ok(describe_watchers(&watchers::count(client).await))
+}
+
+/// The line about etcd's watchers in the report of `urdctl migrate finish`. An endpoint with a `problem` could not be counted.
+fn describe_watchers(endpoints: &[Watchers]) -> String {
+    let are_all_counted = endpoints.iter().all(|endpoint| endpoint.problem.is_empty());
     // Subtract the watcher with which this cluster follows etcd.
-    Ok(match endpoints.iter().map(|endpoint| endpoint.watchers).sum::<i64>() - 1 {
-        ..=0 => "no watchers".to_owned(),
-        watchers => format!("watchers that get no events after the switch: {watchers}"),
-    })
+    match endpoints.iter().map(|endpoint| endpoint.watchers).sum::<i64>() - 1 {
+        ..=0 if are_all_counted => "no watchers".to_owned(),
+        ..=0 => "its watchers cannot be counted; they get no events after the switch".to_owned(),
+        count if are_all_counted => {
+            format!("watchers that get no events after the switch: {count}")
+        }
+        count => format!("watchers that get no events after the switch: at least {count}"),
+    }
 }
 
 /// Whether this cluster has any lease.
@@ -514,7 +521,8 @@ fn check_own_members<N: MaintenanceAccess>(node: &N) -> Result<String, String> {
     }
 }
 
-/// The check of the quota before a switch: it fails if a single further byte would reach `--quota-backend-bytes`.
+/// Checks that this cluster has quota left before it takes over etcd's writes. Either text is a line in the report of `urdctl
+/// migrate finish`.
 fn check_quota<N: StateAccess>(node: &Rc<N>) -> Result<String, String> {
     let quota = node.state().limits.quota_bytes;
     let used = node.bytes_in_use();
@@ -535,4 +543,18 @@ async fn check_lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, Str
         ));
     }
     Ok(format!("revision {revision} was here after {:?}", begun.elapsed()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_uncounted_endpoint_may_have_watchers() {
+        let counted = |watchers| Watchers { watchers, ..Watchers::default() };
+        let uncounted = || Watchers { problem: "timeout".to_owned(), ..Watchers::default() };
+        assert_eq!(describe_watchers(&[counted(1), counted(0)]), "no watchers");
+        assert!(describe_watchers(&[counted(1), uncounted()]).contains("cannot be counted"));
+        assert!(describe_watchers(&[counted(3), uncounted()]).ends_with("at least 2"));
+    }
 }
