@@ -177,7 +177,7 @@ pub trait HostUpkeep {
     }
     /// Records that the shard has written the responses to an entry, which readers first saw at `published`.
     fn record_responses(&self, _published: Instant, _responses: usize) {}
-    /// Registers a request for a defragmentation, and returns its number.
+    /// Requests a defragmentation, and returns the request's number. The default, for hosts that never defragment, does nothing.
     fn add_defragmentation(&self) -> u64 {
         0
     }
@@ -255,6 +255,7 @@ pub const DAMAGED: Status = fixed(
 #[inline]
 pub fn fail_if_damaged<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, Status> {
     read.map_err(|damage| {
+        // Record for the simulator's coverage check that this path was reached.
         RarePath::DamageInRead.mark();
         node.report_damage(&damage);
         DAMAGED

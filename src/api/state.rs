@@ -32,7 +32,7 @@ pub struct ShardState {
     /// Finds the busiest prefixes and clients, if the console is enabled.
     pub sampler: Option<Sampler>,
     /// Number of long lease listings that the shard is encoding.
-    pub large_responses: Cell<usize>,
+    pub listings_in_progress: Cell<usize>,
     /// The shard's watchers of the v3 API.
     pub watchers: RefCell<WatchHub>,
     pub v2_watchers: RefCell<v2_hub::V2WatchHub>,

@@ -61,6 +61,7 @@ fn api_limits(config: &Config) -> ServiceLimits {
         roles: Roles {
             learners_max: config.max_learners,
             learner_serves_clients: config.learner_serves_clients,
+            // An arbiter votes, but serves no clients.
             is_arbiter: config.is_arbiter,
         },
         lease_ttl_min: config.lease_ttl_min(),
@@ -69,6 +70,7 @@ fn api_limits(config: &Config) -> ServiceLimits {
         v2: config.enable_v2,
         // An explicit `--enable-v2=true` admits anonymous v2 clients even while v3's authentication is enabled.
         is_v2_open: config.is_v2_open,
+        // With a root password, the member enables authentication itself, and serves no client until then.
         requires_auth: config.auth.root_password_file.is_some(),
         // The number of events that are kept for v2 watches.
         v2_history: config.v2_history,
@@ -94,6 +96,7 @@ pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOpt
                 / config.heartbeat_interval.as_nanos().max(1),
         )
         .unwrap_or(u64::MAX),
+        // The applied entries that stay in memory for lagging members.
         window_entries: config.snapshot_catchup_entries,
         flow: raft::Flow::default(),
     })

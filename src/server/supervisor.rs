@@ -76,11 +76,11 @@ pub fn run(
                 return Err(SystemError::Executor { what }.into());
             }
         }
-        // The watchdog keeps running while a member restarts itself for a repair.
+        // The watchdog keeps running while a member restarts itself for a repair. `had_opened_data` is about the run before that.
         if !is_ready() && restarter.had_opened_data() {
             manager.ping_watchdog();
         }
-        // The manager shows these texts only during a slow start. Once the data are open, the log shard handles signals.
+        // `starting` does nothing once the member is ready. After the data are open, the log shard handles signals.
         if is_open() {
             manager.starting("waiting for a leader: most members have to run");
         } else {

@@ -351,7 +351,7 @@ pub fn names_blocking_restore(data_dir: &Path) -> Result<Vec<String>, DataDirErr
 }
 
 /// Sorted names of the files in `wal_dir` that block a restore to `data_dir`. Hidden files, `lost+found` and the like do not, nor
-/// does a log that belonged to `data_dir`.
+/// does a log that belonged to `data_dir`, with the token file that marks its owner.
 pub fn log_names_blocking_restore(
     data_dir: &Path,
     wal_dir: &Path,

@@ -220,11 +220,12 @@ impl DataDir {
     pub(super) fn upgrade_layout(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let path = self.path.clone();
         // Release 0.1.0 has the files in the data directory itself (`flat`). They first move to `member/urd` (`nested`), where
-        // release 0.2.0 has them.
+        // release 0.2.0 has them. The `LOCK` there keeps 0.1.0 from starting meanwhile.
         if self.layout != DataDirLayout::Nested {
             self.lock_file(&path)?;
             flat::move_files(&path, wal_dir)?;
         }
+        // Remove any links from the paths of release 0.1.0 into `member/urd`.
         flat::remove_old_links(&path)?;
         nested::move_files(&path)?;
         self.layout = DataDirLayout::Current;

@@ -93,7 +93,7 @@ impl NewMember {
         };
         let locked_build_dir = DataDir::open(&build_dir)?;
         for name in data_dir::names(&build_dir) {
-            // Remove what an interrupted attempt has left in the build directory.
+            // Remove what an interrupted attempt has left in the build directory. The lock is on the directory itself, and stays.
             let path = build_dir.join(name);
             let removed = fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path));
             removed.map_err(|source| io_error("remove", &path, source))?;

@@ -87,7 +87,7 @@ impl CachingResolver {
         Ok(addresses.iter().any(|address| other_addresses.contains(address)))
     }
 
-    /// The IP addresses of the URL's host. A failed lookup is not retried.
+    /// The IP addresses of the URL's host. Makes at most one lookup, and caches only a successful one.
     fn addresses(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
         let (_, host, _) = url.normalized();
         if let Ok(address) = host.parse() {

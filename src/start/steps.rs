@@ -126,7 +126,8 @@ fn conclude(
     ended: Result<MemberEnd, RunError>,
 ) -> Result<(), RunError> {
     match ended {
-        // `--survivor-file` has stopped this member. Exit with an error, so that its supervisor starts it again.
+        // `--survivor-file` names this leaderless member as the one to go on alone. Exit with an error, so that its supervisor
+        // starts it again, which forces a new cluster.
         Ok(MemberEnd::Stopped)
             if !stop.is_signalled() && survivor::must_force_new_cluster(config) =>
         {
@@ -150,11 +151,12 @@ fn conclude(
             manager.stopping("stopped during the start");
             tracing::info!("stopped during the start");
         }
-        // The cluster runs without this member. Disarm `--survivor-file`, so that the next start is a normal one.
+        // The cluster runs without this member. Ignore its name in `--survivor-file`, so that the next start is a normal one.
         Err(RunError::MajorityRuns) if survivor::must_force_new_cluster(config) => {
             survivor::mark_name_used(config);
             return Err(RunError::MajorityRuns);
         }
+        // An error about missing data gets a hint if the directory was copied from a running member.
         Err(error) => return Err(contents::explain_incomplete_copy(config, error)),
     }
     Ok(())

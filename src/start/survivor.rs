@@ -51,7 +51,8 @@ pub(crate) fn mark_name_used(config: &Config) {
 }
 
 /// Starts a thread that reads `--survivor-file`. If the file names this member and there is no leader for some seconds, the
-/// thread stops the member, whose next start forces a new cluster. Once there is a leader, the name is spent: it has no effect.
+/// thread stops the member, whose next start forces a new cluster. Once there is a leader, the name is spent: it has no effect. A
+/// start that already forces a new cluster is not stopped before its first leader.
 pub(crate) fn watch(
     config: &Config,
     publication: &Arc<Publication>,

@@ -92,6 +92,7 @@ impl Check {
             Self::LinearizableRead if node.is_starting() => {
                 Err(format!("{}{}", self::STARTING, super::etcd_peers::hint_if_peer_runs_etcd()))
             }
+            // With `--shed-clients`, a member that cannot keep up, as with a stuck disk, sends its clients to the others.
             Self::LinearizableRead if node.published().sheds_clients => fail(SHEDS_CLIENTS),
             // Without a leader or a quorum, this check fails when its linearizable read times out.
             Self::LinearizableRead => {

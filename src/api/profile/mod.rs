@@ -191,7 +191,8 @@ impl Tables {
     }
 
     /// Resolves a frame's address to source lines, several if functions are inlined there, and adds them to the profile's table
-    /// of locations. The result is cached by address.
+    /// of locations. The result is cached by address. Returns `Handler` for the profiler's signal handler, whose frames the
+    /// caller drops.
     fn resolve_frame(&mut self, frame: &backtrace::Frame) -> Resolved {
         let address = frame.ip() as usize;
         if let Some(cached) = self.resolved_by_address.get(&address) {
@@ -215,11 +216,10 @@ impl Tables {
             true => Resolved::Unknown,
             false => {
                 let id = self.location_table.len() as u64 + 1;
-                let address = address as u64;
                 self.location_table.push(Location {
                     id,
                     mapping_id: MAPPING_ID,
-                    address,
+                    address: address as u64,
                     line: lines,
                 });
                 Resolved::Location(id)

@@ -210,7 +210,7 @@ impl<H: ShardHost> Shard<H> {
                     "invariant: an entry is published before its responses"
                 );
                 let waiters = self.take_write_waiters(key);
-                // Check this only in debug builds: the outcomes are those of the entry that the leader has sent.
+                // The entry comes from the leader, and a faulty peer must not crash a release build.
                 debug_assert_eq!(
                     waiters.len(),
                     request_count,
@@ -219,6 +219,7 @@ impl<H: ShardHost> Shard<H> {
                 for (request_index, (waiter, outcome)) in
                     waiters.into_iter().zip(outcomes).enumerate()
                 {
+                    // The waiter is `None` if its call has timed out. `stages` times the entry's way from proposal to apply.
                     if let Some(mut waiter) = waiter {
                         if is_traced && let Some(stages) = &stages {
                             waiter.trace_stages(&api_stages(stages), stages.published);

@@ -47,10 +47,13 @@ impl Publication {
         debug_assert!(published.term >= self.load().term, "invariant: the term never decreases");
         let is_auth_enabled = published.view.auth().is_enabled();
         self.bytes_in_use.store(published.sizes.bytes_in_use, Relaxed);
+        // Requests that add data are refused while the disks of too many voters are full.
         self.refuses_growth.store(published.refuses_growth, Relaxed);
         // In both cases a read may wait for the disk, so it runs on another thread.
         self.reads_may_block.store(published.is_disk_stalled || is_under_memory_pressure, Relaxed);
         self.newest.store(Arc::new(published));
+        // Set last, so that a call is not authenticated against a view without the users. A call that still reads `false` is
+        // concurrent with `AuthEnable`, which this member answers only after this function.
         self.is_auth_enabled.store(is_auth_enabled, Relaxed);
     }
 

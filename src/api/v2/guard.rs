@@ -45,7 +45,7 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Whether a v2 request that was admitted earlier, such as a watch, may still read `view`. While only v3 has authentication
-    /// enabled, it may need a v3 user with the role `root`. `is_root` also checks that this user's password is unchanged.
+    /// enabled, it needs a v3 user with the role `root` and an unchanged password, unless `--enable-v2=true` is set explicitly.
     pub(super) fn permits_access(&self, limits: &ServiceLimits, view: &View) -> bool {
         !requires_v3_root(limits, view) || self.is_root(view)
     }
@@ -63,7 +63,8 @@ fn is_only_v3_auth_enabled(view: &View) -> bool {
     view.auth().is_enabled() && !view.v2_auth_enabled()
 }
 
-/// Whether v2 requests must authenticate as a v3 user with the role `root`.
+/// Whether v2 requests must authenticate as a v3 user with the role `root`. An explicit `--enable-v2=true` (`is_v2_open`) waives
+/// that.
 pub(super) fn requires_v3_root(limits: &ServiceLimits, view: &View) -> bool {
     !limits.is_v2_open && is_only_v3_auth_enabled(view)
 }
@@ -119,9 +120,11 @@ async fn check_locally<N: LogAccess>(
 ) -> Result<Admission, Denied> {
     let limits = &node.state().limits;
     if !requires_v3_root(limits, &node.published().view) {
+        // Admit the request without a user.
         return Ok(Admission::default());
     }
     let user = identify(node, client, request).await.map_err(Denied::Unavailable)?;
+    // The caller sets `is_guest` later, for an anonymous write that the store must check again.
     let admission = Admission { user, is_guest: false };
     let user = admission.user.as_ref().map(|user| &*user.name);
     if let Some(user) = user {

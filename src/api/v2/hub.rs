@@ -158,8 +158,8 @@ impl V2WatchHub {
         });
         match read {
             Ok(Ok(next_index)) => self.next_index = next_index,
-            // The history is bounded, and no longer has the event `self.next_index`. The watches must learn that index first.
-            // Then the hub skips to the present.
+            // The event `self.next_index` is evicted, or damaged. Each watch then reads the history itself from that index, so
+            // that only those which need the event fail.
             Ok(Err(_evicted)) => {
                 self.send_watches_to_history();
                 self.next_index = view.v2_index() + 1;

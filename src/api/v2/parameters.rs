@@ -116,12 +116,13 @@ fn parse_unsigned(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
+/// Reads a boolean field; false if it is missing. As in etcd, the error's text has the name in quotes (the last argument).
 fn flag(form: &Form, name: &str) -> Result<bool, V2Error> {
     Ok(parse_field(form, name, parse_boolean, V2ErrorCode::InvalidField, format_args!("{name:?}"))?
         .unwrap_or(false))
 }
 
-/// Reads a boolean field; `None` if it is missing. As in etcd, the error names the field without quotes.
+/// Reads a boolean field; `None` if it is missing. As in etcd, the error's text has the name without quotes (the last argument).
 fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, V2Error> {
     parse_field(form, name, parse_boolean, V2ErrorCode::InvalidField, name)
 }

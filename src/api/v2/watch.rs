@@ -85,7 +85,8 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         Ok(watch)
     }
 
-    /// Registers the watch for new events, after it has read the history up to index `last_read_index`.
+    /// Registers the watch for the events after `last_read_index`, up to which it has read the history. `self.next_index` is
+    /// beyond that if the client waits for a future index, and the hub then skips the events between them.
     fn register(&mut self, last_read_index: u64) {
         // As in etcd, hidden nodes (names that begin with `_`) below the path match only among past events.
         self.interest.hidden = false;

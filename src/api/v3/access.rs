@@ -179,7 +179,7 @@ fn serve_if_sufficient<N: ApiNode>(
 }
 
 /// Checks that a call's user has the rights that are `needed`. `caller` is `Ok(None)` without credentials, and an error for
-/// invalid ones.
+/// invalid ones. `call.reply.caller()` is the same user.
 fn check_caller<N: Tasks>(
     node: &N,
     auth: &Auth,
@@ -236,6 +236,7 @@ fn caller_of(proof: Proof, auth: &Auth) -> Result<Option<Caller>, Rejected> {
         Proof::Nothing => Ok(None),
         Proof::User(user) => Ok(Some(Caller { user, revision: auth.revision() })),
         Proof::UserAt(user, revision) => Ok(Some(Caller { user, revision })),
+        // `Unknown` is a well-formed simple token that this shard does not have.
         Proof::Unknown | Proof::Invalid => Err(Rejected::InvalidAuthToken),
     }
 }

@@ -339,6 +339,7 @@ impl ReplyStream for ResponseWriter {
         self.partial_message.reserve(self.announced_bytes);
     }
 
+    /// The bytes that the next part of a response may have. The receiver is in this process, so there is no flow control.
     fn poll_capacity(&mut self, _: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
         Poll::Ready(if self.cancelled() { Err(Cancelled) } else { Ok(PART_BYTES_MAX) })
     }

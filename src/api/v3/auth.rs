@@ -262,7 +262,7 @@ async fn login<N: LogAccess>(
             let header = Some(node.header(&published));
             Ok(Encoded::new(&AuthenticateResponse { header, token }))
         }
-        // A simple token goes through the log, so that all members know it.
+        // A simple token goes through the log, so that all members know it. As in etcd, it ends in a raft index.
         Tokens::Simple { .. } => {
             let token = new_token(published.view.applied().0);
             let Redacted(token) =
@@ -272,6 +272,7 @@ async fn login<N: LogAccess>(
                 token: token.clone(),
                 revision: auth_revision,
             };
+            // This waits for a cluster version that has authentication, and checks the request's size.
             let message = encode(node, &AuthRequest::Authenticate(request)).await?;
             let proposal = response_to(|reply| node.propose(CommandKind::Auth, &message, reply));
             let mut response = proposal.await?;

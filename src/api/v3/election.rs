@@ -155,7 +155,7 @@ async fn leader<N: ApiNode>(
 }
 
 /// `Observe`: streams each new leader of an election, and each of its proclamations. With `needs_leader`, the stream ends when
-/// the raft leader is lost.
+/// the raft leader is lost. It always ends if a migration from etcd is aborted, since this cluster then serves no data.
 pub(super) fn observe<N: ApiNode>(
     agent: QueueAgent<N>,
     needs_leader: bool,

@@ -73,8 +73,9 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
                 stream.send(Encoded::new(&HealthCheckResponse { status: status.into() }));
             }
         };
-        if let Some(status) = until_stopped(node.until_draining(), reporting).await {
-            stream.finish(status);
+        // `reporting` ends only with `None`, when the client has gone. The member's shutdown gives a gRPC error.
+        if let Some(error) = until_stopped(node.until_draining(), reporting).await {
+            stream.finish(error);
         }
     });
 }

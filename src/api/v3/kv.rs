@@ -294,7 +294,7 @@ impl<N: MaintenanceAccess> CallObserver for LargeRangeTimer<N> {
 }
 
 /// Scans one more slice of a range, once it has its turn among the shard's large reads. Responds at once if that completes the
-/// range, or else in parts.
+/// range, or else in parts. Turns are divided fairly by `share`: the call's user and connection.
 fn continue_range_in_turn<N: Tasks>(
     node: &Rc<N>,
     published: Arc<Published>,
@@ -312,7 +312,7 @@ fn continue_range_in_turn<N: Tasks>(
     if memory.pressure() != MemoryPressure::Low {
         return read_in_parts(node, &published, request, None, reply);
     }
-    // The encoded key-values count against the memory budget while the read waits for its turn.
+    // The encoded key-values are charged here only during the wait. After it they go into the response, or are dropped.
     let mut held_memory = HeldMemory::until_call_end(Arc::clone(memory));
     held_memory.set(encoded.payload_len() + scan.held_bytes());
     node.spawn_with(|node| async move {
@@ -322,6 +322,7 @@ fn continue_range_in_turn<N: Tasks>(
             scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer())
         });
         let Ok(((scan, encoded), step)) = scan_slice.await else { return reply.fail(DAMAGED) };
+        // `tail` has the response's other fields: revision, `count` and `more`.
         if let RangeStep::Done(tail) = &step {
             return finish_range(&*node, &published, &request, tail, encoded, reply);
         }

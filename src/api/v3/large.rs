@@ -131,7 +131,8 @@ async fn drop_off_thread_if_large<N: Tasks>(
 }
 
 /// Computes the response's size in steps, between which the shard does other work. Returns `read`, which then knows the size.
-/// Each step waits for a turn of `share` among the large reads, and charges the read's memory to `held_memory`.
+/// Each step waits in the shard's fair queue of large reads, as the user and connection in `share`. The read's memory is charged
+/// to `held_memory`.
 async fn measure<N: Tasks>(
     node: &N,
     mut read: LargeRead,

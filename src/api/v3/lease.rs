@@ -237,7 +237,8 @@ impl<P, F: FnMut(P, &mut Encoded) -> Checked<Option<P>>> Listing<P, F> {
     }
 }
 
-/// Completes a long list response in slices, with other work between them.
+/// Completes a long list response in slices, with other work between them. The future must run to its end to release its count in
+/// `listings_in_progress`, so it notices a cancelled call itself.
 async fn build_in_slices<N: Tasks, P: Send + 'static>(
     node: &N,
     reply: &dyn Reply,
@@ -248,7 +249,7 @@ async fn build_in_slices<N: Tasks, P: Send + 'static>(
         return Ok(listing.encoded);
     }
     // A shard builds only a few large responses at a time, which limits their memory.
-    let listings_in_progress = &node.state().large_responses;
+    let listings_in_progress = &node.state().listings_in_progress;
     while reply.congested() || listings_in_progress.get() >= limits::LARGE_RESPONSES_PER_SHARD_MAX {
         if reply.cancelled() {
             return Err(CANCELLED);

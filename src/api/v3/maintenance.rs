@@ -93,7 +93,8 @@ pub fn status<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Stat
             target_version: members.downgrade().unwrap_or_default().to_owned(),
         }),
         urd_cluster_version: members.version().0.into(),
-        // A cluster that follows this one uses these two fields to notice that its source was restored or replaced.
+        // A cluster that follows this one notices a restore or a replacement by a change of `urd_history`. It skips that check
+        // while this cluster itself follows another (a standby), since the end of that also changes the history.
         urd_history: members.history().map(ClusterHistory::encode).unwrap_or_default().into(),
         urd_is_standby: node.state().migration.is_on(),
     }))
@@ -175,6 +176,7 @@ async fn scrub<N: Tasks + MaintenanceAccess>(
                 origin: history.map_or(0, |history| history.origin.0),
                 timeline: history.map_or(0, |history| history.timeline.0),
                 conflicts: node.upkeep().conflicts().into_iter().map(|(_, text)| text).collect(),
+                // Counted from 1970 if the member has never repaired its files.
                 milliseconds_since_repair: now.saturating_sub(last_repair_time).as_millis() as u64,
             }));
         }

@@ -74,7 +74,7 @@ pub(super) struct QueueKey {
     /// The value of the caller's key before this lock or election call. `None` if the call has created the key.
     pub(super) previous_value: Option<Bytes>,
     /// Whether the caller's key was already the oldest of the lock's or election's queue when this call entered it.
-    was_first_at_entry: bool,
+    was_first_on_joining: bool,
 }
 
 impl QueueKey {
@@ -99,7 +99,7 @@ impl QueueKey {
         agent: &QueueAgent<N>,
         reply: &dyn Reply,
     ) -> Result<Option<Self>, Status> {
-        if !self.was_first_at_entry {
+        if !self.was_first_on_joining {
             match agent.unless_cancelled_or_stopped(reply, self.wait_for_predecessors(agent)).await
             {
                 Ok(Some(header)) => self.latest_header = Some(header),
@@ -112,8 +112,8 @@ impl QueueKey {
         if !reply.cancelled() {
             return Ok(Some(self));
         }
-        // The call was cancelled: remove its key, unless that key already held the lock or led the election before this call.
-        if !self.was_first_at_entry || self.previous_value.is_none() {
+        // The call was cancelled: remove its key, unless that existed before the call (`previous_value`) and was first already.
+        if !self.was_first_on_joining || self.previous_value.is_none() {
             self.leave(agent).await;
         }
         Err(CANCELLED)
@@ -159,7 +159,7 @@ impl QueueKey {
             entry_header: txn_response.header,
             latest_header: txn_response.header,
             previous_value: existing_key.map(|existing_key| existing_key.value),
-            was_first_at_entry: oldest_key
+            was_first_on_joining: oldest_key
                 .is_none_or(|oldest_key| oldest_key.create_revision == create_revision.0),
         })
     }

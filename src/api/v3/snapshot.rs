@@ -101,7 +101,8 @@ async fn measure<N: Tasks>(
     }
 }
 
-/// Streams the snapshot to the client. The error is the call's final status, or `None` if the client has gone.
+/// Streams the snapshot to the client. The error is the call's final status, or `None` if the client has gone. `share` is the
+/// call's user and connection, among which the shard divides its time for large reads.
 async fn send<N: Tasks>(
     node: &N,
     export: EtcdExport,
@@ -121,7 +122,8 @@ async fn send<N: Tasks>(
     }
 }
 
-/// Waits until the client can take more of the snapshot. Fails if it stalls or has gone (`None`), or if the server stops.
+/// Waits until the client can take more of the snapshot. The error is `None` if the client has gone, and the call's final status
+/// if the client stalls or the server stops.
 async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,

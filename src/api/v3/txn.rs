@@ -97,6 +97,7 @@ async fn draft_in_turns<N: Tasks>(
     reply: &dyn Reply,
 ) -> Result<(TxnRead, Result<ResponseDraft, Rejected>), Status> {
     let turns = &node.state().turns;
+    // The call's user and connection. Each may have only a limited number of large reads waiting.
     let share = reply.scheduler_share();
     let mut held_memory = HeldMemory::until_call_end(Arc::clone(turns.memory()));
     if turns.refuse_if_queue_full(&share) || !held_memory.try_set(read.held_bytes()) {

@@ -17,8 +17,9 @@ pub struct Hasher {
 }
 
 impl Hasher {
+    /// Creates a hasher whose thread runs on `cpus`. If it reads a damaged file, `restarter` restarts the process for a repair.
     pub fn new(cpus: &[usize], restarter: Arc<Restarter>) -> Self {
-        Self { pool: Pool::in_background("urd-hash", 1, cpus.to_vec()), restarter }
+        Self { pool: Pool::in_background("urd-hash", /* threads */ 1, cpus.to_vec()), restarter }
     }
 
     /// Hashes `view` up to `revision`. Dropping the future ends the work.

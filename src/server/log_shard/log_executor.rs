@@ -82,7 +82,8 @@ impl LogExecutor {
         let shard_ports = connect_shards(&frontend, &inbox, shard_channels);
 
         let OpenedData { mut driver, disk } = self.open_data(archive).await?;
-        // With `--migrate-from`, start or continue to copy etcd's data.
+        // With `--migrate-from`, start or continue to copy etcd's data. `publish` makes a view of the replayed entries, which
+        // `published` then returns.
         migration::begin(&local_shard, &driver.publish(), &self.prepared.config.state_dir())?;
         // The roster has the id of each member's data directory, by which handshakes detect a peer that has lost its data.
         let roster = self.open_roster(&driver)?;
@@ -108,6 +109,7 @@ impl LogExecutor {
             if has_passed_initial_check.get() { None } else { Some(driver.publish()) };
         let initial_check =
             run_initial_check(&local_shard, &comparer, startup_view, &has_passed_initial_check);
+        // For the web console: sample the metrics for its graphs, and collect the status of all members.
         if shared.limits.console {
             runtime::spawn_local(sampling::run(Arc::clone(&shared), Rc::clone(&transport)))
                 .detach();
@@ -115,6 +117,7 @@ impl LogExecutor {
                 .detach();
         }
 
+        // The member's loop reaches the shards and the peers through `world`.
         let world = self.world(inbox, &shard_ports, transport, &driver, &disk, roster);
         let defragmentations = Arc::clone(&shared.defragmentations);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
@@ -200,9 +203,11 @@ impl LogExecutor {
             driver.members().recorded(),
         );
         disk_file::write(&state_dir, &record)?;
+        // `origin` is the random id of the cluster's first start. `timeline` is one that each restore changes.
         if let Some(history) = driver.members().history() {
             tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.disk, "opened the data");
         }
+        // Handshakes compare the published log with the peer's, and list the refused peers in the metrics.
         let open_member = OpenMember {
             publication: Arc::clone(&self.shared.publication),
             metrics: Arc::clone(&self.shared.metrics),
@@ -321,7 +326,7 @@ impl LogExecutor {
         runtime::spawn_local(scrubber.run()).detach();
     }
 
-    /// The settings of the member's loop, from the flags and from what this start has found.
+    /// The settings of the member's loop, from the flags and from the identity that this start has found (`claim`).
     fn member_settings(&self) -> MemberSettings {
         let config = &self.prepared.config;
         // Before it raises the cluster version, the leader waits as long as before a change of the members. In a new cluster no
@@ -342,7 +347,9 @@ impl LogExecutor {
             failover: FailoverSettings {
                 priority: config.leader_priority,
                 heartbeat_interval: config.heartbeat_interval,
+                // A follower suspects its leader after at least this long without a message.
                 silence_min: config.silence_min(),
+                // Whether a member that cannot keep up sends its clients to the others.
                 sheds_clients: config.sheds_clients,
                 takes_clients: !config.is_arbiter,
                 // After a take-over from etcd all members start together, so the first election need not wait for a timeout.

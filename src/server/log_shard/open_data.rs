@@ -33,7 +33,7 @@ pub struct OpenedData {
 }
 
 impl OpenedData {
-    /// Opens checkpoint and log, and replays the log.
+    /// Opens checkpoint and log, and replays the log. The I/O threads run on `cpus`, the CPUs of all shards.
     pub async fn open(
         config: &Config,
         options: &raft::DriverOptions,

@@ -103,8 +103,8 @@ impl Rejoins {
         leader_state.decide(request)
     }
 
-    /// Adds the learner that replaces a removed member, where the cluster version needs two entries for that. The learner stays
-    /// in `learners_to_add` until it is added, so that a repeated request completes a replacement that has failed halfway.
+    /// Adds the learner that replaces a member which an earlier entry has removed. The learner stays in `learners_to_add` until
+    /// then, so that a repeated request completes a replacement that has failed halfway.
     async fn add_replacement(&self, peer_urls: &[String]) -> Result<(), String> {
         let add = self.learners_to_add.borrow().get(peer_urls).cloned();
         let add = add.ok_or("no member has these peer URLs: add it with `member add`")?;

@@ -84,7 +84,8 @@ impl Pace {
     ) -> Duration {
         let is_idle = self.previous_last_index == last_index;
         self.previous_last_index = last_index;
-        // The leader retains the entries after the snapshot. Hurry if they fill their budget faster than the snapshot is sent.
+        // During a transfer the leader keeps all entries after the snapshot, even beyond the usual limit `WINDOW_BYTES_MAX`.
+        // Hurry if that excess fills its budget faster than the snapshot is sent.
         let retained_bytes = window_bytes.saturating_sub(limits::WINDOW_BYTES_MAX);
         let is_urgent = retained_bytes as f64 > sent_fraction * RETAINED_BYTES_BUDGET as f64;
         if is_idle || is_urgent {
@@ -181,7 +182,8 @@ impl SnapshotSender {
     }
 
     /// Sends `view` as a snapshot to the member `to`, in a format that its release reads. Pauses between chunks to leave disk and
-    /// network to clients' writes, but never falls below `BYTES_PER_SECOND_MIN` for that.
+    /// network to clients' writes, but never falls below `BYTES_PER_SECOND_MIN` for that. `header` is raft's encoded
+    /// `MsgSnapshot`.
     async fn stream(&self, to: MemberId, header: Bytes, view: View) -> Result<(), String> {
         let Self { inbox, transport, disk, restarter } = self;
         let version = transport.highest_version(to).unwrap_or(view.members().version());
@@ -211,7 +213,8 @@ impl SnapshotSender {
                 let time_at_min_rate =
                     Duration::from_secs_f64(sent_bytes as f64 / BYTES_PER_SECOND_MIN);
                 let pause_max = time_at_min_rate.saturating_sub(started_at.elapsed());
-                // There is no pause if the raft log has not grown, or if its entries in memory (`window_bytes`) pile up.
+                // The pause is a multiple of `took`. There is none if the raft log has not grown, or if its entries in memory
+                // (`window_bytes`) fill their budget faster than `sent_fraction` rises.
                 let LogSize { last_index, window_bytes } = inbox.log_size.get();
                 runtime::sleep(
                     pace.pause(took, sent_fraction, last_index, window_bytes).min(pause_max),
@@ -234,8 +237,7 @@ impl SnapshotSender {
                 damage.to_string()
             })
         };
-        let sent = transport.send_snapshot(to, header, next_chunk).await;
-        sent.map_err(|error| error.to_string())
+        transport.send_snapshot(to, header, next_chunk).await.map_err(|error| error.to_string())
     }
 }
 

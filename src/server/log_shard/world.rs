@@ -90,7 +90,8 @@ impl LastPublished {
     /// Summarizes `published`, so that a comparison with the next summary shows what has changed.
     fn of(published: &Published, shared: &MemberShared) -> Self {
         let view = &published.view;
-        // The random ids of the raft log and of the members' data directories (disks), and of each leader's term (marks).
+        // The random ids of the raft log, of the members' data directories (disks), and of each leader's term (marks). Peers
+        // compare marks to detect forked logs.
         let recorded = view.members().recorded();
         Self {
             recorded: RecordedSummary {
@@ -98,8 +99,9 @@ impl LastPublished {
                 disks: recorded.disks.len(),
                 newest_mark: recorded.marks.last().copied(),
             },
-            // Unlike `newest_mark`, this includes entries that are not applied yet.
+            // Peers must also learn the marks of unapplied entries, which `newest_mark` lacks.
             logged_mark: published.unapplied_marks.last().or(recorded.marks.last()).copied(),
+            // This member cannot keep up, and sends its clients to the others.
             sheds_clients: published.sheds_clients,
             leader: published.leader,
             revision: view.revision(),
@@ -165,7 +167,7 @@ impl World for ServerWorld {
         // This samples page faults and disk reads, and counts writes by the revision. It is true when pressure begins or ends.
         if prefetcher.sample_pressure(Instant::now(), view.revision()) {
             let is_on = prefetcher.is_under_pressure();
-            tracing::debug!(is_on, "prefetching has changed");
+            tracing::debug!(is_on, "memory pressure has changed");
             view.expect_scattered_reads(is_on);
         }
         prefetcher.is_worth_prefetching()
@@ -218,10 +220,12 @@ impl World for ServerWorld {
             );
         }
         let is_migrating = view.migration_record().is_some() || shared.migration.is_on();
+        // Under memory pressure the store's pages may not be cached, so the shards read on other threads.
         shared.publication.store(published, self.inbox.prefetcher.is_under_pressure());
         if is_migrating {
             shared.migration.update_progress(&shared.publication.load().view);
         }
+        // While this member cannot keep up, the shards send their clients to the other members.
         if current.sheds_clients != previous.sheds_clients {
             post_to_all(&self.ports, || ToShard::Shed(current.sheds_clients));
         }

@@ -147,6 +147,8 @@ impl ShardHost for ServerHost {
         &self.shared.publication
     }
 
+    /// Whether this shard has watchers, and the next revision that they need. The log shard reads it to notify them of changes,
+    /// and to delay compactions.
     fn watching(&self) -> &WatcherProgress {
         self.shared.shards.watching.get(self.id).expect("invariant: every shard has a place there")
     }

@@ -71,9 +71,10 @@ fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
         // Samples requests, so that the web console can show the busiest key prefixes and clients.
         sampler: shared.console.busiest.as_ref().map(|busiest| busiest.sampler(shard_id)),
         slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.monitors.slow))),
-        large_responses: Cell::new(0),
+        listings_in_progress: Cell::new(0),
         watchers: RefCell::new(hub),
         v2_watchers: RefCell::default(),
+        // As in etcd, `--bcrypt-cost` applies only to v3's users.
         v2_logins: v2::logins::Logins::with_cost(urd_config::auth::BCRYPT_COST_DEFAULT),
         // The counters for the statistics pages of the v2 API.
         v2_tally: Arc::clone(&shared.monitors.v2_tally),

@@ -88,6 +88,7 @@ impl MigratingMember for MemberAccess {
         self.shared.metrics.migration.held_leases.store(leases as u64, Relaxed);
     }
 
+    /// Sets the metric of the watchers that etcd still has after the migration. The count is signed only because protobuf's is.
     fn record_watchers(&self, watchers: i64) {
         self.shared.metrics.migration.watchers.store(watchers.unsigned_abs(), Relaxed);
     }

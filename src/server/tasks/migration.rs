@@ -58,6 +58,7 @@ fn check_and_mark(migration: &Migration, view: &View, state_dir: &Path) -> Resul
             }
         }
     } else if view.lease_hold().is_some() {
+        // The migration is finished, so it needs no marker. Its leases are kept alive while clients may renew them at etcd.
         warn_of_held_leases(migration, view)?;
     } else if migration.client().is_some() {
         check_or_create_marker(view, state_dir)?;

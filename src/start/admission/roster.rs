@@ -38,8 +38,8 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// Keeps the `record` of which disk each member has, for the handshakes with peers. It must be durable in `state_dir`
-    /// already. `open_member` is `None` during a repair, when no store is open.
+    /// Keeps the `record` of the random id of each member's data directory, by which handshakes refuse a peer that has lost its
+    /// data. It must be durable in `state_dir` already. `open_member` is `None` during a repair, when no store is open.
     pub fn new(
         own_id: MemberId,
         state_dir: PathBuf,
@@ -67,8 +67,8 @@ impl Roster {
         if member == self.own_id { Some(record.disk) } else { record.disks.get(&member).copied() }
     }
 
-    /// Adopts the ids of the log and of the disks that the store has `recorded`, and writes them to the file `disk` in the
-    /// background. Nothing waits for that write: the log has them, too.
+    /// Copies from the store the random ids of the raft log and of the members' data directories. Also saves them in a file, for
+    /// handshakes while the store is not open. Nothing waits for that write: the log has them, too.
     pub fn adopt_ids(self: &Rc<Self>, recorded: &Recorded) {
         self.record.borrow_mut().update_from_store(recorded);
         let roster = Rc::clone(self);
@@ -105,9 +105,10 @@ impl DiskRecords for Roster {
         self.record.borrow().card(self.own_id, marks.unwrap_or_default())
     }
 
-    /// Records the disk that `peer` has shown in its handshake (`card`), and ends any conflict with it. The future completes once
-    /// that record is durable, which must come before the peer's first message.
+    /// Records the random id of the data directory (disk) that `peer` has shown in its handshake (`card`). The future completes
+    /// once that record is durable, which must come before the peer's first message.
     fn record_peer_disk(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded {
+        // Remove the peer from the metrics' list of refused peers. There is no such list during a repair.
         if let Some(member) = &self.open_member {
             member.metrics.conflicts.end(peer);
         }

@@ -84,6 +84,7 @@ pub fn is_cluster_running(config: &Config, start: StartContext<'_>) -> Result<bo
 
 /// Finds the cluster of a data directory that belongs to no raft log yet. Asks the other members, and responds to them, until
 /// this member has joined or founded a cluster. For a member that would restore a backup, only finds out whether one runs.
+/// `record` has the directory's random id, and any earlier vote on founding. The service `manager` (systemd) gets a status text.
 ///
 /// # Errors
 /// The member must not join, a port or the directory fails, or a signal has arrived.
@@ -97,6 +98,7 @@ pub fn run(
     let is_only_founder = plan.founders.len() == 1;
     // A member that only joins takes no part in founding, so nobody needs its responses.
     let must_respond = plan.role != NewcomerRole::Joiner;
+    // The id of a new raft log is drawn from this seed.
     let random = random::unpredictable().map_err(RunError::Random)?;
     let newcomer = Newcomer::new(plan, record, random);
     let session = Session {
@@ -173,10 +175,11 @@ impl Session {
             newcomer: RefCell::new(newcomer),
             state_dir: self.config.state_dir(),
         });
-        // The seed (0) is for the jitter of reconnections, and this transport only accepts connections.
+        // The seed (0) is for the jitter of reconnections, and this transport only accepts connections. With `Anonymous`, its
+        // handshakes neither show nor record ids of logs and data directories.
         let options = peer_port::transport_options(&self.config, identity, 0, &self.certificate);
         let transport = PeerTransport::start(options, Rc::clone(&service) as _, Rc::new(Anonymous));
-        let accept_tasks = peer_port::accept_all(listeners, &transport, None);
+        let accept_tasks = peer_port::accept_all(listeners, &transport, /* http */ None);
         let decided = self.decide(&service).await;
         peer_port::stop_accepting(accept_tasks).await;
         decided

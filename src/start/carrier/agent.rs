@@ -89,8 +89,8 @@ impl Agent {
             Ok(cluster_keys) => self.decide(local, &cluster_keys),
             // A majority was prepared, so the cluster has probably stopped responding because the others have switched.
             Err(_) if self.majority_prepared_since.is_some() => {
-                // The cluster has committed an entry in this raft term or a later one. If this member's log ends in an earlier
-                // term, a switch back to etcd may drop its uncommitted entries.
+                // Earlier polls have shown a commit in this raft term or a later one. If this member's log ends in an earlier
+                // term, that leader has all acknowledged writes, so a switch back to etcd can safely drop uncommitted entries.
                 Advice::Switch { committed_term: self.committed_term }
             }
             Err(status) => {
@@ -105,9 +105,8 @@ impl Agent {
         }
     }
 
-    /// Reads from the cluster's keys whether the members are ordered to run etcd or Urd, and their reports on whether they can
-    /// switch. Puts this member's report there. Also raises `committed_term`, by which a switch back to etcd decides whether it
-    /// may drop uncommitted entries.
+    /// Reads from the cluster's keys whether the members should run etcd or Urd, and their reports on whether they can switch.
+    /// Puts this member's report there. Also raises `committed_term`, a lower bound of the term of the newest committed entry.
     fn read_and_publish(
         &mut self,
         local: &LocalReport,
@@ -120,7 +119,7 @@ impl Agent {
             Some(session) => session,
             empty => empty.insert(CarrierSession::start(&self.config, local, endpoints)?),
         };
-        // The order counts even if the cluster refuses the report, as it does under an alarm.
+        // Return the keys even if the cluster refuses the report, as it does under an alarm.
         let cluster_keys = session.read_cluster_keys(local, timeout)?;
         let publish_result = session.publish_report(local, &cluster_keys, timeout);
         // If the same member has answered the previous read, it had `previous_term` before this read began. So a leader with at
@@ -149,7 +148,8 @@ impl Agent {
         let is_confirmed =
             order.is_some_and(|order| self.is_confirmed(local, cluster_keys, order.program));
         let is_unconfirmed = order.is_some() && !is_confirmed;
-        // No coordinator runs, so each member withdraws an order that stays unconfirmed, and gives the one of `--takeover-after`.
+        // No coordinator runs, so any member withdraws an order that stays unconfirmed. It also orders Urd once all members have
+        // been ready for the duration `--takeover-after`.
         self.give_or_withdraw_order(local, cluster_keys, is_unconfirmed);
 
         // An order up to `reverted_revision` is older than this member's last revert to etcd, and must not undo it.

@@ -45,7 +45,7 @@ pub(super) fn certificates(
         config.has_encrypted_clients() || own_peer_urls.iter().any(|url| url.is_encrypted());
     let outcome = || {
         Certificates::check(config).map_err(|error| error.to_string())?;
-        // Connect to this member's peer URL, with the TLS settings that Urd uses for peers. Only the success counts.
+        // Ask this member's running etcd for its version, with the TLS settings that Urd uses for peers. Only the success counts.
         peers::ask_program(config, own_peer_urls)
             .map_err(|it| format!("Urd cannot connect to the peer URL {it}"))?;
         Ok(if is_encrypted { "Urd accepts them" } else { "none are used" }.to_owned())

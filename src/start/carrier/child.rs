@@ -111,6 +111,7 @@ fn relay_readiness() -> io::Result<impl AsRef<OsStr>> {
     let name = format!("urd-carrier-{:x}", urd_base::random::unpredictable()?);
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
     urd_base::thread::spawn("urd-notify", move || {
+        // etcd sends nothing but `READY=1`. A datagram from another local process could only report readiness too early.
         if socket.recv(&mut [0; 64]).is_ok() {
             ServiceManager::of_environment().ready("the carried etcd serves clients");
         }

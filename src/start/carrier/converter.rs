@@ -53,7 +53,8 @@ pub(super) struct Converter<'a> {
 }
 
 impl<'a> Converter<'a> {
-    /// Creates the converter of the running etcd's data to Urd's files. `report` has the member's checks that do not change.
+    /// Creates the converter of the running etcd's data to Urd's files. `report` has the checks that run only once, such as those
+    /// of the flags and of etcd's log.
     pub(super) fn new(config: &'a Config, report: TakeoverReport) -> Self {
         Self {
             config,
@@ -63,6 +64,7 @@ impl<'a> Converter<'a> {
             etcd_facts: None,
             conversion: None,
             failure: None,
+            // Each switch between etcd and Urd keeps the former data as a backup, which is removed before the next one.
             has_removed_files_of_earlier_switch: false,
         }
     }
@@ -106,7 +108,8 @@ impl<'a> Converter<'a> {
         })
     }
 
-    /// Records that the check `check_name` has failed, for the member's report, and stops the conversion for `pause`.
+    /// Records that the check `check_name` has failed, for the member's report. The conversion stops for `pause`, or until the
+    /// disk has clearly more free space than now.
     fn record_failure(&mut self, check_name: &str, text: String, pause: Duration) {
         tracing::warn!(check = check_name, "this member cannot switch to Urd: {text}");
         self.failure = Some(Failure {

@@ -94,6 +94,7 @@ impl Carrier {
         let takes_over = converted_data.is_some();
         let revert_watch = with_urd::RevertWatch::new(&self.0, &stop);
         match steps::run_with(&self.0.config, &stop, converted_data, &|member, manager| {
+            // A thread reports this member's ids and state to the cluster, and stops Urd if a switch back to etcd is ordered.
             revert_watch.start(member.claim.identity.ids(), &member.publication);
             serve(member, manager)
         }) {
@@ -103,8 +104,8 @@ impl Carrier {
             Ok(()) => match revert_watch.decided_switch() {
                 // Urd has stopped for an order to switch back: convert the data, and restart the process to run etcd.
                 Some(committed_term) if !stop.is_signalled() => {
-                    // The cluster has committed an entry in `committed_term` or later. A log that ends before that term may lose
-                    // its uncommitted entries in the conversion.
+                    // A leader of `committed_term` or later has all acknowledged writes. So the conversion can safely drop the
+                    // uncommitted entries of a log that ends before that term.
                     let revert_result = with_urd::revert(&self.0.config, committed_term);
                     restart(&stop, revert_result.as_ref().err().map(|error| error as _))
                 }

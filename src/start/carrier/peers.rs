@@ -57,6 +57,7 @@ pub(super) fn is_run_by_majority(
 struct MemberPrograms(Vec<Option<MemberProgram>>);
 
 impl MemberPrograms {
+    /// Asks each voter among `members`, at its peer URLs, whether it runs etcd or Urd.
     fn of_voters(config: &Config, members: &[Member]) -> Self {
         Self::of(config, members.iter().filter(|member| !member.is_learner).map(peer_urls))
     }

@@ -37,7 +37,8 @@ struct Shared {
     advice: Advice,
 }
 
-/// Runs etcd as a child, and converts its data meanwhile. Returns when etcd ends, or after killing it for the switch to Urd.
+/// Runs the etcd binary that is installed with Urd (the carried etcd) as a child, and converts its data meanwhile. Returns when
+/// etcd ends, or after killing it for the switch to Urd.
 pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierError> {
     let config = &setup.config;
     let etcd_error = |source| CarrierError::Etcd { path: setup.etcd.path.clone(), source };
@@ -55,6 +56,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
     );
     let child = setup.etcd.start().map_err(etcd_error)?;
     let mut checks = vec![
+        // This check fails if the member has flags that only etcd accepts.
         checks::flags(config, setup.flags_refusal.as_deref()),
         TakeoverCheck::new("log", log_check.map_err(|error| error.to_string())),
     ];
@@ -64,7 +66,8 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
     }
     let report = TakeoverReport::new(MemberProgram::Etcd, etcd_version, checks);
 
-    // This thread converts, and writes the member's report. The other one publishes it, and writes when to switch.
+    // This thread converts, and sets `local_report`. The other one puts that in a key of the cluster, and derives `advice` from
+    // the other members' reports and the key that `urdctl takeover` writes.
     let shared = Arc::new(Mutex::new(Shared { local_report: None, advice: Advice::Stay }));
     let run_agent = {
         let config = config.clone();

@@ -30,6 +30,8 @@ pub(super) struct RevertWatch {
 }
 
 impl RevertWatch {
+    /// Prepares the thread that waits for an order to switch from Urd back to etcd. That thread sets `decided_switch` before it
+    /// stops the member, and the main thread reads it afterwards.
     pub(super) fn new(setup: &CarrierSetup, stop: &Stop) -> Self {
         Self { setup: setup.clone(), stop: stop.clone(), decided_switch: Arc::default() }
     }
@@ -112,21 +114,21 @@ impl RevertWatch {
                 is_prepared,
                 ..TakeoverReport::new(MemberProgram::Urd, urd_version, checks)
             },
-            // Orders that were written up to this revision are ignored. A member that runs Urd ignores none.
+            // A member that has gone back to etcd ignores an order whose key was written before that. Under Urd, all orders
+            // count.
             reverted_revision: Revision(0),
         }
     }
 }
 
-/// Converts the data of the stopped member back to etcd's files. If its log has entries that only Urd can commit, changes nothing
-/// and returns `Ok`, so that the next process runs Urd once more. A leader with `committed_term` or a later one has committed an
-/// entry.
+/// Converts the data of the stopped member back to etcd's files, including any v2 keys (`has_v2`). If its log has entries that
+/// only Urd can commit, changes nothing and returns `Ok`, so that the next process runs Urd once more.
 pub(super) fn revert(config: &Config, committed_term: Term) -> Result<(), back::RevertError> {
     tracing::info!("{STATUS}");
     let _probes = steps::answer_probes(config, STATUS);
     let (_lock, member) = RevertedMember::read(config)?;
-    // Uncommitted entries may be dropped if a leader of a later term than this member's last entry has committed without it: that
-    // leader has all acknowledged writes.
+    // A leader of `committed_term` or later has committed an entry. If this log ends in an earlier term, that happened without
+    // this member. The others then have all acknowledged writes, so uncommitted entries can be dropped.
     let options =
         RevertOptions { has_v2: true, drops_uncommitted: committed_term > member.last_term() };
     match Revert::new(&config.data_dir, config.wal_dir.as_deref()).run(member, options) {

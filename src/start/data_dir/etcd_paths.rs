@@ -68,7 +68,7 @@ fn checkpoint_link_target() -> PathBuf {
 }
 
 /// Makes etcd exit if it is started on this data directory. Also links `member/snap/db` to Urd's checkpoint, for scripts that
-/// look for etcd's database. That file must not be etcd's.
+/// look for etcd's database. The link replaces any file there, so the caller must have moved etcd's database away.
 pub fn block_etcd_and_link_db(data_dir: &Path) -> Result<(), DataDirError> {
     // etcd writes a file of this name before it opens its data, and ends if it cannot.
     create_private_dir(&snap_dir(data_dir).join(".touch"))?;

@@ -46,9 +46,8 @@ pub(super) fn has_member(data_dir: &Path) -> Result<bool, DataDirError> {
         return Ok(false);
     }
     let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
-    // Another program may have an `identity.json`, so it counts only if it parses or Urd's data lie beside it. Any log counts, so
-    // no `--wal-dir` is passed to exclude one.
-    Ok(identity::parse(&path, &bytes).is_ok() || find_data(data_dir, None).is_some())
+    // Another program may have an `identity.json`, so it counts only if it parses, or a checkpoint or log of Urd lies beside it.
+    Ok(identity::parse(&path, &bytes).is_ok() || find_data(data_dir, /* wal_dir */ None).is_some())
 }
 
 /// Finds an earlier release's data: `data_dir/tree` with a checkpoint, or else `data_dir/wal` with a log. Ignores `data_dir/wal`
@@ -80,7 +79,8 @@ pub fn was_moved(data_dir: &Path) -> bool {
 /// also finds a link that dangles.
 fn are_store_dirs_linked(data_dir: &Path) -> bool {
     let moved = engine_dir(&nested::state_dir_of_0_2(data_dir));
-    is_link_or_placeholder_of_move(data_dir, "tree") || is_same(&moved, &engine_dir(data_dir))
+    fs::read_link(engine_dir(data_dir)).is_ok_and(|target| target == target_in_member("tree"))
+        || is_same(&moved, &engine_dir(data_dir))
 }
 
 /// The target of the link `name` in the data directory: `member/urd/NAME`.
@@ -134,7 +134,8 @@ pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), 
     sync(data_dir)
 }
 
-/// Moves `from` into `staging`. A mount point, a symlink or a directory that contains `--wal-dir` stays, and is linked.
+/// Moves `from`, the entry `name` of the data directory, into `staging`. A mount point, a symlink or a directory that contains
+/// `--wal-dir` stays, and `staging` gets a link to it.
 fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) -> io::Result<()> {
     let to = staging.join(name);
     // An interrupted move has moved it already, or there is nothing to move.

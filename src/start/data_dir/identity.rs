@@ -83,7 +83,7 @@ pub fn refuse_first_release(directory: &Path) -> Result<(), DataDirError> {
     let path = directory.join(IDENTITY);
     let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
     let identity = parse(&path, &bytes)?;
-    if identity.format == FORMAT_AFTER_FIRST_RELEASE {
+    if identity.format >= FORMAT_AFTER_FIRST_RELEASE {
         return Ok(());
     }
     store(directory, &StoredIdentity { format: FORMAT_AFTER_FIRST_RELEASE, ..identity })

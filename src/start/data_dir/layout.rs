@@ -50,7 +50,8 @@ impl DataDirLayout {
     }
 }
 
-/// Whether a state directory has a member's identity or data. Until it has, a start there is a first one.
+/// Whether a state directory has a member's identity or data. Until it has, a start there is a first one. The log lies inside it
+/// in earlier releases, and after a restore until it is moved to `member/wal`.
 pub fn has_member(state_dir: &Path) -> bool {
     let files = [
         state_dir.join(IDENTITY),

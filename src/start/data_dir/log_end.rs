@@ -87,8 +87,8 @@ pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
     Err(format!("{}: {reason}: cannot check whether the end of the log is lost", path.display()))
 }
 
-/// Rewrites `log-end` in the format of release 0.2.0. That format cannot say that the files were copied from a running member, so
-/// the record of such a copy becomes position 0, which any log reaches.
+/// Rewrites `log-end`, the position that a start requires the log to reach, in the format of release 0.2.0 (`file_id: None`).
+/// That format cannot mark a copy of a running member's files, so such a copy gets position 0, which any log reaches.
 pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
     let path = state_dir.join(LOG_END);
     let known = read(state_dir).unwrap_or_default();
@@ -97,8 +97,8 @@ pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
     }
     let end = if known.is_of_live_copy { LogPosition::default() } else { known.position };
     // Write in place, so that the file keeps its owner.
-    let written = fs::write(&path, Record { end, file_id: None }.encode());
-    written.map_err(|source| io_error("write", &path, source))
+    fs::write(&path, Record { end, file_id: None }.encode())
+        .map_err(|source| io_error("write", &path, source))
 }
 
 /// Durably removes the file `log-end`, which records how far the raft log reaches. Call it before a new log is written: a start
@@ -121,7 +121,8 @@ pub struct LogEndFile {
 }
 
 impl LogEndFile {
-    /// Opens or creates the file `log-end`, and records in it that the raft log is durable up to `end`.
+    /// Opens or creates the file `log-end`, and records in it that the raft log is durable up to `end`. The file also records an
+    /// id from its inode, by which a start recognizes a copy of a running member's files, whose log may end earlier.
     pub fn create(state_dir: &Path, end: LogPosition) -> io::Result<Self> {
         let path = state_dir.join(LOG_END);
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
@@ -149,8 +150,8 @@ impl LogEndFile {
 
     /// Records durably that the log ends at `end` and gets no more entries, so that any copy of it must reach `end`.
     pub fn close(mut self, end: LogPosition) -> io::Result<()> {
-        // While the member runs, the file `log-end` has an id from its own inode, by which a start recognizes a copy, whose log
-        // may be shorter. This value replaces the id, and makes a start check copies like the original.
+        // While the member runs, `log-end` records its inode. A start that finds another inode knows that the files were copied
+        // while the log grew. After this mark, a start treats a short log as truncated, in a copy as in the original.
         self.recorded_id = CLOSED_FILE_ID;
         self.write(end)?;
         self.sync()

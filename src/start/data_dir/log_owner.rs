@@ -53,7 +53,8 @@ fn sorted_files(directory: &Path, is_wanted: fn(&str) -> bool) -> Vec<PathBuf> {
     found
 }
 
-/// The random token that pairs a log with its state directory, from a file of either: `OLD-NEW` during a renewal.
+/// The random token that pairs a log with its state directory, from a file of either. While a start replaces the token, the state
+/// directory's file has the old and the new one, joined by `-`.
 fn token_of(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let log_token = name.strip_prefix(OWNER_PREFIX).and_then(|it| it.strip_suffix(OWNER_SUFFIX));

@@ -48,8 +48,8 @@ fn is_mount_point(path: &Path) -> bool {
     }
 }
 
-/// Moves the files of release 0.2.0 from `member/urd` to the state directory, with the log still inside it. The state directory
-/// must be missing, or have no member.
+/// Renames `member/urd` of release 0.2.0, including its log, to the state directory `member/snap/urd`. That must be missing, or
+/// have no member.
 pub(super) fn move_files(data_dir: &Path) -> Result<(), DataDirError> {
     let from = state_dir_of_0_2(data_dir);
     let to = state_dir(data_dir);
@@ -81,6 +81,7 @@ pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), D
     // Release 0.2.0 does not know the token files that pair the state directory with its log.
     log_owner::unpair(&state, if has_inner_log { &inner_log } else { &default_log })?;
     wal_dir.map_or(Ok(()), |log| log_owner::unpair(&state, log))?;
+    // It also needs its older format of the file that records where the log ends.
     log_end::write_for_0_2(&state)?;
     // Release 0.2.0 expects the log inside its state directory. A log that cannot move there is linked.
     if !has_inner_log && default_log.exists() {
@@ -94,6 +95,7 @@ pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), D
         }
     }
     let to = state_dir_of_0_2(data_dir);
+    // The member is in `state`, so anything at `to` is a leftover.
     remove(&to)?;
     rename(&state, &to)
 }

@@ -125,6 +125,7 @@ impl Restarter {
             return;
         }
         tracing::error!("this member's files need a repair: {reason}");
+        // `facts` counts the failed restarts. After several, the marker asks to replace all data, not only to check them.
         let marker = self.facts.lock().marker_for(cause);
         let path = self.marker_dir.join(marker.file_name());
         if let Err(error) = File::create(&path).and_then(|_| sync_path(&self.marker_dir)) {

@@ -90,6 +90,7 @@ impl LiveConversion {
         })
     }
 
+    /// Whether the conversion has reached the end of etcd's database at least once. etcd may have written more since.
     pub fn has_caught_up(&self) -> bool {
         self.has_caught_up
     }
@@ -124,9 +125,8 @@ impl LiveConversion {
     fn add_piece(&mut self) -> Result<ConversionProgress, ConversionFailure> {
         let read = live::read(&self.database_path(), |database| {
             let piece = self.conversion.read(database, self.piece_bytes)?;
-            // A key whose lease is missing makes the conversion begin again. Look for such keys now, while etcd still serves.
-            // Reading all leases may always be interrupted by a commit, so after some attempts leave it to the final check, when
-            // etcd has stopped.
+            // A key whose lease is missing must be converted without it, so `check_leases` fails and the caller begins again.
+            // Find such keys while etcd still serves. If commits keep interrupting that, leave it until etcd has stopped.
             let checks_leases = piece.is_last
                 && !self.has_caught_up
                 && self.lease_check_attempts < LEASE_CHECKS_MAX;

@@ -184,7 +184,8 @@ impl Revert {
         if drops_v2 || !self.matches_kept_etcd_files(&raft_state) {
             self.export(member, options)?;
         }
-        // A later take-over reads both files: to see whether etcd has run since, and to ignore an earlier `urdctl takeover`.
+        // Write two files for a later take-over. The raft state shows whether etcd has run since. The revision makes it ignore
+        // the key of an earlier `urdctl takeover`, which is still in the data.
         raft_state.write(&state)?;
         replace(&state, REVERTED_REVISION_FILE, format!("{revision}\n").as_bytes())?;
         self.paths.switch_to_etcd()?;
@@ -204,11 +205,13 @@ impl Revert {
     }
 
     /// Writes a data directory for etcd beside Urd's files: the store as its database, and the possibly uncommitted entries as
-    /// its log. An entry that etcd's log has no form for is an error, unless `options` allow cutting the log there.
+    /// its log. An entry that etcd's log has no form for is an error, unless `options` allow cutting the log there. v2's keys are
+    /// exported only with `options.has_v2`.
     fn export(&self, member: RevertedMember, options: RevertOptions) -> Result<(), RevertError> {
         let RevertedMember { identity, hard_state, mut store, tail } = member;
         // Take the view first: translating the uncommitted entries applies them to the store.
         let view = store.view();
+        // The data are incomplete before a joining member's first snapshot, and during a migration from etcd.
         if view.members().is_empty() || view.migration_record().is_some() {
             return Err(RevertError::NoData);
         }

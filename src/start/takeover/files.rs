@@ -57,6 +57,7 @@ impl TakeOverPaths {
         snap_dir(&self.data_dir)
     }
 
+    /// The directory that keeps etcd's original files after a take-over.
     pub(super) fn kept_etcd_dir(&self) -> PathBuf {
         self.member_dir.join(KEPT_ETCD_DIR)
     }
@@ -69,6 +70,7 @@ impl TakeOverPaths {
         self.member_dir.join(EXPORTED_ETCD_DIR)
     }
 
+    /// The directory that keeps Urd's files after the member has gone back to etcd.
     pub(super) fn reverted_urd_dir(&self) -> PathBuf {
         self.member_dir.join(REVERTED_URD_DIR)
     }

@@ -94,6 +94,7 @@ pub(super) fn check_log_replay(config: &Config, stop: &Stop) -> Result<(), RunEr
     let _locked = LockedEtcdData::open(config, stop)?;
     let source = EtcdFiles::open_lazily(&config.data_dir, Some(&paths.etcd_log()))
         .map_err(TakeoverError::from)?;
+    // `resume` replays the log. It needs the time for the TTLs in v2's events, and `max_learners` for changes of the members.
     source
         .resume(&mut Store::new(), unix_nanoseconds(), config.max_learners)
         .map_err(TakeoverError::from)?;

@@ -48,7 +48,7 @@ impl<M: MigratingMember> Follower<M> {
         drop(Temporary(self.directory.join(DOWNLOAD_FILE)));
     }
 
-    /// Downloads and checks a snapshot of etcd.
+    /// Downloads and checks a snapshot of etcd: for a copy of all data, or for changed passwords while a watch copies the keys.
     pub(super) async fn download_snapshot(&self) -> Result<Download, Interruption> {
         let path = self.directory.join(DOWNLOAD_FILE);
         let file_error = |error| Interruption::File { path: path.clone(), error };
@@ -64,9 +64,9 @@ impl<M: MigratingMember> Follower<M> {
             }
         }
         drop(file);
-        // Check again that the source continues the copied data: it may have been restored or replaced since the last check.
+        // The source may have been restored or replaced meanwhile. Fail if it has lost changes that were copied earlier.
         self.check_and_record_source_history().await?;
-        // Verify the snapshot on another thread: hashing gigabytes must not delay the copying of new changes.
+        // Hash the snapshot on another thread, so that such a watch is not delayed.
         let verification = tokio::task::spawn_blocking(move || {
             let database = Database::open(&path)?;
             snapshot::verify(&database).map(|()| database)
@@ -145,14 +145,14 @@ impl<M: MigratingMember> Follower<M> {
         self.member.view().migration_record().copied().ok_or(Interruption::PhaseChanged)
     }
 
-    /// Removes the data that this cluster has copied from etcd. The work is spread over several raft entries.
+    /// Removes the data that this cluster has copied from etcd, by a series of raft entries. This release removes all keys at the
+    /// first entry. The series is for members of earlier releases, which remove the revisions up to each entry's `up_to`.
     pub(super) async fn clear_copied_data(&self) -> Result<(), Interruption> {
         let view = self.member.view();
         let mut proposals = Proposals::new(&self.member);
         let mut next_revision = Revision(1);
         while next_revision <= view.revision() {
-            // Members of earlier releases clear the data up to the revision `up_to` of each entry. To find it, walk over about
-            // `CLEARED_PER_ENTRY` changes. Each costs `CHANGE_COST_BYTES` of the budget, and the visitor adds 0 bytes to that.
+            // Skip about `CLEARED_PER_ENTRY` changes. Each costs `CHANGE_COST_BYTES`, and the visitor adds 0 bytes to that.
             let budget_bytes = CLEARED_PER_ENTRY * CHANGE_COST_BYTES;
             next_revision = self.fail_if_damaged(for_each_change(
                 &view,

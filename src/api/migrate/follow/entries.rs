@@ -95,18 +95,18 @@ impl ChangeEntries {
         }
     }
 
-    /// Flushes the buffered key changes into a raft entry, which also closes a revision that is being split. Call it only between
-    /// two revisions.
+    /// Turns the buffered changes into a raft entry. Call it only after a revision's last change. A revision that is too large
+    /// for one entry is split into parts, and needs a closing entry even if no change is left for it.
     pub fn flush(&mut self) {
         if !self.changes.is_empty() || self.parts_of_split_revision > 0 {
             self.finish_whole_entry();
         }
     }
 
-    /// Moves the buffered changes into a finished raft entry that completes its last revision.
+    /// Queues the buffered changes as a raft entry which tells the store that its last revision is complete.
     fn finish_whole_entry(&mut self) {
         let entry = self.take_entry();
-        // The entry has no changes if it only closes a split revision whose earlier parts had them all.
+        // A large revision is split over several entries. If the earlier ones had all its changes, this one has none.
         self.last_finished_revision = entry
             .changes
             .last()
@@ -123,8 +123,8 @@ impl ChangeEntries {
         self.finished_entries.push_back(entry);
     }
 
-    /// Takes the buffered changes, as the raft entry that follows the finished ones. A large revision is split over several
-    /// entries, which `part` numbers from 0.
+    /// Takes the buffered changes as the next raft entry. `after` is the last revision that earlier entries complete, so that the
+    /// store can detect a gap. `source_revision` shows the copy's lag. `part` numbers the entries of a large revision from 0.
     fn take_entry(&mut self) -> Changes {
         self.buffered_bytes = 0;
         Changes {

@@ -64,6 +64,7 @@ impl<M: MigratingMember> Follower<M> {
     /// the source is now. The copy of a busy source always lags that, so an earlier position is kept in `uncopied_position` until
     /// `copied_revision` reaches it.
     fn copied_index(&self, source_position: Position, copied_revision: Revision) -> Index {
+        // A restore gives the source a new timeline id. Indexes from before it belong to another log.
         let earlier = self
             .uncopied_position
             .take()

@@ -135,6 +135,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
         directory,
         // Counts the checks that find this cluster's version too low to begin.
         version_polls: Cell::new(0),
+        // Whether the next watch asks etcd to split large responses.
         wants_fragments: Cell::new(false),
         next_lease_to_check: Cell::new(LeaseId(i64::MIN)),
         // If the source is Urd: a position in its log that it has reported, and that the copy has yet to reach.
@@ -222,7 +223,7 @@ impl<M: MigratingMember> Follower<M> {
         let Some(phase) = view.migration_record().map(|mirror| mirror.phase()) else {
             return if is_finished(&view) { Ok(()) } else { self.begin_migration(&view).await };
         };
-        // A view keeps its memory and its files, and a standby follows its source for an unlimited time.
+        // A view pins memory and files, and this cluster may follow its source for an unlimited time.
         drop(view);
         match phase {
             Phase::Copying => self.copy_snapshot(&self.download_snapshot().await?).await,

@@ -58,6 +58,8 @@ impl<M: MigratingMember> Follower<M> {
             {
                 self.member.record_caught_up(time);
             }
+            // Clients' writes wait for the last comparison, so it repeats without a pause until it succeeds. It also checks more
+            // TTLs, and the passwords of etcd 3.4.
             let is_last_comparison = mirror.phase() == Phase::Switching && !mirror.is_settled;
             if Instant::now() < next_comparison && !is_last_comparison {
                 sleep(SWITCH_POLL_INTERVAL).await;
@@ -86,7 +88,7 @@ impl<M: MigratingMember> Follower<M> {
             let extra_seconds = (lease_count / LEASES_PER_EXTRA_SECOND) as u64;
             next_comparison =
                 Instant::now() + COMPARISON_INTERVAL + Duration::from_secs(extra_seconds);
-            // Declare the copy complete only if this whole comparison with etcd ran within one attempt to switch to this cluster.
+            // The whole comparison must lie within one attempt to switch to this cluster. `switches` numbers the attempts.
             let is_same_attempt =
                 is_last_comparison && self.unsettled_switch() == Some(mirror.switches);
             if is_same_attempt && are_leases_equal && copied_revision >= etcd_revision {

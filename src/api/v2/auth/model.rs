@@ -185,8 +185,9 @@ impl KeyPatterns {
     }
 }
 
+/// The names as a set. An absent list (`None`) gives an empty one.
 fn name_set(names: &Names) -> BTreeSet<String> {
-    // `collect` would compile a stable sort.
+    // `collect` would add the code of a stable sort to the binary.
     let mut set = BTreeSet::new();
     set.extend(names.iter().flatten().cloned());
     set

@@ -112,9 +112,11 @@ pub(super) async fn propose_write<N: LogAccess>(
         value: value.to_owned().into(),
         prev_index,
         now: node.unix_nanoseconds(),
+        // `path` is in the namespace of users and roles, not among clients' keys.
         auth: true,
         ..v2::V2Request::default()
     };
+    // The outer error is a closed channel, and the inner one a failed proposal.
     let Ok(Ok(outcome)) = node.propose_v2(request).await else { return Err(V2Refusal::internal()) };
     match outcome.map_err(|error| error.code) {
         Ok(_) => Ok(true),

@@ -28,9 +28,7 @@ const ETCD_TTL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Leases whose TTLs are requested from etcd and from this cluster in one batch.
 const LEASES_AT_ONCE: usize = 256;
 
-/// Revokes a migrated lease, unless its holder still renews it at etcd: that holder would never learn of the revocation. If etcd
-/// does not respond, as after it was shut down, the lease is revoked only if it still has time left here. One that has run out
-/// here has no holder that renews it in this cluster, so its holder may be at etcd.
+/// Revokes a migrated lease, unless its holder may still renew it at etcd: that holder would never learn of the revocation.
 pub(in crate::v3) fn revoke<N: LeaderAccess>(
     node: &Rc<N>,
     id: LeaseId,
@@ -40,7 +38,8 @@ pub(in crate::v3) fn revoke<N: LeaderAccess>(
     plan_in_task(node, reply, async move |node, _| {
         let local_ttl = ask_leader(&**node, LeaseRequest::Remaining(id)).await?;
         // `remaining_ttl` is the longer of the times left here and at etcd. Each lease got its whole TTL here when the migration
-        // ended, so more time at etcd shows a later renewal there.
+        // ended, so more time at etcd shows a later renewal there. If etcd does not respond, its time counts as one second, which
+        // protects only a lease that has run out here.
         if remaining_ttl(&**node, id, local_ttl).await? > local_ttl {
             return Err(precondition_error(&format!(
                 "lease {:016x} may be in use at etcd, whose clients would not learn that it was revoked: renew it in this \

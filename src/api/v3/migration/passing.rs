@@ -104,6 +104,8 @@ fn check_key_permissions<N: StateAccess>(node: &N, view: &View, call: &Call) -> 
     if !auth.is_enabled() {
         return Ok(());
     }
+    // A forwarded write is checked like a read, since it does not go through this cluster's log. The caller gets the current auth
+    // revision, unless its JWT names one.
     let caller = call.reply.caller_for_read(auth.revision());
     let caller = caller.as_ref();
     let command = match call.method {

@@ -218,7 +218,8 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Encodes the next part of a large revision's events, if `delivery` has a revision that is only partly read.
+    /// Encodes the next part of a large revision's events, if `delivery` has a revision that is only partly read. The scan ends
+    /// before `self.next_revision`. Events are encoded once for each group: the watchers with the same key range and options.
     fn continue_large_revision(&mut self, delivery: &mut Delivery) -> Checked<()> {
         let Some(PausedScan { mut scan, position, view }) = delivery.unfinished_scan.take() else {
             return Ok(());

@@ -104,7 +104,7 @@ impl WatcherGroups {
                     }
                 }
             }
-            WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
+            WatchedRangeEnd::Before(_) | WatchedRangeEnd::Unbounded => {
                 self.by_other_range.remove(&(range, options));
             }
         }
@@ -125,7 +125,7 @@ impl WatcherGroups {
         match &range.end {
             WatchedRangeEnd::OneKey => self.find_key(&range.key, &mut found),
             WatchedRangeEnd::Prefix => found = self.by_prefix.get(&range.key)?.to_vec(),
-            WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
+            WatchedRangeEnd::Before(_) | WatchedRangeEnd::Unbounded => {
                 return self.by_other_range.get(&(range.clone(), options)).copied();
             }
         }
@@ -155,7 +155,7 @@ impl WatcherGroups {
             WatchedRangeEnd::Prefix => {
                 self.by_prefix.entry(range.key).or_default().insert(group_id)
             }
-            WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
+            WatchedRangeEnd::Before(_) | WatchedRangeEnd::Unbounded => {
                 self.by_other_range.insert((range, options), group_id);
             }
         }
@@ -172,8 +172,10 @@ impl WatcherGroups {
         }
         if !self.by_other_range.is_empty() {
             // Other ranges are sorted by their first key. `upper_bound` sorts after all that begin at or before `key`.
-            let upper_bound =
-                (WatchedRange { key: key.into(), end: WatchedRangeEnd::None }, EventOptions::MOST);
+            let upper_bound = (
+                WatchedRange { key: key.into(), end: WatchedRangeEnd::Unbounded },
+                EventOptions::MAX,
+            );
             let candidates = self.by_other_range.range(..=upper_bound);
             let matching = candidates.filter(|((range, _), _)| range.contains(key));
             found.extend(matching.map(|(_, group)| *group));

@@ -270,6 +270,7 @@ impl WatchHub {
                 ProgressNotification::Unwanted
             },
             accepts_fragments: request.fragment,
+            // Suppresses progress notifications before the requested revision: the client would resume too early from them.
             starts_in_future: request.start_revision > view.revision().0,
         };
         let replaced = hub_stream.watchers.insert(id, watcher);
@@ -417,7 +418,7 @@ impl WatchHub {
 
     /// Sets the next revision of a watcher that has started, and registers it anew as lagging or synced.
     pub(super) fn set_next_revision(&mut self, watcher_id: WatcherId, next_revision: Revision) {
-        self.remove_from_set(watcher_id);
+        self.remove_from_lagging_synced_or_waiting(watcher_id);
         if let Some(watcher) = self.streams[watcher_id.stream].watchers.get_mut(&watcher_id.id) {
             watcher.next_revision = next_revision;
             // Only watchers whose start revision the hub has reached get here. They may get progress notifications.
@@ -427,7 +428,7 @@ impl WatchHub {
     }
 
     /// Removes a watcher from the set of lagging, synced or waiting watchers.
-    fn remove_from_set(&mut self, watcher_id: WatcherId) {
+    fn remove_from_lagging_synced_or_waiting(&mut self, watcher_id: WatcherId) {
         let stream = &mut self.streams[watcher_id.stream];
         let Some(watcher) = stream.watchers.get(&watcher_id.id) else { return };
         match watcher.state {
@@ -446,7 +447,7 @@ impl WatchHub {
 
     /// Removes a watcher. False if there is none.
     pub(super) fn remove(&mut self, watcher_id: WatcherId) -> bool {
-        self.remove_from_set(watcher_id);
+        self.remove_from_lagging_synced_or_waiting(watcher_id);
         let Some(watcher) = self.streams[watcher_id.stream].watchers.remove(&watcher_id.id) else {
             return false;
         };

@@ -45,7 +45,7 @@ pub struct LargeRevision {
     /// The first change whose event is not completely encoded.
     next_to_encode: WatchPosition,
     /// The bytes of the event at `next_to_encode` that earlier parts had.
-    sent_bytes_of_cut_event: usize,
+    offset_in_next_event: usize,
     /// The rest of an encoded event that did not fit into the previous part of the response.
     event_rest: Bytes,
 }
@@ -73,7 +73,7 @@ impl LargeRevision {
             unsent_bytes: 0,
             event_count: 0,
             next_to_encode: first_change,
-            sent_bytes_of_cut_event: 0,
+            offset_in_next_event: 0,
             event_rest: Bytes::new(),
         }
     }
@@ -110,10 +110,10 @@ impl LargeRevision {
             }
             // A change that matches the watcher counts as extra work, because its value and previous value are looked up.
             work_bytes += 2 * CHANGE_COST_BYTES;
-            // The encoding of the response will begin at its first event.
+            // The encoding of the response will begin at the first byte of its first event.
             if self.unsent_bytes == 0 {
                 self.next_to_encode = change.position();
-                self.sent_bytes_of_cut_event = 0;
+                self.offset_in_next_event = 0;
             }
             self.unsent_bytes += event_bytes;
             self.event_count += 1;
@@ -139,7 +139,7 @@ impl LargeRevision {
         };
         self.unsent_bytes -= part.len();
         // A part may end within an event. Its rest is kept in `event_rest`, or under memory pressure only the offset is.
-        let is_within_event = !self.event_rest.is_empty() || self.sent_bytes_of_cut_event > 0;
+        let is_within_event = !self.event_rest.is_empty() || self.offset_in_next_event > 0;
         debug_assert!(
             self.unsent_bytes > 0 || !is_within_event,
             "invariant: the measured length ends with an event"
@@ -165,7 +165,7 @@ impl LargeRevision {
                 }
                 EventField::with(&view, change, self.options.prev_kv, |event| {
                     let free_bytes = bytes_max - part.len();
-                    let skipped_bytes = std::mem::take(&mut self.sent_bytes_of_cut_event);
+                    let skipped_bytes = std::mem::take(&mut self.offset_in_next_event);
                     if skipped_bytes == 0 && event.bytes() <= free_bytes {
                         event.encode(&mut part);
                         return ControlFlow::Continue(());
@@ -180,7 +180,7 @@ impl LargeRevision {
                         return ControlFlow::Continue(());
                     }
                     if memory.pressure() > MemoryPressure::Low {
-                        self.sent_bytes_of_cut_event = skipped_bytes + taken_bytes;
+                        self.offset_in_next_event = skipped_bytes + taken_bytes;
                         return ControlFlow::Break(());
                     }
                     // The kept event counts against the memory budget until its last part is dropped.

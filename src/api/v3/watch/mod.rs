@@ -208,13 +208,15 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
             && fail_if_damaged(&*self.node, hub.catch_up(self.stream_id, &published.view))?)
     }
 
-    /// Requests a turn from the shard's scheduler of large reads, so that the lagging watchers can read more history.
+    /// Requests a turn from the shard's scheduler of large reads, so that the lagging watchers can read more history. The turn is
+    /// charged to the stream's user and connection (`share`). `poll_done` clears `pending_turn` once it is granted.
     fn request_turn(&mut self, context: &mut Context<'_>) {
         let node = Rc::clone(&self.node);
         let share = self.share.clone();
         self.pending_turn =
             Some(Box::pin(async move { node.state().turns.wait_for_turn(&share).await }));
         if poll_done(&mut self.pending_turn, context) {
+            // A future that is ready at once registers no waker, and the turn is used only in the task's next poll.
             context.waker().wake_by_ref();
         }
     }

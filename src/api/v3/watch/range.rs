@@ -21,7 +21,7 @@ pub(super) enum WatchedRangeEnd {
     /// The range has all keys with the prefix `key`.
     Prefix,
     Before(Arc<[u8]>),
-    None,
+    Unbounded,
 }
 
 impl WatchedRange {
@@ -30,7 +30,7 @@ impl WatchedRange {
         let key = if key.is_empty() { &[0] } else { key };
         let end = match range_end {
             [] => WatchedRangeEnd::OneKey,
-            [0] => WatchedRangeEnd::None,
+            [0] => WatchedRangeEnd::Unbounded,
             end if is_prefix_end(key, end) => WatchedRangeEnd::Prefix,
             end => WatchedRangeEnd::Before(end.into()),
         };
@@ -47,7 +47,7 @@ impl WatchedRange {
             WatchedRangeEnd::OneKey => Cow::Borrowed(&[]),
             WatchedRangeEnd::Prefix => Cow::Owned(prefix_end(&self.key).into()),
             WatchedRangeEnd::Before(end) => Cow::Borrowed(end),
-            WatchedRangeEnd::None => Cow::Borrowed(&[0]),
+            WatchedRangeEnd::Unbounded => Cow::Borrowed(&[0]),
         }
     }
 
@@ -57,12 +57,13 @@ impl WatchedRange {
             WatchedRangeEnd::OneKey => *self.key == *key,
             WatchedRangeEnd::Prefix => key.starts_with(&self.key),
             WatchedRangeEnd::Before(end) => *self.key <= *key && *key < **end,
-            WatchedRangeEnd::None => *self.key <= *key,
+            WatchedRangeEnd::Unbounded => *self.key <= *key,
         }
     }
 }
 
-/// Whether the keys from `key` to before `end` are those with the prefix `key`.
+/// Whether `end` is `key` with its last byte incremented, so that the range is a prefix. A prefix that ends in 0xff is not
+/// recognized: it is matched as an ordinary range, which is only slower.
 fn is_prefix_end(key: &[u8], end: &[u8]) -> bool {
     match (key.split_last(), end.split_last()) {
         (Some((last, rest)), Some((end_last, end_rest))) => {
@@ -81,7 +82,7 @@ pub struct EventOptions {
 }
 
 impl EventOptions {
-    pub(super) const MOST: EventOptions =
+    pub(super) const MAX: EventOptions =
         EventOptions { prev_kv: true, no_put: true, no_delete: true };
 
     /// The options of a create request that decide which events a watcher gets, and whether they have the previous value.

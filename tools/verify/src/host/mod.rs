@@ -107,7 +107,7 @@ impl HostedShard {
             authenticator: Authenticator::new(Arc::new(tokens), PASSWORD_COST),
             slow_calls: Rc::new(SlowCalls::new(slow)),
             sampler: None,
-            large_responses: Cell::new(0),
+            listings_in_progress: Cell::new(0),
             watchers: RefCell::new(hub),
             v2_watchers: RefCell::default(),
             v2_logins: Logins::with_cost(PASSWORD_COST),
