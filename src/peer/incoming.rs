@@ -284,13 +284,14 @@ async fn receive_messages(
                 }
                 shared.handler.message(message);
             }
-            // The peer's card, which describes its log and the disks that it knows, has changed. It must still agree.
+            // The peer's card, the ids of its raft log and of the members' data directories, has changed. It must still agree.
             PeerFrameKind::Card => {
                 if let Err(mismatch) = shared.compare_card(peer.id, &frame::decode_card(&body)?) {
                     peer.disconnect_for_mismatch(shared, mismatch);
                     return Err(BrokenConnection::CardMismatch);
                 }
             }
+            // The peer reports its health, such as a slow or full disk.
             PeerFrameKind::Condition => {
                 peer.liveness.condition.set(Some(frame::decode_condition(&body)?))
             }

@@ -333,7 +333,8 @@ impl RemotePeer {
     }
 
     /// Writes the queued raft messages to the peer, many in one write, and sends a ping every `ping_interval`. The control
-    /// connection also reports changes of this member's health (its condition), and of the log id and disk ids that it knows.
+    /// connection also reports changes of this member's health (its condition), and of the ids from its handshake. Returns `Ok`
+    /// once the peer is removed and the queue is empty.
     ///
     /// On the control connection, a ping joins other frames three times as often. So with each heartbeat, a follower finds out
     /// whether its leader still receives.

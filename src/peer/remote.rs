@@ -157,8 +157,8 @@ impl RemotePeer {
         stored.map_err(|error| format!("cannot record the disk of member {}: {error}", self.id))
     }
 
-    /// Ends the connections for raft messages and requests with the peer, because its card (its log and known disks) does not
-    /// agree with this member's. Logs and reports the mismatch, and returns a short text for it.
+    /// Ends the connections for raft messages and requests with the peer, because the two members have different raft logs, or
+    /// know different data directories for one member. Logs and reports the mismatch, and returns a short text for it.
     pub(super) fn disconnect_for_mismatch(
         &self,
         shared: &TransportState,

@@ -97,7 +97,7 @@ impl TransportOptions {
 /// The response to a request, or the text of an error for the caller.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes, String>>>>;
 
-/// Handles what other members send. [`super::PeerTransport`] calls it from separate tasks, never from within its methods.
+/// Handles what other members send. [`super::PeerTransport`] may call `unreachable` from within its own methods, such as `send`.
 ///
 /// A handler that holds the transport must hold it weakly.
 pub trait Handler {

@@ -71,6 +71,7 @@ impl PeerTransport {
                 peer.addresses.replace(addresses.clone());
                 continue;
             }
+            // The seed is for the jitter of the pauses between attempts to connect.
             let peer = RemotePeer::new(*id, addresses.clone(), options.seed);
             peer.start(&self.shared);
             known_peers.insert(*id, peer);
@@ -78,7 +79,7 @@ impl PeerTransport {
     }
 
     /// Queues raft messages for sending to peers. Messages to unknown members are dropped. A peer whose full queue drops an
-    /// append is reported as unreachable.
+    /// append is reported to the handler as unreachable, once, before this returns.
     pub fn send(&self, messages: Vec<Message>) {
         let mut unreachable = Vec::new();
         for message in messages {
@@ -86,18 +87,8 @@ impl PeerTransport {
             let Some(peer) = self.peers.get(to) else { continue };
             if !peer.send(&self.shared, message) && !unreachable.contains(&to) {
                 unreachable.push(to);
+                self.shared.handler.unreachable(to);
             }
-        }
-        if !unreachable.is_empty() {
-            // Report unreachable peers from a new task: callers rely on `PeerTransport`'s methods never calling back
-            // synchronously.
-            let shared = Rc::clone(&self.shared);
-            runtime::spawn_local(async move {
-                for peer in unreachable {
-                    shared.handler.unreachable(peer);
-                }
-            })
-            .detach();
         }
     }
 
@@ -120,7 +111,8 @@ impl PeerTransport {
         }
     }
 
-    /// Sends a request to a member, and waits for the response.
+    /// Sends a request to a member, and waits for the response. `kind` is a `PeerRequestKind`, which only the receiver's handler
+    /// interprets.
     ///
     /// # Errors
     /// Fails with a [`RequestError`] if there is no response, or if the member responds with an error.
@@ -166,8 +158,8 @@ impl PeerTransport {
         }
     }
 
-    /// Sends this member's changed card, which describes its log and the disks that it knows, to all peers. They compare it
-    /// again.
+    /// Sends this member's changed card, the ids of its raft log and of the members' data directories, to all peers. Each
+    /// compares it with its own, to notice a member that has another log or has lost its data.
     pub fn show_card(&self) {
         for peer in self.peers.by_id.borrow().values() {
             peer.history_check.is_own_card_unsent.set(true);
