@@ -12,9 +12,10 @@ use crate::waiters::{Proposal, ReadWaiter};
 pub type PassResults = DriverOutput<Proposal, ReadWaiter>;
 
 impl PassResults {
-    /// The outcomes of all requests that this pass has applied, grouped by raft entry.
+    /// The outcomes of all requests applied in this iteration of the member's loop, grouped by raft entry: first the entries for
+    /// which a proposal of this member waits, then all others.
     pub fn outcomes(&self) -> impl Iterator<Item = &Vec<CommandOutcome>> + Clone {
-        let own = self.outcomes.iter().map(|(_, outcomes)| outcomes);
+        let own = self.outcomes.iter().map(|(_proposal, outcomes)| outcomes);
         own.chain(&self.other_outcomes)
     }
 

@@ -50,8 +50,8 @@ impl CommitNotices {
                     // Drop the follower's held commit notice: an append with entries carries the commit index itself.
                     self.held_by_follower.remove(&message.to);
                     self.highest_sent_commit = self.highest_sent_commit.max(Index(message.commit));
-                    // `delay_off_since` is when a held append was last sent because no entry had come. That turned the delay off.
-                    // An entry so soon afterwards shows that waiting pays, and turns it on again.
+                    // While entries are rare (`delay_off_since`), `due_at` releases held appends at once instead of after
+                    // `NOTICE_DELAY`. An entry so soon after a release shows that waiting pays again.
                     self.delay_off_since.take_if(|off_since| now < *off_since + NOTICE_DELAY);
                 }
                 // The commit of every forwarded proposal was sent, so no follower waits for this notice.

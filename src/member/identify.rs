@@ -27,9 +27,13 @@ impl Identifier {
         Self { random: SplitMix64::new(seed), ..Self::default() }
     }
 
-    /// On the leader, proposes an entry with the ids of disks and of the log that the store lacks. Called at each tick, so a
-    /// proposal that is refused is tried again. It proposes nothing while its last such entry of this term is not applied.
-    pub(super) fn propose(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
+    /// On the leader, proposes the random ids that identify the raft log and each member's data directory, if the store lacks
+    /// any. Called at each tick, so a refused proposal is tried again. Waits until its last such entry of this term is applied.
+    pub(super) fn propose_missing_ids(
+        &mut self,
+        world: &impl World,
+        driver: &mut MemberDriver<impl Disk>,
+    ) {
         let term = driver.node().term();
         let is_pending = |(proposed_term, index): (Term, Index)| {
             proposed_term == term && driver.applied() < index
@@ -38,7 +42,7 @@ impl Identifier {
             return;
         }
         let Some(request) = self.request_for_missing_ids(world, driver.members()) else { return };
-        if let Ok(index) = driver.propose_without_id(&Command::Identify(request)) {
+        if let Ok(index) = driver.propose_untracked(&Command::Identify(request)) {
             self.last_proposed = Some((term, index));
         }
     }

@@ -290,13 +290,12 @@ impl<W: World> Member<W> {
     }
 
     /// The work of each tick on membership and space: fails overdue membership changes, raises the cluster version, records the
-    /// ids of the members' disks in the log, repeats log writes that found the disk full, disarms the NOSPACE alarm, and promotes
-    /// learners. Also updates how long a follower waits for a silent leader.
+    /// ids of the members' data directories, repeats log writes that found the disk full, disarms NOSPACE, and promotes learners.
     fn run_periodic_work(&mut self, now: Instant) {
         let Self { world, settings, driver, membership, upkeep, .. } = self;
         membership.fail_overdue_changes(now, world, settings);
         membership.raise_version(now, world, settings, driver);
-        membership.identifier.propose(world, driver);
+        membership.identifier.propose_missing_ids(world, driver);
         upkeep.space.retry_waiting_writes(now, driver.log());
         if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {
             self.proposals.push(now, BatchOwner::Quota, batch);
@@ -305,6 +304,7 @@ impl<W: World> Member<W> {
         if !membership.has_queued_changes() {
             membership.promotion.promote(now, world, settings, driver);
         }
+        // Update how long this member waits for a silent leader before it suspects a failure.
         membership.suspicion.tick(world, settings, driver.node().leader());
     }
 
@@ -316,10 +316,11 @@ impl<W: World> Member<W> {
 
     /// The arrival time of the oldest request that waits for raft: a queued write, a proposed write, or a read.
     fn oldest_request_at(&self) -> Option<Instant> {
-        let (proposal, reader) = self.driver.oldest_requests();
+        // Membership changes are skipped: only writes have an `origin`, which records their arrival.
         let proposal_queued_at =
-            proposal.and_then(|it| it.origin.as_ref()).map(|origin| origin.queued_at);
-        [self.proposals.oldest_queued_at(), proposal_queued_at, reader.map(|it| it.arrived_at)]
+            self.driver.proposals_oldest_first().find_map(|it| Some(it.origin.as_ref()?.queued_at));
+        let read_arrived_at = self.driver.oldest_read().map(|it| it.arrived_at);
+        [self.proposals.oldest_queued_at(), proposal_queued_at, read_arrived_at]
             .into_iter()
             .flatten()
             .min()
@@ -380,6 +381,7 @@ impl<W: World> Member<W> {
             if !is_complete {
                 return None;
             }
+            // Stop raft if it still runs, and send its last messages to the peers.
             self.world.send(self.driver.leave_now());
             return Some(if may_leave { MemberEnd::Removed } else { MemberEnd::Stopped });
         }

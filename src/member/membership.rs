@@ -86,6 +86,7 @@ impl ClientChange {
 impl Membership {
     /// A state without queued membership changes. `connected` is the table of members for which peer connections are set up.
     pub(super) fn new(settings: &MemberSettings, connected: Arc<Members>) -> Self {
+        // The cluster version is raised once all members have supported a higher one for `upgrade_after`.
         let upgrade = Upgrade::new(settings.upgrade_after);
         // On a leader, the `Identifier` proposes the ids of the raft log and of the members' data directories.
         Self { connected, upgrade, identifier: Identifier::new(settings.random), ..Self::default() }

@@ -197,14 +197,13 @@ impl<W: World> Member<W> {
         if driver.store().is_applying() {
             return Ok(());
         }
+        // An installation ends a running defragmentation, whose files it replaces.
         self.snapshots.begin_install(world, driver, &mut upkeep.defragmentation)?;
         // A checkpoint must not have entries that a crash could still take from the log.
         if !self.snapshots.has_uninstalled() && driver.is_log_as_new_as_store() {
-            next_pass.no_later_than(upkeep.start_jobs(
-                world,
-                driver,
-                self.stopping.is_at_last_checkpoint(),
-            ));
+            // Merges would delay the final checkpoint of a shutdown.
+            let allows_merges = !self.stopping.is_at_last_checkpoint();
+            next_pass.no_later_than(upkeep.start_jobs(world, driver, allows_merges));
         }
         Ok(())
     }
@@ -325,6 +324,7 @@ impl<W: World> Member<W> {
                 return Ok(());
             }
             // These messages, mostly a leader's appends, leave before the log write: they do not depend on this member's disk.
+            // Appends with only a new commit index are held back briefly, since the next entry may carry that index.
             let messages =
                 self.peers.commit_notices.hold_back(take(&mut output.messages), self.world.now());
             // An entry may have raised the cluster version. Refuse peers that do not understand it before they get that entry.
@@ -396,7 +396,9 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Measures the stages of an entry that this member has proposed and published, and gives each submitter its `outcomes`.
+    /// Gives each submitter of an applied entry its `outcomes`, and measures the stages of its latency: queue, log write,
+    /// replication (none if the member is alone) and apply. `origin` has the entry's bytes and start times; a membership change
+    /// has none.
     fn respond_to_applied(
         &mut self,
         proposal: Proposal,
@@ -452,7 +454,8 @@ impl<W: World> Member<W> {
     /// Whether there are expired leases or v2 nodes whose removal is not proposed yet.
     fn has_due_proposals(&mut self) -> Checked<bool> {
         let now = self.world.now();
-        // Leases that are being prefetched do not count: the end of that job wakes the member.
+        // Leases that are being prefetched do not count: the end of that job wakes the member. Leases need no check of
+        // leadership, since a deposed leader's lessor is emptied.
         let has_due_leases =
             !self.prefetch.is_reading_leases() && self.leases.lessor.wants_to_propose(now);
         if !self.driver.node().leads() {

@@ -46,7 +46,8 @@ impl PeerEvents {
         self.deferred_bytes = 0;
     }
 
-    /// Whether another pass should run at once: peer messages are still queued, and this pass made progress by appending entries.
+    /// Whether the member's loop should run again at once, for peer messages that exceeded the limit of this iteration (pass). If
+    /// it appended nothing, they wait for log space, memory or applying instead, and the loop would only spin.
     pub(super) fn needs_another_pass(&self) -> bool {
         self.appended_entries > 0 && !self.events.is_empty()
     }
@@ -64,6 +65,7 @@ impl PeerEvents {
             let PeerEvent::Message(message) = &event else { return Some(event) };
             // Even an empty `MsgAppend` queues after deferred ones: if it overtook them, the leader would resend their entries.
             let is_append = message.get_msg_type() == MessageType::MsgAppend;
+            // Raft appends nothing from an older term, so such a message needs no space.
             let is_outdated = is_append && message.term < driver.node().term().0;
             let is_for_log = is_append || message.get_msg_type() == MessageType::MsgPropose;
             if !is_for_log || is_outdated || message.entries.is_empty() && self.deferred.is_empty()
@@ -97,6 +99,7 @@ impl PeerEvents {
                 self.deferred.push_back(event);
             }
         }
+        // The next pass sees these messages again, after `begin_pass` has reset the counts.
         self.events.append(&mut self.deferred);
         None
     }

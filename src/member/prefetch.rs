@@ -151,12 +151,12 @@ impl Prefetch {
         expired: Vec<LeaseId>,
     ) -> bool {
         match self.lease_prefetch {
-            _ if expired.is_empty() || !self.prefetches_every_entry => true,
-            LeasePrefetch::UnderWay => false,
             LeasePrefetch::Done => {
                 self.lease_prefetch = LeasePrefetch::Idle;
                 true
             }
+            _ if expired.is_empty() || !self.prefetches_every_entry => true,
+            LeasePrefetch::UnderWay => false,
             LeasePrefetch::Idle => {
                 self.lease_prefetch = LeasePrefetch::UnderWay;
                 let view = view.clone();

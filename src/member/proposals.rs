@@ -132,7 +132,8 @@ impl Proposals {
         self.paused_until.filter(|until| now < *until && !self.queue.is_empty())
     }
 
-    /// Joins queued batches into one entry and proposes it, if they justify a log write now.
+    /// Joins queued batches into one entry and proposes it, if they justify a log write now. A stuck local disk justifies an
+    /// extra write, which shows whose disks still work. While checkpoints lag, pauses slow the proposals before memory is full.
     pub(super) fn propose(
         &mut self,
         world: &impl World,
@@ -149,7 +150,10 @@ impl Proposals {
         let may_skip_disk_wait =
             late_write.may_run_ahead_of_disk() && driver.pending_proposals() == 0;
         let is_due = may_skip_disk_wait
-            || self.is_worth_a_write(driver.writer().writes_in_flight(), driver.disks().is_stuck());
+            || self.is_worth_a_write(
+                driver.writer().writes_in_flight(),
+                driver.disks().is_own_stuck(),
+            );
         // If a log write has found the disk full and waits for space, batches are not delayed. `is_log_full` is then true, so
         // they go on to the checks below that refuse them with `DiskFull`.
         let log_waits_for_space = upkeep.space.log_write_waits_for_space();
@@ -213,6 +217,7 @@ impl Proposals {
             match origin {
                 Some(ProposalOrigin { queued_at, batch_bytes, .. }) if has_only_client_requests => {
                     let request_count = parts.iter().map(|part| part.request_count).sum();
+                    // `RarePath` only counts test coverage.
                     RarePath::RepeatedProposal.mark();
                     let batch = BatchBuilder::of_entry(&batch_bytes, request_count);
                     self.queue.push_front(QueuedBatch { queued_at, parts, batch });

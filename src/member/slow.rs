@@ -44,7 +44,8 @@ impl SlowEntry {
         if took <= slow_threshold / 2 {
             return None;
         }
-        // Positions count the entry's requests. This value covers all of them; `starting_at` makes the copy for one shard's part.
+        // An entry joins the requests of several shards. `first_position` is where the requests of the shard that logs the
+        // warning begin; `starting_at` sets it for each shard later.
         Some(Self { batch_bytes: origin.batch_bytes, first_position: 0, stages })
     }
 }

@@ -56,7 +56,7 @@ struct LeaderSearch {
     campaign_at: Instant,
     turn_length: Duration,
     /// The time for which another candidate's election is left alone. It doubles with each term that has no winner.
-    election_wait: Duration,
+    wait_for_other_candidate: Duration,
     /// The voters that campaign before this member.
     better_voters: Vec<MemberId>,
 }
@@ -93,10 +93,11 @@ impl LeaderSearch {
         let turn_length = TURN_BASE + 2 * longest_round_trip;
         let mut search = Self {
             term: driver.node().term(),
+            // Then raft's own election timer takes over.
             deadline: now + settings.election_timeout,
             campaign_at: now,
             turn_length,
-            election_wait: turn_length * TURNS_OF_AN_ELECTION,
+            wait_for_other_candidate: turn_length * TURNS_OF_AN_ELECTION,
             better_voters,
         };
         search.schedule_campaign_after_better_voters(now);
@@ -186,8 +187,9 @@ impl Suspicion {
         // An election has begun in a new term. It gets time to end, and twice as much after each term without a winner.
         if search.term != driver.node().term() {
             search.term = driver.node().term();
-            search.schedule_campaign_after_better_voters(now + search.election_wait);
-            search.election_wait = (2 * search.election_wait).min(settings.election_timeout);
+            search.schedule_campaign_after_better_voters(now + search.wait_for_other_candidate);
+            search.wait_for_other_candidate =
+                (2 * search.wait_for_other_candidate).min(settings.election_timeout);
         }
         if now >= search.campaign_at {
             search.campaign_at = now + PRE_VOTE_INTERVAL;
@@ -209,7 +211,7 @@ impl Suspicion {
         if request.term <= driver.node().term().0 || requester_log == Ordering::Less {
             return;
         }
-        search.schedule_campaign_after_better_voters(now + search.election_wait);
+        search.schedule_campaign_after_better_voters(now + search.wait_for_other_candidate);
         // If two members ask at once, each grants the other's request. The one with the older log withdraws. With equal logs, the
         // one that would lead worse does: all voters rank each other alike, by disk, space, priority and id.
         if requester_log == Ordering::Greater
@@ -280,13 +282,14 @@ impl Suspicion {
         if silence < silence_min {
             return false;
         }
-        // TCP needs about two round trips to replace a lost packet. The shortest silence allows for those of a near leader.
+        // TCP needs about two round trips to replace a lost packet. `silence_min` already allows half a heartbeat interval for
+        // that.
         let round_trip = world.connection(leader).map_or(Duration::ZERO, |it| it.round_trip);
         let margin = (2 * round_trip).saturating_sub(settings.failover.heartbeat_interval / 2);
         if silence < silence_min * (1 << self.false_alarms) + margin {
             return false;
         }
-        // If this leader responds to pings after an election timeout, the suspicion will count as a false alarm.
+        // One election timeout from now, the suspicion counts as a false alarm if this leader then responds to pings.
         self.silent_suspect.get_or_insert((leader, world.now() + settings.election_timeout));
         true
     }

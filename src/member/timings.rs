@@ -52,8 +52,8 @@ impl ApplyTimer {
         self.waiting_since.get_or_insert_with(now);
     }
 
-    /// Returns how long committed entries have waited to be published, and whether any were published since the last measurement.
-    /// Stops the timer, unless none were, and `may_still_be_applying` is set.
+    /// Call it once the entries up to `applied` are published, that is, visible to readers. Returns how long committed entries
+    /// have waited for that, and whether any are new. Stops the timer, unless none are and `may_still_be_applying` is set.
     pub(super) fn end(
         &mut self,
         now: Instant,

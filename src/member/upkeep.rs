@@ -33,13 +33,13 @@ pub(super) struct MemberUpkeep<D> {
     /// After a full disk, the storage engine's background merges pause until this time.
     merges_paused_until: Option<Instant>,
     /// `None` if no compaction runs.
-    compaction_job_starts: Option<CompactionJobStarts>,
+    compaction_start_times: Option<CompactionStartTimes>,
     pub(super) defragmentation: Defragmenter,
 }
 
 /// When the first and the latest job of a compaction began, for the metrics.
 #[derive(Clone, Copy)]
-struct CompactionJobStarts {
+struct CompactionStartTimes {
     first: Instant,
     latest: Instant,
 }
@@ -59,7 +59,7 @@ impl<D: Disk> MemberUpkeep<D> {
             checkpoints,
             wants_checkpoint: false,
             merges_paused_until: None,
-            compaction_job_starts: None,
+            compaction_start_times: None,
             defragmentation: Defragmenter::new(defragmentation_requests),
         }
     }
@@ -69,14 +69,13 @@ impl<D: Disk> MemberUpkeep<D> {
         self.checkpoints.is_memory_full(&driver.statistics())
     }
 
-    /// Starts the storage engine's due jobs, such as checkpoints, but no merges in the last step of a shutdown
-    /// (`is_at_last_checkpoint`). All applied entries must be published. If a compaction has to wait for lagging watchers,
-    /// returns when to call again.
+    /// Starts the storage engine's due jobs, such as checkpoints. All applied entries must be published. If a compaction has to
+    /// wait for lagging watchers, returns when to call again.
     pub(super) fn start_jobs(
         &mut self,
         world: &impl World<Disk = D>,
         driver: &mut MemberDriver<D>,
-        is_at_last_checkpoint: bool,
+        allows_merges: bool,
     ) -> Option<Instant> {
         let now = world.now();
         if self.defragmentation.begin(now, world, driver) {
@@ -91,12 +90,13 @@ impl<D: Disk> MemberUpkeep<D> {
             let allowed = AllowedJobs {
                 checkpoint: self.is_checkpoint_due(now, driver.log_since_checkpoint(), &sizes),
                 compact_until: allowed_compaction,
-                merges: !is_at_last_checkpoint && self.may_merge(now, &sizes),
+                merges: allows_merges && self.may_merge(now, &sizes),
             };
             let Some(job) = driver.next_job(allowed) else { break };
             self.spawn_job(now, world, job, driver.published(), sizes.bytes_in_use);
         }
         let waits_for_watchers = pending_compaction != allowed_compaction;
+        // `RarePath` only counts test coverage.
         RarePath::CompactionWaitsForWatchers.mark_if(waits_for_watchers);
         if waits_for_watchers { Some(now + WATCHERS_RECHECK_INTERVAL) } else { None }
     }
@@ -115,6 +115,7 @@ impl<D: Disk> MemberUpkeep<D> {
             JobKind::Checkpoint => {
                 self.wants_checkpoint = false;
                 self.checkpoints.begin(now);
+                // This raises the data directory's format version, if `view` needs a newer one.
                 let directory_prepared = world.prepare_checkpoint(view);
                 world.spawn(async move {
                     directory_prepared.await;
@@ -126,8 +127,9 @@ impl<D: Disk> MemberUpkeep<D> {
                 return;
             }
             JobKind::Compaction => {
-                let first = self.compaction_job_starts.map_or(now, |starts| starts.first);
-                self.compaction_job_starts = Some(CompactionJobStarts { first, latest: now });
+                // A compaction can take several jobs. Metrics time the whole from its first job, and each job alone.
+                let first = self.compaction_start_times.map_or(now, |starts| starts.first);
+                self.compaction_start_times = Some(CompactionStartTimes { first, latest: now });
             }
             JobKind::Merge | JobKind::Rewrite => {}
         }
@@ -173,10 +175,10 @@ impl<D: Disk> MemberUpkeep<D> {
             }
             Ok(statistics) if kind == JobKind::Compaction => {
                 let starts =
-                    self.compaction_job_starts.expect("invariant: the compaction was begun");
+                    self.compaction_start_times.expect("invariant: the compaction was begun");
                 let mut total_duration = None;
                 if driver.store().pending_compaction().is_none() {
-                    self.compaction_job_starts = None;
+                    self.compaction_start_times = None;
                     total_duration = Some(now.duration_since(starts.first));
                 }
                 world.measure(Measurement::Compaction {

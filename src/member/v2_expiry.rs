@@ -69,6 +69,7 @@ impl V2Expiry {
         let expiry = Expiry {
             cutoff: unix_nanoseconds,
             nodes_max: limits::V2_NODES_PER_EXPIRY,
+            // Expiries add watch events. The entry says how many events to keep, since members' flags may differ.
             history: self.history_size,
         };
         Some(BatchBuilder::of_command(&Command::V2Expiry(expiry)))

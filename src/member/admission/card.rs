@@ -83,13 +83,14 @@ impl Card {
         verdict
     }
 
-    /// Appends the card that the member `own` shows in a handshake: the id of its raft log, the disks that it knows, and the
-    /// marks (random numbers) of its newest terms. Its own disk comes first, so that the limit never drops it.
+    /// Appends the handshake card of the member `own`: the ids of its raft log and of each member's data directory (disk), its
+    /// applied index and current term, and the random numbers (marks) that identify its newest terms.
     pub fn encode(&self, own: MemberId, out: &mut Vec<u8>) {
         let log_id = self.log.map(|log_id| log_id.encode()).unwrap_or_default();
         out.put_u8(u8::try_from(log_id.len()).expect("invariant: the id of a log is short"));
         out.put_slice(&log_id);
         let other_disks = self.disks.iter().filter(|(member, _)| **member != own);
+        // Its own disk comes first, so that the limit never drops it.
         let own_disk = self.disks.get_key_value(&own);
         let disks: Vec<_> = own_disk.into_iter().chain(other_disks).take(DISKS_MAX).collect();
         out.put_u32_le(u32::try_from(disks.len()).expect("invariant: there are DISKS_MAX at most"));
@@ -104,8 +105,8 @@ impl Card {
         }
     }
 
-    /// Decodes the card that a peer shows in a handshake: the id of its raft log, if it has one, the disk of each member that it
-    /// knows, and the marks (random numbers) of its newest terms. `None` if the untrusted bytes are malformed.
+    /// Decodes a peer's handshake card: the ids of its raft log and of each member's data directory (disk), its applied index and
+    /// current term, and the random numbers (marks) that identify its newest terms. `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader { unread: bytes };

@@ -43,6 +43,7 @@ pub struct Vote {
 }
 
 impl Vote {
+    /// The initial state of a Paxos acceptor. A new cluster's first members use Paxos to agree on the id of their raft log.
     pub(super) fn new(identity: MemberIdentity) -> Self {
         Self { identity, promised: None, accepted: None }
     }

@@ -196,6 +196,7 @@ impl Newcomer {
         self.plan.founders.iter().filter(|founder| founder.id != self.plan.identity.member.0)
     }
 
+    /// The quorum of the founders, the members in `--initial-cluster`.
     fn majority(&self) -> usize {
         self.plan.founders.len() / 2 + 1
     }
@@ -400,7 +401,8 @@ impl Newcomer {
         let own_identity = self.plan.identity;
         let names_other_disk =
             founding.disks.get(&own_identity.member).is_some_and(|it| *it != self.record.disk);
-        // If the founding names another disk for this member, that disk is lost. A later attempt finds the others running.
+        // If the value names a former directory of this member, this process may not found the cluster. It retries until the
+        // others run, and then takes the path for joining them.
         if accepted.len() < self.majority() || names_other_disk {
             return NewcomerStep::Wait(Wait::Briefly);
         }
@@ -413,7 +415,7 @@ impl Newcomer {
                 Wait::Briefly
             });
         }
-        // The record keeps separate copies of the ids, which the store updates later. `founding` stays as it was agreed.
+        // This process has the initial data, so it needs no snapshot.
         self.record.admit(Some(founding.log), founding.disks.clone(), Some(founding));
         NewcomerStep::Admitted(Admitted { identity: own_identity, snapshot_sources: None })
     }

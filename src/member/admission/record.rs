@@ -58,14 +58,14 @@ impl DiskRecord {
     }
 
     /// The identity with which the data directory of the member `own_id` runs: its own id (`disk`), and the ids of its raft log
-    /// and its peers' directories. It is the `stored` identity, updated by the ids that the store has `recorded`. The vote on
-    /// founding the cluster is no longer needed.
+    /// and its peers' directories. It is the `stored` identity, updated by the ids that the store has `recorded`.
     #[must_use]
     pub fn of_running(stored: Option<Self>, own_id: MemberId, recorded: &Recorded) -> Self {
         // Without a stored identity, the id comes from the store. A directory of an earlier release or of etcd has none there,
         // and takes the member's id. With a random one, peers would refuse it after an upgrade that was rolled back and repeated.
         let disk = recorded.disks.get(&own_id).copied().unwrap_or(DiskId(own_id.0));
         let mut record = stored.unwrap_or_else(|| Self::new(disk));
+        // `vote` is the Paxos state by which a new cluster's members agree on the log's id. That is over before raft runs.
         record.vote = None;
         record.update_from_store(recorded);
         record

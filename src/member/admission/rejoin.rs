@@ -66,16 +66,17 @@ impl RejoinLeader<'_> {
     /// replaced by a learner with a new id, which promotes itself if that member was a voter.
     ///
     /// # Errors
-    /// The reason to refuse it now.
+    /// The reason to refuse the request now. In these texts, "it" is the member that decides.
     pub fn decide(&self, request: &RejoinRequest) -> Result<RejoinChange, String> {
         if !self.leads {
             return Err("it does not lead".to_owned());
         }
         let Some(former) = find_by_peer_urls(self.members.iter(), &request.peer_urls) else {
-            // No member has these peer URLs. If an earlier request has removed it, the caller now adds its replacement.
+            // If an earlier request has removed the member with these URLs, this leader goes on to add its replacement.
             return Ok(RejoinChange::Vacant);
         };
         let id = MemberId(former.id);
+        // `request.member` is the id under which the process has found itself in the member list, or 0.
         if request.member != 0 && request.member != former.id {
             return Err(format!("member {id} has these peer URLs now"));
         }

@@ -33,17 +33,22 @@ pub(crate) const HARD_STATE_BYTES: usize = 24;
 /// An entry or hard state in the log that this version cannot decode: it has a newer format, or it is damaged although its
 /// checksum is correct.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("the log's {} cannot be read: {what}{}", name(*index), if *is_newer { format!(": {NEWER}") } else { String::new() })]
+#[error(
+    "the log's {} cannot be read: {what}{}",
+    record_name(*index),
+    if *is_from_newer_release { format!(": {NEWER}") } else { String::new() }
+)]
 pub struct MalformedRecord {
     /// Index of the raft entry that cannot be decoded; 0 if the malformed record is the hard state.
     pub index: u64,
     /// A description of the record's defect, for the error message.
     pub what: &'static str,
     /// Whether the log record has an unknown kind, which suggests that a newer release wrote it.
-    pub is_newer: bool,
+    pub is_from_newer_release: bool,
 }
 
-fn name(index: u64) -> String {
+/// Names a malformed log record in an error message. No raft entry has the index 0, so errors use it for the hard state.
+fn record_name(index: u64) -> String {
     if index == 0 { "hard state".to_owned() } else { format!("entry {index}") }
 }
 
@@ -86,7 +91,7 @@ pub fn encode_head(entry: &Entry) -> Vec<u8> {
 /// data.
 pub fn decode(index: u64, payload: impl Into<Bytes>) -> Result<Entry, MalformedRecord> {
     let mut payload: Bytes = payload.into();
-    let malformed = |what| MalformedRecord { index, what, is_newer: false };
+    let malformed = |what| MalformedRecord { index, what, is_from_newer_release: false };
     if payload.len() < HEAD_BYTES {
         return Err(malformed("its head is incomplete"));
     }
@@ -100,7 +105,12 @@ pub fn decode(index: u64, payload: impl Into<Bytes>) -> Result<Entry, MalformedR
         0 => EntryType::EntryNormal,
         1 => EntryType::EntryConfChange,
         2 => EntryType::EntryConfChangeV2,
-        _ => return Err(MalformedRecord { is_newer: true, ..malformed("unknown kind") }),
+        _ => {
+            return Err(MalformedRecord {
+                is_from_newer_release: true,
+                ..malformed("unknown kind")
+            });
+        }
     };
     if payload.len() < context_len {
         return Err(malformed("its context is incomplete"));
@@ -117,7 +127,7 @@ pub fn encode_hard_state(state: &HardState) -> [u8; HARD_STATE_BYTES] {
 /// Decodes a hard state from the log: term, vote and commit index, each a little-endian `u64`. In an error, index 0 means the
 /// hard state.
 pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
-    let malformed = |what| MalformedRecord { index: 0, what, is_newer: false };
+    let malformed = |what| MalformedRecord { index: 0, what, is_from_newer_release: false };
     let (&[term, vote, commit], []) = bytes.as_chunks() else {
         return Err(malformed("wrong length"));
     };
@@ -134,7 +144,9 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
 fn count_for_one_write(records: &[urd_wal::NewEntry<'_>], bytes_max: usize) -> usize {
     let mut write_bytes = 0;
     for (count, record) in records.iter().enumerate() {
-        write_bytes += urd_wal::ENTRY_BYTES + record.payload[0].len() + record.payload[1].len();
+        let [head, data] = record.payload;
+        // `ENTRY_BYTES` is the log's overhead for each entry.
+        write_bytes += urd_wal::ENTRY_BYTES + head.len() + data.len();
         if write_bytes > bytes_max {
             return count.max(1);
         }

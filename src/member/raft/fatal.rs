@@ -76,7 +76,7 @@ impl Fatal {
     #[must_use]
     pub fn is_newer(&self) -> bool {
         match self {
-            Self::Record(record) => record.is_newer,
+            Self::Record(record) => record.is_from_newer_release,
             Self::InvalidEntry { source: InvalidEntry::Batch(error), .. } => error.is_newer(),
             _ => false,
         }

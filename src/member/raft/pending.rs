@@ -131,8 +131,8 @@ impl<P> PendingProposals<P> {
         self.waiting.remove(&id.sequence).map(|waiting| waiting.proposal)
     }
 
-    pub(super) fn oldest(&self) -> Option<&P> {
-        self.waiting.values().next().map(|waiting| &waiting.proposal)
+    pub(super) fn oldest_first(&self) -> impl Iterator<Item = &P> {
+        self.waiting.values().map(|waiting| &waiting.proposal)
     }
 
     /// Removes the proposals made before `cutoff_tick`, and returns them as timed out. They may still be applied.
@@ -146,8 +146,8 @@ impl<P> PendingProposals<P> {
         expired
     }
 
-    /// Removes the proposals of terms before `term`. Call it once an entry of `term` is applied. A proposal that only its term's
-    /// leader could append will never be applied. The outcome of any other is unknown.
+    /// Removes the proposals of terms before `term`. Call it once an entry of `term` is applied. `may_repeat_if_lost` means that
+    /// only the leader of the proposal's term could append it, so it will never be applied. The outcome of any other is unknown.
     pub(super) fn end_former_terms(&mut self, term: Term) -> FormerTermProposals<P> {
         let mut former = FormerTermProposals { not_applied: Vec::new(), unknown: Vec::new() };
         while let Some(oldest) = self.waiting.first_entry()

@@ -18,7 +18,7 @@ use super::window::EntryWindow;
 const CHECKED_VERSION: &str = "0.7.0";
 
 /// Index and term of the log's first entry, which all members have.
-const FIRST_ENTRY: (u64, u64) = (1, 1);
+const APPLIED_AT_START: (u64, u64) = (1, 1);
 const ELECTION_TICKS: usize = 10;
 
 /// A test member with the id 1, which runs raft-rs without Urd's driver.
@@ -36,16 +36,20 @@ struct TakenReady {
 }
 
 impl RawMember {
+    /// Member 1 on plain raft-rs, without Urd's driver. Its empty log follows the `(index, term)` of `APPLIED_AT_START`.
     fn new(voters: &[u64], learners: &[u64]) -> Self {
-        let hard_state =
-            HardState { term: FIRST_ENTRY.1, commit: FIRST_ENTRY.0, ..HardState::default() };
-        let mut window = EntryWindow::new(Index(FIRST_ENTRY.0), Term(FIRST_ENTRY.1));
+        let hard_state = HardState {
+            term: APPLIED_AT_START.1,
+            commit: APPLIED_AT_START.0,
+            ..HardState::default()
+        };
+        let mut window = EntryWindow::new(Index(APPLIED_AT_START.0), Term(APPLIED_AT_START.1));
         window.set_initial_state(hard_state, conf(voters, learners));
         let config = raft::Config {
             id: 1,
             election_tick: ELECTION_TICKS,
             heartbeat_tick: 1,
-            applied: FIRST_ENTRY.0,
+            applied: APPLIED_AT_START.0,
             check_quorum: true,
             ..raft::Config::default()
         };
@@ -189,7 +193,7 @@ fn a_follower_without_a_leader_grants_pre_votes_and_keeps_its_term() {
     let mut member = RawMember::new(&[1, 2, 3], &[]);
     member.step(message_from_2(MessageType::MsgHeartbeat));
     member.persist_ready();
-    let (index, term) = FIRST_ENTRY;
+    let (index, term) = APPLIED_AT_START;
     let request = message_from_2(MessageType::MsgRequestPreVote);
     let request = Message { from: 3, term: term + 1, index, log_term: term, ..request };
     member.node.step(request.clone()).unwrap();
@@ -206,7 +210,7 @@ fn a_follower_without_a_leader_grants_pre_votes_and_keeps_its_term() {
 #[test]
 fn the_first_entry_of_a_term_can_be_changed_until_the_next_ready() {
     let raft = &RawMember::elected().node.raft;
-    let first = Entry { index: FIRST_ENTRY.0 + 1, term: raft.term, ..Entry::default() };
+    let first = Entry { index: APPLIED_AT_START.0 + 1, term: raft.term, ..Entry::default() };
     assert_eq!(raft.raft_log.unstable.entries, std::slice::from_ref(&first));
     assert!(raft.msgs.iter().all(|append| append.entries.last() == Some(&first)));
     // The driver then adds the data's length to `entries_size`. That must match raft-rs' own measure of the changed entry.
@@ -251,8 +255,8 @@ fn a_campaign_after_a_snapshot_that_is_not_durable_panics() {
     member.node.campaign().ok();
 }
 
-/// `RaftNode::wants_snapshot` must predict whether raft-rs accepts a snapshot, since Urd first replaces the store's files for
-/// good.
+/// Pins the rule by which raft-rs accepts a snapshot, here on member 1. `RaftNode::wants_snapshot` has a copy of that rule, since
+/// Urd replaces the store's files before raft-rs decides.
 #[test]
 fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_configuration() {
     let both = || conf(&[1, 2], &[]);
@@ -260,12 +264,12 @@ fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_con
         ((9, 2), both(), true),
         ((4, 3), both(), true),
         ((4, 2), both(), false),
-        ((1, 1), both(), false),
+        (APPLIED_AT_START, both(), false),
         ((9, 2), conf(&[2], &[]), false),
     ] {
         let mut member = RawMember::new(&[1, 2], &[]);
         let mut append = Message { term: 2, ..message_from_2(MessageType::MsgAppend) };
-        (append.index, append.log_term) = FIRST_ENTRY;
+        (append.index, append.log_term) = APPLIED_AT_START;
         append.set_entries((2..=5).map(|index| entry(index, 2)).collect());
         member.node.step(append).unwrap();
         member.persist_ready();
@@ -333,7 +337,7 @@ fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
 #[test]
 fn a_response_tells_the_leader_what_its_sender_knows_to_be_committed() {
     let mut follower = RawMember::new(&[1, 2], &[]);
-    let (commit, _term) = FIRST_ENTRY;
+    let (commit, _term) = APPLIED_AT_START;
     follower
         .node
         .step(Message { term: 1, commit, ..message_from_2(MessageType::MsgHeartbeat) })
@@ -360,13 +364,13 @@ fn a_ping_sends_heartbeats_without_a_check_of_the_quorum() {
     assert_ne!(leader.node.raft.state, StateRole::Leader);
 }
 
-/// A removed leader stays in its own raft-rs configuration until it leaves, because raft-rs would otherwise drop its proposals.
+/// This behaviour of raft-rs is why Urd's driver, unlike this test, keeps a removed leader in its configuration until it leaves.
 #[test]
 fn a_leader_outside_of_its_configuration_takes_no_proposals() {
     let mut leader = RawMember::leader();
     let removal = ConfChangeSingle {
         change_type: raft::eraftpb::ConfChangeType::RemoveNode,
-        node_id: 1,
+        node_id: leader.node.raft.id,
         ..ConfChangeSingle::default()
     };
     let change = ConfChangeV2 { changes: vec![removal].into(), ..ConfChangeV2::default() };
@@ -392,5 +396,5 @@ fn messages_of_term_0_and_missing_entries_pass_for_good_ones() {
     let mut member = RawMember::new(&[1, 2], &[]);
     member.node.step(message_from_2(MessageType::MsgHeartbeat)).unwrap();
     assert_eq!(member.node.raft.leader_id, 2);
-    assert!(member.node.raft.raft_log.match_term(FIRST_ENTRY.0 + 5, 0));
+    assert!(member.node.raft.raft_log.match_term(APPLIED_AT_START.0 + 5, 0));
 }

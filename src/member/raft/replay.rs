@@ -60,7 +60,8 @@ pub fn hard_state<D: ReadDisk>(
     let last = entries.last();
     let gap_error = |what, found| Fatal::Gap { first, last, what, found };
     let applied = store.applied().0;
-    // Part of the log is lost if it has no hard state although the store has applied entries, or begins after `applied + 1`.
+    // Part of the log is lost if it has no hard state although the store has applied entries, or begins after `applied + 1`. A
+    // new store begins at `FIRST_INDEX`, without a log.
     let lacks_hard_state = recorded.is_none() && applied > FIRST_INDEX.0;
     if lacks_hard_state || (last > 0 && first > applied + 1) {
         return Err(gap_error("the last applied entry", applied));

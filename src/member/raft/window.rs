@@ -14,10 +14,10 @@ use urd_base::ids::{Index, Term};
 #[derive(Debug, Default)]
 pub(super) struct EntryWindow {
     /// Index of the entry before the first one in memory; 0 at the start of the log.
-    /// Invariant: `entries[i].index == base_index + 1 + i`.
-    base_index: u64,
-    /// Term of the entry at `base_index`.
-    base_term: u64,
+    /// Invariant: `entries[i].index == index_before_first + 1 + i`.
+    index_before_first: u64,
+    /// Term of the entry at `index_before_first`.
+    term_before_first: u64,
     entries: VecDeque<Entry>,
     /// Bytes of data in `entries`.
     bytes: usize,
@@ -29,23 +29,24 @@ pub(super) struct EntryWindow {
 impl EntryWindow {
     /// An empty window after the entry with `index` and `term`.
     pub(super) fn new(index: Index, term: Term) -> Self {
-        Self { base_index: index.0, base_term: term.0, ..Self::default() }
+        Self { index_before_first: index.0, term_before_first: term.0, ..Self::default() }
     }
 
     /// Empties the window after the installation of a snapshot, whose last entry has `index` and `term`.
     pub(super) fn restart(&mut self, index: Index, term: Term) {
-        self.base_index = index.0;
-        self.base_term = term.0;
+        self.index_before_first = index.0;
+        self.term_before_first = term.0;
         self.entries.clear();
         self.bytes = 0;
     }
 
-    /// Appends `entries`, and first drops any conflicting entries from the first new index on.
+    /// Appends `entries`, and first drops any conflicting entries from the first new index on. Only applied entries have left the
+    /// window, so the new ones cannot begin before it.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let kept_entries = first
             .index
-            .checked_sub(self.base_index + 1)
+            .checked_sub(self.index_before_first + 1)
             .expect("invariant: applied entries are never replaced");
         let kept_entries =
             usize::try_from(kept_entries).expect("invariant: the window fits in memory");
@@ -69,8 +70,8 @@ impl EntryWindow {
         while (self.entries.len() > entries_max || self.bytes > bytes_max)
             && let Some(removed) = self.entries.pop_front_if(|front| front.index <= applied.0)
         {
-            self.base_index = removed.index;
-            self.base_term = removed.term;
+            self.index_before_first = removed.index;
+            self.term_before_first = removed.term;
             self.bytes -= removed.data.len();
         }
         self.assert_consecutive();
@@ -85,15 +86,17 @@ impl EntryWindow {
 
     /// The entries after `index`. Panics if one of them has already been dropped from memory.
     pub(super) fn entries_after(&self, index: Index) -> Vec<Entry> {
-        let skipped_entries =
-            index.0.checked_sub(self.base_index).expect("invariant: the window has the entries");
+        let skipped_entries = index
+            .0
+            .checked_sub(self.index_before_first)
+            .expect("invariant: the window has the entries");
         let skipped_entries =
             usize::try_from(skipped_entries).expect("invariant: the window fits in memory");
         self.entries.range(skipped_entries.min(self.entries.len())..).cloned().collect()
     }
 
     pub(super) fn get(&self, index: Index) -> Option<&Entry> {
-        self.entries.get(usize::try_from(index.0.checked_sub(self.base_index + 1)?).ok()?)
+        self.entries.get(usize::try_from(index.0.checked_sub(self.index_before_first + 1)?).ok()?)
     }
 
     /// Sets the hard state and the configuration that raft-rs reads when it starts.
@@ -102,13 +105,13 @@ impl EntryWindow {
     }
 
     /// The index of the entry before the first one in memory.
-    pub(super) fn base_index(&self) -> Index {
-        Index(self.base_index)
+    pub(super) fn index_before_first(&self) -> Index {
+        Index(self.index_before_first)
     }
 
     /// The term of the entry before the first one in memory.
-    pub(super) fn base_term(&self) -> Term {
-        Term(self.base_term)
+    pub(super) fn term_before_first(&self) -> Term {
+        Term(self.term_before_first)
     }
 
     /// Total size of the data of the raft entries that are kept in memory.
@@ -122,24 +125,25 @@ impl EntryWindow {
     }
 
     fn last_entry_index(&self) -> u64 {
-        self.base_index + self.entries.len() as u64
+        self.index_before_first + self.entries.len() as u64
     }
 
     /// The position of the log entry `index` among the entries in memory. `Compacted` if it was dropped from memory,
     /// `Unavailable` if the log does not reach it.
     fn position_of(&self, index: u64) -> Result<usize, raft::Error> {
-        if index <= self.base_index {
+        if index <= self.index_before_first {
             return Err(StorageError::Compacted.into());
         }
         if index > self.last_entry_index() {
             return Err(StorageError::Unavailable.into());
         }
-        usize::try_from(index - self.base_index - 1).map_err(|_| StorageError::Unavailable.into())
+        usize::try_from(index - self.index_before_first - 1)
+            .map_err(|_| StorageError::Unavailable.into())
     }
 
     fn assert_consecutive(&self) {
         debug_assert!(
-            self.entries.front().is_none_or(|entry| entry.index == self.base_index + 1),
+            self.entries.front().is_none_or(|entry| entry.index == self.index_before_first + 1),
             "invariant: the first entry follows the base"
         );
         debug_assert!(
@@ -180,16 +184,16 @@ impl Storage for EntryWindow {
         Ok(entries)
     }
 
-    /// The term of the entry at `index`. It is also known for `base_index`, the entry before the first one in memory.
+    /// The term of the entry at `index`. It is also known for the entry before the first one in memory.
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.base_index {
-            return Ok(self.base_term);
+        if index == self.index_before_first {
+            return Ok(self.term_before_first);
         }
         Ok(self.entries[self.position_of(index)?].term)
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.base_index + 1)
+        Ok(self.index_before_first + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

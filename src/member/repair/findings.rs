@@ -77,7 +77,8 @@ impl LogState {
         match self {
             Self::Sound { .. } | Self::Lost { .. } => None,
             Self::Partial { tail, .. } => Some(tail.clone()),
-            // The leader's snapshot has replaced the store, and the log begins empty after its last entry.
+            // The log begins empty after the leader's snapshot. Forgetting the former term and vote is safe: the snapshot has an
+            // entry that a majority committed after the loss, so a candidate with the lost vote lacks it and can no longer win.
             Self::RestartAfterSnapshot => {
                 let term = store_end.term.0;
                 let commit = store_end.index.0;
@@ -111,7 +112,7 @@ impl RepairFindings {
                 format!("No other member has sent the change of revision {revision}, or a snapshot")
             }
             (LogState::Partial { tail, .. }, Ok(_), _) => {
-                format!("No other member has sent log entry {}, or a snapshot with it", tail.base_index)
+                format!("No other member has sent log entry {}, or a snapshot with it", tail.index_before_first)
             }
             (log, ..) => {
                 let min_index = log.min_snapshot_index().unwrap_or_default();
@@ -193,7 +194,8 @@ async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setba
 }
 
 /// Checks that the raft log is intact and continues the store. Returns the index before its first entry, or describes the damage.
-/// `store` and `store_end`, the index and term of its last entry, are `None` if the store's checkpoint is damaged.
+/// `store` and `store_end`, the index and term of its last entry, are `None` if the store's checkpoint is damaged. An unreadable
+/// file counts as damage. The outer error is for what no repair can mend, such as a newer format.
 async fn examine_log<D: Disk>(
     files: &RepairFiles<D>,
     store: Option<&Store>,
@@ -206,12 +208,13 @@ async fn examine_log<D: Disk>(
         }
         Err(error) => return Err(disk_setback(error)),
     };
+    // `known_end` is a position, stored outside the log, up to which the log was once durable.
     if let Err(lost) = log.check_end(files.known_end) {
         return Ok(Err(format!("the end of the log is lost: {lost}")));
     }
     let entries = log.entries();
-    let base_index = Index(entries.first() - 1);
-    let has_gap = store_end.is_some_and(|it| entries.last() > 0 && base_index > it.index);
+    let index_before_first = Index(entries.first() - 1);
+    let has_gap = store_end.is_some_and(|it| entries.last() > 0 && index_before_first > it.index);
     let checked = match store {
         // Check log and store as a start would. A store without a checkpoint needs that only if the log begins too late for it.
         Some(store) if store.applied() > Index(0) || has_gap => {
@@ -224,7 +227,7 @@ async fn examine_log<D: Disk>(
         _ if log.summary().segments == 0 => Err("the log is missing".to_owned()),
         _ => Ok(()),
     };
-    Ok(checked.map(|()| base_index))
+    Ok(checked.map(|()| index_before_first))
 }
 
 #[cfg(test)]

@@ -110,8 +110,8 @@ impl<D: Disk> Repair<D> {
     ) -> Result<(), Setback> {
         // Extend the intact end of a damaged log backwards, towards the store's last entry.
         self.prepend_missing_entries(services).await;
-        // `fetch_snapshot` returns false if no peer has sent one. A leader's snapshot is preferred, so the store is rebuilt from
-        // its own files only once no leader is expected any more.
+        // While the peers may still elect a leader, only a leader's snapshot is accepted. Later any peer's is, and if none sends
+        // one (false), the store is rebuilt from its own files.
         let expects_leader = services.expects_leader();
         if self.needs_snapshot()
             && !self.fetch_snapshot(services, expects_leader).await?
@@ -124,6 +124,7 @@ impl<D: Disk> Repair<D> {
             Ok(store_end) if !self.needs_snapshot() => store_end,
             _ => return Err(Setback::Lacks(self.findings.describe_missing_data())),
         };
+        // A damaged log is replaced by one with only its usable last entries, if any.
         if let Some(tail) = self.findings.log.tail_to_rewrite(store_end) {
             self.rewrite_log(services, &tail).await?;
         }
@@ -145,7 +146,7 @@ impl<D: Disk> Repair<D> {
         super::raft::entry::write_log(
             self.files.log.clone(),
             self.files.log_options,
-            Index(tail.base_index),
+            Index(tail.index_before_first),
             &tail.hard_state,
             &tail.payloads(),
         )
@@ -218,7 +219,8 @@ impl<D: Disk> Repair<D> {
     /// Rebuilds a damaged store from its history, if other members can supply the records that are unreadable here. Also returns
     /// `Ok` if that is not possible: `self.findings.store` shows whether the store is still damaged.
     async fn rebuild_store(&mut self, services: &impl RepairServices) -> Result<(), Setback> {
-        // A rebuilt store helps only if the log's end is intact.
+        // A rebuilt store helps only if the log's end is intact. A `Partial` log lacks only earlier entries, which peers can
+        // supply.
         let is_log_end_intact =
             matches!(self.findings.log, LogState::Sound { .. } | LogState::Partial { .. });
         if self.findings.store.is_ok() || !is_log_end_intact {
@@ -238,6 +240,7 @@ impl<D: Disk> Repair<D> {
                     self.findings.lost_revision = Some(id.revision);
                     return Ok(());
                 };
+                // `RarePath` only counts test coverage.
                 RarePath::RepairByRecords.mark();
                 self.records_from_peers.insert(*id, record.into());
             }

@@ -60,6 +60,7 @@ impl RestartFacts {
         match cause {
             // This member's data differ from those of a majority. The next start keeps a copy, and replaces them.
             RepairCause::Differs => Marker::Differs,
+            // The files lack acknowledged entries, which no check of them can bring back.
             RepairCause::Outdated => Marker::Replace,
             RepairCause::Damaged if has_check_failed && self.has_peers => Marker::Replace,
             RepairCause::Damaged => Marker::Check,
@@ -105,6 +106,7 @@ impl DamagedMember<'_> {
             }
         }
         if responding_voters > voters.len() / 2 {
+            // `RarePath` only counts test coverage.
             RarePath::StopForRepair.mark();
             return true;
         }
@@ -119,6 +121,7 @@ impl RepairCause {
     pub fn of_failure(failure: &MemberFailure, has_peers: bool) -> Option<Self> {
         match failure {
             MemberFailure::Driver(Fatal::Damaged(_)) => {
+                // `RarePath` only counts test coverage.
                 RarePath::DamageInEntry.mark();
                 Some(Self::Damaged)
             }

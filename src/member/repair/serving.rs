@@ -81,8 +81,8 @@ impl SnapshotOffers {
     }
 }
 
-/// Reads from the log's files the encoded entry before the one with `index` and `term`, for a member under repair. `None` unless
-/// this log provably matches that member's there; see [`entry_before`].
+/// Reads the encoded entry at `index - 1` for a member under repair, whose entry at `index` has `term`. `None` unless one of
+/// these two entries has `term` here too, which proves that the logs match up to `index - 1`.
 fn read_entry_before<D: Disk>(
     log: &Log<D>,
     index: Index,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, Message, MessageType};
-use urd_base::ids::{MemberId, Revision};
+use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_proto::etcdserverpb::{self, LeaseGrantRequest, PutRequest};
 use urd_store::View;
 use urd_store::command::{BatchBuilder, Command, MemberAdd};
@@ -135,6 +135,18 @@ fn either_a_stuck_disk_or_a_lack_of_space_sheds_clients_that_wait() {
 }
 
 #[test]
+fn a_pending_membership_change_does_not_hide_a_waiting_write() {
+    let [_, mut follower, _] = led_by_1();
+    let add = Command::MemberAdd(MemberAdd { id: 4, ..MemberAdd::default() });
+    let change = BatchBuilder::of_command(&add).finish();
+    let request = ShardRequest::ChangeMembers { key: 5, change };
+    follower.receive(MemberEvent::Request { shard: 0, request });
+    follower.propose(&put(0));
+    assert_eq!(follower.member.driver.pending_proposals(), 2);
+    assert!(follower.member.oldest_request_at().is_some());
+}
+
+#[test]
 fn a_member_campaigns_at_its_start_for_one_election_timeout_only() {
     // Of members with equal ranks, the one with the highest id campaigns first.
     let mut node = Node::new(3, 3);
@@ -208,6 +220,17 @@ fn a_lease_expires_with_and_without_memory_pressure() {
         node.advance(Duration::from_secs(2));
         assert_eq!(revision(&node), Revision(3), "the lease's key is deleted");
     }
+}
+
+#[test]
+fn an_unused_prefetch_of_leases_does_not_count_for_later_ones() {
+    let mut node = sole_leader();
+    node.world().has_memory_pressure.set(true);
+    node.propose(&put(0));
+    let Member { world, driver, prefetch, .. } = &mut node.member;
+    prefetch.finish_lease_job();
+    assert!(prefetch.ensure_leases_prefetched(world, driver.published(), Vec::new()));
+    assert!(!prefetch.ensure_leases_prefetched(world, driver.published(), vec![LeaseId(7)]));
 }
 
 #[test]

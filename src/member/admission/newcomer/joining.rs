@@ -20,8 +20,9 @@ impl Newcomer {
         if self.cluster().is_some_and(|cluster| cluster != member.cluster) {
             return Some(wait::cluster_mismatch_reason(member.cluster));
         }
-        // An empty directory fits any log. One with restored data (`seed`) fits only a log that began with the same data, and
-        // that knows no other disk of this member.
+        // An empty directory fits any log. One with restored data (`seed`) fits only a log that began with the same data, and in
+        // which this member has had no other data directory. `card.disks` has the directory id that the peer knows for each
+        // member.
         let fingerprint = self.record.seed?;
         let has_same_data = member.founding.as_ref().is_some_and(|it| it.seed == Some(fingerprint));
         let knows_other_disk =
@@ -105,18 +106,19 @@ impl Newcomer {
         self.plan.founders.iter().find(|founder| founder.id == self.plan.identity.member.0)
     }
 
-    /// This member in the list of `running`. With restored data (`seed`) only its id counts. Otherwise `--auto-rejoin` looks for
-    /// its peer URLs first, since a member gets a new id when it is replaced. A joiner does not know its id: `find_own_id` gets
-    /// it as etcd does, by matching all of `--initial-cluster` against the list, with host names resolved.
+    /// Finds this member in the member list that the peer `running` has sent. `find_own_id` matches all of `--initial-cluster`
+    /// against that list, as etcd does for a joiner, which does not know its id.
     fn find_own_member<'a>(
         &self,
         running: &'a RunningMember,
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> Option<&'a Member> {
         let by_id = |id: MemberId| running.members.iter().find(|member| member.id == id.0);
-        if self.record.seed.is_some() {
+        let has_restored_data = self.record.seed.is_some();
+        if has_restored_data {
             return by_id(self.plan.identity.member);
         }
+        // `--auto-rejoin` looks for the peer URLs first, since a member gets a new id when it is replaced.
         if self.plan.rejoins
             && let Some(own) = self.own_initial_member()
             && let Some(found) = find_by_peer_urls(running.members.iter(), &own.peer_urls)
@@ -125,13 +127,13 @@ impl Newcomer {
         }
         match self.plan.role {
             NewcomerRole::Joiner => by_id(find_own_id(running)?),
+            // A restorer is a founder that has yet to restore its backup.
             NewcomerRole::Founder | NewcomerRole::Restorer => by_id(self.plan.identity.member),
         }
     }
 
-    /// The step that asks the leader to replace this member (`--auto-rejoin`). With `request.is_first_disk`, the leader only
-    /// writes `disk`, the random id of this data directory, to the log. Completes `request` with this process's name, peer URLs
-    /// and disk. It goes to all other members that `running` lists, since the leader is not known here.
+    /// The step that sends an `--auto-rejoin` request to the leader, completed with this process's name, peer URLs and data
+    /// directory id (`disk`). The leader is not known, so it goes to all others in the member list of the peer `running`.
     fn request_rejoin(&self, running: &RunningMember, request: RejoinRequest) -> NewcomerStep {
         let Some(own_member) = self.own_initial_member() else {
             return NewcomerStep::NotInCluster(Box::new(running.clone()));

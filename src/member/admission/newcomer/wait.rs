@@ -33,7 +33,7 @@ pub(super) fn cluster_mismatch_reason(cluster: ClusterId) -> String {
 }
 
 impl Wait {
-    /// etcd's error text, if a founder is missing because it belongs to another cluster.
+    /// etcd's error text, if this process waits for a member of `--initial-cluster` (a founder) that has another cluster id.
     #[must_use]
     pub fn cluster_mismatch(&self) -> Option<&'static str> {
         let Self::Founders { missing, .. } = self else { return None };

@@ -57,8 +57,9 @@ impl ApplyQueue {
         Self {
             // No entry is held back for a prefetch yet.
             last_allowed_index: Index(u64::MAX),
-            // Applying has no work limit until `set_pass_budget` sets one. `pass_work_spent` must be the maximum too, because
-            // `next_slice_work` grants only a multiple of it.
+            // These limit the work (about bytes copied) in one iteration of the member's loop (pass), and between two checks of
+            // the clock (slice). Slices grow with the work that a pass has finished in time, so no limit means the maximum for
+            // all three.
             pass_work_left: usize::MAX,
             pass_work_spent: usize::MAX,
             slice_work_left: usize::MAX,

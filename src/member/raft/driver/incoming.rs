@@ -51,9 +51,9 @@ fn contradicts_committed(entry: &Entry, node: &RaftNode) -> bool {
         return false;
     }
     let window = node.raw.store();
-    if entry.index < window.base_index().0 {
+    if entry.index < window.index_before_first().0 {
         // This member's entry is no longer in memory, but the terms in a log never decrease.
-        return entry.term > window.base_term().0;
+        return entry.term > window.term_before_first().0;
     }
     !log.match_term(entry.index, entry.term)
 }

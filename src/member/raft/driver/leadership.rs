@@ -162,8 +162,8 @@ impl Leadership {
         for (id, progress) in node.other_voters() {
             let rank = self.rank_of(id, progress, disks, node);
             let Some(reason) = TransferReason::between(own_rank, rank) else { continue };
-            // A transfer for connectivity or priority is not urgent. It waits until this leader serves, and the target has
-            // started.
+            // A transfer for connectivity or priority is not urgent. It waits until this leader has committed an entry of its
+            // term (`leads`), and the target has started.
             let allows_optional = node.leads() && members.get(id).is_some_and(is_started);
             let is_optional =
                 matches!(reason, TransferReason::Connectivity | TransferReason::Priority);

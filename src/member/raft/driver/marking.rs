@@ -32,7 +32,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Call it after each step of raft-rs that can win an election.
     ///
     /// raft-rs begins a term with an empty entry, and has queued the appends for it. The mark becomes the data of that entry, so
-    /// no log has an entry of the term without the mark. The term in which the cluster version is raised gets a further entry.
+    /// no log has an entry of the term without the mark.
     pub(super) fn write_term_mark(&mut self) {
         let raft = &self.node.raw.raft;
         let term = raft.term;
@@ -49,6 +49,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         };
         let ends_with_empty_entry =
             raft.raft_log.unstable.entries.last().is_some_and(is_empty_entry_of_term);
+        // If the feature was enabled in mid-term, the mark needs a new entry. If none can be appended now, as with a full log or
+        // during a leadership transfer, a later call tries again.
         if !ends_with_empty_entry && self.append_empty_entry().is_none() {
             return;
         }

@@ -63,7 +63,7 @@ impl RaftNode {
         Index(self.raw.raft.raft_log.last_index())
     }
 
-    /// Whether this member is the leader and has committed an entry of its term, so that it can serve clients.
+    /// Whether this member can serve clients as the leader: it was not removed, and has committed an entry of its term.
     pub fn leads(&self) -> bool {
         self.stage == MembershipStage::Member
             && self.raw.raft.state == StateRole::Leader
@@ -78,7 +78,8 @@ impl RaftNode {
             && self.has_own_commit_if_leader()
     }
 
-    /// Whether there is a leader to accept a proposal. A leader accepts none during a leadership transfer.
+    /// Whether there is a leader to accept a proposal. That takes a known, ready leader, as a read index does (`can_read`), and
+    /// no leadership transfer.
     pub fn can_propose(&self) -> bool {
         self.can_read() && !self.is_transferring()
     }
@@ -146,7 +147,8 @@ impl RaftNode {
     /// - A sole voter wins at once, and raft-rs requires all entries of a new leader to be durable.
     pub(super) fn would_campaign_panic(&self) -> bool {
         let raft = &self.raw.raft;
-        let is_snapshot_unreported = raft.raft_log.applied < self.raw.store().base_index().0;
+        let is_snapshot_unreported =
+            raft.raft_log.applied < self.raw.store().index_before_first().0;
         is_snapshot_unreported
             || raft.state != StateRole::Leader && self.is_sole_voter_with_undurable_entries()
     }

@@ -47,9 +47,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.pending_proposals.len()
     }
 
-    /// The caller's data for the oldest proposal without an outcome, and for the oldest read that waits for entries.
-    pub(crate) fn oldest_requests(&self) -> (Option<&P>, Option<&R>) {
-        (self.pending_proposals.oldest(), self.reads.oldest())
+    /// The caller's data for each proposal without an outcome.
+    pub(crate) fn proposals_oldest_first(&self) -> impl Iterator<Item = &P> {
+        self.pending_proposals.oldest_first()
+    }
+
+    /// The caller's data for the oldest read that waits for its read index or for entries.
+    pub(crate) fn oldest_read(&self) -> Option<&R> {
+        self.reads.oldest()
     }
 
     /// Registers a membership change, a batch of one command, as pending. Returns the raft entry context that the leader passes
@@ -68,7 +73,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         [&id.to_bytes(), batch].concat().into()
     }
 
-    /// Removes a pending membership change that will not be proposed. Returns the `proposal` that it was registered with.
+    /// Undoes [`Driver::register_change`], which has returned `context`, for a membership change that will not be proposed.
+    /// Returns the caller's data on who waits for the change, or `None` if it is no longer pending.
     pub fn unregister_change(&mut self, context: &[u8]) -> Option<P> {
         self.pending_proposals.take(context)
     }
@@ -132,24 +138,24 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.required_version() >= to {
             return Err(Unavailable::NoLeader);
         }
-        self.propose_without_id(&Command::ClusterVersion(ClusterVersion::new(to))).map(drop)
+        self.propose_untracked(&Command::ClusterVersion(ClusterVersion::new(to))).map(drop)
     }
 
     /// Proposes an entry without a proposal id, since no request waits for its outcome. Returns its index.
     ///
     /// # Errors
     /// This member is not the leader, or the log has no space.
-    pub(crate) fn propose_without_id(&mut self, command: &Command) -> Result<Index, Unavailable> {
-        self.append_without_id(BatchBuilder::of_command(command).finish())
+    pub(crate) fn propose_untracked(&mut self, command: &Command) -> Result<Index, Unavailable> {
+        self.append_untracked(BatchBuilder::of_command(command).finish())
     }
 
     /// Proposes an empty entry, and returns its index. `None` unless this member leads and can append now.
     pub(crate) fn append_empty_entry(&mut self) -> Option<Index> {
-        self.append_without_id(Bytes::new()).ok()
+        self.append_untracked(Bytes::new()).ok()
     }
 
     /// On the leader, appends an entry with `data` and without a proposal id. Returns its index.
-    fn append_without_id(&mut self, data: Bytes) -> Result<Index, Unavailable> {
+    fn append_untracked(&mut self, data: Bytes) -> Result<Index, Unavailable> {
         if !self.node.leads() || !self.node.can_propose() {
             return Err(Unavailable::NoLeader);
         }

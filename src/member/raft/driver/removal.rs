@@ -17,6 +17,7 @@ pub(super) fn initial_stage_and_conf(own: MemberId, store: &Store) -> (Membershi
         return (MembershipStage::Member, conf);
     }
     conf.voters.push(own.0);
+    // The index of the removal's entry is not known any more. The applied index is an upper bound.
     (MembershipStage::Removed(store.applied()), conf)
 }
 

@@ -49,13 +49,13 @@ impl Retention {
         }
     }
 
-    /// Stops keeping extra entries in memory for the followers that have caught up to `published` after their snapshots.
-    fn forget_caught_up(&mut self, tracker: &ProgressTracker, published: Index) {
+    /// Stops keeping extra entries in memory for the followers that have reached the leader's `applied` index after a snapshot.
+    fn forget_caught_up(&mut self, tracker: &ProgressTracker, applied: Index) {
         self.catching_up.retain(|member, keep_after| {
             let Some(progress) = tracker.get(member.0) else { return false };
             *keep_after = Index(keep_after.0.max(progress.matched));
             // Entries stay in memory for a follower until it has acknowledged its snapshot and caught up.
-            progress.state == ProgressState::Snapshot || progress.matched < published.0
+            progress.state == ProgressState::Snapshot || progress.matched < applied.0
         });
     }
 

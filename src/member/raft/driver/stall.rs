@@ -7,7 +7,7 @@
 //!
 //! If only the leader's disk stalls, another member should lead, but only one that has acknowledged an entry proposed after
 //! the write got stuck: an earlier acknowledgement may be older than a stall of both disks. So entries are then proposed
-//! without waiting for the stuck write ([`Disks::is_stuck`]), at least an empty one. With the default timeouts, another
+//! without waiting for the stuck write ([`Disks::is_own_stuck`]), at least an empty one. With the default timeouts, another
 //! member leads within an election timeout after the stall began.
 //!
 //! [`speeds`](super::speeds) measures disks that are slow without being stuck, and [`leadership`](super::leadership) transfers.
@@ -48,7 +48,7 @@ struct OldestWrite {
 impl Disks {
     /// Whether a WAL write has been in flight for half an election timeout. New entries are then proposed without waiting for it,
     /// since their acknowledgements show which followers' disks work.
-    pub(crate) fn is_stuck(&self) -> bool {
+    pub(crate) fn is_own_stuck(&self) -> bool {
         self.oldest_write.last_index_when_stuck.is_some()
     }
 
@@ -79,7 +79,7 @@ impl Disks {
 
     /// The state of this member's disk, for its peers.
     pub(crate) fn state(&self) -> DiskState {
-        if self.is_stuck() {
+        if self.is_own_stuck() {
             DiskState::Stuck
         } else if self.speeds.is_own_slow() {
             DiskState::Slow
@@ -135,6 +135,7 @@ impl Disks {
         } else if node.raw.raft.state == StateRole::Leader {
             node.raw.ping();
         }
+        // Update which members' disks count as slow. The silence of an unreached peer is not blamed on its disk.
         self.speeds.observe(
             node,
             writer.durable_write(),
@@ -158,6 +159,7 @@ impl Disks {
             && 2 * *ticks_in_flight >= node.raw.raft.election_timeout() as u64
         {
             *last_index_when_stuck = Some(node.last_index());
+            // `RarePath` only counts test coverage.
             RarePath::StuckDisk.mark();
             probe_follower_disks(node, writer);
         }
@@ -167,7 +169,7 @@ impl Disks {
 /// On the leader, proposes an empty entry to find the followers with working disks: only they acknowledge it.
 fn probe_follower_disks(node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
     let leads = node.raw.raft.state == StateRole::Leader;
-    if leads && !node.is_alone() && !node.is_transferring() && writer.has_space(1, 0) {
+    if leads && !node.is_alone() && !node.is_transferring() && writer.has_space_for_entry(0) {
         // If raft drops this empty entry, ignore it: the next client write also shows which followers' disks work.
         node.step_proposal(Entry::default()).ok();
     }

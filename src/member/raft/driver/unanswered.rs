@@ -36,6 +36,7 @@ pub(super) fn mark_needless_responses(node: &RaftNode, messages: &mut [Message])
 pub(super) fn step(node: &mut RaftNode, message: Message) -> raft::Result<()> {
     let wants_no_response =
         message.get_msg_type() == MessageType::MsgAppend && message.context == NO_RESPONSE_CONTEXT;
+    // The response to another term is always sent: it is how a deposed leader learns the newer term.
     let is_current_term = message.term == node.raw.raft.term;
     let queued_before = node.raw.raft.msgs.len();
     node.raw.step(message)?;

@@ -279,7 +279,8 @@ impl Barriers {
 
     /// Whether a follower may send this raft message at once, without waiting for its log writes in flight.
     pub(super) fn may_send_now(self, message: &Message) -> bool {
-        // A heartbeat response acknowledges no entries. It depends on the term and the vote, which `awaited_write` covers.
+        // Forwarded requests (`MsgPropose`, `MsgReadIndex`) and heartbeat responses acknowledge no entries. `awaited_write` is
+        // any unfinished write of a term, vote or membership commit that the message depends on.
         let needs_no_entries = is_forwarded_request(message)
             || message.get_msg_type() == MessageType::MsgHeartbeatResponse;
         needs_no_entries && self.awaited_write(message).is_none()
