@@ -256,7 +256,7 @@ pub const DAMAGED: Status = fixed(
 pub fn fail_if_damaged<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, Status> {
     read.map_err(|damage| {
         // Record for the simulator's coverage check that this path was reached.
-        RarePath::DamageInRead.mark();
+        RarePath::DamageInRead.mark_test_coverage();
         node.report_damage(&damage);
         DAMAGED
     })

@@ -3,8 +3,8 @@
 //! The simulator sums the counts, and a long run fails if it misses a path. So a change that makes a path unreachable for the
 //! seeds is noticed. The product never reads a count, so a mark changes no behaviour. It costs an addition to a thread-local.
 //!
-//! To mark a path, list it under its crate, and call [`RarePath::mark`] there. The test `tidy` checks that both agree. List only
-//! paths that 1,000 seeds are all but certain to reach.
+//! To mark a path, list it under its crate, and call [`RarePath::mark_test_coverage`] there. The test `tidy` checks that both
+//! agree. List only paths that 1,000 seeds are all but certain to reach.
 
 use std::cell::Cell;
 
@@ -112,15 +112,15 @@ thread_local! {
 impl RarePath {
     /// Counts that this thread takes the path.
     #[cold]
-    pub fn mark(self) {
+    pub fn mark_test_coverage(self) {
         COUNTS.with(|counts| counts[self as usize].update(|count| count.wrapping_add(1)));
     }
 
     /// Counts that this thread takes this rare path, if `is_taken`. The simulator uses the counts to check its coverage.
     #[inline]
-    pub fn mark_if(self, is_taken: bool) {
+    pub fn mark_test_coverage_if(self, is_taken: bool) {
         if is_taken {
-            self.mark();
+            self.mark_test_coverage();
         }
     }
 

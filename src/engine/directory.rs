@@ -206,7 +206,7 @@ async fn write_contents<D: Disk>(
     let shared_output: Arc<Mutex<Checked<OutputFile>>> = Arc::new(Mutex::new(Ok(output)));
     while shared_output.lock().as_ref().is_ok_and(|output| !output.is_complete) {
         if is_canceled.load(Relaxed) {
-            RarePath::CanceledJob.mark();
+            RarePath::CanceledJob.mark_test_coverage();
             return Err(EngineError::Canceled);
         }
         let shared_output = Arc::clone(&shared_output);

@@ -154,7 +154,7 @@ async fn remove_failed_checkpoint<D: Disk>(
     temporary_manifest: &str,
     files: &mut Vec<(OutputFile, Blob)>,
 ) -> Result<(), EngineError> {
-    RarePath::FilesOfFailedJob.mark_if(!files.is_empty());
+    RarePath::FilesOfFailedJob.mark_test_coverage_if(!files.is_empty());
     directory::remove(disk, temporary_manifest).await?;
     while let Some((output, blob)) = files.pop() {
         // Drop the mapping first: a removed file keeps its blocks while it is mapped.

@@ -40,7 +40,7 @@ impl EngineReader {
             let (for_one_file, later) =
                 rest.split_at(Rewrite::count_fitting_one_file(rest, &self.sizes));
             outputs.push(OutputFile::from_segments(allocate_file_number(), for_one_file));
-            RarePath::SplitFlush.mark_if(!later.is_empty());
+            RarePath::SplitFlush.mark_test_coverage_if(!later.is_empty());
             rest = later;
         }
         for role in [FileRole::Keys, FileRole::Tables] {
@@ -93,7 +93,7 @@ impl Engine {
             NextJob::Compaction { until } => Some(self.begin_compaction(until)),
             NextJob::Checkpoint => Some(self.begin_checkpoint()),
             NextJob::Merge { role, runs } => {
-                RarePath::MergeOfFiles.mark();
+                RarePath::MergeOfFiles.mark_test_coverage();
                 let output = self.data.plan_merge(role, runs, self.plan.allocate_file_number());
                 Some(self.plan.register_job(
                     JobKind::Merge,
@@ -102,7 +102,7 @@ impl Engine {
                 ))
             }
             NextJob::Rewrite { segments } => {
-                RarePath::Rewrite.mark();
+                RarePath::Rewrite.mark_test_coverage();
                 // `frozen` lists the history segments that writes no longer change, among them all that are in files.
                 let parts = &self.data.history.frozen[segments];
                 let output = OutputFile::from_segments(self.plan.allocate_file_number(), parts);
@@ -113,7 +113,7 @@ impl Engine {
                 ))
             }
             NextJob::CommitDefragmentation => {
-                RarePath::DefragmentationCommit.mark();
+                RarePath::DefragmentationCommit.mark_test_coverage();
                 // All old files are copied, so there is nothing to merge or rewrite. The checkpoint that begins here deletes
                 // them, which ends the defragmentation. It is recognized by a job number above `last_earlier_job`.
                 self.plan.found_no_merge_or_rewrite = true;
@@ -255,7 +255,7 @@ impl Engine {
             FileSource::Merge(merge) => {
                 let run = Run::open(blob)?;
                 if run.is_empty() {
-                    RarePath::EmptyMerge.mark();
+                    RarePath::EmptyMerge.mark_test_coverage();
                     plan.schedule_deletion(role, &run.blob);
                 }
                 let index = if role == FileRole::Keys { &mut data.keys } else { &mut data.tables };

@@ -34,7 +34,7 @@ impl StoredFile {
         read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
     ) -> Result<(), String> {
         let fingerprint = verify_file(path, last_page, read);
-        RarePath::ScrubFindsDamage.mark_if(fingerprint.is_err());
+        RarePath::ScrubFindsDamage.mark_test_coverage_if(fingerprint.is_err());
         // The fingerprint is a checksum of all page checksums. No file lists the manifest, so any fingerprint of it is accepted.
         match fingerprint.map_err(|damage| damage.to_string())? {
             fingerprint if self.name == CHECKPOINT_FILE || fingerprint == self.fingerprint => {

@@ -67,7 +67,7 @@ impl<D: Disk> Staging<D> {
 
     /// Removes the staged files. Errors do not matter, because the next start removes what is left.
     pub(crate) async fn discard(self) {
-        RarePath::DiscardedStaging.mark();
+        RarePath::DiscardedStaging.mark_test_coverage();
         let is_staged = |name: &str| {
             name.starts_with(STAGED_MANIFEST)
                 || file_number(name).is_some_and(|it| it >= self.first_file_number)

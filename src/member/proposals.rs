@@ -166,7 +166,7 @@ impl Proposals {
         // that checkpoint (`is_full`).
         let is_memory_full = upkeep.is_memory_full(driver);
         // `RarePath` only records for tests that a rare case was reached.
-        RarePath::MemoryFull.mark_if(is_memory_full);
+        RarePath::MemoryFull.mark_test_coverage_if(is_memory_full);
         if is_memory_full && !upkeep.space.is_full() {
             return ProposalAttempt::Postponed;
         }
@@ -180,7 +180,7 @@ impl Proposals {
         let needs_space = driver.node().leads() || is_log_full;
         if needs_space && !driver.writer().has_space_for_entry(queued.batch.byte_len()) {
             if is_log_full {
-                RarePath::RefusedOnFullLog.mark();
+                RarePath::RefusedOnFullLog.mark_test_coverage();
                 return ProposalAttempt::Refused(Unavailable::DiskFull, queued.parts);
             }
             // The log has no space until its next segment is prepared: requeue the batch, to be proposed then.
@@ -218,7 +218,7 @@ impl Proposals {
                 Some(ProposalOrigin { queued_at, batch_bytes, .. }) if has_only_client_requests => {
                     let request_count = parts.iter().map(|part| part.request_count).sum();
                     // `RarePath` only counts test coverage.
-                    RarePath::RepeatedProposal.mark();
+                    RarePath::RepeatedProposal.mark_test_coverage();
                     let batch = BatchBuilder::of_entry(&batch_bytes, request_count);
                     self.queue.push_front(QueuedBatch { queued_at, parts, batch });
                 }
@@ -240,7 +240,7 @@ impl Proposals {
         }
         // If checkpoints lag, throttle writes: let this entry through, and start a pause that delays the next one.
         let pause = upkeep.checkpoints.throttle_pause(&driver.statistics());
-        RarePath::Throttled.mark_if(pause.is_some());
+        RarePath::Throttled.mark_test_coverage_if(pause.is_some());
         self.paused_until = pause.map(|pause| now + pause);
         false
     }

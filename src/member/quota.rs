@@ -142,7 +142,7 @@ impl QuotaWatch {
                 alarm: AlarmType::Nospace.into(),
             }));
         }
-        RarePath::AutoDisarm.mark();
+        RarePath::AutoDisarm.mark_test_coverage();
         self.is_disarming = true;
         Some(batch)
     }

@@ -80,7 +80,7 @@ impl<D: Disk> Snapshots<D> {
         let ArrivedSnapshot { message, incoming } = *arrived;
         if !driver.node().wants_snapshot(&message) {
             // `RarePath` only counts test coverage.
-            RarePath::UnwantedSnapshot.mark();
+            RarePath::UnwantedSnapshot.mark_test_coverage();
             // raft will not install this snapshot, but must see the message to respond to the leader.
             driver.step(message)?;
             world.spawn(async move {
@@ -119,7 +119,7 @@ impl<D: Disk> Snapshots<D> {
         })?;
         driver.install_snapshot(message, store)?;
         // `RarePath` only counts test coverage.
-        RarePath::InstalledSnapshot.mark();
+        RarePath::InstalledSnapshot.mark_test_coverage();
         self.is_installing = false;
         world.measure(Measurement::Installing(false));
         world.end_snapshot(Ok(()));

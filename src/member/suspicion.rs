@@ -217,7 +217,7 @@ impl Suspicion {
         if requester_log == Ordering::Greater
             || search.better_voters.contains(&MemberId(request.from))
         {
-            RarePath::WithdrawnCampaign.mark();
+            RarePath::WithdrawnCampaign.mark_test_coverage();
             driver.withdraw_pre_vote_request();
         }
     }

@@ -97,7 +97,7 @@ impl<D: Disk> MemberUpkeep<D> {
         }
         let waits_for_watchers = pending_compaction != allowed_compaction;
         // `RarePath` only counts test coverage.
-        RarePath::CompactionWaitsForWatchers.mark_if(waits_for_watchers);
+        RarePath::CompactionWaitsForWatchers.mark_test_coverage_if(waits_for_watchers);
         if waits_for_watchers { Some(now + WATCHERS_RECHECK_INTERVAL) } else { None }
     }
 
@@ -192,12 +192,12 @@ impl<D: Disk> MemberUpkeep<D> {
                 if kind == JobKind::Checkpoint {
                     // The first failure has released the disk space that was held in reserve, so another attempt follows at once.
                     let is_first_failure = !self.space.checkpoint_lacked_space();
-                    RarePath::CheckpointOnFullDisk.mark();
+                    RarePath::CheckpointOnFullDisk.mark_test_coverage();
                     self.space.set_checkpoint_space_error(Some(&full));
                     self.checkpoints.record_disk_full(now, is_first_failure);
                 } else {
                     tracing::warn!("no space for a merge of files, trying again later: {full}");
-                    RarePath::MergeOnFullDisk.mark();
+                    RarePath::MergeOnFullDisk.mark_test_coverage();
                     self.merges_paused_until = Some(now + limits::CHECKPOINT_RETRY);
                 }
                 self.defragmentation.end(world, driver, DefragmentationStatus::DiskFull);

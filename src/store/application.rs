@@ -47,7 +47,7 @@ impl EntryProgress {
             // Look up the keys of several puts together, which is faster than one by one, and changes no outcome.
             applier.look_ups.load_into_engine(applier.engine, batch, request_index)?;
             if *work == 0 {
-                RarePath::PausedBetweenRequests.mark();
+                RarePath::PausedBetweenRequests.mark_test_coverage();
                 return Poll::Pending;
             }
             let result = ready!(applier.apply(command, caller, &mut self.request_progress, work));

@@ -86,7 +86,7 @@ impl Counter {
     ) -> Self {
         // The cached count for the previous page of a paginated list, if any, saves counting the whole range again.
         let enclosing = cache.find(bounds, as_of_change);
-        RarePath::CountFromCache.mark_if(enclosing.is_some());
+        RarePath::CountFromCache.mark_test_coverage_if(enclosing.is_some());
         Self::Past(Box::new(PastCount {
             cache: Arc::clone(cache),
             bounds: bounds.clone(),

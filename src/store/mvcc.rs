@@ -192,7 +192,7 @@ impl<'a> KeyWriter<'a> {
             let mut attached_keys = lease::attached_keys(engine, id)?;
             while let Some(user_key) = attached_keys.try_next()? {
                 if *work == 0 && !keys_to_delete.is_empty() {
-                    RarePath::PausedRevocation.mark();
+                    RarePath::PausedRevocation.mark_test_coverage();
                     return Poll::Pending;
                 }
                 let live =
@@ -217,7 +217,7 @@ impl<'a> KeyWriter<'a> {
             self.delete_all(&keys_to_delete)?;
             spend(work, batch_work - batch_work_left);
             if progress.is_ready() || *work == 0 {
-                RarePath::PausedDeletion.mark_if(progress.is_pending());
+                RarePath::PausedDeletion.mark_test_coverage_if(progress.is_pending());
                 return progress.map(Ok);
             }
         }

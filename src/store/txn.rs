@@ -238,7 +238,7 @@ impl TxnProgress {
             && let Some(op) = chosen_branch(request, *succeeded).get(responses.len())
         {
             if *work == 0 {
-                RarePath::PausedTransaction.mark();
+                RarePath::PausedTransaction.mark_test_coverage();
                 return Poll::Pending;
             }
             let response = match &op.request {

@@ -439,7 +439,7 @@ impl<D: Disk> Log<D> {
     /// 12).
     pub fn restart(&mut self, index: u64) {
         self.locations.restart(index);
-        RarePath::LogRestart.mark();
+        RarePath::LogRestart.mark_test_coverage();
         self.restart_pending = true;
     }
 
@@ -595,7 +595,7 @@ impl<D: Disk> Log<D> {
             self.locations.first(),
             self.locations.last(),
         );
-        RarePath::ReplacedEntries.mark_if(first.index <= self.locations.last());
+        RarePath::ReplacedEntries.mark_test_coverage_if(first.index <= self.locations.last());
         let consecutive = entries.windows(2).all(|pair| pair[1].index == pair[0].index + 1);
         assert!(consecutive, "invariant: the entries of an append are consecutive");
     }
@@ -624,10 +624,10 @@ impl<D: Disk> Log<D> {
         self.files.is_next_awaited.set(true);
         if self.files.has_preparation_failed {
             // Any failure to prepare a segment leaves the log without space, whatever its cause.
-            RarePath::LogFull.mark();
+            RarePath::LogFull.mark_test_coverage();
             return Err(AppendError::Full);
         }
-        RarePath::SegmentNotReady.mark();
+        RarePath::SegmentNotReady.mark_test_coverage();
         Err(AppendError::NotReady)
     }
 

@@ -396,9 +396,9 @@ pub(crate) async fn examine<D: ReadDisk>(
         RecoveryVerdict::Continue | RecoveryVerdict::End => {}
         RecoveryVerdict::Cut => {
             let LogDamage { file, offset, found, .. } = damage_at_end(disk, &scan, None);
-            RarePath::TornTail.mark_if(findings.trailing == TrailingBytes::Torn);
+            RarePath::TornTail.mark_test_coverage_if(findings.trailing == TrailingBytes::Torn);
             RarePath::WriteAfterLostWrite
-                .mark_if(findings.later_writes == LaterWrites::NoProofOfLoss);
+                .mark_test_coverage_if(findings.later_writes == LaterWrites::NoProofOfLoss);
             let why = findings.recovery_rule().why;
             warnings.push(format!("{file}: cut at offset {offset}: found {found}: {why}"));
         }
@@ -410,7 +410,7 @@ pub(crate) async fn examine<D: ReadDisk>(
         }
         // A write that was durable is lost, as `marker` proves.
         RecoveryVerdict::Damaged => {
-            RarePath::DamagedLog.mark();
+            RarePath::DamagedLog.mark_test_coverage();
             return Err(damage_at_end(disk, &scan, marker).into());
         }
         // A write has valid checksums but cannot belong here, or (`Impossible`) recovery has a bug.
@@ -464,7 +464,7 @@ pub(crate) fn check_end<D: ReadDisk>(
     if scan.end() >= known_end {
         return Ok(());
     }
-    RarePath::LostLogEnd.mark();
+    RarePath::LostLogEnd.mark_test_coverage();
     let file = disk.path(&segment::segment_name(known_end.segment));
     Err(LostEnd { file, known: known_end, found: scan.end(), last: scan.locations.last() })
 }

@@ -153,7 +153,7 @@ async fn remove_files_on_error<T>(
 ) -> FileResult<T> {
     let result = step.await;
     if result.is_err() {
-        RarePath::FailedSegment.mark();
+        RarePath::FailedSegment.mark_test_coverage();
         disk.remove(name).await.ok();
         disk.remove(&segment_name(id)).await.ok();
     }
@@ -362,7 +362,7 @@ impl<D: Disk> PrepareSegment<D> {
         let filling = match next {
             NextSegment::Planned(header) => {
                 if let Some(spare) = self.spares.pop() {
-                    RarePath::ReusedSegment.mark();
+                    RarePath::ReusedSegment.mark_test_coverage();
                     let name = spare_name(spare);
                     let reuse = make_segment_of(disk, &name, header);
                     return remove_files_on_error(disk, header.id, &name, reuse)

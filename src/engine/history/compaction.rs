@@ -80,7 +80,7 @@ impl Compaction {
         let history = &self.history;
         // One job handles only about `changes_max` changes, so it may end before the target. A later job continues there.
         let end_revision = self.end_revision()?;
-        RarePath::CompactionCutShort.mark_if(end_revision < self.target_revision);
+        RarePath::CompactionCutShort.mark_test_coverage_if(end_revision < self.target_revision);
         // `frozen` lists the segments that writes no longer change. In the job's copy of the history, these are all segments.
         let mut result = CompactionResult {
             dead_by_segment: vec![None; history.frozen.len()],
@@ -112,7 +112,7 @@ impl Compaction {
                 }
                 // Bound the memory of the list.
                 if replaced.len() == self.changes_max {
-                    RarePath::CompactionInParts.mark();
+                    RarePath::CompactionInParts.mark_test_coverage();
                     result.mark_all_dead(history, &mut replaced)?;
                 }
             }

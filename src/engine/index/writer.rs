@@ -51,7 +51,7 @@ impl MemoryMerges {
     /// Reserves the current runs of `index` for a checkpoint: drops their unfinished merges, and starts no new ones.
     pub(crate) fn freeze(&mut self, index: &Index) {
         debug_assert!(index.buffer_slots.is_empty(), "invariant: a checkpoint leaves out no entry");
-        RarePath::MergeDropped.mark_if(!self.unfinished.is_empty());
+        RarePath::MergeDropped.mark_test_coverage_if(!self.unfinished.is_empty());
         *self = Self { unfinished: Vec::new(), last_frozen_run: index.runs.last().cloned() };
     }
 
@@ -139,7 +139,7 @@ impl Index {
         merges.unfinished.retain_mut(|(merge, out)| {
             let is_complete = unwrap_heap_read(merge.step(step_bytes, out));
             if is_complete {
-                RarePath::MergeInSteps.mark();
+                RarePath::MergeInSteps.mark_test_coverage();
                 self.replace_runs(&merge.inputs, open_run_in_memory(std::mem::take(out)));
             }
             !is_complete

@@ -159,7 +159,7 @@ impl RunBuilder {
         self.footer.nodes_end += current.node.bytes() as u64;
         current.node.finish(level > 0, out);
         if parent.node.bytes() >= BRANCH_BYTES && parent.node.len() >= 2 {
-            RarePath::FullBranch.mark();
+            RarePath::FullBranch.mark_test_coverage();
             self.end_node(level + 1, out);
         }
     }
@@ -178,7 +178,7 @@ impl RunBuilder {
                     .expect("it was encoded here");
                 self.footer.height = level as u64 - 1;
                 // The height has no limit, but the simulator must reach a tree with three levels of branches.
-                RarePath::TallRun.mark_if(self.footer.height >= 3);
+                RarePath::TallRun.mark_test_coverage_if(self.footer.height >= 3);
                 break;
             }
             if node.len() > 0 {

@@ -136,7 +136,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if !replay::follows(&entries, &store)? {
             // The member crashed just after it installed a snapshot, so its log is older than its store. Restart the log after
             // the snapshot's index. The next log write makes that restart durable.
-            RarePath::LogOlderThanSnapshot.mark_if(recovered.last > 0);
+            RarePath::LogOlderThanSnapshot.mark_test_coverage_if(recovered.last > 0);
             log.restart(checkpoint_index.0);
         }
         let entries = log.entries();

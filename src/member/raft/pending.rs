@@ -154,7 +154,7 @@ impl<P> PendingProposals<P> {
             && oldest.get().term < term
         {
             let Waiting { may_repeat_if_lost, proposal, .. } = oldest.remove();
-            RarePath::UnknownOutcome.mark_if(!may_repeat_if_lost);
+            RarePath::UnknownOutcome.mark_test_coverage_if(!may_repeat_if_lost);
             match may_repeat_if_lost {
                 true => former.not_applied.push(proposal),
                 false => former.unknown.push((Unavailable::LeaderFailed, proposal)),

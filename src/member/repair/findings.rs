@@ -131,7 +131,7 @@ pub(super) async fn examine<D: Disk>(
     if Marker::find(&files.store).await? == Some(Marker::Replace) {
         let damage =
             "this member's data are marked to be replaced (the file repair.replace)".to_owned();
-        RarePath::RepairResumed.mark();
+        RarePath::RepairResumed.mark_test_coverage();
         let store = Err(damage.clone());
         let log = LogState::Lost { damage };
         return Ok((RepairFindings { store, log, lost_revision: None }, SalvagedPieces::default()));

@@ -178,7 +178,7 @@ impl<D: Disk> Repair<D> {
             if !found.is_some_and(|payload| tail.prepend(payload)) {
                 return;
             }
-            RarePath::RepairByEntries.mark();
+            RarePath::RepairByEntries.mark_test_coverage();
         }
     }
 
@@ -205,9 +205,9 @@ impl<D: Disk> Repair<D> {
                 continue;
             };
             self.replace_store(staged).await?;
-            RarePath::RepairBySnapshot.mark_if(wanted != WantedPiece::FreshSnapshot);
+            RarePath::RepairBySnapshot.mark_test_coverage_if(wanted != WantedPiece::FreshSnapshot);
             if wanted == WantedPiece::FreshSnapshot {
-                RarePath::RepairByFreshSnapshot.mark();
+                RarePath::RepairByFreshSnapshot.mark_test_coverage();
                 // A fresh snapshot has all committed entries that this member may have lost, so the damaged log is not needed.
                 self.findings.log = LogState::RestartAfterSnapshot;
             }
@@ -241,12 +241,12 @@ impl<D: Disk> Repair<D> {
                     return Ok(());
                 };
                 // `RarePath` only counts test coverage.
-                RarePath::RepairByRecords.mark();
+                RarePath::RepairByRecords.mark_test_coverage();
                 self.records_from_peers.insert(*id, record.into());
             }
         }
         self.findings.lost_revision = None;
-        RarePath::RepairByRebuild.mark();
+        RarePath::RepairByRebuild.mark_test_coverage();
         tracing::info!(
             records_of_peers = missing_records.len(),
             "building the store anew from its history"

@@ -107,11 +107,11 @@ impl DamagedMember<'_> {
         }
         if responding_voters > voters.len() / 2 {
             // `RarePath` only counts test coverage.
-            RarePath::StopForRepair.mark();
+            RarePath::StopForRepair.mark_test_coverage();
             return true;
         }
         let is_needed = self.published.leader.is_some() && voters.contains(&self.id);
-        RarePath::ServingWithDamage.mark_if(is_needed);
+        RarePath::ServingWithDamage.mark_test_coverage_if(is_needed);
         !is_needed
     }
 }
@@ -122,7 +122,7 @@ impl RepairCause {
         match failure {
             MemberFailure::Driver(Fatal::Damaged(_)) => {
                 // `RarePath` only counts test coverage.
-                RarePath::DamageInEntry.mark();
+                RarePath::DamageInEntry.mark_test_coverage();
                 Some(Self::Damaged)
             }
             // The log lacks entries that this member has acknowledged.
@@ -136,7 +136,7 @@ impl RepairCause {
             }
             MemberFailure::Checkpoint(error) => {
                 let cause = Self::of_engine(error);
-                RarePath::DamageInJob.mark_if(cause.is_some());
+                RarePath::DamageInJob.mark_test_coverage_if(cause.is_some());
                 cause
             }
             MemberFailure::Install(error) => Self::of_engine(error),

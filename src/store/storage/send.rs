@@ -67,7 +67,7 @@ impl SnapshotExport {
         match &mut self.0 {
             Exporter::Files(export) => {
                 let chunk = export.next_chunk();
-                RarePath::DamageInSnapshot.mark_if(chunk.is_err());
+                RarePath::DamageInSnapshot.mark_test_coverage_if(chunk.is_err());
                 Ok(chunk?.map(Bytes::from))
             }
             Exporter::Tree(export) => export

@@ -60,7 +60,7 @@ impl SpaceWaiters {
         {
             self.last_error.replace(error.to_string());
             self.next_attempt().await;
-            RarePath::RepeatedLogWrite.mark();
+            RarePath::RepeatedLogWrite.mark_test_coverage();
             result = write().await;
         }
         self.waiting_writes.set(self.waiting_writes.get() - 1);

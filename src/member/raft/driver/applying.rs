@@ -199,7 +199,7 @@ impl ApplyQueue {
             usize::MAX
         } else {
             self.paused_entry = Some(prepared);
-            RarePath::LongEntryWaits.mark();
+            RarePath::LongEntryWaits.mark_test_coverage();
             self.pass_work_left = 0;
             return Ok(Poll::Pending);
         };
@@ -245,7 +245,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let entries: Vec<Entry> =
             indexes.map_while(|index| self.node.raw.store().get(Index(index)).cloned()).collect();
         let has_entries = !entries.is_empty();
-        RarePath::AppliedAheadOfDisk.mark_if(has_entries);
+        RarePath::AppliedAheadOfDisk.mark_test_coverage_if(has_entries);
         self.apply_queue.extend(entries, applied);
         has_entries
     }
@@ -322,7 +322,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Ok(());
         }
         if self.members().get(MemberId(self.node.raw.raft.id)).is_none() {
-            RarePath::OwnRemoval.mark();
+            RarePath::OwnRemoval.mark_test_coverage();
             self.node.stage = MembershipStage::Removed(self.applied());
             // A removed member serves no clients, so its waiting proposals and reads end here.
             output.unknown_outcomes.extend(self.pending_proposals.fail_all());

@@ -63,7 +63,7 @@ impl Removal {
             return false;
         }
         if let Some(successor) = successor {
-            RarePath::TransferBeforeRemoval.mark();
+            RarePath::TransferBeforeRemoval.mark_test_coverage();
             self.last_transfer_term = node.term();
             node.raw.transfer_leader(successor.0);
         }

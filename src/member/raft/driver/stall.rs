@@ -160,7 +160,7 @@ impl Disks {
         {
             *last_index_when_stuck = Some(node.last_index());
             // `RarePath` only counts test coverage.
-            RarePath::StuckDisk.mark();
+            RarePath::StuckDisk.mark_test_coverage();
             probe_follower_disks(node, writer);
         }
     }

@@ -206,7 +206,7 @@ impl<D: Disk> LogWriter<D> {
 
     /// Holds back a raft message until the log write `write`, which must be in flight, is durable.
     pub(super) fn hold(&mut self, write: WriteNumber, message: Message) {
-        RarePath::HeldMessage.mark();
+        RarePath::HeldMessage.mark_test_coverage();
         // A held `MsgSnapshot` would later be sent without its data. None has to wait: raft-rs sends one only to a follower that
         // has responded in this term, and by then the leader's vote is durable.
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
