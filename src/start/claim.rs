@@ -97,6 +97,7 @@ impl IdentityClaim {
             && config.force_new_cluster
         {
             forcing::check_majority_is_lost(
+                config,
                 identity.member_id,
                 known_members(config, &identity),
                 log_id,
