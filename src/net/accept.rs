@@ -50,7 +50,7 @@ pub fn accept_all<S: Service>(
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let service = Rc::clone(service);
         let connections = Rc::clone(connections);
-        // The scope is whom the address serves, such as clients or peers. It decides how many file descriptors must stay free.
+        // The scope of the address, such as clients or peers, decides how many file descriptors must stay free.
         runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
             let service = Rc::clone(&service);
             let connections = Rc::clone(&connections);

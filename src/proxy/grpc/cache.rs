@@ -285,7 +285,8 @@ mod tests {
     #[test]
     fn a_remembered_write_does_not_keep_its_request() {
         let delete = DeleteRangeRequest { key: "a".into(), range_end: "z".into(), prev_kv: false };
-        let mut cache = Cache::default();
+        // A cache remembers writes only after its first read.
+        let mut cache = Cache { misses: 1, ..Cache::default() };
         for (method, request) in
             [(Method::Put, put("key")), (Method::DeleteRange, delete.encode_to_vec().into())]
         {

@@ -90,7 +90,7 @@ impl Uploader {
         Index(progress.map_or(0, |it| it.end.index.0).saturating_sub(EARLIER_ENTRIES).max(1))
     }
 
-    /// The newest archive file whose entries this member is known to have applied, whoever uploaded it. The caller must save it
+    /// The newest archive file whose entries this member is known to have applied, from any uploader. The caller must save it
     /// for the [next start](UploaderSettings::progress), and keep the raft log from that file's last entry on.
     pub fn progress(&self) -> Option<&ArchiveFile> {
         self.newest_own_file.as_ref()
