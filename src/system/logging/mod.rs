@@ -1,7 +1,7 @@
 //! The log of the process, in the format of etcd's log.
 //!
 //! ```text
-//! {"level":"info","ts":"2026-01-02T03:04:05.678901Z","caller":"net/mod.rs:7","msg":"..","key":1}
+//! {"level":"info","ts":"2026-01-02T03:04:05.678901Z","caller":"net/lib.rs:7","msg":"..","key":1}
 //! ```
 //!
 //! Events come from `tracing`. `line` formats them, and a queue passes the lines to the thread of `writer`, so that a
