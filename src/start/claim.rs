@@ -10,15 +10,14 @@ use urd_config::{ClusterState, Config, Discovery};
 use urd_member::admission::{Admitted, DiskRecord, NewcomerPlan, NewcomerRole};
 use urd_rpc::Scope;
 
+use crate::admission::disk_file;
 use crate::admission::session::{self, Decision};
-use crate::admission::{disk_file, forcing};
 use crate::context::StartContext;
 use crate::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
 use crate::error::RunError;
 use crate::first_flags::FirstFlags;
 use crate::listeners::listen;
 use crate::member_list::MemberList;
-use crate::repair::session::known_members;
 use crate::resolver::CachingResolver;
 use crate::{bootstrap, discovery};
 
@@ -92,17 +91,6 @@ impl IdentityClaim {
             };
             let (_, record_with_log_id) = join_or_found(config, plan, restored, start)?;
             disk_record = Some(record_with_log_id);
-        }
-        if let Some(log_id) = disk_record.as_ref().and_then(|it| it.log)
-            && config.force_new_cluster
-        {
-            forcing::check_majority_is_lost(
-                config,
-                identity.member_id,
-                known_members(config, &identity),
-                log_id,
-                start,
-            )?;
         }
         let has_checkpoint = std::fs::metadata(config.engine_dir().join(CHECKPOINT_FILE))
             .is_ok_and(|file| file.len() > 0);

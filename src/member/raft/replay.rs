@@ -4,12 +4,13 @@
 //! ([`Driver::open`](super::Driver::open)). A tool has no raft group. It applies all durable entries if the log's member is
 //! the only voter ([`replay_all`]).
 
+use std::collections::BTreeSet;
 use std::thread;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use urd_base::ids::{Index, MemberId, Revision, Term};
-use urd_store::command::Batch;
+use urd_store::command::{Batch, Command};
 use urd_store::members::FIRST_INDEX;
 use urd_store::{Store, View};
 use urd_wal::LogEntries;
@@ -108,6 +109,31 @@ pub fn replay_all<D: ReadDisk>(
     }
     store.publish();
     Ok(())
+}
+
+/// The peer URLs of each member but `own` that `store` or a later log entry names, committed or not. Applies nothing.
+///
+/// # Errors
+/// An entry cannot be read, or is invalid.
+pub fn urls_of_other_members<D: ReadDisk>(
+    entries: &LogEntries<'_, D>,
+    store: &Store,
+    own: MemberId,
+) -> Result<BTreeSet<Vec<String>>, Fatal> {
+    let others = store.members().iter().filter(|member| member.id != own.0);
+    let mut urls: BTreeSet<_> = others.map(|member| member.peer_ur_ls.clone()).collect();
+    let first_index = entries.first().max(store.applied().0 + 1);
+    for_each_entry(entries, first_index, entries.last(), |entry| {
+        for command in decode_batch(entry)?.commands() {
+            match command {
+                Command::MemberAdd(it) if it.id != own.0 => urls.insert(it.peer_urls.clone()),
+                Command::MemberUpdate(it) if it.id != own.0 => urls.insert(it.peer_ur_ls.clone()),
+                _ => continue,
+            };
+        }
+        Ok::<_, Fatal>(())
+    })?;
+    Ok(urls)
 }
 
 /// Calls `handle_entry` for each log entry that `store` has not applied yet, up to `last_index`.

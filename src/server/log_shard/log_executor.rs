@@ -179,10 +179,7 @@ impl LogExecutor {
     /// count only if the store has none for it.
     async fn open_data(&self, archive: Option<ArchiveQueue>) -> Result<OpenedData, RunError> {
         let config = &self.prepared.config;
-        let cpus = &self.shared.shards.cpus;
-        let mut data =
-            OpenedData::open(config, &self.raft_options, &self.prepared.claim, archive, cpus)
-                .await?;
+        let mut data = OpenedData::open(&self.prepared, &self.raft_options, archive).await?;
         if config.force_new_cluster {
             let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
             let own_member = ProtoMember { peer_ur_ls, ..self.shared.startup.advertised.clone() };

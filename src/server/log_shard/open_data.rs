@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use urd_base::limits;
 use urd_base::random;
-use urd_config::Config;
 use urd_formats::archive::ArchiveQueue;
-use urd_member::raft::replay::ApplyObserver;
+use urd_member::raft::replay::{self, ApplyObserver};
 use urd_member::raft::{self, Driver};
 use urd_member::{self as member, MemberFailure};
 use urd_proto::etcdserverpb::Member;
 use urd_runtime as runtime;
+use urd_start::admission::forcing;
 use urd_start::data_dir::{free_bytes, log_end, log_owner};
-use urd_start::{IdentityClaim, RunError, bootstrap};
+use urd_start::{PreparedMember, RunError, bootstrap};
 use urd_store::Store;
 use urd_store::storage;
 use urd_wal::{KnownEnd, Log, OpenError, Recovered};
@@ -33,14 +33,14 @@ pub struct OpenedData {
 }
 
 impl OpenedData {
-    /// Opens checkpoint and log, and replays the log. The I/O threads run on `cpus`, the CPUs of all shards.
+    /// Opens checkpoint and log, and replays the log. The I/O threads run on the CPUs of all shards. Refuses
+    /// `--force-new-cluster` while a majority of the cluster runs.
     pub async fn open(
-        config: &Config,
+        prepared: &PreparedMember,
         options: &raft::DriverOptions,
-        claim: &IdentityClaim,
         archive: Option<ArchiveQueue>,
-        cpus: &[usize],
     ) -> Result<Self, RunError> {
+        let PreparedMember { config, claim, cpus, peer_certificate, .. } = prepared;
         let engine_dir = &config.engine_dir();
         let directory = || engine_dir.display().to_string();
         let disk = runtime::open_disk(engine_dir, cpus)
@@ -73,6 +73,15 @@ impl OpenedData {
         // later.
         if let Some(record) = &claim.disk_record {
             record.write_founding_to(&mut store)?;
+        }
+        // Check before the replay: a forced one also applies entries that are not committed, and passes them to the archive.
+        if config.force_new_cluster
+            && let Some(log_id) = claim.disk_record.as_ref().and_then(|record| record.log)
+        {
+            let peer_urls = replay::urls_of_other_members(&log.entries(), &store, options.member)
+                .map_err(RunError::Replay)?;
+            forcing::check_majority_is_lost(options.member, log_id, peer_urls, peer_certificate)
+                .await?;
         }
         let observer = archive.map(|queue| Box::new(ArchiveFeed(queue)) as Box<dyn ApplyObserver>);
         let replay_log = || Driver::open_with_observer(options, log, &recovered, store, observer);

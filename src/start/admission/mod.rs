@@ -6,7 +6,7 @@
 //! - `--force-new-cluster` first makes sure that the majority is lost ([`forcing`]).
 
 pub mod disk_file;
-pub(super) mod forcing;
+pub mod forcing;
 pub mod roster;
 pub(super) mod session;
 pub mod wire;

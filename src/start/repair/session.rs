@@ -72,7 +72,7 @@ pub(crate) fn is_repair_due(config: &Config) -> bool {
 }
 
 /// The cluster's members without opening the store: from the file `members`, or else the initial ones.
-pub(crate) fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
+fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
     let first = || identity.initial_members.iter().map(to_member_message).collect();
     KnownMembers::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }

@@ -21,14 +21,9 @@ run python3 -c 'import socket, time; silent = [socket.create_server(("127.0.0.1"
 eventually at 0 member add silent --learner --peer-urls "$(echo http://127.0.0.1:300{1,2,3} | tr ' ' ,)" >/dev/null 2>&1
 eventually grep -qr --include=members 127.0.0.1:3003 "$T/m2" || wrong "the silent member is not recorded"
 end_members TERM 2
-# The second start lacks the saved list of members, and asks the initial ones.
-for _ in 1 2; do
-    : >"$T/m2.log"
-    start_members 2 --force-new-cluster
-    eventually logs 2 'a majority of this cluster runs' || wrong "it is not refused for the majority: $(last_words "$T/m2.log")"
-    wait "${pid_of[2]}" && wrong "a member is forced beside a majority"
-    rm -f "$T/m2/member/snap/urd/members"
-done
+start_members 2 --force-new-cluster
+eventually logs 2 'a majority of this cluster runs' || wrong "it is not refused for the majority: $(last_words "$T/m2.log")"
+wait "${pid_of[2]}" && wrong "a member is forced beside a majority"
 silent=$(at 0 member list | awk -F ', ' '/127.0.0.1:3003/ { print $1 }')
 eventually at 0 member remove "$silent" >/dev/null 2>&1 || wrong "the silent member is not removed"
 roll_back 2
