@@ -251,7 +251,8 @@ fn compress(path: &Path) -> io::Result<()> {
         output.set_permissions(original.metadata()?.permissions())?;
         let mut encoder = GzEncoder::new(output, Compression::default());
         io::copy(&mut original, &mut encoder)?;
-        encoder.finish()?.sync_all()
+        encoder.finish()?.sync_all()?;
+        urd_base::files::sync_path(urd_base::files::parent(path))
     };
     if let Err(error) = write_compressed() {
         fs::remove_file(&compressed_path).ok();
