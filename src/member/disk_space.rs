@@ -80,17 +80,17 @@ impl DiskSpace {
     pub(super) fn record_reserve(&mut self, has_reserve: bool) {
         let full_error: Option<&dyn Display> =
             if has_reserve { None } else { Some(&"no space is left for the next checkpoint") };
-        self.set_full_flag(full_error, |space| &mut space.is_reserve_missing);
+        self.set_or_clear_full_flag(full_error, |space| &mut space.is_reserve_missing);
     }
 
     /// Records the result of a checkpoint: the error if it found no space.
     pub(super) fn set_checkpoint_space_error(&mut self, full_error: Option<&dyn Display>) {
-        self.set_full_flag(full_error, |space| &mut space.checkpoint_lacked_space);
+        self.set_or_clear_full_flag(full_error, |space| &mut space.checkpoint_lacked_space);
     }
 
     /// Sets the disk-full flag that `select_flag` returns if there is a `full_error`, and clears it otherwise. The disk counts as
     /// full while any such flag is set. Logs only when that changes.
-    fn set_full_flag(
+    fn set_or_clear_full_flag(
         &mut self,
         full_error: Option<&dyn Display>,
         select_flag: fn(&mut Self) -> &mut bool,
@@ -117,7 +117,8 @@ impl DiskSpace {
         world.spawn(async move { MemberEvent::SegmentPrepared(preparation.run().await) });
     }
 
-    /// Gives the log the result of preparing its next segment file. After a failure, schedules another attempt.
+    /// Gives the log the result of preparing its next segment file. A success clears the flag
+    /// `lacks_segment_space`, and a full disk sets it. After any failure, schedules another attempt.
     pub(super) fn finish_segment_preparation<D: Disk>(
         &mut self,
         world: &impl World,
@@ -127,12 +128,12 @@ impl DiskSpace {
         assert!(self.is_preparing_segment, "invariant: one segment is prepared at a time");
         self.is_preparing_segment = false;
         let Err(error) = log.finish_preparation(prepared) else {
-            self.set_full_flag(None, |it| &mut it.lacks_segment_space);
+            self.set_or_clear_full_flag(None, |it| &mut it.lacks_segment_space);
             return;
         };
         self.retry_segment_at = Some(world.now() + FULL_DISK_RETRY);
         match error.is_full() {
-            true => self.set_full_flag(Some(&error), |it| &mut it.lacks_segment_space),
+            true => self.set_or_clear_full_flag(Some(&error), |it| &mut it.lacks_segment_space),
             false => tracing::warn!("cannot prepare the next log segment, trying again: {error}"),
         }
     }
@@ -140,7 +141,7 @@ impl DiskSpace {
     /// Records whether log writes wait for free space, and repeats them at intervals.
     pub(super) fn retry_waiting_writes(&mut self, now: Instant, log: &mut Log<impl Disk>) {
         let error = log.waits_for_space();
-        self.set_full_flag(error.as_ref().map(|it| it as &dyn Display), |it| {
+        self.set_or_clear_full_flag(error.as_ref().map(|it| it as &dyn Display), |it| {
             &mut it.log_write_waits_for_space
         });
         if error.is_none() {

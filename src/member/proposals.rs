@@ -217,7 +217,6 @@ impl Proposals {
             match origin {
                 Some(ProposalOrigin { queued_at, batch_bytes, .. }) if has_only_client_requests => {
                     let request_count = parts.iter().map(|part| part.request_count).sum();
-                    // `RarePath` only counts test coverage.
                     RarePath::RepeatedProposal.mark_test_coverage();
                     let batch = BatchBuilder::of_entry(&batch_bytes, request_count);
                     self.queue.push_front(QueuedBatch { queued_at, parts, batch });

@@ -79,7 +79,6 @@ impl<D: Disk> Snapshots<D> {
         let Some(arrived) = self.arrived.take() else { return Ok(()) };
         let ArrivedSnapshot { message, incoming } = *arrived;
         if !driver.node().wants_snapshot(&message) {
-            // `RarePath` only counts test coverage.
             RarePath::UnwantedSnapshot.mark_test_coverage();
             // raft will not install this snapshot, but must see the message to respond to the leader.
             driver.step(message)?;
@@ -118,7 +117,6 @@ impl<D: Disk> Snapshots<D> {
             None => MemberFailure::Install(EngineError::Refused(fault.to_string())),
         })?;
         driver.install_snapshot(message, store)?;
-        // `RarePath` only counts test coverage.
         RarePath::InstalledSnapshot.mark_test_coverage();
         self.is_installing = false;
         world.measure(Measurement::Installing(false));

@@ -96,7 +96,6 @@ impl<D: Disk> MemberUpkeep<D> {
             self.spawn_job(now, world, job, driver.published(), sizes.bytes_in_use);
         }
         let waits_for_watchers = pending_compaction != allowed_compaction;
-        // `RarePath` only counts test coverage.
         RarePath::CompactionWaitsForWatchers.mark_test_coverage_if(waits_for_watchers);
         if waits_for_watchers { Some(now + WATCHERS_RECHECK_INTERVAL) } else { None }
     }

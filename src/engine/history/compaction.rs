@@ -57,6 +57,9 @@ pub(crate) struct CompactionResult {
 impl Compaction {
     /// Prepares a compaction up to `target_revision`. The job reads a copy of `history`, whose segments are frozen first: later
     /// writes do not join them, so the job's result still fits them. Call [`History::seal_buffer`] first.
+    ///
+    /// The job goes through the revisions from `compacted_before` up to and including the target. It ends early after about
+    /// `sizes.compaction_changes` changes, and leaves the rest to the next job.
     pub(crate) fn new(
         history: &mut History,
         target_revision: Revision,

@@ -498,7 +498,7 @@ impl<A> Lessor<A> {
                 lease.stored_ttl =
                     if outcome.is_ok() { StoredTtl::Full } else { StoredTtl::Partial };
                 // The lease has expired meanwhile, so a TTL would be a false promise, whereas an error can be sent at once. When
-                // the revocation is applied, the waiting renewals are told that the lease does not exist.
+                // the revocation is applied, the waiting renewals are notified that the lease does not exist.
                 if outcome.is_ok() && lease.has_expired(now) {
                     continue;
                 }

@@ -240,7 +240,6 @@ impl<D: Disk> Repair<D> {
                     self.findings.lost_revision = Some(id.revision);
                     return Ok(());
                 };
-                // `RarePath` only counts test coverage.
                 RarePath::RepairByRecords.mark_test_coverage();
                 self.records_from_peers.insert(*id, record.into());
             }

@@ -106,7 +106,6 @@ impl DamagedMember<'_> {
             }
         }
         if responding_voters > voters.len() / 2 {
-            // `RarePath` only counts test coverage.
             RarePath::StopForRepair.mark_test_coverage();
             return true;
         }
@@ -121,7 +120,6 @@ impl RepairCause {
     pub fn of_failure(failure: &MemberFailure, has_peers: bool) -> Option<Self> {
         match failure {
             MemberFailure::Driver(Fatal::Damaged(_)) => {
-                // `RarePath` only counts test coverage.
                 RarePath::DamageInEntry.mark_test_coverage();
                 Some(Self::Damaged)
             }

@@ -75,6 +75,7 @@ impl TakeOverPaths {
         self.member_dir.join(REVERTED_URD_DIR)
     }
 
+    /// `member/wal`, where both etcd and Urd keep their log if no `--wal-dir` is given.
     fn default_log(&self) -> PathBuf {
         log_dir(&self.data_dir, None)
     }

@@ -159,7 +159,6 @@ impl Disks {
             && 2 * *ticks_in_flight >= node.raw.raft.election_timeout() as u64
         {
             *last_index_when_stuck = Some(node.last_index());
-            // `RarePath` only counts test coverage.
             RarePath::StuckDisk.mark_test_coverage();
             probe_follower_disks(node, writer);
         }

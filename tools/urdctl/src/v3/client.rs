@@ -347,10 +347,10 @@ impl Policy for CommandPolicy {
         connection: &mut Connection,
         skipped: &[(String, String)],
     ) -> Result<(), Failure> {
-        for endpoint_error in skipped {
+        for (endpoint, reason) in skipped {
             self.warn_of_failover(&format!(
                 "{}; going on with {}",
-                unreachable_text(endpoint_error),
+                unreachable_text(endpoint, reason),
                 connection.target
             ));
         }
@@ -364,7 +364,8 @@ impl Policy for CommandPolicy {
     }
 
     fn unreachable(&self, reasons: &[(String, String)]) -> Failure {
-        let reasons: Vec<String> = reasons.iter().map(unreachable_text).collect();
+        let reasons: Vec<String> =
+            reasons.iter().map(|(endpoint, reason)| unreachable_text(endpoint, reason)).collect();
         Failure::error(format!("no endpoint can be reached: {}", reasons.join(", "))).transient()
     }
 
@@ -420,7 +421,7 @@ async fn log_in(
     }
 }
 
-fn unreachable_text((endpoint, reason): &(String, String)) -> String {
+fn unreachable_text(endpoint: &str, reason: &str) -> String {
     format!("{endpoint} is unreachable ({reason})")
 }
 

@@ -40,7 +40,10 @@ fn compare(name: &str, script: &str, arguments: &[&str]) -> usize {
     };
     let mut etcd = start(Program::Etcd);
     let mut subject = start(Program::Subject);
-    let places = [&etcd, &subject].map(|server| (server.endpoint(), server.peer_endpoint()));
+    let places = [&etcd, &subject].map(|server| Endpoints {
+        endpoint: server.endpoint(),
+        peer_endpoint: server.peer_endpoint(),
+    });
     let compared = compare_steps(name, &script::parse(script), &places);
     etcd.assert_running("after the script");
     subject.assert_running("after the script");
@@ -57,11 +60,21 @@ pub(crate) fn compare_at(
     let mut steps = script::parse(script);
     steps.retain(|step| !["endpoint", "member"].iter().any(|word| step.has(word)));
     steps.truncate(steps_max);
-    compare_steps(name, &steps, &endpoints.map(|endpoint| (endpoint, "no peers".to_owned())))
+    compare_steps(
+        name,
+        &steps,
+        &endpoints.map(|endpoint| Endpoints { endpoint, peer_endpoint: "no peers".to_owned() }),
+    )
 }
 
-/// `places` has the endpoints of etcd and the subject: for clients, and for peers.
-fn compare_steps(name: &str, steps: &[ScriptLine], places: &[(String, String); 2]) -> usize {
+/// A server's endpoints for clients and for peers.
+struct Endpoints {
+    endpoint: String,
+    peer_endpoint: String,
+}
+
+/// `places` has the endpoints of etcd and the subject.
+fn compare_steps(name: &str, steps: &[ScriptLine], places: &[Endpoints; 2]) -> usize {
     let [etcd, subject] = places;
     let mut etcd_leases = Vec::new();
     let mut subject_leases = Vec::new();
@@ -102,8 +115,8 @@ struct Outcome {
 }
 
 /// Runs a command. `leases` are the ids that the server has granted so far.
-fn run(step: &ScriptLine, place: &(String, String), leases: &mut Vec<u64>) -> Outcome {
-    let (endpoint, peer_endpoint) = place;
+fn run(step: &ScriptLine, place: &Endpoints, leases: &mut Vec<u64>) -> Outcome {
+    let Endpoints { endpoint, peer_endpoint } = place;
     let step = &step.with_leases(leases);
     let mut command = Command::new(etcdctl_path());
     command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", endpoint);
