@@ -40,7 +40,7 @@ impl OpenedData {
         options: &raft::DriverOptions,
         archive: Option<ArchiveQueue>,
     ) -> Result<Self, RunError> {
-        let PreparedMember { config, claim, cpus, peer_certificate, .. } = prepared;
+        let PreparedMember { config, claim, cpus, .. } = prepared;
         let engine_dir = &config.engine_dir();
         let directory = || engine_dir.display().to_string();
         let disk = runtime::open_disk(engine_dir, cpus)
@@ -75,13 +75,13 @@ impl OpenedData {
             record.write_founding_to(&mut store)?;
         }
         // Check before the replay: a forced one also applies entries that are not committed, and passes them to the archive.
+        // A `seed` marks restored data, which belong to no running cluster yet.
         if config.force_new_cluster
-            && let Some(log_id) = claim.disk_record.as_ref().and_then(|record| record.log)
+            && claim.disk_record.as_ref().is_none_or(|record| record.seed.is_none())
         {
             let peer_urls = replay::urls_of_other_members(&log.entries(), &store, options.member)
                 .map_err(RunError::Replay)?;
-            forcing::check_majority_is_lost(options.member, log_id, peer_urls, peer_certificate)
-                .await?;
+            forcing::check_majority_is_lost(prepared, peer_urls).await?;
         }
         let observer = archive.map(|queue| Box::new(ArchiveFeed(queue)) as Box<dyn ApplyObserver>);
         let replay_log = || Driver::open_with_observer(options, log, &recovered, store, observer);

@@ -2,44 +2,49 @@
 
 use std::collections::BTreeSet;
 
-use urd_base::history::LogId;
-use urd_base::ids::MemberId;
-use urd_client::tls::TlsIdentity;
 use urd_member::admission::{AdmissionRequest, AdmissionResponse, RunningMember};
 
 use super::wire;
 use crate::error::RunError;
+use crate::steps::PreparedMember;
 
 /// Refuses `--force-new-cluster` while the cluster runs without this member: there would be two clusters then. Asks the members
 /// at `peer_urls`, and then those that their responses list, which may have joined later. A silent member counts as gone.
 ///
 /// # Errors
-/// A majority of the members with the raft log `log_id` runs.
+/// A majority of the cluster runs, or a signal has arrived meanwhile.
 pub async fn check_majority_is_lost(
-    own_id: MemberId,
-    log_id: LogId,
+    prepared: &PreparedMember,
     mut peer_urls: BTreeSet<Vec<String>>,
-    certificate: &TlsIdentity,
 ) -> Result<(), RunError> {
+    let PreparedMember { claim, peer_certificate, stop, .. } = prepared;
+    let own = claim.identity.ids();
+    let mut log_id = claim.disk_record.as_ref().and_then(|record| record.log);
     let mut asked_urls = BTreeSet::new();
     let mut running_members = Vec::new();
     while asked_urls != peer_urls {
         let new_urls: Vec<_> = peer_urls.difference(&asked_urls).cloned().collect();
         // Each request has a timeout. One for all of them would discard the replies of the running members if another is slow.
-        for reply in wire::ask_all(&new_urls, &AdmissionRequest::Status, certificate).await {
+        for reply in wire::ask_all(&new_urls, &AdmissionRequest::Status, peer_certificate).await {
             if let Ok(AdmissionResponse::Running(running)) = reply
-                && running.card.log == Some(log_id)
+                && log_id.map_or(running.cluster == own.cluster, |id| running.card.log == Some(id))
             {
-                let others = running.members.iter().filter(|member| member.id != own_id.0);
+                // A member that does not know the id of its raft log takes that of the first responder with its cluster id.
+                log_id = running.card.log;
+                let others = running.members.iter().filter(|member| member.id != own.member.0);
                 peer_urls.extend(others.map(|member| member.peer_ur_ls.clone()));
                 running_members.push(running);
             }
         }
         asked_urls.extend(new_urls);
     }
-    if RunningMember::have_majority(&running_members, log_id) {
-        Err(RunError::MajorityRuns)
-    } else {
-        Ok(())
+    if log_id.is_some_and(|id| RunningMember::have_majority(&running_members, id)) {
+        return Err(RunError::MajorityRuns);
     }
+    tracing::info!(
+        asked = asked_urls.len(),
+        running = running_members.len(),
+        "no majority of the other members runs"
+    );
+    Ok(stop.check()?)
 }

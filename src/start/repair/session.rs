@@ -296,8 +296,13 @@ impl Session {
         };
         let restore_advice = restore_advice(&self.config);
         let marker_pattern = self.config.engine_dir().join("repair.*");
+        let others = if self.config.force_new_cluster {
+            "--force-new-cluster takes no data from other members, so start without it if they run. Otherwise"
+        } else {
+            "No other member has these data"
+        };
         RunError::Repair(format!(
-            "{damage}. No other member has these data: {restore_advice}. To start and read what is left, remove {}",
+            "{damage}. {others}: {restore_advice}. To start and read what is left, remove {}",
             marker_pattern.display()
         ))
     }

@@ -21,10 +21,13 @@ join 3 1
 join 4 1
 
 THREE=m0=$(peer_url 0)
-rm -f "$T/m0/member/snap/urd/members"
-start_members 0 --force-new-cluster
-eventually logs 0 'a majority of this cluster runs' || wrong "it is not refused for the majority: $(last_words "$T/m0.log")"
-wait "${pid_of[0]}" && wrong "a member is forced beside a majority"
+# Without the files `disk` and `disk.copy`, the member does not know the id of its log.
+for lost in members disk; do
+    rm -f "$T/m0/member/snap/urd/$lost"* "$T/m0.log"
+    start_members 0 --force-new-cluster
+    eventually logs 0 'a majority of this cluster runs' || wrong "without $lost it is not refused: $(last_words "$T/m0.log")"
+    wait "${pid_of[0]}" && wrong "a member is forced beside a majority"
+done
 
 end_members KILL 2 3 4
 start_members 0 --force-new-cluster
