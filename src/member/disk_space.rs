@@ -118,7 +118,7 @@ impl DiskSpace {
     }
 
     /// Gives the log the result of preparing its next segment file. A success clears the flag
-    /// `lacks_segment_space`, and a full disk sets it. After any failure, schedules another attempt.
+    /// `lacks_segment_space`, and a full disk sets it and is logged. After any failure, schedules another attempt.
     pub(super) fn finish_segment_preparation<D: Disk>(
         &mut self,
         world: &impl World,

@@ -22,7 +22,7 @@ const TIME_UNITS: &[(&[&str], i64)] = &[
 /// Units of size in lower case, without a final `b` or `ib`. They are powers of 1024, as in etcd's documentation.
 const SIZE_PREFIXES: [&str; 5] = ["k", "m", "g", "t", "p"];
 
-/// Returns the advice for a value that is not a whole number.
+/// Returns the advice for a value that is not a whole number, such as the size `8GB`, or `1e6`.
 pub(crate) fn for_number(text: &str) -> String {
     if let Some(bytes) = guess_bytes(text) {
         return format!("write the bytes as a number: {bytes}");

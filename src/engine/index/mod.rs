@@ -102,8 +102,8 @@ impl Index {
         unwrap_heap_read(self.buffer_as_leaf().count_before(key, id))
     }
 
-    /// Returns the newest entry of `key` at or before the change `until`, if any, and the position at which the sorted write
-    /// buffer has or would insert that entry. The buffer is on the heap, so only a read of the runs can meet a damaged file.
+    /// Returns the newest entry of `key` at or before the change `until`, if any, and the position of `(key, until)` in
+    /// the write buffer, which sorts by key and then newest first. That is on the heap, so only the runs can be damaged.
     #[inline]
     pub(crate) fn find(
         &self,

@@ -72,6 +72,7 @@ impl RestorableSpan {
         *self.bases.first().expect("invariant: a span has a base")
     }
 
+    /// The log files to replay on the snapshot `base`. The first may begin with entries that the snapshot has already.
     pub(super) fn logs_after(&self, base: &ArchiveFile) -> &[ArchiveFile] {
         &self.logs[self.logs.partition_point(|log| log.end.index <= base.end.index)..]
     }

@@ -294,10 +294,10 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Refuses a call at an address without gRPC.
+    /// Refuses a call on a connection without gRPC: its address has none, or it was accepted before the member was ready.
     fn refuse_grpc(&mut self, slot: usize) {
         let status = if self.served.scope == Scope::NotReady {
-            // Close the connection gracefully: the client's next one may find it ready.
+            // Close the connection gracefully: the client's next one may find the member ready.
             self.control.must_drain.set(true);
             Status::new(Code::Unavailable, NOT_READY_TEXT)
         } else {
