@@ -88,7 +88,7 @@ pub(super) struct Target {
     connector: Connector,
 }
 
-/// Whose calls a client sends.
+/// Whether a client makes calls itself, or forwards those of other clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClientRole {
     /// The client makes its own calls. Each long stream has a separate connection.

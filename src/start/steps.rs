@@ -56,7 +56,7 @@ pub struct PreparedMember {
 /// Runs a prepared member's shards until the member ends.
 pub type Serve<'a> = &'a dyn Fn(PreparedMember, &ServiceManager) -> Result<MemberEnd, RunError>;
 
-/// What a start does with the data directory before it reads the member's identity.
+/// The step that a start takes on the data directory before it reads the member's identity.
 enum DataStep<'a> {
     /// Converts the data of an etcd.
     TakeOver(Box<LockedEtcdData<'a>>),

@@ -76,7 +76,7 @@ pub fn watch(identity: &Arc<TlsIdentity>, purpose: &'static str) {
     }
 }
 
-/// What the thread that watches an identity's files keeps between two checks.
+/// The state of the thread that watches an identity's files.
 pub(super) struct WatchedIdentity {
     purpose: &'static str,
     /// Metadata of the TLS files when they were last loaded or refused. A change causes a reload.

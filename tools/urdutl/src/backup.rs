@@ -16,7 +16,7 @@ use urd_wal::disk::read_only::ReadOnlyDisk;
 use crate::failure::{Failure, complain};
 use crate::member::{Directories, OfflineMember, check_store};
 
-/// What to do with a checkpoint whose log is missing, and which so lacks the later writes.
+/// The policy for a checkpoint without its log. Such a checkpoint lacks the later writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MissingLog {
     Refuse,

@@ -74,7 +74,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Undoes [`Driver::register_change`], which has returned `context`, for a membership change that will not be proposed.
-    /// Returns the caller's data on who waits for the change, or `None` if it is no longer pending.
+    /// Returns the change's waiter, or `None` if it is no longer pending.
     pub fn unregister_change(&mut self, context: &[u8]) -> Option<P> {
         self.pending_proposals.take(context)
     }
