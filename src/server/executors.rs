@@ -6,21 +6,21 @@ use std::thread::JoinHandle;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use urd_member::MemberEnd;
 use urd_net as net;
+use urd_shard::frontend::Frontend;
+use urd_shard::mesh::uplink::Uplink;
+use urd_shard::mesh::{LogShardEnd, ToLog, ToShard};
+use urd_shard::observers::CallMonitors;
+use urd_shard::table::LOG_SHARD;
+use urd_shard::{MemberShared, new_shard};
 use urd_start::{PreparedMember, RunError};
 use urd_system::executor::{join, spawn};
 use urd_system::service_manager::ServiceManager;
 use urd_system::{SystemError, cpus, memory_limit};
+use urd_tasks::archiving;
 
-use crate::frontend::Frontend;
 use crate::log_shard::log_executor::LogExecutor;
-use crate::mesh::uplink::Uplink;
-use crate::mesh::{LogShardEnd, ToLog, ToShard};
 use crate::options;
-use crate::shard::table::LOG_SHARD;
-use crate::shard::{MemberShared, new_shard};
 use crate::supervisor::{self, LogShardReport};
-use crate::tasks::archiving;
-use crate::tasks::observers::CallMonitors;
 
 /// Flushes the audit log and the tracer when it is dropped.
 struct FlushOnDrop<'a>(&'a CallMonitors);

@@ -1,8 +1,8 @@
 //! Runs a member: starts one executor for each CPU, connects them, and ends them in order.
 //!
-//! Each executor runs a `shard`, which serves connections. One of them is the `log_shard`: it also runs the
-//! [member](urd_member), and accepts the connections of all shards. The shards exchange messages with it through
-//! the `mesh`. Beside the requests run `tasks`, such as the scrubber, and the comparison of `hashes`.
+//! Each executor runs a [shard](urd_shard), which serves connections. One of them is the `log_shard`: it also runs the
+//! [member](urd_member), and accepts the connections of all shards. Beside the requests run [tasks](urd_tasks), such as the
+//! scrubber.
 //!
 //! # Start
 //!
@@ -19,13 +19,8 @@
 //!    write is left, it closes the log, and the process exits with 0.
 
 mod executors;
-mod frontend;
-mod hashes;
 mod log_shard;
-mod mesh;
 mod options;
-mod shard;
 mod supervisor;
-mod tasks;
 
 pub use self::executors::serve;

@@ -11,15 +11,14 @@ use urd_member::raft;
 use urd_monitoring::metrics::Metrics;
 use urd_net as net;
 use urd_rpc::fair::MemoryBudget;
+use urd_shard::MemberShared;
+use urd_shard::access::ClientAccess;
+use urd_shard::compaction_hashes::CompactionHashes;
+use urd_shard::console::ConsoleData;
+use urd_shard::observers::CallMonitors;
+use urd_shard::startup::Startup;
+use urd_shard::table::ShardTable;
 use urd_start::{PreparedMember, RunError};
-
-use crate::hashes::compaction_hashes::CompactionHashes;
-use crate::shard::MemberShared;
-use crate::shard::access::ClientAccess;
-use crate::shard::startup::Startup;
-use crate::shard::table::ShardTable;
-use crate::tasks::console::ConsoleData;
-use crate::tasks::observers::CallMonitors;
 
 /// Builds the state that all shards of the member share, and starts the threads of the audit log and the tracer.
 pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> {

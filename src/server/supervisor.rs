@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 
 use urd_member::MemberEnd;
 use urd_member::repair::StartStage;
+use urd_shard::MemberShared;
 use urd_start::RunError;
 use urd_system::SystemError;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
-
-use crate::shard::MemberShared;
 
 /// How long the main thread waits at a time for a report of the log shard, once the member is ready and has no watchdog to ping.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);

@@ -5,7 +5,7 @@
 //! there are.
 //!
 //! - [`Rounds`] is the queue: users take turns, then the connections of a user, then the calls of a connection.
-//! - [`Turns`] lets a task wait for its turn. The shard's executor grants them (`server/shard/slices`).
+//! - [`Turns`] lets a task wait for its turn. The shard's executor grants them (`shard/slices`).
 //! - [`MemoryBudget`] is the budget for requests and responses.
 
 mod memory;

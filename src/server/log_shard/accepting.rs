@@ -8,12 +8,11 @@ use futures_lite::future::pending;
 use urd_net::{ListenerOptions, accept};
 use urd_rpc::Scope;
 use urd_runtime::{self as runtime, Task};
+use urd_shard::MemberShared;
+use urd_shard::mesh::ToShard;
+use urd_shard::mesh::port::Port;
+use urd_shard::table::LOG_SHARD;
 use urd_start::listeners::listen::Listening;
-
-use crate::mesh::ToShard;
-use crate::mesh::port::Port;
-use crate::shard::MemberShared;
-use crate::shard::table::LOG_SHARD;
 
 /// Time for which a starting member lets clients wait, as etcd does, before it refuses them and serves its console.
 const CONSOLE_DELAY: Duration = Duration::from_secs(10);

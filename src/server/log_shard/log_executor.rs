@@ -6,7 +6,6 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use futures_lite::future::{or, pending};
-use urd_api::node::Tasks;
 use urd_api::quota;
 use urd_base::ids::Index;
 use urd_base::version::SUPPORTED_VERSIONS;
@@ -17,34 +16,33 @@ use urd_member::{FailoverSettings, Member, MemberEnd, MemberSettings, Quota, Wor
 use urd_peer::PeerTransport;
 use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_runtime::{self as runtime, Task};
+use urd_shard::frontend::Frontend;
+use urd_shard::mesh::inbox::Inbox;
+use urd_shard::mesh::port::{Port, post_to_all};
+use urd_shard::mesh::uplink::Uplink;
+use urd_shard::mesh::{LogShardEnd, ToShard};
+use urd_shard::table::LOG_SHARD;
+use urd_shard::{MemberShared, ServerShard, new_shard};
 use urd_start::admission::disk_file;
 use urd_start::admission::roster::{OpenMember, Roster};
 use urd_start::listeners::peer_port;
 use urd_start::{PreparedMember, RunError, member_list};
 use urd_store::View;
 use urd_system::memory_pressure::Prefetcher;
+use urd_tasks::hashes::comparer::Comparer;
+use urd_tasks::hashes::hasher::Hasher;
+use urd_tasks::hashes::initial_check;
+use urd_tasks::{migration, root_password, spawn};
 
 use super::accepting::Accepting;
 use super::end_recorder::EndRecorder;
-use super::inbox::Inbox;
 use super::open_data::{OpenedData, ServerDriver};
 use super::peer_service::PeerService;
 use super::rejoins::Rejoins;
 use super::snapshots::{SnapshotReceiver, SnapshotSender};
 use super::world::{self, ServerWorld};
-use crate::frontend::Frontend;
-use crate::hashes::comparer::Comparer;
-use crate::hashes::hasher::Hasher;
-use crate::hashes::{corruption, initial_check};
-use crate::mesh::port::{Port, post_to_all};
-use crate::mesh::uplink::Uplink;
-use crate::mesh::{LogShardEnd, ToShard};
 use crate::options;
-use crate::shard::table::LOG_SHARD;
-use crate::shard::{MemberShared, ServerShard, new_shard};
 use crate::supervisor::LogShardReport;
-use crate::tasks::scrubber::Scrubber;
-use crate::tasks::{auto_compaction, member_reports, migration, publish, root_password, sampling};
 
 /// The raft index at which a new cluster's store begins, before any entry.
 const BOOTSTRAP_INDEX: Index = Index(1);
@@ -74,7 +72,7 @@ impl LogExecutor {
         let local_shard =
             new_shard(LOG_SHARD, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
         // Auto-compaction, and the announcement of this member's name and URLs. Their proposals wait in `inbox` for the loop.
-        self.spawn_proposing_tasks(&local_shard);
+        spawn::proposing_tasks(&local_shard, &self.prepared.config);
         let frontend = Frontend::start(
             Rc::clone(&local_shard),
             options::connection_options(&self.prepared.config, &shared.memory),
@@ -100,7 +98,7 @@ impl LogExecutor {
         let peer_service = self.peer_service(&inbox, &local_shard, &disk, &hasher, &roster);
         let (transport, peer_accept_tasks) = self.connect_peers(peer_service, &frontend, &driver);
         let comparer = self.comparer(&transport, hasher);
-        self.spawn_periodic_corruption_checks(&local_shard, &comparer, &inbox);
+        spawn::periodic_corruption_checks(&local_shard, &self.prepared, &comparer, &inbox);
         // The initial corruption check is skipped at a first start, which has no data to compare.
         let has_passed_initial_check = Cell::new(
             !self.prepared.config.initial_corrupt_check || self.prepared.claim.is_first_start,
@@ -109,12 +107,8 @@ impl LogExecutor {
             if has_passed_initial_check.get() { None } else { Some(driver.publish()) };
         let initial_check =
             run_initial_check(&local_shard, &comparer, startup_view, &has_passed_initial_check);
-        // For the web console: sample the metrics for its graphs, and collect the status of all members.
         if shared.limits.console {
-            runtime::spawn_local(sampling::run(Arc::clone(&shared), Rc::clone(&transport)))
-                .detach();
-            runtime::spawn_local(member_reports::run(Arc::clone(&shared), Rc::clone(&transport)))
-                .detach();
+            spawn::console_tasks(&shared, &transport);
         }
 
         // The member's loop reaches the shards and the peers through `world`.
@@ -212,15 +206,6 @@ impl LogExecutor {
         Ok(Roster::new(own_id, state_dir, record, Some(open_member)))
     }
 
-    /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
-    fn spawn_proposing_tasks(&self, local_shard: &Rc<ServerShard>) {
-        local_shard.spawn(auto_compaction::run(
-            Rc::clone(local_shard),
-            self.prepared.config.auto_compaction,
-        ));
-        local_shard.spawn(publish::run(Rc::clone(local_shard)));
-    }
-
     /// Warns if bootstrap flags such as `--initial-cluster` have changed since the member's first start. The new values are
     /// ignored, which may explain why this member has no leader.
     fn warn_of_changed_flags(&self, driver: &ServerDriver) {
@@ -301,26 +286,6 @@ impl LogExecutor {
             transport: Rc::clone(transport),
             hasher,
         }
-    }
-
-    /// Starts the tasks that look for damaged files, and for data that differ between members.
-    fn spawn_periodic_corruption_checks(
-        &self,
-        local_shard: &Rc<ServerShard>,
-        comparer: &Comparer,
-        inbox: &Rc<Inbox>,
-    ) {
-        corruption::start(local_shard, comparer, &self.prepared.config);
-        let scrubber = Scrubber {
-            shard: Rc::clone(local_shard),
-            comparer: comparer.clone(),
-            inbox: Rc::clone(inbox),
-            config: self.prepared.config.clone(),
-            identity: self.prepared.claim.identity.clone(),
-            stop: self.prepared.stop.clone(),
-            pool: runtime::Pool::in_background("urd-scrub", 1, self.shared.shards.cpus.clone()),
-        };
-        runtime::spawn_local(scrubber.run()).detach();
     }
 
     /// The settings of the member's loop, from the flags and from the identity that this start has found (`claim`).

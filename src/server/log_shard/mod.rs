@@ -2,7 +2,6 @@
 
 mod accepting;
 mod end_recorder;
-pub(super) mod inbox;
 pub(super) mod log_executor;
 mod open_data;
 mod peer_service;
@@ -21,17 +20,17 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_member::{Member, MemberEnd, MemberFailure};
 use urd_runtime as runtime;
+use urd_shard::mesh::ToShard;
+use urd_shard::mesh::inbox::{Inbox, LogSize};
+use urd_shard::mesh::port::post_to_all;
 use urd_system::stop::Stop;
+use urd_tasks::publish::lists_name_and_client_urls;
+use urd_tasks::root_password;
 
 use self::accepting::Accepting;
 use self::end_recorder::EndRecorder;
-use self::inbox::{Inbox, LogSize};
 use self::world::ServerWorld;
-use crate::mesh::ToShard;
-use crate::mesh::port::post_to_all;
 use crate::supervisor::LogShardReport;
-use crate::tasks::publish::lists_name_and_client_urls;
-use crate::tasks::root_password;
 
 /// How the member treats its clients. A member that stops before it is ready skips `Served`.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -16,9 +16,8 @@ use urd_start::data_dir::{free_bytes, log_end, log_owner};
 use urd_start::{PreparedMember, RunError, bootstrap};
 use urd_store::Store;
 use urd_store::storage;
+use urd_tasks::archiving::ArchiveFeed;
 use urd_wal::{KnownEnd, Log, OpenError, Recovered};
-
-use crate::tasks::archiving::ArchiveFeed;
 
 /// Most attempts to open the log while the disk is full: the kernel frees a killed process's files only after a delay.
 const LOG_OPEN_ATTEMPTS: usize = 20;

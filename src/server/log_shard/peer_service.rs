@@ -15,16 +15,16 @@ use urd_member::admission::{AdmissionResponse, RunningMember};
 use urd_member::peer_request::{PeerRequest, PeerRequestKind};
 use urd_peer::{Handler, PeerRefusal, RefusalReason, ResponseFuture, SnapshotReader};
 use urd_runtime as runtime;
+use urd_shard::MemberShared;
+use urd_shard::mesh::inbox::Inbox;
 use urd_start::admission::roster::Roster;
 use urd_start::admission::wire;
 use urd_start::member_list;
+use urd_tasks::hashes::hasher::Hasher;
+use urd_tasks::member_reports;
 
-use super::inbox::Inbox;
 use super::rejoins::Rejoins;
 use super::snapshots::SnapshotReceiver;
-use crate::hashes::hasher::Hasher;
-use crate::shard::MemberShared;
-use crate::tasks::member_reports;
 
 /// Handles the messages and requests that the transport receives from other members.
 pub struct PeerService {

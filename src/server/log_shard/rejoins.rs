@@ -13,11 +13,10 @@ use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use urd_peer::{DiskRecords, PeerTransport};
 use urd_proto::etcdserverpb::MemberRemoveRequest;
 use urd_rpc::reply::response_to;
+use urd_shard::ServerShard;
 use urd_start::admission::roster::Roster;
 use urd_start::member_list;
 use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
-
-use crate::shard::ServerShard;
 
 /// The leader's side of `--auto-rejoin`.
 pub struct Rejoins {

@@ -26,13 +26,12 @@ use urd_member::repair::RepairCause;
 use urd_member::{MemberEvent, PeerEvent, snapshots};
 use urd_peer::{PeerTransport, SnapshotReader};
 use urd_runtime as runtime;
+use urd_shard::MemberShared;
+use urd_shard::mesh::inbox::{Inbox, LogSize};
 use urd_start::repair::restart::Restarter;
 use urd_store::View;
 use urd_store::storage::{EngineError, SnapshotExport};
 use urd_wal::disk::ReadDisk;
-
-use super::inbox::{Inbox, LogSize};
-use crate::shard::MemberShared;
 
 /// Longest pause after writing a part of a received snapshot. The pauses leave the disk to clients' writes.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);

@@ -24,6 +24,11 @@ use urd_member::{
 use urd_peer::PeerTransport;
 use urd_rpc::slow::SlowCallDetails;
 use urd_runtime as runtime;
+use urd_shard::MemberShared;
+use urd_shard::mesh::ToShard;
+use urd_shard::mesh::inbox::Inbox;
+use urd_shard::mesh::port::{Port, post_to_all};
+use urd_shard::tokens;
 use urd_start::admission::roster::Roster;
 use urd_start::data_dir::refuse_first_release;
 use urd_start::member_list;
@@ -34,12 +39,7 @@ use urd_store::history::Mark;
 use urd_store::members::Members;
 use urd_system::clock::unix_nanoseconds;
 
-use super::inbox::Inbox;
 use super::snapshots::SnapshotSender;
-use crate::mesh::ToShard;
-use crate::mesh::port::{Port, post_to_all};
-use crate::shard::MemberShared;
-use crate::shard::tokens;
 
 /// The server's implementation of all I/O of a member: tasks, disk, and the channels to shards and peers.
 pub struct ServerWorld {

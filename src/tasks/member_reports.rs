@@ -13,9 +13,8 @@ use urd_base::ids::MemberId;
 use urd_member::peer_request::PeerRequestKind;
 use urd_peer::PeerTransport;
 use urd_runtime as runtime;
+use urd_shard::MemberShared;
 use urd_system::clock::unix_nanoseconds;
-
-use crate::shard::MemberShared;
 
 /// Interval at which the log shard checks whether the web console has asked for the members' status reports.
 const INTERVAL: Duration = Duration::from_millis(250);

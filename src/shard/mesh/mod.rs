@@ -3,8 +3,9 @@
 //! A message is posted without waiting, and dropped if the other executor has ended. The channels need no bound of their own:
 //! each shard has a bounded number of requests without a response, and the member responds to each once.
 
-pub(super) mod port;
-pub(super) mod uplink;
+pub mod inbox;
+pub mod port;
+pub mod uplink;
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use urd_member::{ShardRequest, ShardResponse};
 use urd_net::{Bound, ListenerOptions};
 use urd_runtime::AcceptedTcpStream;
 
-use crate::shard::tokens::NewTokens;
+use crate::tokens::NewTokens;
 
 /// A request to the log shard, with the number of the shard that gets the response.
 pub struct ToLog {

@@ -3,7 +3,7 @@
 use urd_api::shard::WatcherProgress;
 use urd_system::progress::ShardProgress;
 
-use super::placement::Placement;
+use crate::placement::Placement;
 
 /// The number of the shard on the log shard's executor.
 pub const LOG_SHARD: usize = 0;

@@ -13,12 +13,12 @@ use urd_monitoring::metrics::Metrics;
 use urd_rpc::fair::MemoryBudget;
 use urd_start::repair::restart::Restarter;
 
-use super::access::ClientAccess;
-use super::startup::Startup;
-use super::table::ShardTable;
-use crate::hashes::compaction_hashes::CompactionHashes;
-use crate::tasks::console::ConsoleData;
-use crate::tasks::observers::CallMonitors;
+use crate::access::ClientAccess;
+use crate::compaction_hashes::CompactionHashes;
+use crate::console::ConsoleData;
+use crate::observers::CallMonitors;
+use crate::startup::Startup;
+use crate::table::ShardTable;
 
 /// The data that all shards of a member share.
 pub struct MemberShared {

@@ -12,13 +12,13 @@ use urd_api::migrate::{Migration, is_empty};
 use urd_api::v3;
 use urd_base::files::sync_path;
 use urd_runtime as runtime;
+use urd_shard::ServerShard;
 use urd_start::RunError;
 use urd_start::data_dir::MIGRATED;
 use urd_store::mirror::Phase;
 use urd_store::{Checked, View};
 
-use super::follower;
-use crate::shard::ServerShard;
+use crate::follower;
 
 /// Checks whether the member's data permit a migration, and starts or continues it.
 ///

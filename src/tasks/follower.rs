@@ -18,12 +18,11 @@ use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_base::race::after;
 use urd_client::Client;
 use urd_rpc::reply::callback;
+use urd_shard::{MemberShared, ServerShard};
 use urd_store::View;
 use urd_store::command::CommandKind;
 use urd_store::mirror::{MirrorRequest, Step};
 use urd_system::clock::unix_seconds;
-
-use crate::shard::{MemberShared, ServerShard};
 
 type Outcome = Result<(), String>;
 

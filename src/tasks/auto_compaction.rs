@@ -14,10 +14,10 @@ use urd_base::ids::Revision;
 use urd_config::AutoCompaction;
 use urd_proto::etcdserverpb::CompactionRequest;
 use urd_runtime as runtime;
+use urd_shard::ServerShard;
 use urd_store::command::CommandKind;
 
-use super::response_log::log_response;
-use crate::shard::ServerShard;
+use crate::response_log::log_response;
 
 /// Periodic compaction samples the store's revision this many times per retention period, or per hour if the period is longer.
 const SAMPLES_PER_COMPACTION: u32 = 10;

@@ -18,16 +18,16 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const PAUSE_FACTOR: u32 = 9;
 const PAGE_BYTES: u64 = 4096;
 
-pub(super) struct SlowReader {
+pub(crate) struct SlowReader {
     file: File,
     /// The read buffer. It is a mapping, because direct reads need aligned memory.
     buffer: MmapMut,
-    pub(super) offset: u64,
+    pub(crate) offset: u64,
 }
 
 impl SlowReader {
     /// Opens a file to read it from the disk, bypassing the page cache where the file system allows that.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         // A mapping is aligned, as `O_DIRECT` requires.
         let mut buffer = MmapMut::map_anon(READ_BYTES)?;
         let direct = File::options().read(true).custom_flags(libc::O_DIRECT).open(path);
@@ -37,7 +37,7 @@ impl SlowReader {
     }
 
     /// Reads the chunk that contains the file's last page. The chunk begins at an aligned offset, as `O_DIRECT` requires.
-    pub(super) fn read_last_chunk(&mut self) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_last_chunk(&mut self) -> io::Result<Vec<u8>> {
         let last_page_offset = self.file.metadata()?.len().saturating_sub(PAGE_BYTES);
         let chunk_offset = last_page_offset - last_page_offset % READ_BYTES as u64;
         let bytes = self.file.read_at(&mut self.buffer, chunk_offset)?;
@@ -45,7 +45,7 @@ impl SlowReader {
     }
 
     /// Appends the file's next chunk to `out`, and sleeps to limit the read rate. Returns the chunk's length; 0 at the end.
-    pub(super) fn read(&mut self, out: &mut Vec<u8>) -> io::Result<usize> {
+    pub(crate) fn read(&mut self, out: &mut Vec<u8>) -> io::Result<usize> {
         // After a short read the file has ended. Do not read again: `O_DIRECT` fails at an unaligned offset.
         if !self.offset.is_multiple_of(READ_BYTES as u64) {
             return Ok(0);

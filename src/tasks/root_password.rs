@@ -20,12 +20,11 @@ use urd_rpc::Redacted;
 use urd_rpc::reply::{callback, response_to};
 use urd_rpc::status::Status;
 use urd_runtime as runtime;
+use urd_shard::{MemberShared, ServerShard};
 use urd_start::RunError;
 use urd_store::View;
 use urd_store::auth::{AuthRequest, ROOT};
 use urd_store::command::CommandKind;
-
-use crate::shard::{MemberShared, ServerShard};
 
 /// Interval at which a starting member checks whether it can enable authentication.
 const START_INTERVAL: Duration = Duration::from_millis(20);

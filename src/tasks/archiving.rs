@@ -17,11 +17,10 @@ use urd_formats::archive::{
 use urd_member::published::Published;
 use urd_member::raft::replay::ApplyObserver;
 use urd_runtime as runtime;
+use urd_shard::MemberShared;
 use urd_start::RunError;
 use urd_system::SystemError;
 use urd_system::stop::Stop;
-
-use crate::shard::MemberShared;
 
 /// The file that records up to which entry this member's log is in the archive.
 const UPLOADED_FILE: &str = "uploaded";

@@ -20,11 +20,11 @@ use urd_store::HashKv;
 use urd_system::clock::unix_nanoseconds;
 use urd_system::logging;
 
-use super::answers::Answers;
-use super::shared::MemberShared;
-use super::slices;
+use crate::answers::Answers;
 use crate::mesh::ToLog;
 use crate::mesh::uplink::Uplink;
+use crate::shared::MemberShared;
+use crate::slices;
 
 /// Interval at which requests are checked for timeouts, and a shard records that it runs.
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -47,7 +47,7 @@ pub struct ServerHost {
 
 impl ServerHost {
     /// Creates the host of shard `id`, with its helper threads. `uplink` carries its requests to the log shard.
-    pub(super) fn new(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Self {
+    pub(crate) fn new(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Self {
         assert_eq!(
             id == 0,
             matches!(uplink, Uplink::Local(_)),
@@ -71,7 +71,7 @@ impl ServerHost {
     }
 
     /// A task that measures the time from when readers first see a write until this shard has sent its response.
-    pub(super) async fn measure_answers(&self) {
+    pub(crate) async fn measure_answers(&self) {
         self.answers.measure(&self.shared.metrics).await;
     }
 }

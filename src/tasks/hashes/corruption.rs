@@ -18,12 +18,12 @@ use urd_member::peer_request;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use urd_runtime as runtime;
+use urd_shard::ServerShard;
 use urd_store::View;
 use urd_store::command::CommandKind;
 
 use super::comparer::Comparer;
-use crate::shard::ServerShard;
-use crate::tasks::response_log::log_response;
+use crate::response_log::log_response;
 
 /// The revision at which a corruption check compares the members' hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

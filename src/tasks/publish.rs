@@ -12,9 +12,8 @@ use urd_member::published::Published;
 use urd_proto::etcdserverpb::Member;
 use urd_rpc::reply::response_to;
 use urd_runtime as runtime;
+use urd_shard::ServerShard;
 use urd_store::command::CommandKind;
-
-use crate::shard::ServerShard;
 
 /// Pause between attempts to publish this member's name and client URLs.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);

@@ -10,10 +10,10 @@ use urd_api::samples::{INTERVAL, LoadSample};
 use urd_base::ids::MemberId;
 use urd_peer::PeerTransport;
 use urd_runtime as runtime;
+use urd_shard::MemberShared;
 use urd_system::clock::unix_nanoseconds;
 
-use super::member_reports;
-use crate::shard::MemberShared;
+use crate::member_reports;
 
 /// A task that samples request rates and write latencies for the web console.
 pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {

@@ -1,15 +1,5 @@
 //! One shard of the server: the API's [shard](urd_api::shard) on an executor, with the services that its connections call.
 
-pub(super) mod access;
-mod answers;
-mod host;
-mod placement;
-mod shared;
-mod slices;
-pub(super) mod startup;
-pub(super) mod table;
-pub(super) mod tokens;
-
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,14 +20,15 @@ use urd_rpc::scope::Scope;
 use urd_rpc::service::Service;
 use urd_rpc::slow::SlowCalls;
 
-use self::host::ServerHost;
-pub use self::shared::MemberShared;
+use crate::host::ServerHost;
 use crate::mesh::uplink::Uplink;
+use crate::shared::MemberShared;
+use crate::slices;
 
 /// The state of one executor that serves clients.
 pub type ServerShard = urd_api::shard::Shard<ServerHost>;
 
-/// Creates the shard with number `id`. Call [`start_shard`] to start its tasks.
+/// Creates the shard with number `id`. Its `Frontend` starts its tasks.
 pub fn new_shard(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Rc<ServerShard> {
     // Give each shard another seed, so that the shards choose different lease ids.
     let seed = SplitMix64::new(shared.startup.lease_id_seed.wrapping_add(id as u64)).draw();

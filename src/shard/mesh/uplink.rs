@@ -5,7 +5,7 @@ use std::rc::Rc;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::ToLog;
-use crate::log_shard::inbox::Inbox;
+use super::inbox::Inbox;
 
 /// Carries messages from one shard to the log shard.
 pub enum Uplink {

@@ -15,7 +15,7 @@ use urd_runtime::{self as runtime, AcceptedTcpStream, Task, TcpStream};
 use urd_start::listeners::peer_port::PeerHttp;
 
 use crate::mesh::ToShard;
-use crate::shard::{ServerShard, ShardService, start_shard};
+use crate::service::{ServerShard, ShardService, start_shard};
 
 /// Interval at which a shard adds the counters of its connections to the member's metrics.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);

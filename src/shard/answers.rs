@@ -8,7 +8,7 @@ use urd_monitoring::metrics::Metrics;
 
 /// Entries whose responses wait in the send buffers of connections.
 #[derive(Default)]
-pub(super) struct Answers {
+pub(crate) struct Answers {
     /// For each raft entry, when readers first saw it, and how many of its responses this shard sends.
     entries: RefCell<Vec<(Instant, usize)>>,
     entry_added: Signal,
@@ -17,14 +17,14 @@ pub(super) struct Answers {
 impl Answers {
     /// Records that the `responses` to a raft entry are in the send buffers. `measure` then adds their latency to the metrics,
     /// counted from `published`, when readers first saw the entry's changes.
-    pub(super) fn push(&self, published: Instant, responses: usize) {
+    pub(crate) fn push(&self, published: Instant, responses: usize) {
         self.entries.borrow_mut().push((published, responses));
         self.entry_added.set();
     }
 
     /// A task that records, for each entry, the time from its publication until its responses were sent. It takes its own wake-up
     /// as the time of sending: tasks run in wake-up order, and the connections' sending tasks are woken before it.
-    pub(super) async fn measure(&self, metrics: &Metrics) {
+    pub(crate) async fn measure(&self, metrics: &Metrics) {
         loop {
             self.entry_added.wait().await;
             let now = Instant::now();

@@ -9,18 +9,18 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use urd_api::node::{StateAccess, linearizable};
 use urd_base::ids::{Index, MemberId, Revision};
 use urd_peer::PeerTransport;
 use urd_runtime::sleep;
+use urd_shard::ServerShard;
 use urd_start::RunError;
 use urd_store::View;
 
 use super::comparer::{Comparer, OwnHash};
-use crate::shard::ServerShard;
-use crate::tasks::member_reports;
-use crate::tasks::publish::lists_name_and_client_urls;
+use crate::member_reports;
+use crate::publish::lists_name_and_client_urls;
 
 /// Most attempts at startup to compare data hashes with a majority. Peers that lag or are still starting may need a retry.
 const ATTEMPTS_MAX: u32 = 3;
@@ -72,16 +72,19 @@ impl StorePosition {
 ///
 /// # Errors
 /// This member's data differ from those of other members.
-pub async fn run(
-    shard: &Rc<ServerShard>,
-    comparer: &Comparer,
+pub fn run<'a>(
+    shard: &'a Rc<ServerShard>,
+    comparer: &'a Comparer,
     startup_view: View,
-) -> Result<(), RunError> {
-    match compare_until_conclusive(shard, comparer, startup_view).await {
-        Some(tally) => judge(comparer.own_id, tally),
-        // There is nothing to compare: this is the only member, or a migration from etcd still changes the data.
-        None => Ok(()),
-    }
+) -> LocalBoxFuture<'a, Result<(), RunError>> {
+    // Boxed, so that it is compiled in this crate.
+    Box::pin(async {
+        match compare_until_conclusive(shard, comparer, startup_view).await {
+            Some(tally) => judge(comparer.own_id, tally),
+            // There is nothing to compare: this is the only member, or a migration from etcd still changes the data.
+            None => Ok(()),
+        }
+    })
 }
 
 /// Repeats the comparison with the peers until a majority or all members have taken part, or the attempts are used up. Restarts

@@ -27,12 +27,12 @@ const CPU_WAIT_DIVISOR: u32 = 20;
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Yields until the shard's other runnable tasks have run, and the executor has polled for new packets.
-pub(super) async fn pause() {
+pub(crate) async fn pause() {
     runtime::sleep(PAUSE_MIN).await;
 }
 
 /// Lets a waiting large read run its next slice whenever no other task of the shard can run.
-pub(super) async fn grant_turns<N: StateAccess>(shard: Rc<N>) {
+pub(crate) async fn grant_turns<N: StateAccess>(shard: Rc<N>) {
     let turns = &shard.state().turns;
     let cpu_wait_time = CpuWaitTime::open();
     let mut pace = Pace::new(Instant::now());

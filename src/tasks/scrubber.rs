@@ -17,6 +17,8 @@ use urd_config::Config;
 use urd_engine::{CHECKPOINT_FILE, StoredFile};
 use urd_member::repair::{DamagedMember, RepairCause};
 use urd_runtime::{self as runtime, Pool};
+use urd_shard::ServerShard;
+use urd_shard::mesh::inbox::Inbox;
 use urd_start::data_dir::StoredIdentity;
 use urd_start::repair::known::KnownMembers;
 use urd_start::repair::restart::Restarter;
@@ -25,11 +27,9 @@ use urd_system::clock::unix_seconds;
 use urd_system::stop::Stop;
 use urd_wal::salvage;
 
-use super::member_reports;
-use super::slow_reader::SlowReader;
 use crate::hashes::comparer::Comparer;
-use crate::log_shard::inbox::Inbox;
-use crate::shard::ServerShard;
+use crate::member_reports;
+use crate::slow_reader::SlowReader;
 
 /// The file whose modification time records the last scrub. If it is not empty, no scrub has run yet, and the time is that of the
 /// member's first start.
