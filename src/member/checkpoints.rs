@@ -67,6 +67,7 @@ impl Checkpoints {
 
     /// Whether a checkpoint should begin. `may_free_space` means that it could help a full disk. If the last one found the disk
     /// full, only the time of its retry counts, so that the member notices when space is freed.
+    #[inline]
     pub(super) fn is_due(
         &mut self,
         now: Instant,

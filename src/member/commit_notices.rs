@@ -77,6 +77,7 @@ impl CommitNotices {
 
     /// When the held commit notices (appends that only carry the commit index) must be sent, unless an append with entries
     /// replaces them first. `None` if none is held.
+    #[inline]
     pub(super) fn due_at(&self) -> Option<Instant> {
         if self.held_by_follower.is_empty() {
             return None;

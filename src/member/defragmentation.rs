@@ -115,6 +115,7 @@ impl Defragmenter {
 
     /// Lets the shards respond to the requests for a defragmentation that has ended. Call it after publishing: the next request
     /// of such a client must see the new size of the files, or that the disk is full.
+    #[inline]
     pub(super) fn report_end(&mut self) {
         if let DefragmentationStage::Unreported { request_number, status } = self.stage {
             self.stage = DefragmentationStage::Idle;

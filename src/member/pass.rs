@@ -32,6 +32,7 @@ pub struct NextPass {
 }
 
 impl NextPass {
+    #[inline]
     fn no_later_than(&mut self, at: Option<Instant>) {
         self.at = [self.at, at].into_iter().flatten().min();
     }

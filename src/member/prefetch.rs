@@ -64,6 +64,7 @@ impl Prefetch {
 
     /// Whether committed entries may have to wait for a prefetch before they are applied: one is running, or every entry needs
     /// one, as under memory pressure or while the disk stalls.
+    #[inline]
     pub(super) fn may_hold_back_entries(&self) -> bool {
         self.prefetches_every_entry || self.entries.first_unfinished().is_some()
     }
@@ -214,6 +215,7 @@ impl PrefetchedEntries {
     }
 
     /// The first raft entry for which other threads are still reading the store's data in advance, if any.
+    #[inline]
     fn first_unfinished(&self) -> Option<Index> {
         self.begun.iter().find(|begun| begun.running_jobs > 0).map(|begun| begun.index)
     }

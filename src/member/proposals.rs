@@ -128,6 +128,7 @@ impl Proposals {
     }
 
     /// End of the pause that throttles writes while checkpoints lag. `None` if there is no pause, or no batch waits.
+    #[inline]
     pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
         self.paused_until.filter(|until| now < *until && !self.queue.is_empty())
     }

@@ -243,6 +243,7 @@ impl Suspicion {
         self.count_false_alarm(world, settings);
     }
 
+    #[inline]
     fn ticks_without_pong(&self, leader: MemberId) -> u32 {
         self.missing_pongs.filter(|(id, _)| *id == leader).map_or(0, |(_, ticks)| ticks)
     }

@@ -42,6 +42,7 @@ impl V2Expiry {
     }
 
     /// Refreshes the cached earliest expiration time of any v2 node from `view`.
+    #[inline]
     pub(crate) fn update_earliest_expiration(&mut self, view: &View) -> Checked<()> {
         // Skip the look-up while the v2 index is unchanged: every change of an expiration time raises that index.
         if self.cached_at_v2_index != Some(view.v2_index()) {

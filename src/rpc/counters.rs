@@ -42,6 +42,7 @@ pub struct Count(AtomicU64);
 
 impl Count {
     /// Only one thread writes the counter, so a load and a store suffice. They cost less than `fetch_add`.
+    #[inline]
     fn add(&self, amount: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_add(amount), Relaxed);
     }
@@ -128,6 +129,7 @@ impl Default for CallCounters {
 }
 
 impl CallCounters {
+    #[inline]
     pub fn method(&self, method: Method) -> &MethodCounters {
         self.methods.get(method as usize).expect("invariant: every method has counters")
     }

@@ -37,6 +37,7 @@ macro_rules! methods {
             }
 
             /// Which side of this method's calls sends a stream of messages.
+            #[inline]
             pub const fn streaming(self) -> Streaming {
                 match self {
                     $(Self::$method => Streaming::$streaming,)+

@@ -127,6 +127,7 @@ impl Members {
         self.removed.binary_search(&id).is_ok()
     }
 
+    #[inline]
     pub fn get(&self, id: MemberId) -> Option<&Member> {
         self.list.iter().find(|member| member.id == id.0)
     }

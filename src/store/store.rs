@@ -294,6 +294,7 @@ impl Store {
 
     /// The engine's next background job among the `allowed` ones, such as a checkpoint or a compaction. All applied entries must
     /// be published.
+    #[inline]
     pub fn next_job(&mut self, allowed: AllowedJobs) -> Option<EngineJob> {
         self.assert_published();
         debug_assert!(
@@ -457,6 +458,7 @@ impl Store {
         self.engine.insert(key, value)
     }
 
+    #[inline]
     pub fn statistics(&self) -> EngineStatistics {
         self.engine.statistics()
     }

@@ -70,6 +70,7 @@ impl Stop {
         self.is_signalled.load(Ordering::Relaxed)
     }
 
+    #[inline]
     pub fn is_draining(&self) -> bool {
         self.is_draining.load(Ordering::Relaxed)
     }

@@ -81,6 +81,7 @@ impl FrameHeader {
         [l0, l1, l2, self.kind, self.flags, s0, s1, s2, s3]
     }
 
+    #[inline]
     pub fn put(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.to_bytes());
     }

@@ -162,6 +162,7 @@ impl HeaderFields {
 
     /// Yields the name and value of each header field. They are stored one after the other, so a field begins where the previous
     /// value ends.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let field_begins = std::iter::once(0)
             .chain(self.name_and_value_ends.iter().map(|(_, value_end)| *value_end));
@@ -367,6 +368,7 @@ fn take_integer(block: &mut &[u8], prefix: Prefix) -> Result<usize, HeaderError>
 
 /// Appends a header field as an HPACK literal. `name_index` is the table index of its name, or [`NEW_NAME`]. Only in that
 /// case is `name` written.
+#[inline]
 pub fn put_literal(
     out: &mut Vec<u8>,
     prefix: Prefix,

@@ -185,6 +185,7 @@ impl Storage for EntryWindow {
     }
 
     /// The term of the entry at `index`. It is also known for the entry before the first one in memory.
+    #[inline]
     fn term(&self, index: u64) -> raft::Result<u64> {
         if index == self.index_before_first {
             return Ok(self.term_before_first);

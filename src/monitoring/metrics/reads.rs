@@ -28,6 +28,7 @@ struct RangeDurations([Histogram<20>; 2]);
 
 impl Metrics {
     /// Records the duration of a `Range`, `Hash` or `HashKV` request that `shard` has served.
+    #[inline]
     pub fn record_read_duration(&self, shard: usize, measured: MeasuredRead, took: Duration) {
         match measured {
             MeasuredRead::Range { is_success } => {

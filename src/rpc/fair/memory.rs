@@ -71,6 +71,7 @@ impl MemoryBudget {
     }
 
     /// Bytes that all requests and responses may use together: a fixed fraction of the process's memory limit.
+    #[inline]
     pub fn budget(&self) -> usize {
         usize::try_from(self.limit() / Self::LIMIT_DIVISOR).unwrap_or(usize::MAX)
     }

@@ -57,20 +57,24 @@ impl Inbox {
     }
 
     /// Queues an event for the member, and wakes the log shard's loop.
+    #[inline]
     pub fn push(&self, event: MemberEvent<runtime::Disk>) {
         self.events.borrow_mut().push_back(event);
         self.wakeup.set();
     }
 
+    #[inline]
     pub fn push_peer(&self, event: PeerEvent) {
         self.push(MemberEvent::Peer(event));
     }
 
+    #[inline]
     pub fn push_request(&self, ToLog { shard, request }: ToLog) {
         self.push(MemberEvent::Request { shard, request });
     }
 
     /// Takes the queued events by swapping them with `empty`, whose allocation is reused.
+    #[inline]
     pub fn take_events(&self, empty: &mut VecDeque<MemberEvent<runtime::Disk>>) {
         debug_assert!(empty.is_empty(), "invariant: the member has received all earlier events");
         std::mem::swap(&mut *self.events.borrow_mut(), empty);
@@ -82,6 +86,7 @@ impl Inbox {
     }
 
     /// Wakes the log shard's loop without an event.
+    #[inline]
     pub fn wake(&self) {
         self.wakeup.set();
     }

@@ -17,6 +17,7 @@ pub enum Port {
 impl Port {
     /// Sends `message` to this port's shard: by a direct call on the same executor, or else through a channel. It is dropped if
     /// that shard has ended.
+    #[inline]
     pub fn post(&self, message: ToShard) {
         match self {
             Self::Local(frontend) => frontend.receive(message),

@@ -8,6 +8,7 @@ pub(super) struct FailGuard(pub(super) Option<Rc<Cell<bool>>>);
 
 impl FailGuard {
     /// Drops the guard of a successful write, without marking the log as failed.
+    #[inline]
     pub(super) fn disarm(mut self) {
         self.0 = None;
     }

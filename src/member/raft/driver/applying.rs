@@ -128,6 +128,7 @@ impl ApplyQueue {
 
     /// Sets the [work budget](urd_base::limits::APPLY_WORK_PER_PASS) for applying entries until the next call, and begins its
     /// first slice, the work until the caller checks the clock. Without a call there is no limit.
+    #[inline]
     pub(crate) fn set_pass_budget(&mut self, work: usize) {
         self.pass_work_left = work;
         self.pass_work_spent = 0;

@@ -59,11 +59,13 @@ impl RaftNode {
     }
 
     /// Index of the last entry in this member's raft log, committed or not.
+    #[inline]
     pub fn last_index(&self) -> Index {
         Index(self.raw.raft.raft_log.last_index())
     }
 
     /// Whether this member can serve clients as the leader: it was not removed, and has committed an entry of its term.
+    #[inline]
     pub fn leads(&self) -> bool {
         self.stage == MembershipStage::Member
             && self.raw.raft.state == StateRole::Leader
@@ -80,6 +82,7 @@ impl RaftNode {
 
     /// Whether there is a leader to accept a proposal. That takes a known, ready leader, as a read index does (`can_read`), and
     /// no leadership transfer.
+    #[inline]
     pub fn can_propose(&self) -> bool {
         self.can_read() && !self.is_transferring()
     }
@@ -183,6 +186,7 @@ impl RaftNode {
     }
 
     /// Whether the cluster has no other member, neither voter nor learner.
+    #[inline]
     pub fn is_alone(&self) -> bool {
         let own_id = self.raw.raft.id;
         let tracker = self.raw.raft.prs();

@@ -32,6 +32,7 @@ pub(super) struct Removal {
 
 impl Removal {
     /// Records the commit index that another voter has reported.
+    #[inline]
     pub(super) fn record_commit(&mut self, commit: Index) {
         self.reported_commit = self.reported_commit.max(commit);
     }
