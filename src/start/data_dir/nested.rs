@@ -56,6 +56,8 @@ pub(super) fn move_files(data_dir: &Path) -> Result<(), DataDirError> {
     // Either directory may be a relative link, which would break one level deeper.
     make_absolute(&engine_dir(&from))?;
     make_absolute(&from)?;
+    make_relative_if_inside(&engine_dir(&from), &from)?;
+    make_relative_if_inside(&log_move::inner_log_dir(&from), &from)?;
     // First link `member/snap/db` to the checkpoint's future path. Release 0.2.0 accepts the link while it dangles. After the
     // rename it finds an unknown database there, and refuses the directory instead of starting empty.
     etcd_paths::block_etcd_and_link_db(data_dir)?;
@@ -70,6 +72,19 @@ fn make_absolute(path: &Path) -> Result<(), DataDirError> {
     }
     let target = fs::canonicalize(path).map_err(|source| io_error("follow", path, source))?;
     link(&target, path)
+}
+
+/// If `path` is a symbolic link that leads back into its own `directory`, gives it a target that does not name that directory.
+/// The link then stays valid when the directory is renamed.
+fn make_relative_if_inside(path: &Path, directory: &Path) -> Result<(), DataDirError> {
+    if path.is_symlink()
+        && let Ok(directory) = fs::canonicalize(directory)
+        && let Ok(target) = fs::canonicalize(path)
+        && let Ok(inner_path) = target.strip_prefix(directory)
+    {
+        link(&Path::new(".").join(inner_path), path)?;
+    }
+    Ok(())
 }
 
 /// Moves the member's files to `member/urd`, where release 0.2.0 finds them. Until the last rename, that release refuses them.
@@ -115,4 +130,30 @@ pub(super) fn link_back(data_dir: &Path) -> Result<(), DataDirError> {
         link(Path::new("../urd/tree/checkpoint"), &database)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_that_lead_back_into_the_state_directory_survive_the_move() {
+        for prefix in ["", "../urd", "ABSOLUTE"] {
+            let directory = tempfile::tempdir().unwrap();
+            let data_dir = directory.path();
+            let old_state = state_dir_of_0_2(data_dir);
+            let prefix = if prefix == "ABSOLUTE" { &old_state } else { Path::new(prefix) };
+            let segment = urd_wal::salvage::file_name(urd_wal::SegmentId(1));
+            for (name, file) in [("wal", &*segment), ("tree", "checkpoint")] {
+                let real_name = format!("{name}.real");
+                fs::create_dir_all(old_state.join(&real_name)).unwrap();
+                fs::write(old_state.join(&real_name).join(file), "data").unwrap();
+                link(&prefix.join(real_name), &old_state.join(name)).unwrap();
+            }
+            move_files(data_dir).unwrap();
+            log_move::move_out_of_state_dir(data_dir, None).unwrap();
+            assert!(log_dir(data_dir, None).join(segment).exists(), "{prefix:?}");
+            assert!(engine_dir(&state_dir(data_dir)).join("checkpoint").exists(), "{prefix:?}");
+        }
+    }
 }
