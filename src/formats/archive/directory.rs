@@ -93,8 +93,6 @@ impl ArchiveDirectory {
             write_owner(path, owner).map_err(unusable("write owner.json in"))?;
         }
         output::remove_drafts(path).map_err(unusable("remove incomplete files from"))?;
-        // The file `last` names the newest archive file of a stopped member. It would be stale while this one runs.
-        last::remove(path).map_err(unusable("remove the file `last` from"))?;
         // Files of releases up to 0.2.0 have legacy names, which do not show their writer. `owner.json` does.
         let mut newest_own_legacy = None;
         if former_owner == Some(owner) {
@@ -121,6 +119,14 @@ impl ArchiveDirectory {
         }
         Ok(listed)
     }
+
+    /// Begins `file` under a temporary name, and reserves `bytes` for it. Removes the file `last`, which names the newest one
+    /// so far.
+    fn begin_draft(&self, file: &ArchiveFile, bytes: u64) -> Result<DraftFile, ArchiveFileError> {
+        last::remove(&self.path)
+            .map_err(ArchiveFileError::io("remove the file `last` from", &self.path))?;
+        DraftFile::begin(&self.path, *file, bytes)
+    }
 }
 
 impl ArchiveStorage for ArchiveDirectory {
@@ -140,7 +146,7 @@ impl ArchiveStorage for ArchiveDirectory {
 
     /// Writes a whole file durably, first under a temporary name and without preallocation. Returns its size in bytes.
     fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, ArchiveFileError> {
-        let mut draft = DraftFile::begin(&self.path, *file, 0)?;
+        let mut draft = self.begin_draft(file, 0)?;
         draft.write(bytes)?;
         draft.finish()
     }
@@ -151,7 +157,7 @@ impl ArchiveStorage for ArchiveDirectory {
         file: &ArchiveFile,
         bytes: u64,
     ) -> Result<Box<dyn FileTransfer>, ArchiveFileError> {
-        Ok(Box::new(DraftFile::begin(&self.path, *file, bytes)?))
+        Ok(Box::new(self.begin_draft(file, bytes)?))
     }
 
     fn remove(&mut self, file: &ArchiveFile) -> Result<(), ArchiveFileError> {
@@ -226,6 +232,17 @@ mod tests {
         let exists = |name: &str| directory.path().join(name).exists();
         assert!(!exists("log.new") && !exists("base.new"));
         assert!(exists("notes.new") && exists("notes"));
+    }
+
+    #[test]
+    fn the_newest_file_stays_recorded_until_the_next_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = ArchiveFile::default();
+        ArchiveDirectory::open(directory.path(), owner(1)).unwrap().close(&file);
+        let mut reopened = ArchiveDirectory::open(directory.path(), owner(1)).unwrap();
+        assert!(directory.path().join("last").exists());
+        reopened.put(&file, b"entries").unwrap();
+        assert!(!directory.path().join("last").exists());
     }
 
     #[test]
