@@ -193,9 +193,14 @@ fn describe_finish(response: &urdpb::FinishResponse, is_dry_run: bool) -> String
         return text + &describe_finish_without_source(response, is_dry_run);
     }
     if !is_dry_run {
+        // The member reports revision 0 if it could not ask etcd for it any more.
+        let at_revision = match response.revision {
+            0 => String::new(),
+            revision => format!(" at revision {revision}"),
+        };
         text += &format!(
-            "Finished at revision {}. Nobody could write for {} ms. This cluster takes writes now, and etcd none\n",
-            response.revision, response.pause_ms
+            "Finished{at_revision}. Nobody could write for {} ms. This cluster takes writes now, and etcd none\n",
+            response.pause_ms
         );
     }
     if response.held_leases > 0 {
@@ -225,4 +230,17 @@ fn describe_finish_without_source(response: &urdpb::FinishResponse, is_dry_run: 
         );
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_revision_is_left_out() {
+        for (revision, beginning) in [(0, "Finished. "), (7, "Finished at revision 7. ")] {
+            let response = urdpb::FinishResponse { revision, ..urdpb::FinishResponse::default() };
+            assert!(describe_finish(&response, false).starts_with(beginning));
+        }
+    }
 }
