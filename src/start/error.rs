@@ -71,6 +71,11 @@ pub enum RunError {
         "--survivor-file names this member, and it has no leader: its next start continues the cluster alone"
     )]
     Survivor,
+    #[error(
+        "--survivor-file names this member, but a majority of this cluster runs: start the member again, and it stays in that \
+         cluster"
+    )]
+    SurvivorBesideMajority,
     #[error("--require-empty-archive: {0}")]
     ArchiveNotEmpty(String),
     #[error(transparent)]

@@ -35,7 +35,7 @@ pub mod repair;
 mod resolver;
 mod restoring;
 mod steps;
-mod survivor;
+pub mod survivor;
 pub mod takeover;
 
 pub use self::claim::IdentityClaim;

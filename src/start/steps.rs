@@ -154,7 +154,7 @@ fn conclude(
         // The cluster runs without this member. Ignore its name in `--survivor-file`, so that the next start is a normal one.
         Err(RunError::MajorityRuns) if survivor::must_force_new_cluster(config) => {
             survivor::mark_name_used(config);
-            return Err(RunError::MajorityRuns);
+            return Err(RunError::SurvivorBesideMajority);
         }
         // An error about missing data gets a hint if the directory was copied from a running member.
         Err(error) => return Err(contents::explain_incomplete_copy(config, error)),

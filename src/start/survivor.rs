@@ -1,8 +1,8 @@
 //! `--survivor-file`: `--force-new-cluster` for members that all have the same flags, and that a supervisor restarts.
 //!
 //! A member that the file names ends if it has no leader, and its next start forces a new cluster. The name counts once. As soon
-//! as the member has a leader, it records that the name is spent, until the file names it no longer. So a name that stays in the
-//! file cannot split the cluster at a later fault.
+//! as the member has forced a cluster or has a leader, it records that the name is spent, until the file names it no longer. So a
+//! name that stays in the file cannot split the cluster at a later fault.
 
 use std::fs;
 use std::io;
@@ -31,18 +31,18 @@ fn file_names_this_member(config: &Config) -> Option<bool> {
 }
 
 /// Whether a start must force a new cluster: `--survivor-file` is readable and names this member. The name counts only until the
-/// cluster has a leader again, which `NAME_USED_FILE` records.
-pub(crate) fn must_force_new_cluster(config: &Config) -> bool {
+/// cluster has a majority again, which `NAME_USED_FILE` records.
+pub fn must_force_new_cluster(config: &Config) -> bool {
     file_names_this_member(config) == Some(true)
         && !config.state_dir().join(NAME_USED_FILE).exists()
 }
 
 /// Records that this member's name in `--survivor-file` must not force a new cluster any more. Otherwise, in a later partition,
 /// this member would go on alone beside the majority.
-pub(crate) fn mark_name_used(config: &Config) {
+pub fn mark_name_used(config: &Config) {
     match data_dir::replace(&config.state_dir(), NAME_USED_FILE, b"") {
         Ok(()) => tracing::warn!(
-            "--survivor-file names this member, and the cluster has a leader: the name has no further effect"
+            "--survivor-file names this member, and the cluster has a majority: the name has no further effect"
         ),
         Err(error) => {
             tracing::error!("{error}: remove the name of this member from --survivor-file")
@@ -59,8 +59,8 @@ pub(crate) fn watch(
     stop: &Stop,
 ) -> io::Result<()> {
     let Some(file) = &config.unattended.survivor_file else { return Ok(()) };
-    if file_names_this_member(config).is_none() {
-        tracing::warn!(file = %file.display(), "cannot read --survivor-file");
+    if let Err(error) = if_present(fs::read_to_string(file)) {
+        tracing::warn!(file = %file.display(), %error, "cannot read --survivor-file");
     }
     let config = config.clone();
     let publication = Arc::clone(publication);

@@ -26,7 +26,7 @@ use urd_shard::{MemberShared, ServerShard, new_shard};
 use urd_start::admission::disk_file;
 use urd_start::admission::roster::{OpenMember, Roster};
 use urd_start::listeners::peer_port;
-use urd_start::{PreparedMember, RunError, member_list};
+use urd_start::{PreparedMember, RunError, member_list, survivor};
 use urd_store::View;
 use urd_system::memory_pressure::Prefetcher;
 use urd_tasks::hashes::comparer::Comparer;
@@ -178,6 +178,10 @@ impl LogExecutor {
             let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
             let own_member = ProtoMember { peer_ur_ls, ..self.shared.startup.advertised.clone() };
             data.force_new_cluster(&own_member).await?;
+            // If `--survivor-file` has asked for this, a kill from now on must not lead to another forced start.
+            if survivor::must_force_new_cluster(config) {
+                survivor::mark_name_used(config);
+            }
         }
         Ok(data)
     }

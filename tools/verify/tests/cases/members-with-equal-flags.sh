@@ -44,6 +44,16 @@ start_members 12 "${FLAGS[@]}"
 echo m0 >"$T/survivor"
 eventually has_ended 0 || wrong "the survivor does not end"
 start_members 0 "${FLAGS[@]}"
+eventually at 0 put forced yes >/dev/null || wrong "the survivor takes no write"
+[ -e "$T/m0/member/snap/urd/survived" ] || wrong "the survivor takes writes before its name is spent"
 scale "$THREE" && has_voters 3 || wrong "the cluster does not come back: $(last_words "$T/out")"
 [ "$(eventually at 2 get key --print-value-only)" = value ] || wrong "the key is lost"
+
+# A named member that starts beside a running majority forces nothing.
+end_members KILL 2
+echo m2 >"$T/survivor"
+start_members 2 "${FLAGS[@]}"
+eventually has_ended 2 && logs 2 'start the member again' || wrong "it is not refused: $(last_words "$T/m2.log")"
+start_members 2 "${FLAGS[@]}"
+eventually are_ready 2 && has_voters 3 || wrong "it does not stay in the cluster: $(last_words "$T/m2.log")"
 right
