@@ -61,6 +61,7 @@ pub struct ClientVersion {
 
 impl From<&str> for ClientVersion {
     /// Copies the version that a client has sent into a fixed array. A longer text is truncated.
+    #[inline]
     fn from(text: &str) -> Self {
         let mut version = Self::default();
         version.padded_text.iter_mut().zip(text.bytes()).for_each(|(slot, byte)| *slot = byte);

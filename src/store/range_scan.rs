@@ -59,6 +59,7 @@ impl RangeScan {
     }
 
     /// Runs the first [step](Self::step) of a range scan. Clones `view` only if more steps are needed, which is rare.
+    #[inline]
     pub fn begin(
         view: &View,
         request: &RangeRequest,

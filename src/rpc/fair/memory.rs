@@ -66,6 +66,7 @@ impl MemoryBudget {
     }
 
     /// The memory limit of the whole process, in bytes. Requests and responses get only [`MemoryBudget::budget`] of it.
+    #[inline]
     pub fn limit(&self) -> u64 {
         self.process_limit_bytes.load(Relaxed)
     }
