@@ -8,6 +8,10 @@ architecture=$(dpkg --print-architecture)
 name=urd-$version-linux-$architecture
 cd "$T" || exit 1
 
+# The compiler is asked for partial RELRO only, so the linker's flag must complete it.
+headers=$(readelf --wide --program-headers --dynamic "$URD")
+[[ $headers = *GNU_RELRO* && $headers = *BIND_NOW* ]] || wrong 'the server lacks full RELRO'
+
 cat > program.c <<'C'
 #include <netdb.h>
 #include <stdio.h>
