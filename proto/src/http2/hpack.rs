@@ -392,7 +392,6 @@ pub fn put_string(out: &mut Vec<u8>, string: &[u8]) {
 
 /// Appends an HPACK integer that begins in a byte of the form `prefix`.
 #[inline(always)]
-#[inline]
 pub fn put_integer(out: &mut Vec<u8>, prefix: Prefix, value: usize) {
     let mask = (1usize << prefix.integer_bits) - 1;
     if value < mask {
