@@ -25,7 +25,13 @@ pub(crate) fn state_dir_of_0_2(data_dir: &Path) -> PathBuf {
 /// the next boot would mount it at the old path.
 pub(crate) fn check_movable(data_dir: &Path) -> Result<(), DataDirError> {
     let state = state_dir_of_0_2(data_dir);
-    let parts = [engine_dir(&state), log_move::inner_log_dir(&state), state];
+    let mut parts = vec![engine_dir(&state), log_move::inner_log_dir(&state), state];
+    // A link may lead to other directories within the state directory, which move too.
+    if let Ok(member) = fs::canonicalize(data_dir.join(MEMBER)) {
+        let targets: Vec<_> = parts.iter().flat_map(fs::canonicalize).collect();
+        let ancestors = targets.iter().flat_map(|target| target.ancestors());
+        parts.extend(ancestors.filter(|it| it.starts_with(member.join("urd"))).map(Path::to_owned));
+    }
     match parts.into_iter().find(|path| is_mount_point(path)) {
         Some(path) => Err(DataDirError::MountPoint(path)),
         None => Ok(()),
@@ -56,8 +62,8 @@ pub(super) fn move_files(data_dir: &Path) -> Result<(), DataDirError> {
     // Either directory may be a relative link, which would break one level deeper.
     make_absolute(&engine_dir(&from))?;
     make_absolute(&from)?;
-    make_relative_if_inside(&engine_dir(&from), &from)?;
-    make_relative_if_inside(&log_move::inner_log_dir(&from), &from)?;
+    retarget_if_inside(&engine_dir(&from), &from)?;
+    retarget_if_inside(&log_move::inner_log_dir(&from), &from)?;
     // First link `member/snap/db` to the checkpoint's future path. Release 0.2.0 accepts the link while it dangles. After the
     // rename it finds an unknown database there, and refuses the directory instead of starting empty.
     etcd_paths::block_etcd_and_link_db(data_dir)?;
@@ -76,13 +82,15 @@ fn make_absolute(path: &Path) -> Result<(), DataDirError> {
 
 /// If `path` is a symbolic link that leads back into its own `directory`, gives it a target that does not name that directory.
 /// The link then stays valid when the directory is renamed.
-fn make_relative_if_inside(path: &Path, directory: &Path) -> Result<(), DataDirError> {
+fn retarget_if_inside(path: &Path, directory: &Path) -> Result<(), DataDirError> {
     if path.is_symlink()
-        && let Ok(directory) = fs::canonicalize(directory)
+        && let Ok(real_directory) = fs::canonicalize(directory)
         && let Ok(target) = fs::canonicalize(path)
-        && let Ok(inner_path) = target.strip_prefix(directory)
+        && let Ok(inner_path) = target.strip_prefix(real_directory)
     {
-        link(&Path::new(".").join(inner_path), path)?;
+        // If `directory` is a link itself, then only that link moves, and the files stay on their disk.
+        let relative_target = Path::new(".").join(inner_path);
+        link(if directory.is_symlink() { &target } else { &relative_target }, path)?;
     }
     Ok(())
 }
@@ -154,6 +162,28 @@ mod tests {
             log_move::move_out_of_state_dir(data_dir, None).unwrap();
             assert!(log_dir(data_dir, None).join(segment).exists(), "{prefix:?}");
             assert!(engine_dir(&state_dir(data_dir)).join("checkpoint").exists(), "{prefix:?}");
+        }
+    }
+
+    #[test]
+    fn a_log_behind_a_linked_state_directory_stays_on_its_disk() {
+        for is_relative in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            let data_dir = &directory.path().join("data");
+            let disk = directory.path().join("disk");
+            let real_log = disk.join("wal.real");
+            let segment = urd_wal::salvage::file_name(urd_wal::SegmentId(1));
+            fs::create_dir_all(data_dir.join(MEMBER)).unwrap();
+            fs::create_dir_all(&real_log).unwrap();
+            fs::write(real_log.join(&segment), "data").unwrap();
+            link(&disk, &state_dir_of_0_2(data_dir)).unwrap();
+            link(&real_log, &log_dir(data_dir, None)).unwrap();
+            let target = if is_relative { Path::new("wal.real") } else { &real_log };
+            link(target, &disk.join("wal")).unwrap();
+            move_files(data_dir).unwrap();
+            log_move::move_out_of_state_dir(data_dir, None).unwrap();
+            assert!(log_dir(data_dir, None).is_symlink());
+            assert!(log_dir(data_dir, None).join(segment).exists());
         }
     }
 }
