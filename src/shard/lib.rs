@@ -6,7 +6,7 @@
 //!
 //! # What it may know
 //!
-//! The messages of `urd_member`, and what it publishes. It knows neither the member's loop, nor the log, nor the peers.
+//! The messages of `urd_member`, and what it publishes. It calls neither the member, nor the log, nor the peers.
 
 pub mod access;
 mod answers;

@@ -42,7 +42,7 @@ pub fn must_force_new_cluster(config: &Config) -> bool {
 pub fn mark_name_used(config: &Config) {
     match data_dir::replace(&config.state_dir(), NAME_USED_FILE, b"") {
         Ok(()) => tracing::warn!(
-            "--survivor-file names this member, and the cluster has a majority: the name has no further effect"
+            "the name of this member in --survivor-file has no further effect, until it is removed and written again"
         ),
         Err(error) => {
             tracing::error!("{error}: remove the name of this member from --survivor-file")

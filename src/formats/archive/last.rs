@@ -1,7 +1,7 @@
 //! The file `last`, with the name of the archive's newest file. Without it, nothing shows that the newest files are missing.
 //!
-//! A member writes it when it stops, and removes it before its next file. If a running member kept it up to date, then in a copy
-//! of the archive it could name a file that was completed after the copy began.
+//! A member writes it when it stops, and removes it before it begins the next archive file. If a running member kept it up to
+//! date, then in a copy of the archive it could name a file that was completed after the copy began.
 
 use std::fs::{self, File};
 use std::io;

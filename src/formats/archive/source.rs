@@ -16,7 +16,7 @@ use super::last;
 /// An archive that is open for reading, with the files that it had when it was opened.
 pub struct ArchiveSource {
     backend: Backend,
-    /// The archive's newest file, as recorded at shutdown. `None` while the member runs, after a crash, and for object storage.
+    /// The archive's newest file, as recorded at shutdown. `None` once the member begins another, and for object storage.
     recorded_newest: Option<ArchiveFile>,
     /// The name of the timeline to read. `None` for the default.
     pub(super) timeline: Option<String>,
