@@ -124,6 +124,10 @@ pub(crate) fn move_out_of_state_dir(
     copy(&inner_log, &default_log)?;
     remove(&state.join(COPIED_LOG_NAME))?;
     rename(&inner_log, &state.join(COPIED_LOG_NAME))?;
+    // Of a link, only the link is removed: its directory may have other files.
+    if let Ok(target) = fs::read_link(state.join(COPIED_LOG_NAME)) {
+        tracing::warn!(old = %state.join(target).display(), "copied the log to member/wal: the old segments can be deleted");
+    }
     remove(&state.join(COPIED_LOG_NAME))
 }
 
