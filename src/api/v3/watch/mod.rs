@@ -108,7 +108,7 @@ struct StreamTask<N> {
 
 impl<N: Tasks + WatchAccess> StreamTask<N> {
     /// Serves the stream until it ends. `poll_serve` handles all requests and ordinary responses. It returns only for a revision
-    /// whose events are too large to encode at once. They are sent in parts, which the scheduler of large reads charges to the
+    /// whose events are too large to encode at once. This function sends those in parts. They count as a large read of the
     /// stream's user and connection (`share`).
     async fn run(&mut self) -> Result<Infallible, WatchStreamEnd> {
         loop {
