@@ -7,6 +7,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# Each of these shortens the build. The released binaries abort at a panic, too.
+flags='-C debug-assertions=off -C panic=abort -C codegen-units=1 -C relocation-model=static --cap-lints allow'
 
 # Gives the dependencies of the release with this Cargo.toml the features that they have in this tree, so that most of them are
 # compiled already. The release's versions stay locked. If cargo cannot resolve that offline, the release compiles its own.
@@ -14,7 +16,11 @@ share_features() {
     local manifest=$1 original
     original=$(cat "$manifest")
     cargo fetch --manifest-path "$manifest" --locked --target "$(rustc --print host-tuple)"
-    printf '%s\n' "[target.'cfg(unix)'.dev-dependencies.newest]" 'package = "urd-verify"' "path = '$PWD/tools/verify'" >> "$manifest"
+    {
+        sed -n '/^\[target/,$p' tools/verify/Cargo.toml
+        echo "newest-server = { package = 'urd-server', path = '$PWD/src/server' }"
+        echo "newest-verify = { package = 'urd-verify', path = '$PWD/tools/verify' }"
+    } >> "$manifest"
     cargo tree --manifest-path "$manifest" --offline >/dev/null 2>&1 || printf '%s\n' "$original" > "$manifest"
 }
 
@@ -34,13 +40,13 @@ build() {
     git archive "$commit" | tar -x -C "$folder/source"
     # Cargo names its files for a workspace's crates by their paths in the workspace, and by this wrapper. Without the wrapper it
     # would take this tree's crates for those of the release.
-    printf '#!/bin/sh\nexec "$@" -C debug-assertions=off\n' > "$folder/source/rustc-$commit"
+    printf '#!/bin/sh\nexec "$@" %s\n' "$flags" > "$folder/source/rustc-$commit"
     chmod +x "$folder/source/rustc-$commit"
     share_features "$folder/source/Cargo.toml"
-    # There are no examples, but --examples selects the features of the tests. The releases need glommio with other features.
+    # There are no examples, but --examples selects the features of the tests.
     RUSTC_WORKSPACE_WRAPPER=$folder/source/rustc-$commit CARGO_BUILD_BUILD_DIR=$target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 \
         cargo build --manifest-path "$folder/source/Cargo.toml" --target-dir "$folder/build" \
-        --offline --workspace --bin urd --examples --config profile.dev.package.glommio.opt-level=0
+        --offline --workspace --bin urd --examples
     mv "$folder/build/debug/urd" "$folder/urd"
     rm -rf "$folder/build" "$folder/source"
     echo "$commit" > "$folder/commit"
