@@ -133,19 +133,13 @@ count_ignored() {
 
 # Runs all tests but those in comments, of which there are none.
 run_tests() {
-    # Tests wait for disks, timeouts and other processes most of the time.
-    export RUST_TEST_THREADS=$(($(nproc) * 3))
-    # etcd and etcdctl are written in Go. With these they look for work on one CPU only, and collect their garbage less often.
-    export GOMAXPROCS=1 GOGC=400
-    {
-        # First, since it leaves CPU time to the build of the releases.
-        echo 'Crashes, watches, clusters and TLS on epoll:'
-        URD_TEST_IO=epoll cargo test --workspace --locked --test suite -- kills_in_checkpoints crash::flushes watch::a_s watch::many \
-            a_killed_leader_loses rejoins_after_a_kill tls::clients
-        local status=$?
-        echo 'All tests:'
-        URD_TEST_MEMORY=$memory cargo test --workspace --locked --tests --no-fail-fast && exit $status
-    } 2>&1 | count_ignored | tee "$test_output"
+    URD_TEST_MEMORY=$memory cargo test --workspace --locked --tests --no-fail-fast 2>&1 | count_ignored | tee "$test_output"
+}
+
+# Runs tests of crashes, watches, clusters and TLS again, with members on epoll.
+run_tests_on_epoll() {
+    URD_TEST_IO=epoll cargo test --workspace --locked --test suite -- kills_in_checkpoints crash::flushes watch::a_s watch::many \
+        a_killed_leader_loses rejoins_after_a_kill tls::clients 2>&1 | count_ignored
 }
 
 # Lists what was ignored according to these files. With CI=true, fails unless .ci/ignored names all of it.
@@ -164,7 +158,7 @@ check_ignored() {
 # Runs beside the tests: some of the last tests wait for the releases.
 beside_tests() {
     # Cargo builds for one command at a time, and the tests come first.
-    until grep -q '^ *Running ' "$test_output"; do sleep 1; done
+    until grep -q '^ *Running ' "$test_output" && grep -qE '^ *Running |FAILED' "$scratch/epoll"; do sleep 1; done
     step released tools/released.sh
     step dependencies check_dependencies
 }
@@ -199,6 +193,12 @@ else
     export RUSTC_WORKSPACE_WRAPPER=$PWD/tools/checking-rustc URD_DOCS
     # Incremental artifacts and debug information would slow the build. Backtraces keep their names, and panics their lines.
     export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-0}
+    # AWS-LC measures the CPU's jitter at each start of a server, in unoptimized code. With this it takes its seed from the kernel.
+    export AWS_LC_SYS_NO_JITTER_ENTROPY=1
+    # This only gives the build's files other names. Otherwise it and a plain `cargo build` would replace each other's AWS-LC.
+    export CARGO_PROFILE_DEV_SPLIT_DEBUGINFO=off
+    # As in .cargo/config.toml. The compiler's allocator also keeps its huge pages in one pool, so the kernel clears fewer.
+    export MALLOC_CONF=thp:always,metadata_thp:always,narenas:1,oversize_threshold:0,dirty_decay_ms:-1
     # Programs and tests in one build: separately, cargo would build the dependencies twice with different features.
     step build cargo build --workspace --bins --tests --locked
     status=0
@@ -206,22 +206,30 @@ else
     cat "$scratch/installation"
     [ $status = 0 ] || exit $status
     memory=$(directory_in_memory)
+    # Tests wait for disks, timeouts and other processes most of the time.
+    export RUST_TEST_THREADS=$(($(nproc) * 3))
+    # etcd and etcdctl are written in Go. With these they look for work on one CPU only, and collect their garbage less often.
+    export GOMAXPROCS=1 GOGC=400
     : > "$test_output"
+    # The unit tests, which come first, leave CPU time for these.
+    step epoll run_tests_on_epoll > "$scratch/epoll" 2>&1 &
+    epoll=$!
     beside_tests > "$scratch/sources" 2>&1 &
     sources=$!
     (step test run_tests) || status=$?
     # If the tests could not be built, the checks still wait.
     echo ' Running nothing more' >> "$test_output"
     wait $sources || status=$?
-    cat "$scratch/sources"
+    wait $epoll || status=$?
+    cat "$scratch/epoll" "$scratch/sources" | tee -a "$test_output"
     if [ $status != 0 ]; then
         printf '\n== FAILED\n'
-        grep -hE '^test .* FAILED$|^== .* FAILED|^error' "$test_output" "$scratch/sources" || true
+        grep -hE '^test .* FAILED$|^== .* FAILED|^error' "$test_output" || true
         # The reasons are far above, among the lines of the tests that passed.
         sed -n '/^---- .* stdout ----$/,/^failures:$/p' "$test_output" | grep -A 3 ' panicked at ' | cut -c 1-500 || true
         exit $status
     fi
-    step ignored check_ignored "$test_output" "$scratch/sources"
+    step ignored check_ignored "$test_output"
 fi
 
 printf '\n== all passed\n'

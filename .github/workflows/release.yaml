@@ -40,7 +40,7 @@ jobs:
       - name: Test
         run: |
           sudo env PATH="$PATH" CARGO_HOME="$HOME/.cargo" RUSTUP_HOME="$HOME/.rustup" RUSTUP_TOOLCHAIN="$RUSTUP_TOOLCHAIN" \
-            CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 AWS_LC_SYS_NO_JITTER_ENTROPY=1 CI=false ./test.sh
+            CI=false ./test.sh
 
   advisories:
     runs-on: ubuntu-24.04
