@@ -135,7 +135,7 @@ fn finds_a_read_context_that_is_used_again() {
 
 #[test]
 fn finds_a_vote_that_is_lost() {
-    finds(Canary::LoseVote, 1);
+    finds(Canary::LoseVote, 18);
 }
 
 #[test]

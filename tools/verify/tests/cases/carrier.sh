@@ -14,6 +14,8 @@ write() {
         ! ctl --command-timeout 2s put "key/$n" value || echo "key/$n" >>"$T/acknowledged"
         ((n % 2)) && ctl put gone/$n value || ctl del gone/$((n - 1))
         ((n % 20)) || { ctl compaction "$old"; old=$(revision); }
+        # Without a pause, the starts of urdctl take a whole CPU.
+        sleep 0.05
     done
 } >/dev/null 2>&1
 revision() { ctl get key --write-out json | grep -oP '"revision":\K\d+'; }

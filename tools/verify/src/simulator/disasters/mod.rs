@@ -97,7 +97,15 @@ mod tests {
     #[test]
     fn each_planted_bug_is_found_by_its_check() {
         for bug in Bug::ALL {
-            assert_found(bug, 0..2000);
+            // These seeds found the bugs when they were last looked up with `simulate --bug`. They only save time.
+            let first = match bug {
+                Bug::FollowAnyLeader => 13,
+                Bug::InstallAnySnapshot => 12,
+                Bug::IgnoreMarks => 70,
+                Bug::ForgetDisks => 9,
+                Bug::TrustSilence => 22,
+            };
+            assert_found(bug, (first..2000).chain(0..first));
         }
     }
 }
