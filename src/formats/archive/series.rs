@@ -106,9 +106,9 @@ pub enum NotArchived {
     Nothing,
     /// A file is missing, so the archive cannot be restored up to its newest known entry.
     #[error(
-        "the archive lacks a file: it goes up to revision {} ({}), but nothing after revision {} of {} (entry {}) can be \
-         restored. Copy the missing file, or wait if the member is writing a base, or choose the last complete state with \
-         --to-revision={}",
+        "the archive lacks a file: it goes up to revision {} (its newest known file is {}), but nothing after revision {} of {} \
+         (entry {}) can be restored. Add the missing file, or wait if the member is writing a copy of its data (a base), or \
+         choose the last complete state with --to-revision={}",
         newest.end.revision, newest.name(), reached.revision, reached.time, reached.index, reached.revision
     )]
     Incomplete { reached: Moment, newest: Box<ArchiveFile> },
