@@ -157,8 +157,11 @@ check_ignored() {
 
 # Runs beside the tests: some of the last tests wait for the releases.
 beside_tests() {
+    local output
     # Cargo builds for one command at a time, and the tests come first.
-    until grep -q '^ *Running ' "$test_output" && grep -qE '^ *Running |FAILED' "$scratch/epoll"; do sleep 1; done
+    for output in "$test_output" "$scratch/epoll"; do
+        until grep -qs '^ *Running ' "$output" || [ -e "$scratch/tests-ended" ]; do sleep 1; done
+    done
     step released tools/released.sh
     step dependencies check_dependencies
 }
@@ -195,9 +198,9 @@ else
     export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-0}
     # AWS-LC measures the CPU's jitter at each start of a server, in unoptimized code. With this it takes its seed from the kernel.
     export AWS_LC_SYS_NO_JITTER_ENTROPY=1
-    # This only gives the build's files other names. Otherwise it and a plain `cargo build` would replace each other's AWS-LC.
+    # This setting only changes the names of cargo's files, so that a plain `cargo build` keeps its own AWS-LC.
     export CARGO_PROFILE_DEV_SPLIT_DEBUGINFO=off
-    # As in .cargo/config.toml. The compiler's allocator also keeps its huge pages in one pool, so the kernel clears fewer.
+    # The compiler's allocator takes huge pages from one pool, and keeps freed ones. So the kernel clears fewer of them.
     export MALLOC_CONF=thp:always,metadata_thp:always,narenas:1,oversize_threshold:0,dirty_decay_ms:-1
     # Programs and tests in one build: separately, cargo would build the dependencies twice with different features.
     step build cargo build --workspace --bins --tests --locked
@@ -210,17 +213,19 @@ else
     export RUST_TEST_THREADS=$(($(nproc) * 3))
     # etcd and etcdctl are written in Go. With these they look for work on one CPU only, and collect their garbage less often.
     export GOMAXPROCS=1 GOGC=400
-    : > "$test_output"
-    # The unit tests, which come first, leave CPU time for these.
+    # This script reads cargo's lines.
+    export CARGO_TERM_COLOR=never CARGO_TERM_QUIET=false
+    # The unit tests, which come first, leave CPU time for the epoll tests.
     step epoll run_tests_on_epoll > "$scratch/epoll" 2>&1 &
     epoll=$!
     beside_tests > "$scratch/sources" 2>&1 &
     sources=$!
     (step test run_tests) || status=$?
-    # If the tests could not be built, the checks still wait.
-    echo ' Running nothing more' >> "$test_output"
-    wait $sources || status=$?
+    [ $status = 0 ] || echo '== test FAILED' >> "$test_output"
     wait $epoll || status=$?
+    # If the tests could not be built, the checks still wait.
+    touch "$scratch/tests-ended"
+    wait $sources || status=$?
     cat "$scratch/epoll" "$scratch/sources" | tee -a "$test_output"
     if [ $status != 0 ]; then
         printf '\n== FAILED\n'

@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-# Each of these shortens the build. The released binaries abort at a panic, too.
+# Each flag shortens the build. The published binaries abort at a panic, too.
 flags='-C debug-assertions=off -C panic=abort -C codegen-units=1 -C relocation-model=static --cap-lints allow'
 
 # Gives the dependencies of the release with this Cargo.toml the features that they have in this tree, so that most of them are
