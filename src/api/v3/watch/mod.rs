@@ -108,8 +108,8 @@ struct StreamTask<N> {
 
 impl<N: Tasks + WatchAccess> StreamTask<N> {
     /// Serves the stream until it ends. `poll_serve` handles all requests and ordinary responses. It returns only for a revision
-    /// whose events are too large to encode at once. This function sends those in parts. They count as a large read of the
-    /// stream's user and connection (`share`).
+    /// that is too large to encode at once, and `large::send` then sends its events in parts. The revision counts as a large read
+    /// of the stream's user and connection (`share`).
     async fn run(&mut self) -> Result<Infallible, WatchStreamEnd> {
         loop {
             let large_revision = poll_fn(|context| self.poll_serve(context)).await?;
