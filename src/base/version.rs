@@ -25,6 +25,7 @@
 //! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; the mark of a guest in v2's writes; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases; the mark of entries from etcd's log |
 //! | 11 | snapshots that are files of the engine, and not a tree; the entry that ends a migration without its source |
 //! | 12 | the [history](crate::history) of the data, the disks of the members and the marks of terms, in entries, the store and the handshake; a member that replaces another in one entry; in a migration: the source's history, and the take-over that begins a timeline |
+//! | 13 | the id of each process in the handshake; callbacks, for members that can connect in one direction only |
 //!
 //! # How to add a feature
 //!
@@ -64,10 +65,10 @@ pub const FIRST: Version = Version(2);
 
 /// The highest protocol version of the previous release; update it at each release. When the leader raises the cluster version,
 /// it assumes this version for a voter that has never started. That voter is refused if it then starts with an older release.
-pub const PREVIOUS_RELEASE: Version = Version(11);
+pub const PREVIOUS_RELEASE: Version = Version(12);
 
 /// The versions of the protocol between members that this release understands.
-pub const SUPPORTED_VERSIONS: VersionRange = VersionRange { lowest: FIRST, highest: Version(12) };
+pub const SUPPORTED_VERSIONS: VersionRange = VersionRange { lowest: FIRST, highest: Version(13) };
 
 /// A feature that needs a minimum protocol version; see "How to add a feature" in the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +107,8 @@ pub enum Feature {
     Failover,
     /// Support for entries with the [history](crate::history), disks and marks, and for replacing a member in one entry.
     Histories,
+    /// Support for process ids in the handshake between members, and for connecting to a peer at its request.
+    Callbacks,
 }
 
 impl Feature {
@@ -128,6 +131,7 @@ impl Feature {
             Self::FileSnapshots => Version(11),
             Self::Failover => Version(11),
             Self::Histories => Version(12),
+            Self::Callbacks => Version(13),
         }
     }
 }
@@ -208,6 +212,6 @@ mod tests {
         assert!(SUPPORTED_VERSIONS.highest.has(Feature::CompressedValues));
         assert!(SUPPORTED_VERSIONS.highest.has(Feature::FileSnapshots));
         assert!(!FIRST.has(Feature::ClusterVersion));
-        assert_eq!(SUPPORTED_VERSIONS.to_string(), "versions 2 to 12");
+        assert_eq!(SUPPORTED_VERSIONS.to_string(), "versions 2 to 13");
     }
 }
