@@ -5,7 +5,6 @@
 term() { at "$1" endpoint status -w json | grep -oP '"raftTerm":\K\d+'; }
 puts() { at "$1" put key value >/dev/null 2>&1; }
 
-PATIENT=
 start_members 012
 eventually are_ready 0 1 2 && eventually elect 0 || wrong "no cluster: $(last_words "$T/m0.log")"
 kill -STOP "${pid_of[0]}"

@@ -78,8 +78,8 @@ pair() {
 # Starts member N (0 to 2) of a cluster of three, with more arguments if given. Its data are in $T/mN, its log is $T/mN.log,
 # its client port is $C + 10 N, and its metrics port is 2 above that.
 THREE="m0=http://127.0.0.1:$P,m1=http://127.0.0.1:$((P + 10)),m2=http://127.0.0.1:$((P + 20))"
-# With the flag in $PATIENT, followers do not suspect a leader that a busy machine has silenced for less than a second.
-PATIENT=--election-timeout=1000
+# Members run with the default timeouts. A case that an election would disturb puts a longer timeout into $PATIENT.
+PATIENT=
 one_of_three() {
     local c="http://127.0.0.1:$((C + 10 * $1))" p="http://127.0.0.1:$((P + 10 * $1))"
     "$URD" --name "m$1" --data-dir "$T/m$1" --listen-client-urls "$c" --advertise-client-urls "$c" --listen-peer-urls "$p" \

@@ -25,10 +25,8 @@ use super::{
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A flag with which Urd's leader keeps few entries in memory. A member that was down for [`MANY_PUTS`] needs a snapshot.
 pub(crate) const FEW_ENTRIES: &str = "--snapshot-catchup-entries=100";
-/// For tests that an election would disturb. On a busy machine, a leader may be silent for the default of one second.
+/// For tests that an election would disturb. On a busy machine, a leader may be silent for longer than the defaults allow.
 pub(crate) const STEADY_LEADER: &str = "--election-timeout=5000";
-/// The default value. Given as a flag, it keeps followers from suspecting a leader that a busy machine has silenced for less.
-const PATIENT: &str = "--election-timeout=1000";
 /// More puts than [`FEW_ENTRIES`], one after the other.
 pub(crate) const MANY_PUTS: usize = 150;
 /// Time for a response on a busy machine.
@@ -246,8 +244,7 @@ impl Cluster {
     pub(crate) fn launch_with(&mut self, name: &str, more: &[&str]) {
         let place = self.place(name);
         let program = self.others.get(name).copied().unwrap_or(self.program);
-        let mut arguments = vec![PATIENT.to_owned()];
-        arguments.extend(self.arguments.iter().cloned());
+        let mut arguments = self.arguments.clone();
         arguments.extend(program.io_flag());
         arguments.extend(more.iter().map(|argument| (*argument).to_owned()));
         self.members[place].launch(&program.path(), &arguments).expect("start a member");
