@@ -3,13 +3,17 @@
 use urd_base::history::{ClusterHistory, LogId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::random::SplitMix64;
-use urd_base::version::{Feature, SUPPORTED_VERSIONS};
+use urd_base::version::{Feature, Version};
 use urd_engine::Checked;
 
 use super::keys;
 use super::members::{FIRST_INDEX, FIRST_TERM, Member, remove_member, write_member};
 use super::store::Store;
 use super::v2::V2Meta;
+
+/// The cluster version with which a new or restored cluster begins: the last one that changed the store's records. It is not the
+/// highest one, because the founders must agree on it even if some run the previous release. The leader raises it later.
+const FOUNDING_VERSION: Version = Feature::Histories.needs();
 
 impl Store {
     /// Gives an empty store the initial members of a new cluster, at index 1 and term 1.
@@ -27,11 +31,11 @@ impl Store {
     }
 
     /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store. Readers see the change at
-    /// once. Sets the highest cluster version of this release, which all new members must understand. Records that the data
+    /// once. Sets the cluster version to `FOUNDING_VERSION`, which all new members must understand. Records that the data
     /// [branch off](Store::branch_off) from the log of the cluster that they came from.
     pub fn begin_cluster(&mut self, members: &[Member]) -> Checked<()> {
         self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END)?;
-        self.engine.insert(keys::VERSION_KEY, &[SUPPORTED_VERSIONS.highest.0])?;
+        self.engine.insert(keys::VERSION_KEY, &[FOUNDING_VERSION.0])?;
         self.engine.remove(keys::DOWNGRADE_KEY)?;
         // Data without v2 changes get the v2 index of a new etcd cluster with these members.
         if self.state.v2 == V2Meta::default() {
@@ -120,12 +124,12 @@ impl Store {
     /// Founds a cluster: records the id of its new raft log, on which its initial members have agreed. That id has two random
     /// numbers: `origin` names the data since their creation, and `timeline` names this cluster. Restored data keep their
     /// `branches`: the points at which they left earlier clusters. No raft entry records this change: each initial member makes
-    /// it. Raises the cluster version to `Feature::Histories`.
+    /// it. Raises the cluster version to `FOUNDING_VERSION`.
     pub fn record_founding(&mut self, log: LogId) -> Checked<()> {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
         let history = ClusterHistory { origin: log.origin, timeline: log.timeline, branches };
-        let version = self.members().version().max(Feature::Histories.needs());
+        let version = self.members().version().max(FOUNDING_VERSION);
         self.engine.insert(keys::VERSION_KEY, &[version.0])?;
         self.engine.insert(keys::HISTORY_KEY, &history.encode())?;
         self.engine.insert(keys::LOG_ID_KEY, &log.encode())?;

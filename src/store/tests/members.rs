@@ -189,6 +189,14 @@ fn a_downgrade_lasts_until_it_is_canceled() {
 }
 
 #[test]
+fn a_restored_cluster_begins_with_a_version_that_the_previous_release_understands() {
+    let mut store = three();
+    store.engine.insert(VERSION_KEY, &[SUPPORTED_VERSIONS.highest.0]).unwrap();
+    store.begin_cluster(&[first(1, "a")]).unwrap();
+    assert_eq!(store.members().version(), urd_base::version::PREVIOUS_RELEASE);
+}
+
+#[test]
 fn a_store_of_a_newer_cluster_version_is_refused() {
     let mut store = three();
     store.engine.insert(VERSION_KEY, &[SUPPORTED_VERSIONS.highest.0 + 1]).unwrap();
