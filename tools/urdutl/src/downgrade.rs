@@ -42,6 +42,13 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
                  a copy of the data from before the upgrade"
             )));
         }
+        // Only 0.3.0 and later understand this cluster version, and they keep their files where this release does.
+        if cluster_version.has(Feature::Histories) {
+            return Ok(writeln!(
+                out,
+                "{shown_dir} needs no conversion for 0.3.0. Older releases do not understand its cluster version {cluster_version}"
+            )?);
+        }
         let store = member.checkpoint_store()?;
         check_store(&store)?;
         // Only release 0.1.0 needs its format, and only in place of a checkpoint. Without one, all data are in the log.
