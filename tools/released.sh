@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the servers of the earlier releases as target/released/{first,second,last}/urd, for tests with two versions in one cluster.
+# Builds the servers of the earlier releases as target/released/{first,second,third,last}/urd, for tests with two versions in one cluster.
 #
 # It uses the compiled dependencies of this tree, so build the workspace with its tests before. In a shallow clone without
 # a commit, the script prints that and goes on. The tests that need the release are then ignored.
@@ -52,10 +52,19 @@ build() {
     echo "$commit" > "$folder/commit"
 }
 
-# Tests that run meanwhile wait for this lock.
+# A test that runs meanwhile waits for the lock of the release that it needs.
 mkdir -p "$target/released"
-exec 9> "$target/released/lock"
-flock 9
-build first e6bda01b80511815a4979c7396e5f2ea593b81f5
-build second 09a1923b79bb65015cebaef4c6ec470ab7eabaec
-build last a52e3c819acfc48f82bba00ea11a4930d3ec7bca
+declare -A locks
+for name in first second third last; do
+    exec {lock}> "$target/released/$name.lock"
+    flock "$lock"
+    locks[$name]=$lock
+done
+build_and_unlock() {
+    build "$@"
+    flock --unlock "${locks[$1]}"
+}
+build_and_unlock first e6bda01b80511815a4979c7396e5f2ea593b81f5
+build_and_unlock second 09a1923b79bb65015cebaef4c6ec470ab7eabaec
+build_and_unlock third a52e3c819acfc48f82bba00ea11a4930d3ec7bca
+build_and_unlock last 29d89920e90f294bd64039828403e57c2d40891f

@@ -15,8 +15,8 @@ const AT_ONCE: usize = 4;
 const TIMEOUT: &str = "240";
 /// Exit code of a case that cannot run on this machine. Errors of bash and grep have the code 2.
 const UNTRIED: i32 = 77;
-/// The variable that names the server of the last release.
-const LAST_RELEASE: &str = "URD_LAST_RELEASE";
+/// The variable that names the server of the third release.
+const THIRD_RELEASE: &str = "URD_THIRD_RELEASE";
 
 #[test]
 fn steps_of_users_work() {
@@ -46,14 +46,14 @@ fn cases() -> Vec<PathBuf> {
     let wanted = std::env::var("URD_CASE").unwrap_or_default();
     let is_wanted = |path: &PathBuf| !path.ends_with("preamble.sh") && name(path).contains(&wanted);
     let mut cases: Vec<PathBuf> = paths.filter(is_wanted).collect();
-    // Cases are taken from the end. Those that need the last release come last, since it may still be being built.
-    cases.sort_by_key(|case| !needs_last_release(case));
+    // Cases are taken from the end. Those that need the third release come last, since it may still be being built.
+    cases.sort_by_key(|case| !needs_third_release(case));
     assert!(!cases.is_empty(), "no case has {wanted:?} in its name");
     cases
 }
 
-fn needs_last_release(case: &Path) -> bool {
-    std::fs::read_to_string(case).expect("a file of the repository").contains(LAST_RELEASE)
+fn needs_third_release(case: &Path) -> bool {
+    std::fs::read_to_string(case).expect("a file of the repository").contains(THIRD_RELEASE)
 }
 
 fn name(case: &Path) -> String {
@@ -71,14 +71,14 @@ fn run_as_test(case: &Path) -> Result<(), String> {
 
 /// Runs a case. Panics with its output if it fails.
 fn run(case: &Path) {
-    if needs_last_release(case) && !is_built(Program::LastRelease) {
+    if needs_third_release(case) && !is_built(Program::ThirdRelease) {
         return;
     }
     let output = Command::new("unshare")
         .args(["--net", "timeout", TIMEOUT, "bash"])
         .arg(case)
         .env("URD", Program::Subject.path())
-        .env(LAST_RELEASE, Program::LastRelease.path())
+        .env(THIRD_RELEASE, Program::ThirdRelease.path())
         .envs(std::env::var_os("URD_TEST_IO").map(|io| ("ETCD_IO", io)))
         .output()
         .expect("run unshare (util-linux)");

@@ -24,7 +24,8 @@ const SMALL: Puts = Puts { count: MANY_PUTS, value_bytes: 1 << 10 };
 const KEYS: usize = 8;
 /// The highest cluster version that the second release understands.
 const SECOND_RELEASE_VERSION: u64 = 9;
-const LAST_RELEASE_VERSION: u64 = 11;
+const THIRD_RELEASE_VERSION: u64 = 11;
+const LAST_RELEASE_VERSION: u64 = 12;
 
 /// Writes that a stopped member misses.
 struct Puts {
@@ -257,13 +258,13 @@ fn lose_disk(cluster: &mut Cluster, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_the_last_release_are_upgraded_one_by_one() {
-    if only_urd("it upgrades Urd") || !is_built(Program::LastRelease) {
+async fn members_of_the_third_release_are_upgraded_one_by_one() {
+    if only_urd("it upgrades Urd") || !is_built(Program::ThirdRelease) {
         return;
     }
     let flags = [FEW_ENTRIES, STEADY_LEADER, "--auto-rejoin"];
-    let mut cluster = Cluster::start(Program::LastRelease, 3, &flags);
-    cluster.wait_for_version(LAST_RELEASE_VERSION);
+    let mut cluster = Cluster::start(Program::ThirdRelease, 3, &flags);
+    cluster.wait_for_version(THIRD_RELEASE_VERSION);
     let load = Load::start(&cluster, WRITERS);
     let [one, two, three] = cluster.names().try_into().expect("three members");
 
@@ -277,10 +278,10 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     lose_disk(&mut cluster, &three);
     assert_eq!(history(&cluster, &one), None);
 
-    // While one member has the last release, the others can go back to it.
+    // While one member has the third release, the others can go back to it.
     exchange(&mut cluster, &load, &two, Program::Subject).await;
-    exchange(&mut cluster, &load, &one, Program::LastRelease).await;
-    assert_eq!(cluster.version(&two), Some(LAST_RELEASE_VERSION));
+    exchange(&mut cluster, &load, &one, Program::ThirdRelease).await;
+    assert_eq!(cluster.version(&two), Some(THIRD_RELEASE_VERSION));
 
     // A copy from before the upgrade has no record of its disk, and is the same disk.
     cluster.stop(&two);
@@ -301,8 +302,68 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_has_a_founder_of_the_last_release() {
+async fn members_of_the_last_release_are_upgraded_one_by_one() {
+    if only_urd("it upgrades Urd") || !is_built(Program::LastRelease) {
+        return;
+    }
+    let flags = [FEW_ENTRIES, STEADY_LEADER, "--auto-rejoin"];
+    let mut cluster = Cluster::start(Program::LastRelease, 3, &flags);
+    let load = Load::start(&cluster, WRITERS);
+    let [one, two, three] = cluster.names().try_into().expect("three members");
+    let original = wait_for("a history", SETTLE_TIMEOUT, || history(&cluster, &one));
+
+    // Each of the two leads, sends the other a snapshot, and replaces a member of the other release.
+    exchange(&mut cluster, &load, &one, Program::Subject).await;
+    send_snapshot(&mut cluster, &two, &one, SMALL).await;
+    write_through_all(&cluster, "older leader").await;
+    lose_disk(&mut cluster, &one);
+    send_snapshot(&mut cluster, &one, &two, SMALL).await;
+    write_through_all(&cluster, "newer leader").await;
+    lose_disk(&mut cluster, &three);
+
+    // While one member has the last release, the others can go back to it.
+    exchange(&mut cluster, &load, &two, Program::Subject).await;
+    exchange(&mut cluster, &load, &one, Program::LastRelease).await;
+    assert_eq!(cluster.version(&two), Some(LAST_RELEASE_VERSION));
+
+    for name in [&one, &three] {
+        exchange(&mut cluster, &load, name, Program::Subject).await;
+    }
+    cluster.wait_for_version(u64::from(SUPPORTED_VERSIONS.highest.0));
+    for name in cluster.names() {
+        assert_eq!(wait_for("a history", SETTLE_TIMEOUT, || history(&cluster, &name)), original);
+    }
+    write_through_all(&cluster, "upgraded").await;
+    load.check(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_of_the_last_release_may_start_before_or_after_the_cluster_forms() {
     if only_urd("it mixes releases") || !is_built(Program::LastRelease) {
+        return;
+    }
+    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    let [older, two, three] = cluster.names().try_into().expect("three members");
+    cluster.set_program(&older, Program::LastRelease);
+    for (early, late) in [(&older, &three), (&three, &older)] {
+        for name in cluster.names() {
+            cluster.kill(&name);
+            std::fs::remove_dir_all(cluster.data(&name)).expect("remove the data directory");
+        }
+        cluster.launch(early);
+        cluster.launch(&two);
+        cluster.wait_until_healthy(early);
+        cluster.wait_until_healthy(&two);
+        cluster.launch(late);
+        cluster.wait_until_healthy(late);
+        write_through_all(&cluster, "founded").await;
+        assert_eq!(cluster.version(&two), Some(LAST_RELEASE_VERSION));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_has_a_founder_of_the_third_release() {
+    if only_urd("it mixes releases") || !is_built(Program::ThirdRelease) {
         return;
     }
     let mut cluster = Cluster::start(Program::Subject, 3, &[]);
@@ -311,7 +372,7 @@ async fn a_new_cluster_has_a_founder_of_the_last_release() {
         cluster.kill(name);
         std::fs::remove_dir_all(cluster.data(name)).expect("remove the data directory");
     }
-    cluster.set_program(&names[0], Program::LastRelease);
+    cluster.set_program(&names[0], Program::ThirdRelease);
     let before = cluster.log(&names[0]).len();
     cluster.launch(&names[0]);
     let runs = || cluster.log(&names[0])[before..].contains("opened checkpoint and log");
@@ -322,5 +383,5 @@ async fn a_new_cluster_has_a_founder_of_the_last_release() {
     for name in &names {
         cluster.wait_until_healthy(name);
     }
-    cluster.wait_for_version(LAST_RELEASE_VERSION);
+    cluster.wait_for_version(THIRD_RELEASE_VERSION);
 }

@@ -46,6 +46,8 @@ pub(crate) enum Program {
     FirstRelease,
     /// The second release of Urd, which is the last one with the B+tree. Check [`is_built`] before use.
     SecondRelease,
+    /// The third release of Urd (0.2.0), which is the last one without histories. Check [`is_built`] before use.
+    ThirdRelease,
     /// The newest release of Urd. Check [`is_built`] before use.
     LastRelease,
 }
@@ -59,6 +61,7 @@ impl Program {
             },
             Program::FirstRelease => releases().join("first/urd"),
             Program::SecondRelease => releases().join("second/urd"),
+            Program::ThirdRelease => releases().join("third/urd"),
             Program::LastRelease => releases().join("last/urd"),
             Program::Subject => std::env::var_os("URD_TEST_SUBJECT")
                 .or_else(|| std::env::var_os("URD_BIN"))
@@ -95,7 +98,8 @@ pub(crate) fn only_urd(reason: &str) -> bool {
 pub(crate) fn is_built(release: Program) -> bool {
     let path = release.path();
     // `test.sh` builds the releases beside the tests. The script holds this lock meanwhile.
-    if let Ok(lock) = std::fs::File::open(releases().join("lock")) {
+    let folder = path.parent().expect("the folder of the release");
+    if let Ok(lock) = std::fs::File::open(folder.with_extension("lock")) {
         lock.lock_shared().expect("wait for tools/released.sh");
     }
     let is_there = path.is_file();
