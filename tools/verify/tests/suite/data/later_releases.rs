@@ -1,11 +1,13 @@
-//! Files of the releases `09a1923` (0.1.0) and `a52e3c81` (0.2.0).
+//! Files of the releases `09a1923` (0.1.0), `a52e3c81` (0.2.0) and `29d89920` (0.3.0).
 //!
 //! `COMMIT.tar.zst` has the directory of a member that was `stopped` by SIGTERM, its `archive` and its `snapshot.db`, and the
 //! directory of a member that was `killed` around a compaction. They have users and roles, compressed values, long and binary
-//! keys, leases, a compacted history and v2 keys. `a52e3c81` also has a member that has `taken` over from etcd 3.4.
+//! keys, leases, a compacted history and v2 keys. The last two also have a member that has `taken` over from etcd 3.4.
+//! `29d89920` has a cluster of three as well. It needs fixed ports, so the case `cluster-of-an-earlier-release.sh` starts it.
 //!
 //! The files in `COMMIT` have that release's responses. `URD_TEST_RECORD=1` writes them, with that release in `URD_BIN`.
 //! The two restores of `a52e3c81` were recorded with 0.3.0; that of the snapshot equals the release's responses for `stopped`.
+//! The responses for `29d89920` were recorded with its next commit, which only raises the version numbers.
 
 use std::fmt::{self, Write as _};
 use std::path::Path;
@@ -28,9 +30,9 @@ use crate::harness::{
 /// Revisions before the newest one from which a watch starts.
 const WATCHED: i64 = 400;
 
-/// The tests that the files of each release must pass.
+/// The tests that the files of each release must pass. The archive is restored to `$revision`.
 macro_rules! tests_of {
-    ($release:literal) => {
+    ($release:literal, $revision:literal) => {
         use super::{opens_whole, restore};
 
         #[tokio::test]
@@ -54,8 +56,8 @@ macro_rules! tests_of {
         #[tokio::test]
         async fn archive_is_restored_with_all_data() {
             opens_whole($release, "archive", "from-archive", |directory| {
-                let flags = "--archive=archive --to-revision=1500 --data-dir=from-archive";
-                restore(directory, &format!("restore {flags}"));
+                let flags = "--archive=archive --data-dir=from-archive";
+                restore(directory, &format!("restore {flags} --to-revision={}", $revision));
             })
             .await;
         }
@@ -63,15 +65,24 @@ macro_rules! tests_of {
 }
 
 mod of_0_1 {
-    tests_of!("09a1923");
+    tests_of!("09a1923", 1500);
 }
 
 mod of_0_2 {
-    tests_of!("a52e3c81");
+    tests_of!("a52e3c81", 1500);
 
     #[tokio::test]
     async fn directory_that_was_taken_over_opens_with_all_data() {
         opens_whole("a52e3c81", "taken", "taken", |_| {}).await;
+    }
+}
+
+mod of_0_3 {
+    tests_of!("29d89920", 2300);
+
+    #[tokio::test]
+    async fn directory_that_was_taken_over_opens_with_all_data() {
+        opens_whole("29d89920", "taken", "taken", |_| {}).await;
     }
 }
 
