@@ -4,6 +4,7 @@
 . "$(dirname "$0")/preamble.sh"
 FLAGS=(--shards 1 --memory-limit 64MiB --audit-log "$T/audit" "$LONG_TIMEOUT")
 serve "${FLAGS[@]}"
+wait_for_newest_version
 within_memory() {
     local peak=$(awk '/^VmHWM/ { peak = $2 } /^RssFile/ { print int((peak - $2) / 1024) }' "/proc/$pid/status")
     [ "$peak" -lt 300 ] || wrong "$1, the member had $peak MiB"

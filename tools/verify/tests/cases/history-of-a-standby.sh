@@ -10,6 +10,7 @@ S=$((C + 10))
 standby() { ETCDCTL_ENDPOINTS=127.0.0.1:$S urdctl --command-timeout 30s "$@" 2>&1; }
 put() { urdctl --command-timeout 30s put "$@" >/dev/null || wrong "a put fails"; }
 serve "${FIRST[@]}"
+wait_for_newest_version
 source=$pid
 put a old
 urdctl snapshot save "$T/backup" >/dev/null 2>&1 || wrong "no snapshot"

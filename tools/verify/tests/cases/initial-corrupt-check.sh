@@ -2,11 +2,10 @@
 # One of three members is restored from the wrong backup. With InitialCorruptCheck it never serves these data.
 . "$(dirname "$0")/preamble.sh"
 URDUTL=$(dirname "$URD")/urdutl
-has_raised_version() { ! curl -s "http://127.0.0.1:$C/version" | grep -q '"urdcluster":2}'; }
 for value in right other; do
     serve "${FIRST[@]}"
     # Both backups must end at the same entry. Otherwise a snapshot of the leader may replace the other data.
-    eventually has_raised_version || wrong "the cluster version is not raised"
+    wait_for_newest_version
     etcdctl put key $value >/dev/null && etcdctl snapshot save "$T/$value" >/dev/null 2>&1 || wrong "no snapshot"
     if [ $value = other ]; then
         for _ in $(seq 12); do etcdctl put key more >/dev/null; done

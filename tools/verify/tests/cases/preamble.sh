@@ -97,6 +97,12 @@ eventually() {
     done
 }
 
+# Waits for the entry that raises a new cluster's version, for cases that expect the raft index to stay the same.
+wait_for_newest_version() { eventually has_newest_version || wrong "the cluster version is not raised: $(last_words)"; }
+has_newest_version() {
+    curl -sm 5 "http://127.0.0.1:$C/version" | grep -q "\"urdcluster\":$("$URD" --version | awk '/^Cluster/ { print $NF }')}"
+}
+
 # Runs urdctl at member N of the three.
 at() { ETCDCTL_ENDPOINTS=127.0.0.1:$((C + 10 * $1)) "$(dirname "$URD")/urdctl" --command-timeout 3s "${@:2}"; }
 # Whether each of these members of the three is ready.
