@@ -185,10 +185,6 @@ pub trait HostUpkeep {
     fn defragmentation_status(&self, _number: u64) -> DefragmentationStatus {
         DefragmentationStatus::Done
     }
-    /// Whether the member does not accept clients yet.
-    fn is_starting(&self) -> bool {
-        false
-    }
     /// The time since the least recently active shard last ran. Health probes fail if it is long. The default, for hosts that do
     /// not measure it, reports no stall.
     fn longest_stop(&self) -> Duration {

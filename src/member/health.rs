@@ -10,6 +10,7 @@ use urd_wal::disk::Disk;
 
 use crate::condition::{Condition, DiskState};
 use crate::raft::{PeerSurvey, ReachedPeer};
+use crate::serving::ServingState;
 use crate::settings::MemberSettings;
 use crate::upkeep::MemberUpkeep;
 use crate::waiters::MemberDriver;
@@ -51,6 +52,7 @@ impl Health {
         settings: &MemberSettings,
         driver: &mut MemberDriver<W::Disk>,
         upkeep: &MemberUpkeep<W::Disk>,
+        serving: ServingState,
     ) {
         self.observe_memory(world.now(), settings, upkeep.is_memory_full(driver));
         let survey = survey_peers(world, settings, driver.members());
@@ -76,7 +78,10 @@ impl Health {
         self.condition = Condition {
             is_stopping,
             lacks_space,
-            is_serving: takes_clients && driver.node().can_read() && !delays_clients,
+            is_serving: takes_clients
+                && serving.may_serve()
+                && driver.node().can_read()
+                && !delays_clients,
             lacks_reserve: upkeep.space.lacks_reserve(),
             disk: driver.disks().state(),
             reached_voters,

@@ -33,7 +33,7 @@
 //!    changes of the members ([`membership`]).
 //! 4. Replicate: join queued batches into one entry, if the disk is idle or the queue is worth another write ([`proposals`]).
 //!    Drive raft again, and repeat while there are such entries. Then start to [`prefetch`] for the unapplied entries.
-//! 5. Publish the new data.
+//! 5. Decide whether the member may serve ([`serving`]), and publish that with the new data.
 //! 6. Update the connections to peers and the lessor. Respond: a client that has a response finds its write published on
 //!    every shard.
 //! 7. Start background work: prepare a segment of the log, install a snapshot ([`snapshots`]), run the engine's jobs
@@ -72,11 +72,13 @@ pub mod raft;
 mod reads;
 pub mod repair;
 mod reserve;
+pub mod serving;
 mod settings;
 pub mod slow;
 pub mod snapshots;
 pub mod stages;
 mod stopping;
+pub mod supersession;
 mod suspicion;
 #[cfg(test)]
 mod tests;
@@ -114,6 +116,7 @@ use crate::peers::PeerEvents;
 use crate::prefetch::{Prefetch, Prefetched};
 use crate::proposals::Proposals;
 use crate::reads::{Reads, fail_overdue_read};
+use crate::serving::ServingState;
 use crate::snapshots::Snapshots;
 use crate::stopping::Stopping;
 use crate::timings::Timings;
@@ -138,6 +141,7 @@ pub struct Member<W: World> {
     prefetch: Prefetch,
     timings: Timings,
     stopping: Stopping,
+    serving: ServingState,
 }
 
 impl<W: World> Member<W> {
@@ -154,7 +158,10 @@ impl<W: World> Member<W> {
     ) -> Result<Self, MemberFailure> {
         // From now on a full disk does not end the member: a log write waits for space, and is repeated at intervals.
         driver.log().let_writes_wait_for_space();
-        driver.campaign_if_alone()?;
+        match world.supersession() {
+            Some(_) => driver.halt(),
+            None => driver.campaign_if_alone()?,
+        }
         // Refuse connections to peers that do not understand the cluster version.
         world.require_version(driver.required_version());
         let now = world.now();
@@ -173,6 +180,7 @@ impl<W: World> Member<W> {
             prefetch: Prefetch::default(),
             timings: Timings::new(now),
             stopping: Stopping::default(),
+            serving: ServingState::default(),
             world,
             settings,
             driver,
@@ -311,7 +319,13 @@ impl<W: World> Member<W> {
     /// Updates this member's health report (its disk's speed, its free space, the voters that it reaches), and sends it to the
     /// peers.
     fn update_condition(&mut self) {
-        self.health.update_condition(&self.world, &self.settings, &mut self.driver, &self.upkeep);
+        self.health.update_condition(
+            &self.world,
+            &self.settings,
+            &mut self.driver,
+            &self.upkeep,
+            self.serving,
+        );
     }
 
     /// The arrival time of the oldest request that waits for raft: a queued write, a proposed write, or a read.
@@ -385,6 +399,9 @@ impl<W: World> Member<W> {
             self.world.send(self.driver.leave_now());
             return Some(if may_leave { MemberEnd::Removed } else { MemberEnd::Stopped });
         }
+        if self.serving.is_superseded() {
+            return if self.is_disk_idle() { Some(MemberEnd::Stopped) } else { None };
+        }
         let Self { world, settings, driver, stopping, upkeep, leases, .. } = self;
         // The steps run in order, each once the one before it is done. Only a leader that can write saves the leases' TTLs.
         let has_saved_leases = !driver.node().leads()
@@ -419,10 +436,15 @@ impl<W: World> Member<W> {
             && !self.snapshots.is_installing()
     }
 
-    /// Whether the member has a leader, and so can serve clients.
+    /// Whether the member admits clients, as of its last pass.
     #[must_use]
     pub fn can_serve(&self) -> bool {
-        self.driver.node().can_read()
+        self.serving.may_serve()
+    }
+
+    #[must_use]
+    pub fn serving_state(&self) -> ServingState {
+        self.serving
     }
 
     /// Whether this member leads, and has committed an entry in its term.

@@ -15,6 +15,7 @@ use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::proposals::ProposalAttempt;
 use crate::published::Published;
 use crate::reads::serve_read;
+use crate::serving::ServingFacts;
 use crate::slow::SlowEntry;
 use crate::stages::EntryStages;
 use crate::waiters::{BatchOwner, Proposal, ProposalPart, ReadPurpose};
@@ -51,7 +52,11 @@ impl<W: World> Member<W> {
             return Ok(next_pass);
         }
         let pass_begun_at = self.world.now();
+        if self.world.supersession().is_some() {
+            self.driver.halt();
+        }
         self.step_peers(&mut results, &mut next_pass)?;
+        self.driver.request_startup_index();
         self.reads.request_index(&self.world, &self.settings, &mut self.driver);
         self.queue_own_proposals(&mut next_pass)?;
         self.replicate(&mut results, &mut next_pass)?;
@@ -264,6 +269,8 @@ impl<W: World> Member<W> {
             PeerEvent::SnapshotSent { to, index, is_installed } => {
                 self.driver.report_snapshot(to, index, is_installed);
             }
+            // The data of a superseded member may be the only copy, so it must not exit with the advice to delete them.
+            PeerEvent::Removed if self.world.supersession().is_some() => {}
             PeerEvent::Removed => self.membership.mark_rejected_by_peer(),
             PeerEvent::Request { ticket, request: PeerRequest::Leases(requests) } => {
                 // Lease requests queue with the reads: a read index confirms that this member still leads.
@@ -344,8 +351,17 @@ impl<W: World> Member<W> {
 
     /// Makes the applied entries, and this member's state of raft and disk, visible to the readers on all shards.
     fn publish(&mut self) {
+        let view = self.driver.publish();
+        self.serving = self.serving.next(ServingFacts {
+            has_leader: self.driver.node().leader().is_some(),
+            startup_index: self.driver.startup_index(),
+            applied: view.applied(),
+            is_prepared: self.serving.may_serve() || self.world.is_prepared(&view),
+            supersession: self.world.supersession(),
+        });
         let published = Published {
-            view: self.driver.publish(),
+            view,
+            serving: self.serving,
             term: self.driver.node().term(),
             leader: self.driver.node().leader(),
             committed: self.driver.node().committed(),

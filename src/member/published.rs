@@ -6,6 +6,8 @@ use urd_base::ids::{Index, MemberId, Term};
 use urd_store::history::Mark;
 use urd_store::{EngineStatistics, Store, View};
 
+use crate::serving::ServingState;
+
 /// A member's state for readers, published at each pass. Readers on all shards use the newest one.
 #[derive(Debug)]
 pub struct Published {
@@ -16,6 +18,7 @@ pub struct Published {
     /// The current leader, if this member knows one.
     pub leader: Option<MemberId>,
     pub committed: Index,
+    pub serving: ServingState,
     /// The storage engine's sizes in bytes, and its counts of records and files.
     pub sizes: EngineStatistics,
     /// Whether the disk has no free space for the log or the next checkpoint. With a full log, this member rejects writes.
@@ -41,6 +44,7 @@ impl Published {
             term: store.term(),
             leader: None,
             committed: store.applied(),
+            serving: ServingState::default(),
             sizes: store.statistics(),
             is_disk_full: false,
             // Requests that add data are refused only once too many voters report full disks.

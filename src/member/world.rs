@@ -28,6 +28,7 @@ use crate::raft::PendingLogWrite;
 use crate::settings::MemberSettings;
 use crate::slow::SlowEntry;
 use crate::stages::EntryStages;
+use crate::supersession::Supersession;
 use crate::waiters::{RequestKey, Ticket};
 
 /// Identifies a request that this member has sent to a peer, so that the response can be matched to it.
@@ -271,6 +272,15 @@ pub trait World: 'static {
     fn update_connections(&self, members: &Members, leads: bool);
     /// Refuses connections to members that do not understand this version.
     fn require_version(&self, version: Version);
+
+    /// Whether the owner's steps of the startup are complete in `view`, such as publishing the member's URLs.
+    fn is_prepared(&self, _view: &View) -> bool {
+        true
+    }
+    /// The verdict in this member's [`Encounters`](crate::admission::Encounters). Each pass begins by asking for it.
+    fn supersession(&self) -> Option<Supersession> {
+        None
+    }
 
     fn measure(&self, measurement: Measurement<'_>);
 }

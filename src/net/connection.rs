@@ -19,7 +19,7 @@ use super::listener::ListenerOptions;
 use super::served::ServedConnection;
 use super::sniff::Protocol;
 use super::transport::{ClientStream, ClientTransport};
-use super::{http1, http2};
+use super::{gate, http1, http2};
 
 /// Serves one connection until it ends. Must run on the executor that created `connections`.
 pub async fn serve<S: Service>(
@@ -85,19 +85,23 @@ async fn serve_http<S: Service>(
     let OpenConnection { connections, control, .. } = &registration;
     let common_name = common_name(&stream, listener);
     let client = Rc::new(ClientInfo { address, common_name, connection: registration.number });
+    let is_encrypted = stream.is_encrypted();
+    let transport = ClientTransport::new(stream, Rc::clone(connections), Rc::clone(control));
+    let Some(protocol) = detect_protocol(&transport, control).await else { return };
+    let Some(scope) = gate::pass(listener.scope, &transport, connections, control).await else {
+        return;
+    };
     let served = ServedConnection {
-        scope: listener.scope,
-        is_encrypted: stream.is_encrypted(),
+        scope,
+        is_encrypted,
         client,
         service,
         connections: Rc::clone(connections),
         control: Rc::clone(control),
     };
-    let transport = ClientTransport::new(stream, Rc::clone(connections), Rc::clone(control));
-    match detect_protocol(&transport, control).await {
-        Some(Protocol::Http2) => http2::serve(&transport, Rc::new(served)).await,
-        Some(Protocol::Http1) => http1::serve(&transport, &served).await,
-        None => return,
+    match protocol {
+        Protocol::Http2 => http2::serve(&transport, Rc::new(served)).await,
+        Protocol::Http1 => http1::serve(&transport, &served).await,
     }
     // Send the last bytes, and let the client close first: a TCP reset could make it lose them.
     linger(&transport, connections, control).await;

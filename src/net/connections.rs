@@ -39,12 +39,23 @@ pub struct Connections {
     created_at: Instant,
     tick: Cell<u64>,
     intake: Cell<Intake>,
+    gate: Cell<ClientGate>,
     /// Set when a connection ends.
     connection_closed: Signal,
     /// Interrupts the sleep of the clock task.
     clock_wakeup: Rc<Signal>,
     /// When the clock task wakes by itself. `None` while nothing can time out.
     next_check: Cell<Option<Instant>>,
+}
+
+/// How a shard treats connections to the addresses for clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientGate {
+    /// Connections wait, except for liveness probes.
+    Holding,
+    /// Connections get only the console, metrics and probes.
+    Refusing,
+    Open,
 }
 
 /// Whether a shard takes new requests.
@@ -86,6 +97,7 @@ impl Connections {
             tick: Cell::new(0),
             // The shard takes requests: it neither drains nor sends clients to other members.
             intake: Cell::new(Intake::Open),
+            gate: Cell::new(ClientGate::Open),
             connection_closed: Signal::default(),
             clock_wakeup: Rc::clone(&clock_wakeup),
             next_check: Cell::new(None),
@@ -136,6 +148,21 @@ impl Connections {
         self.intake.set(if sheds { Intake::Shedding } else { Intake::Open });
         // Each connection's task checks for shedding when it is polled.
         self.open_connections.borrow().iter().for_each(|(_, control)| control.wake());
+    }
+
+    /// Changes how clients are treated. Closing the gate disconnects the admitted ones, which also ends their watches.
+    pub fn set_gate(&self, gate: ClientGate) {
+        self.gate.set(gate);
+        for (_, control) in self.open_connections.borrow().iter() {
+            if gate != ClientGate::Open && control.is_admitted_client.get() {
+                control.must_close.set(true);
+            }
+            control.wake();
+        }
+    }
+
+    pub(super) fn gate(&self) -> ClientGate {
+        self.gate.get()
     }
 
     /// The number of open connections.

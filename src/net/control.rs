@@ -15,6 +15,8 @@ pub(super) enum ConnectionPhase {
     /// The connection is in its TLS handshake, or waits for the first bytes, which show the HTTP version.
     #[default]
     Handshake,
+    /// The connection waits until the member admits clients. The client decides when to give up.
+    Held,
     /// An HTTP/1.1 connection waits until its next request has arrived completely.
     Http1Idle,
     /// An HTTP/1.1 connection has a request that the server is responding to.
@@ -45,6 +47,8 @@ pub(super) struct Control {
     /// The connection's task has done the most work allowed in one poll, has yielded, and is queued to be woken again.
     pub(super) has_yielded: Cell<bool>,
     pub(super) acks: Acks,
+    /// The connection has access to the member's data.
+    pub(super) is_admitted_client: Cell<bool>,
 
     /// Asks the connection's task to close at once. `must_drain` asks for a graceful shutdown, and `must_ping` for a keepalive
     /// ping.
@@ -149,7 +153,7 @@ impl Control {
             ConnectionPhase::Handshake => has_passed(phase_since, options.handshake_timeout),
             ConnectionPhase::Http1Idle => has_passed(phase_since, options.http1_idle_timeout),
             ConnectionPhase::Linger => has_passed(phase_since, LINGER_TIMEOUT),
-            ConnectionPhase::Http1Busy => false,
+            ConnectionPhase::Held | ConnectionPhase::Http1Busy => false,
             ConnectionPhase::Http2 => {
                 has_passed(self.ping_sent_tick.get(), options.keepalive_timeout)
             }

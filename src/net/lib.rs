@@ -35,6 +35,7 @@ mod connections;
 mod control;
 mod deadline;
 mod descriptors;
+mod gate;
 mod gateway;
 mod grpc;
 mod gzip;
@@ -51,7 +52,7 @@ mod transport;
 
 pub use accept::{accept, accept_all};
 pub use connection::{check_host, paced, serve, serve_encrypted};
-pub use connections::Connections;
+pub use connections::{ClientGate, Connections};
 pub use http1::probe as http1_probe;
 pub use http2::probe;
 pub use listener::{BindError, Bound, Listener, ListenerOptions};

@@ -119,6 +119,25 @@ impl ClientTransport {
         Poll::Ready(None)
     }
 
+    /// Receives the available bytes, until about `bytes_max` are unread, and lets `inspect` see them. They stay unread. `None` if
+    /// the socket is closed or broken.
+    pub(super) fn peek<T>(
+        &self,
+        context: &mut Context<'_>,
+        bytes_max: usize,
+        inspect: impl FnOnce(&[u8]) -> T,
+    ) -> Option<T> {
+        let unread = &mut *self.unread.borrow_mut();
+        while unread.len() < bytes_max {
+            match self.poll_receive(context, |bytes| unread.extend_from_slice(bytes)) {
+                Poll::Ready(Ok(1..)) => {}
+                Poll::Ready(_) => return None,
+                Poll::Pending => break,
+            }
+        }
+        Some(inspect(unread))
+    }
+
     /// Takes the bytes that [`ClientTransport::poll_protocol`] left unread.
     pub(super) fn take_unread(&self) -> Vec<u8> {
         self.unread.take().into()

@@ -2,8 +2,8 @@
 //! them.
 
 /// The error text for a client at an address of [`Scope::NotReady`].
-pub const NOT_READY_TEXT: &str = "this member is not ready: it reaches no majority, or other members have different data; \
-    see its log";
+pub const NOT_READY_TEXT: &str = "this member is not ready: it reaches no majority, it is catching up, or other members have \
+    different data; see its log";
 
 /// Which services a listening address offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use urd_member::MemberEnd;
 use urd_member::repair::StartStage;
+use urd_member::serving::ServingState;
 use urd_shard::MemberShared;
 use urd_start::RunError;
 use urd_system::SystemError;
@@ -19,7 +20,7 @@ const IDLE_WAIT: Duration = Duration::from_secs(3600);
 pub enum LogShardReport {
     /// The checkpoint and the log are open. From now on the log shard, not the main thread, reacts to SIGTERM and SIGINT.
     Opened,
-    Ready,
+    Changed(ServingState),
     /// The log shard is stopping, after a signal or because this member was removed from the cluster.
     Stopping,
     Ended(Result<MemberEnd, RunError>),
@@ -49,13 +50,18 @@ pub fn run(
         };
         match reports.recv_timeout(report_timeout) {
             Ok(LogShardReport::Opened) => restarter.set_stage(StartStage::Opened),
-            Ok(LogShardReport::Ready) => {
+            Ok(LogShardReport::Changed(ServingState::Serving)) => {
                 assert!(is_open(), "invariant: the data are open before the member is ready");
                 restarter.set_stage(StartStage::Serving);
                 let clients = &shared.startup.advertised.client_ur_ls;
                 tracing::info!(member = %shared.identity.member, ?clients, "ready to serve client requests");
                 manager.ready(&format!("serving clients at {}", clients.join(",")));
             }
+            Ok(LogShardReport::Changed(ServingState::Superseded(supersession))) => {
+                tracing::error!("{supersession}");
+                manager.set_status(&supersession.to_string());
+            }
+            Ok(LogShardReport::Changed(_)) => {}
             // The process itself has asked to stop, or to end its clients' calls first (drain). It is about to restart, which the
             // service manager must not see as a stop.
             Ok(LogShardReport::Stopping)
@@ -81,7 +87,10 @@ pub fn run(
         }
         // `starting` does nothing once the member is ready. After the data are open, the log shard handles signals.
         if is_open() {
-            manager.starting("waiting for a leader: most members have to run");
+            let state = shared.publication.load().serving;
+            if state.is_starting() {
+                manager.starting(&state.to_string());
+            }
         } else {
             stop.check()?;
             manager.starting("reading the checkpoint and the log");

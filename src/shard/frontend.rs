@@ -79,6 +79,7 @@ impl Frontend {
                 // While it sheds, requests have a shorter timeout. Fail those that exceed it, so that their clients go elsewhere.
                 self.shard.end_overdue(Instant::now());
             }
+            ToShard::Gate(gate) => self.connections.set_gate(gate),
             ToShard::Drain => self.shard.host().spawn(Rc::clone(self).drain()),
             // Nothing to do here: `End` only stops the loop in which a shard receives the log shard's messages.
             ToShard::End => {}

@@ -170,10 +170,6 @@ impl HostUpkeep for ServerHost {
         self.answers.push(published, responses);
     }
 
-    fn is_starting(&self) -> bool {
-        !self.shared.startup.is_complete()
-    }
-
     /// The time since the least recently active shard last ran. A long time means that this shard hangs.
     fn longest_stop(&self) -> Duration {
         self.shared.shards.progress.longest_stop(Instant::now())

@@ -1,8 +1,6 @@
-//! The values that a member chooses at its start and then keeps, and whether that start is complete.
+//! The values that a member chooses at its start and then keeps.
 
 use std::io;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 
 use urd_base::ids::MemberId;
 use urd_base::{random, url};
@@ -18,7 +16,6 @@ pub struct Startup {
     pub lease_id_seed: u64,
     /// When this member started, in nanoseconds of Unix time.
     pub started_unix_nanoseconds: i64,
-    is_complete: AtomicBool,
 }
 
 impl Startup {
@@ -34,20 +31,6 @@ impl Startup {
             ..Member::default()
         };
         let lease_id_seed = random::unpredictable()?;
-        Ok(Self {
-            advertised,
-            lease_id_seed,
-            started_unix_nanoseconds: unix_nanoseconds(),
-            is_complete: AtomicBool::new(false),
-        })
-    }
-
-    /// Records that the member accepts clients.
-    pub fn set_complete(&self) {
-        self.is_complete.store(true, Relaxed);
-    }
-
-    pub fn is_complete(&self) -> bool {
-        self.is_complete.load(Relaxed)
+        Ok(Self { advertised, lease_id_seed, started_unix_nanoseconds: unix_nanoseconds() })
     }
 }

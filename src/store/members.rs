@@ -123,6 +123,11 @@ impl Members {
         &self.removed
     }
 
+    /// A number that grows with each addition, promotion and removal of a member.
+    pub fn generation(&self) -> u64 {
+        (self.list.len() + self.voters().count() + 3 * self.removed.len()) as u64
+    }
+
     pub fn is_removed(&self, id: MemberId) -> bool {
         self.removed.binary_search(&id).is_ok()
     }

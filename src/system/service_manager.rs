@@ -68,8 +68,13 @@ impl ServiceManager {
         if is_slow && !self.is_ready.get() && *self.last_status.borrow() != status {
             self.last_status.replace(status.to_owned());
             tracing::warn!("still starting: {status}");
-            self.send(&format!("STATUS={status}"));
+            self.set_status(status);
         }
+    }
+
+    /// Sets the text that `systemctl status` shows.
+    pub fn set_status(&self, status: &str) {
+        self.send(&format!("STATUS={status}"));
     }
 
     /// Sends `READY=1` with `status`, once.

@@ -8,19 +8,19 @@ use std::time::Duration;
 use prost::Message;
 use urd_api::node::{LogAccess, StateAccess};
 use urd_base::ids::MemberId;
-use urd_member::published::Published;
 use urd_proto::etcdserverpb::Member;
 use urd_rpc::reply::response_to;
 use urd_runtime as runtime;
 use urd_shard::ServerShard;
+use urd_store::View;
 use urd_store::command::CommandKind;
 
 /// Pause between attempts to publish this member's name and client URLs.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Whether the list of members has the name and the client URLs of `own_member`.
-pub fn lists_name_and_client_urls(published: &Published, own_member: &Member) -> bool {
-    published.view.members().get(MemberId(own_member.id)).is_some_and(|member| {
+pub fn lists_name_and_client_urls(view: &View, own_member: &Member) -> bool {
+    view.members().get(MemberId(own_member.id)).is_some_and(|member| {
         member.name == own_member.name && member.client_ur_ls == own_member.client_ur_ls
     })
 }
@@ -35,7 +35,7 @@ pub async fn run(shard: Rc<ServerShard>) {
         let is_member = published.view.members().get(MemberId(own_member.id)).is_some();
         if is_member
             && published.leader.is_some()
-            && !lists_name_and_client_urls(&published, own_member)
+            && !lists_name_and_client_urls(&published.view, own_member)
         {
             let message = own_member.encode_to_vec().into();
             match response_to(|reply| shard.propose(CommandKind::MemberPublish, &message, reply))

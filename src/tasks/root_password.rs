@@ -49,17 +49,15 @@ pub fn begin(shard: &Rc<ServerShard>, view: &View, config: &Config) -> Result<()
 
 /// Whether the member has to enable authentication for `--initial-root-password-file`. It accepts no clients before that. During
 /// a migration from etcd, the source decides about users instead.
-pub fn must_enable_auth(shared: &MemberShared) -> bool {
-    shared.limits.requires_auth
-        && !shared.publication.is_auth_enabled()
-        && !shared.migration.is_on()
+pub fn must_enable_auth(shared: &MemberShared, view: &View) -> bool {
+    shared.limits.requires_auth && !view.auth().is_enabled() && !shared.migration.is_on()
 }
 
 /// Enables authentication with `password` for `root` whenever it is disabled, for as long as the member runs.
 async fn run(shard: Rc<ServerShard>, password: Redacted<String>) {
     loop {
         // A failure does not count if another member has enabled authentication meanwhile.
-        if must_enable_auth(&shard.host().shared)
+        if must_enable_auth(&shard.host().shared, &shard.published().view)
             && !shard.is_leaderless()
             && let Err(status) = enable_auth(&shard, &password).await
             && !shard.is_auth_enabled()

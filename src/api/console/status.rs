@@ -42,6 +42,7 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         true => migration::why_incomplete(&**node),
         false => migration::why_reads_blocked(node).await,
     };
+    let serving = node.published().serving;
     let status = json!({
         "member": node.state().identity.member.to_string(),
         "cluster": node.state().identity.cluster.to_string(),
@@ -55,6 +56,7 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         "members": if rank >= CallerRank::User { members_json(&**node) } else { Value::Null },
         "alarms": if rank >= CallerRank::User { alarms_json(&**node) } else { Value::Null },
         "busiest": if rank == CallerRank::Root { busiest_json(&**node) } else { Value::Null },
+        "serving": {"state": serving.name(), "text": serving.to_string()},
         "majority": majority_json(&**node),
         "conflicts": conflicts_json(&**node),
         "samples": samples.iter().map(|load_sample| sample_json(load_sample, rank)).collect::<Value>(),

@@ -60,6 +60,7 @@ impl Check {
     /// migration's copy of etcd's data is incomplete.
     async fn run<N: LogAccess + MaintenanceAccess>(self, node: &Rc<N>) -> Result<(), String> {
         let roles = node.state().limits.roles;
+        let serving = node.published().serving;
         match self {
             Self::DataCorruption => match node.published().view.alarms(AlarmType::Corrupt)[..] {
                 [] => fail_if_some(damage_reason(&**node)),
@@ -81,17 +82,21 @@ impl Check {
                 fail(SHARD_STALLED)
             }
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
+            Self::SerializableRead | Self::LinearizableRead if serving.is_superseded() => {
+                fail(&serving.to_string())
+            }
             // With `--initial-root-password-file`, a member refuses clients while authentication is disabled. A starting member
             // is exempt: `/health?serializable=true` is a liveness probe in some manifests.
             Self::SerializableRead | Self::LinearizableRead
-                if required_auth::is_unmet(&**node) && !node.is_starting() =>
+                if required_auth::is_unmet(&**node) && !serving.is_starting() =>
             {
                 fail(required_auth::REASON)
             }
             Self::SerializableRead => fail_if_some(migration::why_incomplete(&**node)),
-            Self::LinearizableRead if node.is_starting() => {
-                Err(format!("{}{}", self::STARTING, super::etcd_peers::hint_if_peer_runs_etcd()))
-            }
+            Self::LinearizableRead if serving.is_starting() => Err(format!(
+                "{STARTING} ({serving}){}",
+                super::etcd_peers::hint_if_peer_runs_etcd()
+            )),
             // With `--shed-clients`, a member that cannot keep up, as with a stuck disk, sends its clients to the others.
             Self::LinearizableRead if node.published().sheds_clients => fail(SHEDS_CLIENTS),
             // Without a leader or a quorum, this check fails when its linearizable read times out.
@@ -227,6 +232,7 @@ async fn find_fault<N: LogAccess + MaintenanceAccess>(
     }
     let check = match parameters.values("serializable").next() {
         Some("true") => Check::SerializableRead,
+        _ if published.serving.is_superseded() => Check::LinearizableRead,
         _ if damage_reason(&**node).is_some() => return Some("DAMAGED FILES".to_owned()),
         _ if published.leader.is_none() => return Some("RAFT NO LEADER".to_owned()),
         _ => Check::LinearizableRead,

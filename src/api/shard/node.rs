@@ -33,7 +33,7 @@ impl<H: ShardHost> StateAccess for Shard<H> {
     }
 
     fn is_starting(&self) -> bool {
-        self.host.is_starting()
+        self.host.publication().load().serving.is_starting()
     }
 
     fn state(&self) -> &ShardState {

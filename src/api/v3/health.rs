@@ -23,9 +23,11 @@ use crate::required_auth;
 /// Interval at which a health watch checks whether authentication is enabled, on a member that requires it.
 const AUTH_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether a migration's copy of etcd is incomplete, or the member requires authentication and it is disabled.
+/// Whether the member may not serve, a migration's copy of etcd is incomplete, or required authentication is disabled.
 fn refuses_reads<N: StateAccess>(node: &N) -> bool {
-    node.state().migration.is_incomplete() || required_auth::is_unmet(node)
+    !node.published().serving.may_serve()
+        || node.state().migration.is_incomplete()
+        || required_auth::is_unmet(node)
 }
 
 /// The health status. As in etcd, no leader is needed: serializable reads still work, and probes would otherwise restart the
@@ -87,6 +89,10 @@ async fn next_status<N: Tasks>(node: &N, reported: ServingStatus) -> ServingStat
         ServingStatus::NotServing => true,
         _ => return pending().await,
     };
+    if !node.published().serving.may_serve() && was_refusing {
+        // The member is superseded, and is about to close this connection.
+        return pending().await;
+    }
     if node.state().limits.requires_auth {
         // With `--initial-root-password-file`, the member also refuses reads while authentication is disabled. Nothing signals a
         // change of that, so poll for it.

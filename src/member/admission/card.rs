@@ -3,9 +3,10 @@
 //! ```text
 //! card    length of the log's id 1 (0: none) | the id | number of disks 4 | for each: member 8 | disk 8
 //!         | applied 8 | raft term 8 | number of marks 4 | for each: index 8 | term 8 | number 8
+//!         | from version 13, if the store is open: standing
 //! ```
 //!
-//! Numbers are little-endian. Bytes after the last mark are ignored, so that a later release can append.
+//! Numbers are little-endian. Bytes after the [`Standing`] are ignored, so that a later release can append.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,7 @@ use urd_base::numbers::{ByteReader, put_numbers};
 use urd_store::history::{MARKS_MAX, Mark};
 
 use super::marks::TermMarks;
+use super::standing::Standing;
 
 /// Most disks on an encoded card. A cluster has one for each member that it has ever had.
 const DISKS_MAX: usize = 2048;
@@ -27,6 +29,9 @@ pub struct Card {
     pub log: Option<LogId>,
     pub disks: BTreeMap<MemberId, DiskId>,
     pub marks: TermMarks,
+    /// `None` before version 13, and while the member repairs its files.
+    #[serde(skip)]
+    pub standing: Option<Box<Standing>>,
 }
 
 /// Why two members must not exchange messages.
@@ -44,7 +49,8 @@ pub enum CardMismatch {
 
 impl Card {
     /// Most bytes of an encoded card.
-    pub const BYTES_MAX: usize = 1 + LogId::BYTES + 4 + 16 * DISKS_MAX + 20 + 24 * MARKS_MAX;
+    pub const BYTES_MAX: usize =
+        1 + LogId::BYTES + 4 + 16 * DISKS_MAX + 20 + 24 * MARKS_MAX + Standing::BYTES_MAX;
 
     /// Decides in a handshake whether the members `own_id` and `peer_id` may exchange messages. Their cards, `self` and
     /// `peer_card`, must have the same id of the raft log, and the same disk id (the random id of a data directory) for each
@@ -103,6 +109,9 @@ impl Card {
         for mark in marks {
             put_numbers(out, &[mark.index, mark.term, mark.number]);
         }
+        if let Some(standing) = &self.standing {
+            standing.encode(out);
+        }
     }
 
     /// Decodes a peer's handshake card: the ids of its raft log and of each member's data directory (disk), its applied index and
@@ -126,7 +135,16 @@ impl Card {
             let [index, term, number] = reader.numbers()?;
             newest_marks.push(Mark { index, term, number });
         }
-        Some(Self { log, disks, marks: TermMarks { applied, term, newest: newest_marks } })
+        let standing = match reader.unread {
+            [] => None,
+            _ => Some(Box::new(Standing::decode(&mut reader)?)),
+        };
+        Some(Self {
+            log,
+            disks,
+            marks: TermMarks { applied, term, newest: newest_marks },
+            standing,
+        })
     }
 }
 

@@ -66,6 +66,9 @@ pub struct RunningMember {
     pub card: Card,
     pub founding: Option<Founding>,
     pub has_leader: bool,
+    /// The member has stopped raft, so it is part of no quorum.
+    #[serde(default)]
+    pub is_superseded: bool,
     /// The cluster version, or 0 if it is not known.
     pub version: u8,
     /// Empty until a member that has joined gets its snapshot. The list is sent in the form that all releases know.
@@ -84,7 +87,8 @@ impl RunningMember {
     #[must_use]
     pub fn have_majority(members: &[Self], log: LogId) -> bool {
         // `card.log` is the id of the raft log in which a member takes part.
-        let members_of_log = || members.iter().filter(|member| member.card.log == Some(log));
+        let members_of_log =
+            || members.iter().filter(|it| it.card.log == Some(log) && !it.is_superseded);
         let Some(most_advanced) = members_of_log().max_by_key(|member| member.applied_index())
         else {
             return false;
@@ -108,6 +112,7 @@ impl RunningMember {
             card: record.card(identity.member, TermMarks::of(published)),
             founding: record.founding.clone(),
             has_leader: published.leader.is_some(),
+            is_superseded: record.encounters.superseded.is_some(),
             version: view.members().version().0,
             members: view.members().to_vec(),
         }

@@ -12,6 +12,8 @@
 //! 3. **Two members exchange nothing unless their [`Card`]s agree**: in the id of the log, in the disk of each member that
 //!    both know, and in the [`TermMarks`] of their entries. A member shows its card again when it changes.
 //! 4. **An empty disk takes no id that is known with another disk.** It [replaces](rejoin) that member under a new id instead.
+//! 5. **Of two sides that have met and could each have a quorum, one stops** ([`Encounters`]). A copy of the data at another
+//!    address stops nobody.
 //!
 //! # What cannot be known
 //!
@@ -28,6 +30,8 @@ mod messages;
 mod newcomer;
 mod record;
 pub mod rejoin;
+mod sides;
+mod standing;
 #[cfg(test)]
 mod tests;
 
@@ -38,3 +42,5 @@ pub use self::newcomer::{
     AdmissionReply, Admitted, Newcomer, NewcomerPlan, NewcomerRole, NewcomerStep, Wait,
 };
 pub use self::record::DiskRecord;
+pub use self::sides::Encounters;
+pub use self::standing::{AddressHash, Standing, Whereabouts};

@@ -12,6 +12,9 @@ use urd_store::{Checked, Store};
 use super::card::Card;
 use super::founding::{Founding, Vote};
 use super::marks::TermMarks;
+use super::sides::Encounters;
+use super::standing::Whereabouts;
+use crate::published::Published;
 
 /// The identity of a data directory. After each change its owner must store it durably, before anything else depends on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +30,9 @@ pub struct DiskRecord {
     pub founding: Option<Founding>,
     /// This founder's part in that agreement, until its member first runs.
     pub vote: Option<Vote>,
+    /// Earlier releases ignore this field, and do not write it.
+    #[serde(default)]
+    pub encounters: Encounters,
 }
 
 impl DiskRecord {
@@ -35,7 +41,15 @@ impl DiskRecord {
     /// the result (`founding`).
     #[must_use]
     pub fn new(disk: DiskId) -> Self {
-        Self { disk, log: None, disks: BTreeMap::new(), seed: None, founding: None, vote: None }
+        Self {
+            disk,
+            log: None,
+            disks: BTreeMap::new(),
+            seed: None,
+            founding: None,
+            vote: None,
+            encounters: Encounters::default(),
+        }
     }
 
     /// The identity of the data directory `disk`, whose store was restored from a backup. Reads the whole store for its
@@ -94,7 +108,19 @@ impl DiskRecord {
     pub fn card(&self, own: MemberId, marks: TermMarks) -> Card {
         let mut disks = self.disks.clone();
         disks.insert(own, self.disk);
-        Card { log: self.log, disks, marks }
+        Card { log: self.log, disks, marks, standing: None }
+    }
+
+    /// The card of the member `own` while its store is open. It must be sent again after a membership change.
+    #[must_use]
+    pub fn running_card(
+        &self,
+        own: MemberId,
+        published: &Published,
+        whereabouts: Whereabouts,
+    ) -> Card {
+        let standing = Some(Box::new(self.encounters.standing(own, published, whereabouts)));
+        Card { standing, ..self.card(own, TermMarks::of(published)) }
     }
 
     /// Records the id of the data directory of `peer`, unless one is known. `card` has the ids that the peer has sent in its
@@ -113,9 +139,13 @@ impl DiskRecord {
         // `--force-new-cluster` skips that agreement, and so gives the store a log id while `seed` is set.
         let store_has_other_log =
             self.log.is_some_and(|own_log| own_log != log) || self.seed.is_some();
+        // A log without an id gets one either late, from an entry, or by `--force-new-cluster`.
+        if store_has_other_log || (self.log.is_none() && !log.is_late) {
+            self.encounters = std::mem::take(&mut self.encounters).after_forcing();
+        }
         if store_has_other_log {
             // `--force-new-cluster` has begun another log, in which the former members never were.
-            *self = Self::new(self.disk);
+            *self = Self { encounters: self.encounters.clone(), ..Self::new(self.disk) };
         }
         self.log = Some(log);
         self.disks.extend(&recorded.disks);

@@ -292,6 +292,32 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.raw.transfer_leader(to.0);
     }
 
+    /// The index that this member must apply to have all that was committed before its start, once a quorum has confirmed it.
+    pub(crate) fn startup_index(&self) -> Option<Index> {
+        self.reads.startup_index
+    }
+
+    /// Requests that index once per tick until it is known. Messages get lost, and a leader may drop a request that arrives
+    /// before its first commit.
+    pub(crate) fn request_startup_index(&mut self) {
+        let tick = Some(self.clock.now_tick);
+        if self.reads.startup_index.is_none()
+            && self.reads.startup_request_tick != tick
+            && self.read_index(Vec::new()).is_ok()
+        {
+            self.reads.startup_request_tick = tick;
+        }
+    }
+
+    /// Stops raft for the rest of this process: the member no longer votes, leads or appends, and knows no leader.
+    pub(crate) fn halt(&mut self) {
+        if !self.node.has_stopped() {
+            let term = self.node.raw.raft.term;
+            self.node.raw.raft.become_follower(term, raft::INVALID_ID);
+            self.node.stage = MembershipStage::Stopped;
+        }
+    }
+
     /// Makes this removed member leave the raft group without waiting until others know of the removal. Returns messages to send.
     pub(crate) fn leave_now(&mut self) -> Vec<Message> {
         let mut output = DriverOutput::default();

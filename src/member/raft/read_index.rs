@@ -20,6 +20,10 @@ pub(super) struct ReadIndex<R> {
     /// The commit index when this member started. A leader that reports a lower read index belongs to another cluster.
     commit_at_start: Index,
     last_sequence: u64,
+    /// The first read index that was confirmed to this process. It covers all entries that were committed before the start.
+    pub(super) startup_index: Option<Index>,
+    /// The tick of the last request for `startup_index`.
+    pub(super) startup_request_tick: Option<u64>,
     /// Unconfirmed read index requests, oldest first.
     unconfirmed: VecDeque<Unconfirmed<R>>,
     /// Reads whose index is confirmed, but not applied yet.
@@ -43,6 +47,8 @@ impl<R> ReadIndex<R> {
             start_id,
             commit_at_start,
             last_sequence: 0,
+            startup_index: None,
+            startup_request_tick: None,
             unconfirmed: VecDeque::new(),
             confirmed: VecDeque::new(),
         }
@@ -71,6 +77,13 @@ impl<R> ReadIndex<R> {
 
     /// Gives the read index `index` to the request with `context`, and to all earlier requests. Ignores an unknown context.
     pub(super) fn confirm(&mut self, context: &[u8], index: Index) {
+        // Even a request that has timed out was made after the start, so a slow link cannot prevent the startup.
+        if self.startup_index.is_none()
+            && index >= self.commit_at_start
+            && context.starts_with(&[self.member.0, self.start_id].map(u64::to_le_bytes).concat())
+        {
+            self.startup_index = Some(index);
+        }
         let position = self.unconfirmed.iter().position(|request| request.context == context);
         let Some(position) = position else { return };
         let readers = self.unconfirmed.drain(..=position).flat_map(|request| request.readers);
@@ -123,6 +136,17 @@ mod tests {
         }
         let other_start = ReadIndex::new(MemberId(1), 8, Index(0)).request(1, vec![0]);
         assert!(!seen.contains(&other_start));
+    }
+
+    #[test]
+    fn the_startup_index_is_the_first_one_for_this_process() {
+        let mut reads = ReadIndex::new(MemberId(1), 7, Index(0));
+        reads.confirm(&ReadIndex::new(MemberId(1), 6, Index(0)).request(1, vec!["a"]), Index(3));
+        let late = reads.request(1, vec!["a"]);
+        reads.expire(5);
+        reads.confirm(&late, Index(5));
+        reads.confirm(&late, Index(9));
+        assert_eq!(reads.startup_index, Some(Index(5)));
     }
 
     #[test]

@@ -288,3 +288,31 @@ fn a_lagging_learner_does_not_delay_the_promotion_of_another() {
     let voters: Vec<_> = leader.member.driver.members().voter_ids().collect();
     assert_eq!(voters, [MemberId(1), MemberId(3)]);
 }
+
+#[test]
+fn a_starting_member_serves_only_after_it_has_applied_earlier_writes() {
+    let mut nodes = [1, 2, 3].map(|id| Node::new(id, 3));
+    nodes[0].member.driver.campaign().unwrap();
+    nodes[0].work();
+    deliver(&mut nodes[..2]);
+    nodes[0].propose(&put(0));
+    deliver(&mut nodes[..2]);
+    let mut tick_and_lose = |lost: MessageType| {
+        for node in &mut nodes {
+            node.member.tick();
+            node.work();
+        }
+        for sender in (0..3).cycle().take(30) {
+            for message in nodes[sender].world().messages.take() {
+                if message.get_msg_type() != lost {
+                    let receiver = &mut nodes[message.to as usize - 1];
+                    receiver.receive(MemberEvent::Peer(PeerEvent::Message(message)));
+                }
+            }
+        }
+        (nodes[2].member.serving_state().name(), revision(&nodes[2]))
+    };
+    assert_eq!(tick_and_lose(MessageType::MsgHeartbeat), ("awaiting_leader", Revision(1)));
+    assert_eq!(tick_and_lose(MessageType::MsgAppend), ("catching_up", Revision(1)));
+    assert_eq!(tick_and_lose(MessageType::MsgHup), ("serving", Revision(2)));
+}

@@ -100,9 +100,9 @@ impl LogExecutor {
         let comparer = self.comparer(&transport, hasher);
         spawn::periodic_corruption_checks(&local_shard, &self.prepared, &comparer, &inbox);
         // The initial corruption check is skipped at a first start, which has no data to compare.
-        let has_passed_initial_check = Cell::new(
+        let has_passed_initial_check = Rc::new(Cell::new(
             !self.prepared.config.initial_corrupt_check || self.prepared.claim.is_first_start,
-        );
+        ));
         let startup_view =
             if has_passed_initial_check.get() { None } else { Some(driver.publish()) };
         let initial_check =
@@ -112,12 +112,15 @@ impl LogExecutor {
         }
 
         // The member's loop reaches the shards and the peers through `world`.
-        let world = self.world(inbox, &shard_ports, transport, &driver, &disk, roster);
+        let world = ServerWorld {
+            has_passed_initial_check: Rc::clone(&has_passed_initial_check),
+            ..self.world(inbox, &shard_ports, transport, &driver, &disk, roster)
+        };
         let defragmentations = Arc::clone(&shared.defragmentations);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
         // End the thread that has answered health probes during the start. A shard takes its listeners.
         drop(self.prepared.early_probes);
-        // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
+        // As in etcd, serve metrics and health probes at once. Clients wait until the member has caught up.
         let mut accepting = Accepting::start(
             self.prepared.listeners.clients,
             self.prepared.metrics_listeners,
@@ -129,7 +132,6 @@ impl LogExecutor {
             self.prepared.config.heartbeat_interval,
             &self.prepared.stop,
             log_end_recorder,
-            &has_passed_initial_check,
             &mut accepting,
             report,
         );
@@ -164,6 +166,7 @@ impl LogExecutor {
             ports: Rc::clone(ports),
             transport,
             state_dir: self.prepared.config.state_dir(),
+            has_passed_initial_check: Rc::default(),
             last_published: Cell::default(),
             known_learners: RefCell::new(world::learner_ids(driver.members())),
         }

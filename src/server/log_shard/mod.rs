@@ -9,7 +9,6 @@ mod rejoins;
 mod snapshots;
 mod world;
 
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,23 +23,11 @@ use urd_shard::mesh::ToShard;
 use urd_shard::mesh::inbox::{Inbox, LogSize};
 use urd_shard::mesh::port::post_to_all;
 use urd_system::stop::Stop;
-use urd_tasks::publish::lists_name_and_client_urls;
-use urd_tasks::root_password;
 
 use self::accepting::Accepting;
 use self::end_recorder::EndRecorder;
 use self::world::ServerWorld;
 use crate::supervisor::LogShardReport;
-
-/// How the member treats its clients. A member that stops before it is ready skips `Served`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Clients {
-    /// Their connections wait until the member is ready.
-    Waiting,
-    Served,
-    /// The member accepts no connections, and answers the calls in flight.
-    Draining,
-}
 
 /// Waits for an event, but not beyond `deadline`.
 async fn wait_for_event(inbox: &Inbox, deadline: Option<Instant>) {
@@ -102,9 +89,8 @@ impl TickMetrics {
 
 /// Runs the log shard's loop until `stop` is set, every shard has drained and nothing is in flight; then closes the log.
 ///
-/// `tick_interval` is the heartbeat interval. Clients are admitted once the member can serve them and the initial corruption
-/// check has passed or is skipped (`has_passed_initial_check`). The shards drain when `stop` is set or asks to drain, or this
-/// member was removed from the cluster. `report` gets `Ready` and `Stopping`, each at most once.
+/// `tick_interval` is the heartbeat interval. The shards drain when `stop` is set or asks to drain, or this member was removed
+/// from the cluster. `report` gets each change of the serving state, and then `Stopping`.
 ///
 /// # Errors
 /// The member cannot go on, for example after a failed write to its log.
@@ -113,7 +99,6 @@ async fn run(
     tick_interval: Duration,
     stop: &Stop,
     mut log_end_recorder: EndRecorder,
-    has_passed_initial_check: &Cell<bool>,
     accepting: &mut Accepting,
     report: impl Fn(LogShardReport),
 ) -> Result<MemberEnd, MemberFailure> {
@@ -122,7 +107,8 @@ async fn run(
     let mut deadline = None;
     let mut tick_metrics = TickMetrics::new(tick_interval);
     let mut events = VecDeque::new();
-    let mut clients = Clients::Waiting;
+    let mut reported_state = member.serving_state();
+    let mut is_draining = false;
     inbox.wake();
     loop {
         wait_for_event(&inbox, deadline).await;
@@ -153,16 +139,17 @@ async fn run(
             inbox.wake_after_polling_io();
         }
         deadline = next_pass.at;
-        if clients == Clients::Waiting && has_passed_initial_check.get() && is_ready(&member) {
-            clients = Clients::Served;
-            member.world().shared.startup.set_complete();
-            accepting.admit_clients();
-            report(LogShardReport::Ready);
+        if !is_draining {
+            let state = member.serving_state();
+            accepting.follow(state);
+            if std::mem::replace(&mut reported_state, state) != state {
+                report(LogShardReport::Changed(state));
+            }
         }
         let is_stop_requested = stop.must_stop();
         let is_ending = is_stop_requested || member.is_removed();
-        if clients != Clients::Draining && (is_ending || stop.is_draining()) {
-            clients = Clients::Draining;
+        if !is_draining && (is_ending || stop.is_draining()) {
+            is_draining = true;
             tracing::info!("stopping: no new connections, answering calls in flight");
             report(LogShardReport::Stopping);
             accepting.end();
@@ -181,13 +168,4 @@ async fn run(
             }
         }
     }
-}
-
-/// Whether clients can be served: there is a leader, the cluster knows this member's name and URLs, and authentication is enabled
-/// if the member requires it.
-fn is_ready(member: &Member<ServerWorld>) -> bool {
-    let shared = &member.world().shared;
-    member.can_serve()
-        && lists_name_and_client_urls(&shared.publication.load(), &shared.startup.advertised)
-        && !root_password::must_enable_auth(shared)
 }

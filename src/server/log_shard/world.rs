@@ -38,6 +38,8 @@ use urd_store::command::Batch;
 use urd_store::history::Mark;
 use urd_store::members::Members;
 use urd_system::clock::unix_nanoseconds;
+use urd_tasks::publish::lists_name_and_client_urls;
+use urd_tasks::root_password;
 
 use super::snapshots::SnapshotSender;
 
@@ -51,6 +53,8 @@ pub struct ServerWorld {
     pub roster: Rc<Roster>,
     pub state_dir: PathBuf,
     pub snapshots: Rc<SnapshotSender>,
+    /// Whether the initial corruption check has passed, or is skipped.
+    pub has_passed_initial_check: Rc<Cell<bool>>,
     pub last_published: Cell<LastPublished>,
     /// The learners as of the last membership change, to count promotions.
     pub known_learners: RefCell<Vec<MemberId>>,
@@ -325,6 +329,12 @@ impl World for ServerWorld {
     /// From now on, keeps connections only with peers that support the cluster version `version`.
     fn require_version(&self, version: Version) {
         self.transport.require_version(version);
+    }
+
+    fn is_prepared(&self, view: &View) -> bool {
+        self.has_passed_initial_check.get()
+            && lists_name_and_client_urls(view, &self.shared.startup.advertised)
+            && !root_password::must_enable_auth(&self.shared, view)
     }
 
     /// Adds a measurement of the member's loop to the metrics, and warns if applying entries was slow.

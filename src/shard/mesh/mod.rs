@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use urd_member::{ShardRequest, ShardResponse};
-use urd_net::{Bound, ListenerOptions};
+use urd_net::{Bound, ClientGate, ListenerOptions};
 use urd_runtime::AcceptedTcpStream;
 
 use crate::tokens::NewTokens;
@@ -37,6 +37,8 @@ pub enum ToShard {
     Listeners(Vec<(Bound, ListenerOptions)>),
     /// The member begins (`true`) or ceases to send its clients to other members.
     Shed(bool),
+    /// The member holds, refuses or admits clients from now on.
+    Gate(ClientGate),
     /// Asks the shard to finish the calls in flight, and to close its connections.
     Drain,
     /// The last step of a shutdown: the write-ahead log is closed, and the shard's executor can end.

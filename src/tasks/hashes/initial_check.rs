@@ -182,7 +182,10 @@ async fn await_caught_up_view(shard: &Rc<ServerShard>) -> View {
         let has_joined = {
             let published = shard.published();
             published.leader.is_some()
-                && lists_name_and_client_urls(&published, &shard.host().shared.startup.advertised)
+                && lists_name_and_client_urls(
+                    &published.view,
+                    &shard.host().shared.startup.advertised,
+                )
         };
         if has_joined && linearizable(shard).await.is_ok() {
             return shard.published().view.clone();

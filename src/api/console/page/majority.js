@@ -1,16 +1,21 @@
-// The banner on every page while the member has no leader, or refuses another member.
+// The banner on every page while the member serves no clients, has no leader, or refuses another member.
 
 import { h } from "./dom.js";
 
 /** Whether too few voting members are connected to elect a leader. */
 export const isLost = ({ majority }) => !majority.has_leader && 2 * majority.connected <= majority.voters;
 
+const isSuperseded = ({ serving }) => serving?.state === "superseded";
+
 function parts(status) {
   const { has_leader: hasLeader, voters, connected } = status.majority;
+  const sentence = ({ text }) => `${text[0].toUpperCase()}${text.slice(1)}.`;
+  if (isSuperseded(status)) return ["The cluster has continued with other data", sentence(status.serving)];
   if (status.conflicts?.length) {
-    const sentence = ({ text }) => `${text[0].toUpperCase()}${text.slice(1)}.`;
     return ["The members have different data", ...new Set(status.conflicts.map(sentence))];
   }
+  if (["catching_up", "preparing"].includes(status.serving?.state))
+    return ["This member is starting", sentence(status.serving)];
   if (hasLeader) return [];
   if (!isLost(status))
     return ["There is no leader", "Writes and linearizable reads wait until the members have elected one."];
@@ -28,7 +33,7 @@ function parts(status) {
 export function showBanner(banner, status) {
   const [title, ...texts] = status ? parts(status) : [];
   banner.hidden = !title;
-  banner.classList.toggle("lost", Boolean(title) && (isLost(status) || status.conflicts?.length > 0));
+  banner.classList.toggle("lost", Boolean(title) && (isLost(status) || isSuperseded(status) || status.conflicts?.length > 0));
   // Replace the banner only if its text changes: screen readers read an alert again whenever it is replaced.
   if (banner.textContent !== [title, ...texts].join("")) {
     banner.replaceChildren(...(title ? [h("strong", {}, title), ...texts.map((text) => h("p", {}, text))] : []));

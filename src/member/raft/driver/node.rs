@@ -141,7 +141,7 @@ impl RaftNode {
         let lacks_last_entry = metadata.index > raft.raft_log.committed
             && !raft.raft_log.match_term(metadata.index, metadata.term);
         let is_member = conf.voters.contains(&raft.id) || conf.learners.contains(&raft.id);
-        follows_sender && lacks_last_entry && is_member
+        follows_sender && lacks_last_entry && is_member && !self.has_stopped()
     }
 
     /// Whether an election would make raft-rs panic.

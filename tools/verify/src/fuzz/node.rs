@@ -15,6 +15,7 @@ use urd_base::ids::{LeaseId, MemberId, Term};
 use urd_base::limits;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
+use urd_member::serving::ServingState;
 use urd_member::{RequestKey, ShardRequest, ShardResponse};
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::{self as store, CommandOutcome, Store};
@@ -144,7 +145,12 @@ impl RaftlessMember {
 }
 
 fn published(store: &Store) -> Published {
-    Published { term: Term(2), leader: Some(MemberId(1)), ..Published::of_store(store) }
+    Published {
+        term: Term(2),
+        leader: Some(MemberId(1)),
+        serving: ServingState::Serving,
+        ..Published::of_store(store)
+    }
 }
 
 /// Leases with odd ids exist.

@@ -15,6 +15,7 @@ use urd_engine::EngineError;
 use urd_member::condition::Condition;
 use urd_member::published::Published;
 use urd_member::repair::RepairCause;
+use urd_member::serving::ServingState;
 use urd_member::{
     self as member, Member, MemberEvent, MemberFailure, NextPass, PeerEvent, snapshots,
 };
@@ -121,6 +122,7 @@ impl Process {
             term: driver.node().term(),
             leader: None,
             committed: driver.node().committed(),
+            serving: ServingState::default(),
             sizes: driver.statistics(),
             is_disk_full: false,
             refuses_growth: false,

@@ -1,0 +1,250 @@
+//! Decides which of two sides that have met stops serving. Each member judges only itself, from its own card and the peer's.
+//!
+//! Terms and indexes prove nothing here, because an old copy can overtake the cluster. Neither do ids, because a clone has them
+//! too. What a clone or a restore drill lacks is a member's address, so each rule rests on one of two facts:
+//!
+//! - The peer is *in place*: it runs at the address that this member's list has for a started member.
+//! - The peer has a *sighting*: it has earlier worked with a process at this member's address, and remembers its member list.
+//!
+//! Sides with the same member list need no rule, since only one of them can have a quorum.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use urd_base::history::Timeline;
+use urd_base::ids::MemberId;
+use urd_store::members::{Member, is_started};
+
+use super::card::{Card, CardMismatch};
+use super::standing::{AddressHash, Seat, Standing, Whereabouts};
+use crate::published::Published;
+use crate::supersession::{Supersession, SupersessionCause};
+
+/// Most timelines of other sides that a member remembers.
+const RIVALS_MAX: usize = 16;
+
+/// A peer has run at `address` with a member list of this `generation`, which included the member that saw it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Sighting {
+    address: AddressHash,
+    generation: u64,
+}
+
+/// What a data directory remembers of the cards that its member has seen.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Encounters {
+    pub superseded: Option<Supersession>,
+    sightings: BTreeMap<MemberId, Sighting>,
+    /// The timelines of other sides that have competed for this cluster's addresses.
+    rivals: BTreeSet<Timeline>,
+    /// The sightings at the time of `--force-new-cluster`.
+    former_members: BTreeMap<MemberId, Sighting>,
+    /// The rivals at that time. The operator has decided against them.
+    overruled: BTreeSet<Timeline>,
+}
+
+impl Encounters {
+    /// What remains after `--force-new-cluster`. The flag may stay set for several starts.
+    pub(super) fn after_forcing(mut self) -> Self {
+        self.former_members.append(&mut self.sightings);
+        self.overruled.append(&mut self.rivals);
+        Self { superseded: None, ..self }
+    }
+
+    pub(super) fn standing(
+        &self,
+        member: MemberId,
+        published: &Published,
+        whereabouts: Whereabouts,
+    ) -> Standing {
+        let members = published.view.members();
+        let seat = |listed: &Member| {
+            let id = MemberId(listed.id);
+            let address = AddressHash::of(&listed.peer_ur_ls);
+            let sighted = self.sighted(id, address);
+            Seat {
+                id,
+                address,
+                is_voter: !listed.is_learner,
+                is_started: is_started(listed),
+                sighted,
+            }
+        };
+        let branches = members.history().into_iter().flat_map(|history| &history.branches);
+        Standing {
+            member,
+            has_leader: published.leader.is_some(),
+            has_caught_up: published.serving.has_caught_up(),
+            whereabouts,
+            generation: members.generation(),
+            timeline: members.history().map(|history| history.timeline),
+            superseded: self.superseded,
+            ancestors: branches.map(|it| it.parent).chain(self.overruled.iter().copied()).collect(),
+            removed: members.removed().to_vec(),
+            seats: members.iter().map(seat).collect(),
+        }
+    }
+
+    fn sighted(&self, id: MemberId, address: AddressHash) -> Option<u64> {
+        self.sightings.get(&id).filter(|it| it.address == address).map(|it| it.generation)
+    }
+
+    /// Judges a card that the transport has received, whether or not it admits the sender. `is_at_recorded_address` means that
+    /// the sender responds at the address which this member has for `peer_id`.
+    pub fn meet(
+        &mut self,
+        own_card: &Card,
+        peer_id: MemberId,
+        peer_card: &Card,
+        is_at_recorded_address: bool,
+    ) {
+        let (Some(own), Some(peer)) = (&own_card.standing, &peer_card.standing) else { return };
+        if self.superseded.is_some() || own.member == peer.member {
+            return;
+        }
+        // The peer's own check of its address counts too, since this member may be unable to dial it.
+        let peer_seat = own.seats.iter().filter(|seat| seat.id != own.member).find(|seat| {
+            (is_at_recorded_address && seat.id == peer_id)
+                || peer.whereabouts.verified == Some(seat.address)
+        });
+        // A member that was only added proves nothing: anything may still run at its address.
+        let place = peer_seat.filter(|seat| seat.is_started && !own.has_removed(peer));
+        let meeting = Meeting { own, peer, own_card, peer_card, place };
+        let comparison = own_card.check(own.member, peer.member, peer_card);
+        let is_other_log = matches!(comparison, Err(CardMismatch::History { .. }));
+        if let Some(verdict) = peer.superseded {
+            if !is_other_log && meeting.shares(verdict) {
+                self.superseded = Some(verdict);
+            }
+            return;
+        }
+        let cause = match is_other_log {
+            true => meeting.judge_other_log(&self.former_members),
+            false => meeting.judge_same_log(matches!(comparison, Err(CardMismatch::Fork { .. }))),
+        };
+        self.superseded = cause.map(|cause| Supersession { by: peer.member, cause });
+        let is_rival = cause.is_some() || (is_other_log && place.is_some());
+        if is_rival && self.rivals.len() < RIVALS_MAX {
+            self.rivals.extend(peer.timeline);
+        }
+        if comparison.is_ok() && peer.seat(own.member).is_some() {
+            // A joining member has no list until its snapshot arrives.
+            let address = match own.seats.is_empty() && is_at_recorded_address {
+                true => peer.address(),
+                false => peer_seat.filter(|it| it.id == peer.member).map(|it| it.address),
+            };
+            self.sightings.retain(|id, _| !own.removed.contains(id));
+            if let Some(address) = address {
+                let generation =
+                    peer.generation.max(self.sighted(peer.member, address).unwrap_or(0));
+                self.sightings.insert(peer.member, Sighting { address, generation });
+            }
+        }
+    }
+}
+
+struct Meeting<'a> {
+    own: &'a Standing,
+    peer: &'a Standing,
+    own_card: &'a Card,
+    peer_card: &'a Card,
+    /// The entry of this member's list at whose address the peer runs, if the peer is in place.
+    place: Option<&'a Seat>,
+}
+
+impl Meeting<'_> {
+    /// Whether the verdict on a peer with the same log holds for this member, too.
+    fn shares(&self, verdict: Supersession) -> bool {
+        let is_same_side = match verdict.cause {
+            SupersessionCause::Recovery | SupersessionCause::ForeignData => {
+                self.own_card.log == self.peer_card.log
+            }
+            // Here both sides have one log. A member that merely lags has not followed the copy's leader, and can catch up.
+            SupersessionCause::OldCopy { generation } => {
+                let newest_mark = self.peer_card.marks.newest.last();
+                newest_mark.is_some_and(|mark| self.own_card.marks.newest.contains(mark))
+                    && self.lacks_changes(generation, verdict.by)
+            }
+        };
+        is_same_side && self.place.is_some()
+    }
+
+    /// Whether this member's list is not a successor of one that had `generation` and included `member`.
+    fn lacks_changes(&self, generation: u64, member: MemberId) -> bool {
+        self.own.generation < generation || !self.own.knows(member)
+    }
+
+    /// The peer's sighting at the address of `seat`, which is in this member's list.
+    fn sighting_at(&self, seat: &Seat) -> Option<&Seat> {
+        let Standing { member, whereabouts, .. } = *self.own;
+        self.peer.seats.iter().filter(|it| it.sighted.is_some()).find(|it| {
+            let is_this_member = seat.id == member && it.id == member;
+            it.address == seat.address
+                || (is_this_member && whereabouts.advertised == Some(it.address))
+        })
+    }
+
+    /// The peer's sighting at this member's address, if that speaks against this whole side. It does not if a cluster has only
+    /// reused a machine of the peer's side for a new member.
+    fn claim(&self) -> Option<&Seat> {
+        let sighting = self.sighting_at(self.own.seat(self.own.member)?)?;
+        let sighted_voters = self.own.voters().filter_map(|it| self.sighting_at(it)).count();
+        let covers_quorum = 2 * sighted_voters > self.own.voters().count();
+        let is_missed = sighting.id == self.own.member && self.peer.has_leader;
+        if covers_quorum || is_missed { Some(sighting) } else { None }
+    }
+
+    /// Finds out whether this side runs on old copies that have elected their own leader. Until then a copy can catch up.
+    fn judge_same_log(&self, has_forked: bool) -> Option<SupersessionCause> {
+        let Self { own, peer, .. } = *self;
+        // The marks of a very old copy show no fork. However, with the real leader it would have caught up on the changes.
+        if let Some(&Seat { id, sighted: Some(generation), .. }) = self.claim()
+            && (has_forked || (own.has_caught_up && id == own.member))
+            && self.lacks_changes(generation, peer.member)
+        {
+            return Some(SupersessionCause::OldCopy { generation });
+        }
+        // The cluster keeps no sighting of a removed member, and after a fork the transport does not report the removal.
+        let is_left_behind = self.place.is_some()
+            && peer.has_removed(own)
+            && peer.generation > own.generation
+            && own.seats.iter().all(|seat| peer.knows(seat.id));
+        if has_forked && is_left_behind {
+            return Some(SupersessionCause::OldCopy { generation: peer.generation });
+        }
+        None
+    }
+
+    fn judge_other_log(
+        &self,
+        former_members: &BTreeMap<MemberId, Sighting>,
+    ) -> Option<SupersessionCause> {
+        let Self { own, peer, .. } = *self;
+        // Members that were forced independently have removed each other, and meet if one adds a member at the other's address.
+        let former_address = former_members.get(&peer.member).map(|it| it.address);
+        let is_other_survivor = own.has_removed(peer)
+            && peer.has_removed(own)
+            && former_address.is_some_and(|it| peer.whereabouts.verified == Some(it));
+        let is_recovery = if peer.descends_from(own) {
+            self.place.is_some() || is_other_survivor
+        } else if own.descends_from(peer) && (is_other_survivor || !peer.has_removed(own)) {
+            // The peer yields, unless its side has replaced this member, and so has abandoned this recovery.
+            false
+        } else if peer.has_leader && own.has_leader && self.claim().is_some() {
+            return Some(SupersessionCause::ForeignData);
+        } else if is_other_survivor {
+            let rank = |side: &Standing, other| {
+                (side.voters().count(), side.lists_address_of(other), side.timeline)
+            };
+            peer.has_leader && rank(peer, own) > rank(own, peer)
+        } else {
+            // This side was founded without the peer, as by a majority that lost its disks, and the peer was then forced.
+            let has_never_joined = |seat: &Seat| !self.own_card.disks.contains_key(&seat.id);
+            peer.has_removed(own) && self.place.is_some_and(has_never_joined)
+        };
+        if is_recovery { Some(SupersessionCause::Recovery) } else { None }
+    }
+}
