@@ -129,7 +129,7 @@ pub const PEER_REQUESTS_MAX: usize = 1024;
 /// Bytes of one frame of a snapshot.
 pub const PEER_SNAPSHOT_CHUNK_BYTES: usize = MIB;
 /// Timeout for connecting to a peer, and for the first frame on a connection from one.
-pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection for entries, requests or snapshots is closed if it transfers no data for this long.
 pub const PEER_STALL_MAX: Duration = Duration::from_secs(15);
 /// How long the sender and the receiver of a snapshot wait for data of the other side.

@@ -111,7 +111,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Member, "socket-reuse-address", Bool, "false",
         "No effect: SO_REUSEADDR is always set, so a restart need not wait for old connections."),
     used(Member, "raft-read-timeout", Duration, "0s",
-        "Longest silence of a peer connection (0: two election timeouts; incoming: at least 2s)."),
+        "Longest silence of a peer connection (0: two election timeouts, and at least 5s)."),
     used(Member, "raft-write-timeout", Duration, "0s",
         "Close a connection to a member that accepts no data for this long (0: 15s)."),
     used(Member, "heartbeat-interval", Milliseconds, "100",

@@ -1,35 +1,26 @@
 //! A connection that carries frames, as a half to read and a half to write.
+//!
+//! Timeouts measure the time without progress. A large frame may take any time on a narrow link, as long as its bytes flow.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::{Arc, Once};
 use std::task::{Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future::poll_once;
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ServerConfig};
 use thiserror::Error;
-use urd_client::lookup;
-use urd_client::tls::{self, TlsIdentity};
-use urd_runtime::tcp;
-use urd_runtime::{self as runtime, TcpStream};
 
-use super::address::{PeerAddress, PeerEndpoint};
 use super::frame::{self, Hello, MalformedFrame, PeerDeframer, PeerFrameKind};
+use super::host::{ByteStream, PeerHost};
 use super::refused;
 
-pub type PeerStream = tls::MaybeTlsStream<TcpStream>;
-
-/// The ALPN name of the peer protocol. HTTP clients on a peer address do not offer it in their TLS handshake.
-pub const PROTOCOL: &[u8] = b"urd-peer";
-
+/// How often a receiver confirms that bytes arrive, while the sender's pings are stuck behind them.
+const RECEIPT_INTERVAL: Duration = Duration::from_millis(500);
 const RECEIVE_BUFFER_BYTES: usize = 64 * 1024;
 
 thread_local! {
@@ -54,6 +45,8 @@ pub(super) enum BrokenConnection {
     Version(String),
     #[error("the members have different histories or disks")]
     CardMismatch,
+    #[error("another process runs as this member now")]
+    Replaced,
 }
 
 impl BrokenConnection {
@@ -63,33 +56,45 @@ impl BrokenConnection {
     }
 }
 
-type SharedStream = Rc<RefCell<PeerStream>>;
+struct SharedStream {
+    host: Rc<dyn PeerHost>,
+    stream: RefCell<Box<dyn ByteStream>>,
+    received_bytes: Cell<u64>,
+}
 
 pub(super) struct PeerFrameReader {
-    stream: SharedStream,
+    shared: Rc<SharedStream>,
     deframer: PeerDeframer,
     /// Most bytes that the body of the next frame may have.
     pub(super) body_bytes_max: usize,
+    /// When the last ping arrived, or the last receipt was due.
+    confirmed_at: Instant,
 }
 
-#[derive(Clone)]
 pub(super) struct PeerFrameWriter {
-    stream: SharedStream,
+    shared: Rc<SharedStream>,
 }
+
+pub(super) type FrameStream = (PeerFrameReader, PeerFrameWriter);
 
 /// Splits a connection into a reader and a writer of frames. The reader refuses a body of more than `body_bytes_max`.
 pub(super) fn split_stream(
-    stream: PeerStream,
+    host: &Rc<dyn PeerHost>,
+    stream: Box<dyn ByteStream>,
     body_bytes_max: usize,
-) -> (PeerFrameReader, PeerFrameWriter) {
-    // Turn off Nagle's algorithm, which could delay a heartbeat until the previous one is acknowledged. An error does no harm.
-    stream.inner().set_nodelay(true).ok();
-    let stream = Rc::new(RefCell::new(stream));
-    let deframer = PeerDeframer::default();
-    (
-        PeerFrameReader { stream: Rc::clone(&stream), deframer, body_bytes_max },
-        PeerFrameWriter { stream },
-    )
+) -> FrameStream {
+    let shared = Rc::new(SharedStream {
+        host: Rc::clone(host),
+        stream: RefCell::new(stream),
+        received_bytes: Cell::new(0),
+    });
+    let reader = PeerFrameReader {
+        shared: Rc::clone(&shared),
+        deframer: PeerDeframer::default(),
+        body_bytes_max,
+        confirmed_at: host.now(),
+    };
+    (reader, PeerFrameWriter { shared })
 }
 
 impl PeerFrameReader {
@@ -106,35 +111,93 @@ impl PeerFrameReader {
         Ok(Some(Hello::decode(self.deframer.highest_version_bytes(), &body)?))
     }
 
-    /// Waits for the next frame, and returns its kind and body. Fails at EOF, or if the frame is too long or damaged.
-    pub(super) async fn read_frame(&mut self) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
+    /// Waits for the next frame, and returns its kind and body. Fails if no byte arrives for `silence_max`, at EOF, or if the
+    /// frame is too long or damaged.
+    pub(super) async fn read_frame(
+        &mut self,
+        silence_max: Duration,
+    ) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
         loop {
             if let Some(frame) = self.deframer.next_frame(self.body_bytes_max)? {
                 return Ok(frame);
             }
-            let Self { stream, deframer, .. } = self;
-            let wanted_bytes = deframer.missing_bytes().unwrap_or(RECEIVE_BUFFER_BYTES);
-            let receive = poll_fn(|context| {
-                RECEIVE_BUFFER.with_borrow_mut(|buffer| {
-                    let buffer = &mut buffer[..wanted_bytes.min(RECEIVE_BUFFER_BYTES)];
-                    let mut stream = stream.borrow_mut();
-                    let received = ready!(Pin::new(&mut *stream).poll_read(context, buffer))?;
-                    deframer.extend(&buffer[..received]);
-                    Poll::Ready(Ok::<_, io::Error>(received))
-                })
-            });
-            if receive.await? == 0 {
-                return Err(BrokenConnection::Closed);
+            self.receive(silence_max).await?;
+        }
+    }
+
+    /// Like `read_frame`, but returns `None` when the caller should send a *receipt*, which is an empty PONG. The sender cannot
+    /// see through socket buffers and proxies, and would otherwise take a slow connection for a dead one.
+    pub(super) async fn read_frame_or_owe_receipt(
+        &mut self,
+        silence_max: Duration,
+    ) -> Result<Option<(PeerFrameKind, Bytes)>, BrokenConnection> {
+        loop {
+            if let Some((kind, body)) = self.deframer.next_frame(self.body_bytes_max)? {
+                if kind == PeerFrameKind::Ping {
+                    self.confirmed_at = self.shared.host.now();
+                }
+                return Ok(Some((kind, body)));
+            }
+            self.receive(silence_max).await?;
+            let now = self.shared.host.now();
+            if now >= self.confirmed_at + RECEIPT_INTERVAL {
+                self.confirmed_at = now;
+                return Ok(None);
             }
         }
     }
 
-    /// The next frame, which must be complete within `timeout`.
+    /// The next frame of a handshake. It must be complete within `timeout`, so that a stranger cannot hold the connection.
     pub(super) async fn read_frame_within(
         &mut self,
         timeout: Duration,
     ) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
-        within(timeout, BrokenConnection::Silent(timeout), self.read_frame()).await
+        let host = Rc::clone(&self.shared.host);
+        let frame = host.within(timeout, self.read_frame(timeout)).await;
+        frame.ok_or(BrokenConnection::Silent(timeout))?
+    }
+
+    /// Passes the received bytes to `parse` until it returns a value and the number of bytes that it has used. This reads what
+    /// precedes the frames.
+    pub(super) async fn read_preamble<T>(
+        &mut self,
+        timeout: Duration,
+        parse: impl Fn(&[u8]) -> Result<Option<(T, usize)>, MalformedFrame>,
+    ) -> Result<T, BrokenConnection> {
+        let host = Rc::clone(&self.shared.host);
+        let reading = async {
+            loop {
+                if let Some((preamble, length)) = parse(self.deframer.unread())? {
+                    self.deframer.skip(length);
+                    return Ok(preamble);
+                }
+                self.receive_up_to(RECEIVE_BUFFER_BYTES).await?;
+            }
+        };
+        host.within(timeout, reading).await.ok_or(BrokenConnection::Silent(timeout))?
+    }
+
+    /// Waits for more bytes of the next frame.
+    async fn receive(&mut self, silence_max: Duration) -> Result<(), BrokenConnection> {
+        let host = Rc::clone(&self.shared.host);
+        let wanted_bytes = self.deframer.missing_bytes().unwrap_or(RECEIVE_BUFFER_BYTES);
+        let received = host.within(silence_max, self.receive_up_to(wanted_bytes)).await;
+        received.ok_or(BrokenConnection::Silent(silence_max))?
+    }
+
+    async fn receive_up_to(&mut self, wanted_bytes: usize) -> Result<(), BrokenConnection> {
+        let Self { shared, deframer, .. } = self;
+        let receive = poll_fn(|context| {
+            RECEIVE_BUFFER.with_borrow_mut(|buffer| {
+                let buffer = &mut buffer[..wanted_bytes.min(RECEIVE_BUFFER_BYTES)];
+                let mut stream = shared.stream.borrow_mut();
+                let received = ready!(Pin::new(&mut *stream).poll_read(context, buffer))?;
+                deframer.extend(&buffer[..received]);
+                shared.received_bytes.update(|bytes| bytes + received as u64);
+                Poll::Ready(Ok::<_, io::Error>(received))
+            })
+        });
+        if receive.await? == 0 { Err(BrokenConnection::Closed) } else { Ok(()) }
     }
 }
 
@@ -161,18 +224,19 @@ impl PeerFrameWriter {
         while !unwritten.is_empty() {
             let write_once = async {
                 let written = poll_fn(|context| {
-                    Pin::new(&mut *self.stream.borrow_mut()).poll_write(context, unwritten)
+                    Pin::new(&mut *self.shared.stream.borrow_mut()).poll_write(context, unwritten)
                 });
                 let written = written.await?;
                 if written == unwritten.len() {
                     // Flush, since TLS may still buffer encrypted bytes. On a plain connection the flush does nothing.
-                    poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_flush(context))
-                        .await?;
+                    poll_fn(|context| {
+                        Pin::new(&mut *self.shared.stream.borrow_mut()).poll_flush(context)
+                    })
+                    .await?;
                 }
                 Ok(written)
             };
-            let written =
-                within(stall_max, BrokenConnection::Stalled(stall_max), write_once).await?;
+            let written = self.unless_stalled(stall_max, write_once).await?;
             if written == 0 {
                 return Err(BrokenConnection::Closed);
             }
@@ -181,135 +245,29 @@ impl PeerFrameWriter {
         Ok(())
     }
 
+    /// Waits for one write. A full socket takes bytes only in large steps, so the peer's receipts count as progress, too.
+    async fn unless_stalled(
+        &self,
+        stall_max: Duration,
+        write: impl Future<Output = io::Result<usize>>,
+    ) -> Result<usize, BrokenConnection> {
+        let mut write = pin!(write);
+        loop {
+            let received_before = self.shared.received_bytes.get();
+            if let Some(written) = self.shared.host.within(stall_max, write.as_mut()).await {
+                return Ok(written?);
+            }
+            if self.shared.received_bytes.get() == received_before {
+                return Err(BrokenConnection::Stalled(stall_max));
+            }
+        }
+    }
+
     /// Shuts down the write direction, if that is possible without waiting. The socket closes when reader and writer are dropped.
     pub(super) async fn close(&self) {
         let closed =
-            poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_close(context));
+            poll_fn(|context| Pin::new(&mut *self.shared.stream.borrow_mut()).poll_close(context));
         // The result of the shutdown is ignored: the connection ends in any case.
         poll_once(closed).await;
     }
-}
-
-/// The result of `work`, or the error `timeout_error` if it takes longer than `timeout`.
-pub(super) async fn within<T, E>(
-    timeout: Duration,
-    timeout_error: E,
-    work: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    runtime::within(timeout, work).await.unwrap_or(Err(timeout_error))
-}
-
-/// Connects to `address`, with TLS if the address requires it. TLS needs `identity`.
-///
-/// The first release accepted `https://` in peer URLs, but did not encrypt. So that such a cluster can be upgraded, a member
-/// without any certificate file for peers connects without TLS if the peer does not support TLS.
-pub(super) async fn connect(
-    address: &PeerAddress,
-    identity: Option<&TlsIdentity>,
-    timeout: Duration,
-) -> io::Result<PeerStream> {
-    // The TLS settings may name a source address, so that it matches this member's certificate.
-    let source_ip = identity.and_then(|identity| identity.settings().local_address);
-    let stream = connect_socket(address, source_ip, timeout).await?;
-    if !address.is_encrypted {
-        return Ok(PeerStream::Plain(stream));
-    }
-    let identity = identity.ok_or_else(|| io::Error::other("TLS is not set up here"))?;
-    match start_tls(stream, address, identity, timeout).await {
-        Err(error) if identity.settings().files().next().is_none() && is_without_tls(&error) => {
-            tracing::warn!(
-                %address,
-                "connected to a member without TLS, though its peer URL says https: set TLS up, or correct the URL by \
-                 `member update`"
-            );
-            Ok(PeerStream::Plain(connect_socket(address, source_ip, timeout).await?))
-        }
-        encrypted => encrypted,
-    }
-}
-
-/// Connects to a peer's unix socket or TCP port, without TLS. `source_ip` and `timeout` apply only to TCP.
-async fn connect_socket(
-    address: &PeerAddress,
-    source_ip: Option<IpAddr>,
-    timeout: Duration,
-) -> io::Result<TcpStream> {
-    match &address.endpoint {
-        PeerEndpoint::Unix(path) => TcpStream::connect_unix(path),
-        PeerEndpoint::Tcp { host, port } => connect_tcp(host, *port, source_ip, timeout).await,
-    }
-}
-
-/// Does the client's TLS handshake on `stream`. It asks for the peer protocol by ALPN, which distinguishes members from HTTP
-/// clients.
-async fn start_tls(
-    stream: TcpStream,
-    address: &PeerAddress,
-    identity: &TlsIdentity,
-    timeout: Duration,
-) -> io::Result<PeerStream> {
-    let timeout_error = io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long");
-    let name = ServerName::try_from(address.server_name().to_owned()).map_err(io::Error::other)?;
-    let mut config = ClientConfig::clone(&identity.client());
-    config.alpn_protocols = vec![PROTOCOL.to_vec()];
-    // The TLS handshake's future is boxed, since it is large and rarely needed.
-    Box::pin(within(timeout, timeout_error, PeerStream::connect(stream, Arc::new(config), name)))
-        .await
-}
-
-/// Whether a TLS handshake failed because the peer does not support TLS: it has sent other bytes, or closed the connection.
-fn is_without_tls(error: &io::Error) -> bool {
-    match tls::TlsFailure::of(error) {
-        Some(tls::TlsFailure(cause)) => matches!(cause, rustls::Error::InvalidMessage(_)),
-        None => {
-            matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
-        }
-    }
-}
-
-/// Completes the TLS handshake of a member or an HTTP client on a peer address. The caller limits the time.
-///
-/// # Errors
-/// The client does not support TLS, has no valid certificate, or has closed the connection.
-pub async fn accept_tls(stream: TcpStream, identity: &TlsIdentity) -> io::Result<PeerStream> {
-    let mut config = ServerConfig::clone(&identity.server());
-    // Prefer the peer protocol, for which members ask by ALPN, to the protocols of HTTP clients.
-    config.alpn_protocols.insert(0, PROTOCOL.to_vec());
-    PeerStream::accept(stream, Arc::new(config)).await
-}
-
-/// Resolves `host`, and tries its addresses in order, each for up to `timeout`. If all fail, returns the last error.
-async fn connect_tcp(
-    host: &str,
-    port: u16,
-    source_ip: Option<IpAddr>,
-    timeout: Duration,
-) -> io::Result<TcpStream> {
-    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
-    for address in lookup::addresses(host, port).await? {
-        match connect_from(source_ip, address, timeout).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last_error = error,
-        }
-    }
-    Err(last_error)
-}
-
-/// Connects to `remote`. The source address is `local` if this machine has it and both are IPv4, or both IPv6.
-async fn connect_from(
-    local: Option<IpAddr>,
-    remote: SocketAddr,
-    timeout: Duration,
-) -> io::Result<TcpStream> {
-    static WARN_ONCE: Once = Once::new();
-    if let Some(local) = local.filter(|local| local.is_ipv4() == remote.is_ipv4()) {
-        // This connect blocks, so it runs on another thread.
-        match lookup::on_thread(move || tcp::connect_from((local, 0).into(), remote, timeout)).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => WARN_ONCE.call_once(|| {
-                tracing::warn!(%local, "SetMemberLocalAddr has no effect: this machine does not have the advertised address");
-            }),
-            connected => return connected.map(TcpStream::from),
-        }
-    }
-    TcpStream::connect_timeout(remote, timeout).await
 }

@@ -27,8 +27,17 @@ pub enum RefusalReason {
     Malformed = 8,
     /// The two members have different histories, or know different disks of a member.
     History = 9,
+    /// Another process counts as the connecting member.
+    Duplicate = 10,
     /// The peer refused the connection for a reason that only a later release knows. `PeerRefusal::text` explains it.
     Other = 255,
+}
+
+impl RefusalReason {
+    /// Whether the refusal may come from another process that has the member's address, or concern only that address.
+    pub(super) fn depends_on_route(self) -> bool {
+        matches!(self, Self::Cluster | Self::WrongMember | Self::NotAllowed | Self::Stopping)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -9,6 +9,7 @@ use urd_member::admission::Card;
 use urd_member::condition::Condition;
 
 use super::error::{RefusalReason, RequestError};
+use super::occupant::ProcessId;
 
 /// Bytes before a frame's body: length, kind, checksum.
 pub(super) const HEAD_BYTES: usize = 12;
@@ -38,6 +39,8 @@ pub(super) enum PeerFrameKind {
     Resume = 14,
     Card = 15,
     Condition = 16,
+    Process = 17,
+    CallBack = 18,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -83,6 +86,7 @@ pub(super) enum ConnectionPurpose {
     Bulk = 2,
     Snapshot = 3,
     Request = 4,
+    Callback = 5,
 }
 
 /// Appends a HELLO, the first frame of a connection. Its body has the sender's lowest protocol version.
@@ -175,12 +179,16 @@ pub(super) struct Welcome {
     pub(super) supported_versions: VersionRange,
     /// The sender's `--leader-priority`.
     pub(super) leader_priority: u32,
+    pub(super) process: ProcessId,
 }
 
 impl Welcome {
     pub(super) fn encode(self) -> Vec<u8> {
         let VersionRange { lowest, highest } = self.supported_versions;
-        [&[lowest.0, highest.0][..], &self.leader_priority.to_le_bytes()].concat()
+        let mut body = vec![lowest.0, highest.0];
+        body.put_u32_le(self.leader_priority);
+        body.put_u64_le(self.process.0);
+        body
     }
 
     /// An empty body means only the first version, and a missing priority is the default. Extra bytes are ignored, so that later
@@ -196,6 +204,7 @@ impl Welcome {
         Ok(Self {
             supported_versions,
             leader_priority: body.try_get_u32_le().unwrap_or(PRIORITY_DEFAULT),
+            process: body.try_get_u64_le().map_or(ProcessId::UNKNOWN, ProcessId),
         })
     }
 }
@@ -204,6 +213,11 @@ impl Welcome {
 /// them.
 pub(super) fn decode_card(body: &[u8]) -> Result<Card, MalformedFrame> {
     Card::decode(body).ok_or(MalformedFrame::Body("a card that is cut short or invalid"))
+}
+
+pub(super) fn decode_process(mut body: &[u8]) -> Result<ProcessId, MalformedFrame> {
+    let id = body.try_get_u64_le().map(ProcessId);
+    id.map_err(|_| MalformedFrame::Body("a process id that is cut short"))
 }
 
 /// Reads the body of a CONDITION frame, in which a member reports its health.
@@ -272,6 +286,15 @@ pub(super) struct PeerDeframer {
 impl PeerDeframer {
     pub(super) fn extend(&mut self, bytes: &[u8]) {
         self.received.extend_from_slice(bytes);
+    }
+
+    pub(super) fn unread(&self) -> &[u8] {
+        &self.received
+    }
+
+    /// Drops bytes that precede the first frame.
+    pub(super) fn skip(&mut self, bytes: usize) {
+        self.received.advance(bytes);
     }
 
     /// The bytes that the next frame lacks, after [`PeerDeframer::next_frame`] has returned `None`. `None` until its head has
@@ -415,14 +438,25 @@ mod tests {
         assert_eq!(Hello::decode([0; 2], &body).unwrap().supported_versions, first);
         let [highest, inverted] = deframer.highest_version_bytes();
         assert!(Hello::decode([highest ^ 64, inverted], &body).is_err());
-        let of_first = Welcome { supported_versions: first, leader_priority: PRIORITY_DEFAULT };
+        let of_first = Welcome {
+            supported_versions: first,
+            leader_priority: PRIORITY_DEFAULT,
+            process: ProcessId::UNKNOWN,
+        };
         assert_eq!(Welcome::decode(b""), Ok(of_first));
-        let welcome = Welcome { supported_versions: SUPPORTED_VERSIONS, leader_priority: 7 };
+        let welcome = Welcome {
+            supported_versions: SUPPORTED_VERSIONS,
+            leader_priority: 7,
+            process: ProcessId(9),
+        };
         let mut body = welcome.encode();
-        assert_eq!(body, [SUPPORTED_VERSIONS.lowest.0, SUPPORTED_VERSIONS.highest.0, 7, 0, 0, 0]);
+        assert_eq!(
+            body[..6],
+            [SUPPORTED_VERSIONS.lowest.0, SUPPORTED_VERSIONS.highest.0, 7, 0, 0, 0]
+        );
         assert_eq!(
             Welcome::decode(&body[..2]),
-            Ok(Welcome { leader_priority: PRIORITY_DEFAULT, ..welcome })
+            Ok(Welcome { supported_versions: SUPPORTED_VERSIONS, ..of_first })
         );
         assert_eq!(Welcome::decode(&body), Ok(welcome));
         body.extend(b"of a later version");
@@ -471,6 +505,7 @@ mod tests {
             Hello::decode(bytes.first_chunk().copied().unwrap_or_default(), &bytes).ok();
             Welcome::decode(&bytes).ok();
             decode_refusal(&bytes).ok();
+            decode_process(&bytes).ok();
             RequestOrResponse::decode(Bytes::from(bytes)).ok();
         }
     }

@@ -3,30 +3,42 @@
 //!
 //! Each member dials every other one. Small messages have a *control* connection, so that a heartbeat never waits for
 //! entries; appends and forwarded proposals have a *bulk* connection, in order. Both are made again whenever they end, with
-//! a growing pause, to each of the peer's addresses in turn. Requests share a third connection, and each snapshot has one.
+//! a growing pause. Requests share a third connection, and each snapshot has one. If only one of two members can dial, it also
+//! opens the other's connections (`callbacks`).
 //!
 //! Messages are dropped when a queue is full or a connection ends: raft sends them again. A connection ends when the peer
 //! neither sends anything, pings included, nor reads anything for a while.
 //!
-//! A connection begins with the cluster and the members at both ends. Members of other clusters or histories, unknown ones
-//! and removed ones are refused with a reason, which both sides log once. All that a peer sends is checked: its length before
+//! A connection begins with the cluster and the members at both ends. Members of other clusters or histories, clones
+//! and removed members are refused with a reason, which both sides log once. All that a peer sends is checked: its length before
 //! memory is reserved for it, its checksum, and what raft-rs does not check itself. Peers may run other releases: `shared`
 //! decides which ones are accepted.
 //!
-//! The crate knows neither raft's driver nor the log shard. Messages and requests go to a [`Handler`].
+//! The crate knows neither raft's driver nor the log shard. Messages and requests go to a [`Handler`]. Time, tasks and
+//! sockets come from a [`PeerHost`], so the simulator runs the same code as the server.
 
 mod address;
+mod admission;
+mod callbacks;
 mod connection;
+mod dial;
 mod error;
 mod frame;
+mod handshake;
+mod host;
 mod incoming;
 mod liveness;
+mod occupant;
 mod outgoing;
 pub mod probe;
 mod queue;
 mod records;
 mod refused;
 mod remote;
+mod repeats;
+mod replies;
+mod routes;
+mod runtime_host;
 mod shared;
 mod snapshot_reader;
 mod snapshot_sender;
@@ -34,11 +46,15 @@ mod snapshot_sender;
 mod tests;
 mod transfer;
 mod transport;
+mod upgrade;
 
 pub use self::address::{Peer, PeerAddress, PeerEndpoint};
-pub use self::connection::{PROTOCOL, PeerStream, accept_tls};
+pub use self::dial::accept_tls;
 pub use self::error::{PeerRefusal, RefusalReason, RequestError, SnapshotError};
+pub use self::host::{ByteStream, LocalFuture, PeerHost};
 pub use self::records::{Anonymous, DiskRecorded, DiskRecords};
+pub use self::runtime_host::RuntimeHost;
 pub use self::shared::{Handler, ResponseFuture, TransportOptions};
 pub use self::snapshot_reader::SnapshotReader;
 pub use self::transport::{PeerTransport, request_once};
+pub use self::upgrade::{PROTOCOL, UPGRADE_REQUEST_START};

@@ -1,145 +1,90 @@
 //! Connections that this member makes to another one. They are made again whenever they end.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_lite::future::or;
 use protobuf::Message as _;
-use thiserror::Error;
+use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::version::Feature;
-use urd_client::tls::TlsIdentity;
-use urd_member::admission::Card;
 use urd_member::condition::Condition;
-use urd_runtime::{self as runtime, next_tick, sleep, tick};
 
 use super::address::PeerAddress;
-use super::connection::{
-    BrokenConnection, PeerFrameReader, PeerFrameWriter, connect, split_stream,
-};
-use super::error::{PeerRefusal, RefusalReason, RequestError};
-use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind, RequestOrResponse, Welcome};
+use super::connection::{BrokenConnection, FrameStream, PeerFrameReader, PeerFrameWriter};
+use super::error::RefusalReason;
+use super::frame::{self, ConnectionPurpose, PeerFrameKind, RequestOrResponse};
+use super::handshake::ConnectionEnd;
+use super::occupant::ProcessId;
 use super::queue::{self, MessageQueue};
-use super::remote::RemotePeer;
+use super::remote::{RemotePeer, RemotePeers, Standing};
+use super::repeats::RepeatFilter;
 use super::shared::TransportState;
 
 /// Bytes of messages that are combined into one write.
 const PEER_WRITE_BATCH_BYTES: usize = 256 * 1024;
 
-/// Why a connection could not be made, or ended.
-#[derive(Clone, Debug, Error)]
-pub(super) enum ConnectionEnd {
-    #[error(transparent)]
-    Refused(PeerRefusal),
-    #[error("{0}")]
-    Broken(String),
+/// A connection to a peer, as its reading and its writing part share it.
+struct Outgoing {
+    purpose: ConnectionPurpose,
+    process: ProcessId,
+    writer: PeerFrameWriter,
+    repeats: RepeatFilter,
 }
 
-impl From<BrokenConnection> for ConnectionEnd {
-    fn from(broken: BrokenConnection) -> Self {
-        Self::Broken(broken.to_string())
-    }
-}
-
-impl From<ConnectionEnd> for RequestError {
-    fn from(end: ConnectionEnd) -> Self {
-        match end {
-            ConnectionEnd::Refused(refusal) => Self::Refused(refusal),
-            ConnectionEnd::Broken(text) => Self::Unreachable(text),
-        }
-    }
-}
-
-/// The listening side's part of a handshake.
-pub(super) struct HandshakeReply {
-    /// Empty if the peer runs an earlier release, or if the dialling side is not a member.
-    card: Card,
-    verdict: Result<Welcome, PeerRefusal>,
-}
-
-/// Connects to `address` as a process that is not a member, and does the handshake. Fails if the peer refuses.
-pub(super) async fn dial_as_non_member(
-    address: &PeerAddress,
-    identity: Option<&TlsIdentity>,
-    hello: Hello,
-    timeout: Duration,
-) -> Result<(PeerFrameReader, PeerFrameWriter), ConnectionEnd> {
-    // Only members are asked for a card with their log id and disk ids, so `Vec::new` serves as the card's encoder.
-    let (reader, writer, reply) = handshake(address, identity, hello, &Vec::new, timeout).await?;
-    reply.verdict.map_err(ConnectionEnd::Refused)?;
-    Ok((reader, writer))
-}
-
-/// Connects to `address`, sends `hello`, and reads the peer's verdict: its versions and leader priority, or a refusal. If the
-/// peer first sends its card, by which two members check that they have the same raft log, responds with this member's card.
-async fn handshake(
-    address: &PeerAddress,
-    identity: Option<&TlsIdentity>,
-    hello: Hello,
-    encode_own_card: &dyn Fn() -> Vec<u8>,
-    timeout: Duration,
-) -> Result<(PeerFrameReader, PeerFrameWriter, HandshakeReply), ConnectionEnd> {
-    let handshaking = async {
-        let stream = connect(address, identity, timeout).await?;
-        let (mut reader, writer) = split_stream(stream, limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
-        let mut out = Vec::new();
-        frame::put_hello(&mut out, &hello);
-        writer.write(&out, timeout).await?;
-        let mut card = Card::default();
-        let mut frame = reader.read_frame_within(timeout).await?;
-        if let (PeerFrameKind::Card, body) = &frame {
-            card = frame::decode_card(body)?;
-            writer.write_frame(PeerFrameKind::Card, &encode_own_card(), timeout).await?;
-            frame = reader.read_frame_within(timeout).await?;
-        }
-        let verdict = match frame {
-            (PeerFrameKind::Welcome, body) => Ok(Welcome::decode(&body)?),
-            (PeerFrameKind::Refusal, body) => {
-                let (reason, text) = frame::decode_refusal(&body)?;
-                Err(PeerRefusal { peer: hello.to, address: address.to_string(), reason, text })
-            }
-            _ => return Err(BrokenConnection::unexpected_frame()),
-        };
-        Ok((reader, writer, HandshakeReply { card, verdict }))
-    };
-    handshaking.await.map_err(|broken| ConnectionEnd::Broken(format!("{address}: {broken}")))
-}
-
-impl RemotePeer {
-    /// Starts a task for each connection to the peer: one for requests and, except during a repair, two for raft messages.
-    pub(super) fn start(self: &Rc<Self>, shared: &Rc<TransportState>) {
+impl RemotePeers {
+    /// Adds a peer, and starts a task for each connection to it: one for requests and, except during a repair, two for raft.
+    pub(super) fn add(
+        self: &Rc<Self>,
+        shared: &Rc<TransportState>,
+        id: MemberId,
+        addresses: Vec<PeerAddress>,
+        standing: Standing,
+    ) -> Rc<RemotePeer> {
+        let peer = RemotePeer::new(id, addresses, standing);
+        let former = self.by_id.borrow_mut().insert(id, Rc::clone(&peer));
+        assert!(former.is_none(), "invariant: a peer is added once");
         let purposes: &[_] = if shared.options.skips_raft_connections {
             &[ConnectionPurpose::Request]
         } else {
             &[ConnectionPurpose::Control, ConnectionPurpose::Bulk, ConnectionPurpose::Request]
         };
         for &purpose in purposes {
-            let peer = Rc::clone(self);
-            let shared = Rc::clone(shared);
-            runtime::spawn_local(async move { peer.stay_connected(&shared, purpose).await })
-                .detach();
+            let peer = Rc::clone(&peer);
+            let peers = Rc::clone(self);
+            shared.spawn(async move |shared| peer.stay_connected(&shared, &peers, purpose).await);
         }
+        let watched = Rc::clone(&peer);
+        let peers = Rc::clone(self);
+        shared.spawn(async move |shared| watched.watch_address(&shared, &peers).await);
+        peer
     }
+}
 
+impl RemotePeer {
     /// Keeps the connection for `purpose` open, with backoff between attempts, until the peer is removed. For
     /// `ConnectionPurpose::Request`, connects only when a request waits to be sent.
-    async fn stay_connected(&self, shared: &Rc<TransportState>, purpose: ConnectionPurpose) {
+    async fn stay_connected(
+        self: &Rc<Self>,
+        shared: &Rc<TransportState>,
+        peers: &Rc<RemotePeers>,
+        purpose: ConnectionPurpose,
+    ) {
         let mut backoff = limits::PEER_RETRY_MIN;
-        // Addresses that are still to be tried at once, after a control connection has ended.
-        let mut untried_addresses = 0;
-        for attempt in 0.. {
+        let mut is_immediate_retry = false;
+        loop {
             if purpose == ConnectionPurpose::Request && !self.requests.has_unsent() {
                 self.requests.wake_writer.notified().await;
             }
             if self.is_removed_and_flushed(purpose) {
                 return;
             }
-            let end = match self.connect(shared, purpose, attempt).await {
-                Ok((reader, writer)) => {
+            let end = match Box::pin(self.connect(shared, purpose)).await {
+                Ok((stream, process)) => {
                     backoff = limits::PEER_RETRY_MIN;
                     // The connection works, so the next error is logged even if it repeats an earlier one.
                     self.logged_errors.clear();
-                    match self.serve(shared, purpose, reader, writer).await {
+                    match self.serve(shared, peers, purpose, stream, process).await {
                         Ok(()) => ConnectionEnd::Broken("closed".to_owned()),
                         Err(broken) => broken.into(),
                     }
@@ -147,81 +92,43 @@ impl RemotePeer {
                 Err(end) => end,
             };
             if purpose == ConnectionPurpose::Control {
-                untried_addresses = self.record_control_failure(shared, untried_addresses);
+                is_immediate_retry = self.record_control_failure(shared, is_immediate_retry);
             }
             if self.is_removed_and_flushed(purpose) {
                 return;
             }
             self.traffic.borrow_mut().failures += 1;
             self.handle_connection_loss(shared, purpose, end);
-            if untried_addresses > 0 {
+            if is_immediate_retry {
                 continue;
             }
             // Pause for 75 to 125 % of `backoff`, or until the peer connects to this member.
-            let jitter = self.jitter_source.borrow_mut().draw() % 100;
-            let pause = sleep(backoff.mul_f64(0.75 + jitter as f64 / 200.0));
+            let jitter = shared.jitter_source.borrow_mut().draw() % 100;
+            let pause = shared.host.sleep(backoff.mul_f64(0.75 + jitter as f64 / 200.0));
             or(pause, self.liveness.peer_connected.notified()).await;
             backoff = (backoff * 2).min(limits::PEER_RETRY_MAX);
         }
     }
 
-    /// Records that the control connection has ended, or could not be made. When a connection ends, each of the peer's addresses
-    /// is tried once without a pause. Takes and returns the number of those that are left. If the last one fails, the peer counts
-    /// as gone, and is reported to raft as unreachable.
-    fn record_control_failure(&self, shared: &TransportState, untried_addresses: usize) -> usize {
+    /// Records that the control connection has ended, or could not be made. Returns whether to retry without a pause, as is done
+    /// once after a connection has ended. If that retry fails, the peer counts as gone, and is reported to raft as unreachable.
+    fn record_control_failure(&self, shared: &TransportState, was_immediate_retry: bool) -> bool {
         if let Some(since) = self.liveness.outgoing_since.take() {
             self.traffic.borrow_mut().disconnects += 1;
             // A peer that closes each connection at once must not be dialled in a tight loop. It does not count as gone either:
             // that only speeds up a failover, and its silence is still noticed.
-            let has_lasted = since.elapsed() >= limits::PEER_RETRY_MIN;
-            return if has_lasted { self.addresses.borrow().len() } else { 0 };
+            return shared.host.now() >= since + limits::PEER_RETRY_MIN;
         }
-        if untried_addresses == 1 {
+        if was_immediate_retry {
             self.liveness.is_gone.set(true);
             shared.handler.unreachable(self.id);
         }
-        untried_addresses.saturating_sub(1)
+        false
     }
 
     /// Whether the peer was removed from the cluster, and no message waits for the connection with this purpose.
     fn is_removed_and_flushed(&self, purpose: ConnectionPurpose) -> bool {
-        self.is_removed.get() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
-    }
-
-    /// Dials one of the peer's addresses, which `attempt` selects round-robin. Checks the peer's versions, and its card: both
-    /// members must have the same raft log, and know the same disk id for each member. Then stores the peer's disk id durably.
-    pub(super) async fn connect(
-        &self,
-        shared: &TransportState,
-        purpose: ConnectionPurpose,
-        attempt: usize,
-    ) -> Result<(PeerFrameReader, PeerFrameWriter), ConnectionEnd> {
-        let addresses = self.addresses.borrow().clone();
-        let address = addresses.get(attempt % addresses.len().max(1));
-        let address =
-            address.ok_or_else(|| ConnectionEnd::Broken("the member has no address".to_owned()))?;
-        let hello = shared.hello(self.id, purpose);
-        let timeout = limits::PEER_HANDSHAKE_TIMEOUT;
-        let identity = shared.options.identity.as_deref();
-        let (reader, writer, HandshakeReply { card, verdict }) =
-            handshake(address, identity, hello, &|| shared.encode_card(), timeout).await?;
-        let comparison = shared.compare_card(self.id, &card);
-        // If this member finds the mismatch too, it reports it, and ends its other connections with the peer.
-        if let Err(PeerRefusal { reason: RefusalReason::History, .. }) = verdict
-            && let Err(mismatch) = comparison
-        {
-            self.disconnect_for_mismatch(shared, mismatch);
-        }
-        let Welcome { supported_versions, leader_priority } =
-            verdict.map_err(ConnectionEnd::Refused)?;
-        self.leader_priority.set(leader_priority);
-        self.supported_versions.set(Some(supported_versions));
-        shared.check_versions(self.id, supported_versions).map_err(ConnectionEnd::Broken)?;
-        if let Err(mismatch) = comparison {
-            return Err(ConnectionEnd::Broken(self.disconnect_for_mismatch(shared, mismatch)));
-        }
-        self.record_disk(shared, &card).await.map_err(ConnectionEnd::Broken)?;
-        Ok((reader, writer))
+        self.is_removed() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
     }
 
     /// Drops the messages and fails the requests of a connection that ended or could not be made. Logs and reports the loss.
@@ -231,7 +138,7 @@ impl RemotePeer {
         purpose: ConnectionPurpose,
         end: ConnectionEnd,
     ) {
-        if self.logged_errors.should_log(&end.to_string()) {
+        if self.logged_errors.should_log(&end.to_string(), shared.host.now()) {
             self.log_loss(purpose, &end);
         }
         let dropped = self.queue(purpose).map_or(0, MessageQueue::clear);
@@ -260,6 +167,9 @@ impl RemotePeer {
                 };
                 tracing::warn!(member = %self.id, error, "a member refuses connections of this one: {end}");
             }
+            ConnectionEnd::NoUpgrade { .. } => {
+                tracing::warn!(member = %self.id, "no connection to a member: {end}");
+            }
             _ => tracing::info!(member = %self.id, ?purpose, "no connection to a member: {end}"),
         }
     }
@@ -269,14 +179,15 @@ impl RemotePeer {
     /// `Control` and `Bulk` connections each have a queue of raft messages. `Control` carries the heartbeats, so it alone shows
     /// whether the peer is connected. A `Request` connection carries requests outside raft.
     async fn serve(
-        &self,
+        self: &Rc<Self>,
         shared: &Rc<TransportState>,
+        peers: &Rc<RemotePeers>,
         purpose: ConnectionPurpose,
-        reader: PeerFrameReader,
-        writer: PeerFrameWriter,
+        (reader, writer): FrameStream,
+        process: ProcessId,
     ) -> Result<(), BrokenConnection> {
         if purpose == ConnectionPurpose::Control {
-            self.liveness.record_outgoing_connection();
+            self.liveness.record_outgoing_connection(shared.host.now());
             // A new connection is logged in etcd's words, because entrypoint scripts wait for that line.
             tracing::info!(
                 "local-member-id" = %shared.options.member,
@@ -284,51 +195,56 @@ impl RemotePeer {
                 "established TCP streaming connection with remote peer"
             );
         }
+        let outgoing = Outgoing { purpose, process, writer, repeats: RepeatFilter::default() };
         let sending = async {
             match self.queue(purpose) {
-                Some(queue) => self.send_messages(shared, purpose, queue, &writer).await,
-                None => self.send_requests(shared, &writer).await,
+                Some(queue) => self.send_messages(shared, &outgoing, queue).await,
+                None => self.send_requests(shared, &outgoing).await,
             }
         };
-        let end = or(sending, self.receive(shared, purpose, reader)).await;
+        let end = or(sending, self.receive(shared, peers, &outgoing, reader)).await;
         if let Some(queue) = self.queue(purpose) {
             // Messages whose write was interrupted are lost. A flush must not wait for them.
             queue.has_unwritten_messages.set(false);
         }
-        writer.close().await;
+        outgoing.writer.close().await;
         end
     }
 
-    /// Reads pongs and responses from an outgoing connection until it ends.
+    /// Reads pongs, responses and requests for callbacks from an outgoing connection until it ends.
     async fn receive(
-        &self,
-        shared: &TransportState,
-        purpose: ConnectionPurpose,
+        self: &Rc<Self>,
+        shared: &Rc<TransportState>,
+        peers: &Rc<RemotePeers>,
+        outgoing: &Outgoing,
         mut reader: PeerFrameReader,
     ) -> Result<(), BrokenConnection> {
         reader.body_bytes_max = limits::PEER_REQUEST_BYTES_MAX + RequestOrResponse::HEAD_BYTES;
         loop {
-            let (kind, body) = reader.read_frame_within(shared.options.silence_max).await?;
+            let (kind, body) = reader.read_frame(shared.options.silence_max).await?;
             self.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
-                PeerFrameKind::Pong => {
-                    // A pong repeats the body of its ping, which is the time at which this member sent it.
-                    let Some(ping_time) = body.first_chunk() else { continue };
-                    let round_trip = shared
-                        .nanoseconds_since_start()
-                        .saturating_sub(u64::from_le_bytes(*ping_time));
-                    let round_trip = Duration::from_nanos(round_trip);
-                    self.traffic.borrow_mut().record_round_trip(round_trip);
-                    if purpose == ConnectionPurpose::Control {
-                        self.liveness.record_pong(round_trip);
-                    }
-                }
+                PeerFrameKind::Pong => self.record_pong(shared, outgoing, &body),
+                PeerFrameKind::CallBack => self.call_back(shared, peers),
                 PeerFrameKind::Response => {
                     let response = RequestOrResponse::decode(body)?;
                     self.requests.deliver_response(response.number, response.into_result());
                 }
                 _ => return Err(BrokenConnection::unexpected_frame()),
             }
+        }
+    }
+
+    /// A pong repeats the body of its ping, which is the time at which this member sent it. A receipt is empty.
+    fn record_pong(&self, shared: &TransportState, outgoing: &Outgoing, body: &[u8]) {
+        self.liveness.last_pong.set(Some(shared.host.now()));
+        let Some(ping_time) = body.first_chunk().copied().map(u64::from_le_bytes) else { return };
+        outgoing.repeats.record_pong(ping_time);
+        let round_trip =
+            Duration::from_nanos(shared.nanoseconds_since_start().saturating_sub(ping_time));
+        self.traffic.borrow_mut().record_round_trip(round_trip);
+        if outgoing.purpose == ConnectionPurpose::Control {
+            self.liveness.record_round_trip(round_trip);
         }
     }
 
@@ -341,20 +257,20 @@ impl RemotePeer {
     async fn send_messages(
         &self,
         shared: &TransportState,
-        purpose: ConnectionPurpose,
+        outgoing: &Outgoing,
         queue: &MessageQueue,
-        writer: &PeerFrameWriter,
     ) -> Result<(), BrokenConnection> {
+        let purpose = outgoing.purpose;
         let mut out = Vec::new();
         // The first ping is due at once, to show that the new connection works.
-        let mut next_ping_at = Instant::now();
+        let mut next_ping_at = shared.host.now();
         let mut sent_condition = None;
         loop {
             debug_assert!(
                 !queue.has_unwritten_messages.get(),
                 "invariant: one task writes a queue"
             );
-            self.check_still_compatible(shared)?;
+            self.check_still_compatible(shared, outgoing.process)?;
             out.clear();
             if purpose == ConnectionPurpose::Control {
                 self.put_changed_reports(shared, &mut sent_condition, &mut out);
@@ -362,6 +278,9 @@ impl RemotePeer {
             while out.len() < PEER_WRITE_BATCH_BYTES
                 && let Some(message) = queue.pop()
             {
+                if !outgoing.repeats.should_send(&message, || shared.nanoseconds_since_start()) {
+                    continue;
+                }
                 queue.has_unwritten_messages.set(true);
                 out.reserve(queue::estimated_bytes(&message));
                 frame::put(&mut out, PeerFrameKind::Message, |out| {
@@ -370,7 +289,7 @@ impl RemotePeer {
                         .expect("invariant: a message whose fields are set is written to a Vec");
                 });
             }
-            let now = Instant::now();
+            let now = shared.host.now();
             let can_piggyback = purpose == ConnectionPurpose::Control && !out.is_empty();
             let early_by =
                 if can_piggyback { shared.options.ping_interval * 2 / 3 } else { Duration::ZERO };
@@ -378,19 +297,18 @@ impl RemotePeer {
                 // A ping without other frames waits for a tick that all connections share, which saves wake-ups.
                 next_ping_at = match can_piggyback {
                     true => now + shared.options.ping_interval,
-                    false => next_tick(shared.options.ping_interval),
+                    false => shared.host.next_tick(shared.options.ping_interval),
                 };
                 shared.put_ping(&mut out);
             }
             if out.is_empty() {
-                if self.is_removed.get() {
+                if self.is_removed() {
                     return Ok(());
                 }
-                let until_ping = next_ping_at.saturating_duration_since(now);
-                or(queue.wake_writer.notified(), sleep(until_ping)).await;
+                or(queue.wake_writer.notified(), shared.host.sleep_until(next_ping_at)).await;
                 continue;
             }
-            writer.write(&out, shared.options.stall_max).await?;
+            outgoing.writer.write(&out, shared.options.stall_max).await?;
             queue.has_unwritten_messages.set(false);
             self.traffic.borrow_mut().sent_bytes += out.len() as u64;
             // Do not keep the memory of an unusually large message.
@@ -425,11 +343,11 @@ impl RemotePeer {
     async fn send_requests(
         &self,
         shared: &TransportState,
-        writer: &PeerFrameWriter,
+        outgoing: &Outgoing,
     ) -> Result<(), BrokenConnection> {
         let mut out = Vec::new();
         loop {
-            self.check_still_compatible(shared)?;
+            self.check_still_compatible(shared, outgoing.process)?;
             out.clear();
             while out.len() < PEER_WRITE_BATCH_BYTES
                 && let Some(request) = self.requests.pop()
@@ -439,13 +357,15 @@ impl RemotePeer {
             if out.is_empty() {
                 shared.put_ping(&mut out);
             }
-            writer.write(&out, shared.options.stall_max).await?;
+            outgoing.writer.write(&out, shared.options.stall_max).await?;
             self.traffic.borrow_mut().sent_bytes += out.len() as u64;
-            if self.is_removed.get() {
+            if self.is_removed() {
                 return Ok(());
             }
             if !self.requests.has_unsent() {
-                or(self.requests.wake_writer.notified(), tick(shared.options.ping_interval)).await;
+                let next_ping_at = shared.host.next_tick(shared.options.ping_interval);
+                or(self.requests.wake_writer.notified(), shared.host.sleep_until(next_ping_at))
+                    .await;
             }
         }
     }

@@ -95,6 +95,9 @@ fn decode(
         PeerFrameKind::Condition => {
             frame::decode_condition(&body).map(|_| Received::Other(kind as u8))?
         }
+        PeerFrameKind::Process => {
+            frame::decode_process(&body).map(|_| Received::Other(kind as u8))?
+        }
         PeerFrameKind::Refusal => {
             frame::decode_refusal(&body).map(|_| Received::Other(kind as u8))?
         }

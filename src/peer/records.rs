@@ -16,6 +16,9 @@ pub trait DiskRecords {
     /// Records the disk of `peer`, whose card agrees with this member's. The next [`DiskRecords::card`] has it.
     fn record_peer_disk(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded;
 
+    /// Receives every card that is shown as that of `peer`, whether or not it agrees, except those of clones.
+    fn meet(&self, _peer: MemberId, _card: &Card, _is_at_recorded_address: bool) {}
+
     /// A handshake has shown that this member and `peer` must not exchange messages.
     fn conflict(&self, peer: MemberId, explanation: &str);
 }

@@ -22,8 +22,7 @@ pub(super) struct LoggedErrors {
 
 impl LoggedErrors {
     /// Records an error, and returns whether to log it: not if it occurred lately, or if too many different errors did.
-    pub(super) fn should_log(&self, text: &str) -> bool {
-        let now = Instant::now();
+    pub(super) fn should_log(&self, text: &str, now: Instant) -> bool {
         let mut last_occurrences = self.last_occurrences.borrow_mut();
         if let Some(last) = last_occurrences.get_mut(text) {
             return now.duration_since(std::mem::replace(last, now)) > FORGET_AFTER;
@@ -50,7 +49,7 @@ pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
             "the other member wants a certificate: set --peer-cert-file and --peer-key-file here"
         }
         Error::AlertReceived(AlertDescription::NoApplicationProtocol) => {
-            "another server listens there: the member's peer URL must have its peer port"
+            "another server listens there: the member's peer URL must have its peer port, and a proxy must offer HTTP/1.1"
         }
         Error::AlertReceived(AlertDescription::UnknownCA) => {
             "the CA that issued --peer-cert-file here must be in --peer-trusted-ca-file of the other member"
@@ -101,17 +100,17 @@ mod tests {
     #[test]
     fn a_repeated_error_is_logged_once() {
         let logged = LoggedErrors::default();
-        assert!(logged.should_log("one"));
-        assert!(logged.should_log("two"));
-        assert!(!logged.should_log("one"));
-        assert!(!logged.should_log("two"));
+        let now = Instant::now();
+        assert!(logged.should_log("one", now));
+        assert!(logged.should_log("two", now));
+        assert!(!logged.should_log("one", now));
+        assert!(!logged.should_log("two", now));
         logged.clear();
-        assert!(logged.should_log("one"));
-        let long_ago = Instant::now().checked_sub(2 * FORGET_AFTER).unwrap();
-        logged.last_occurrences.borrow_mut().insert("one".to_owned(), long_ago);
-        assert!(logged.should_log("one"));
-        let news =
-            (0..2 * DISTINCT_ERRORS_MAX).filter(|number| logged.should_log(&number.to_string()));
+        assert!(logged.should_log("one", now));
+        let now = now + 2 * FORGET_AFTER;
+        assert!(logged.should_log("one", now));
+        let news = (0..2 * DISTINCT_ERRORS_MAX)
+            .filter(|number| logged.should_log(&number.to_string(), now));
         assert_eq!(news.count(), DISTINCT_ERRORS_MAX - 1);
     }
 }

@@ -7,16 +7,17 @@ use std::rc::Rc;
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::Notify;
 use urd_base::ids::MemberId;
-use urd_base::random::SplitMix64;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{Feature, VersionRange};
 use urd_member::admission::{Card, CardMismatch};
 
 use super::address::PeerAddress;
+use super::callbacks::Callbacks;
 use super::connection::BrokenConnection;
 use super::error::RequestError;
 use super::frame::ConnectionPurpose;
 use super::liveness::Liveness;
+use super::occupant::{Occupant, ProcessId};
 use super::queue::{MessageQueue, RequestQueue};
 use super::refused::LoggedErrors;
 use super::shared::TransportState;
@@ -28,6 +29,18 @@ pub(super) struct HistoryCheck {
     pub(super) is_own_card_unsent: Cell<bool>,
     /// The cards have disagreed since the last handshake that succeeded.
     is_mismatched: Cell<bool>,
+}
+
+/// A peer's place in this member's list of members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// It has connected, and was added by an entry that this member has not applied yet.
+    Unlisted,
+    Listed,
+    /// It is no longer in the list, and still gets its queued messages.
+    Leaving,
+    /// Its connections end.
+    Removed,
 }
 
 pub(super) struct RemotePeer {
@@ -44,18 +57,17 @@ pub(super) struct RemotePeer {
     pub(super) supported_versions: Cell<Option<VersionRange>>,
     pub(super) leader_priority: Cell<u32>,
     pub(super) history_check: HistoryCheck,
-    /// The peer was removed. Its connections end when everything in the queues is written.
-    pub(super) is_removed: Cell<bool>,
+    pub(super) standing: Cell<Standing>,
+    pub(super) occupant: RefCell<Occupant>,
+    pub(super) callbacks: Callbacks,
     /// Wakes the peer's incoming connections, so that they end if the peer was removed or its release is too old.
     wake_incoming_connections: Notify,
     pub(super) logged_errors: LoggedErrors,
-    /// Random numbers for the jitter of the pause before reconnecting to the peer.
-    pub(super) jitter_source: RefCell<SplitMix64>,
 }
 
 impl RemotePeer {
-    /// The state of another member that is not connected yet. `seed` is for the jitter of the pauses between attempts to connect.
-    pub(super) fn new(id: MemberId, addresses: Vec<PeerAddress>, seed: u64) -> Rc<Self> {
+    /// The state of another member that is not connected yet.
+    pub(super) fn new(id: MemberId, addresses: Vec<PeerAddress>, standing: Standing) -> Rc<Self> {
         Rc::new(Self {
             id,
             addresses: RefCell::new(addresses),
@@ -67,11 +79,43 @@ impl RemotePeer {
             supported_versions: Cell::new(None),
             leader_priority: Cell::new(0),
             history_check: HistoryCheck::default(),
-            is_removed: Cell::new(false),
+            standing: Cell::new(standing),
+            occupant: RefCell::default(),
+            callbacks: Callbacks::default(),
             wake_incoming_connections: Notify::new(),
             logged_errors: LoggedErrors::default(),
-            jitter_source: RefCell::new(SplitMix64::new(seed ^ id.0)),
         })
+    }
+
+    pub(super) fn is_listed(&self) -> bool {
+        self.standing.get() == Standing::Listed
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.standing.get() == Standing::Removed
+    }
+
+    /// Whether there is a connection in either direction.
+    pub(super) fn is_connected(&self) -> bool {
+        self.liveness.outgoing_since.get().is_some() || self.callbacks.are_possible()
+    }
+
+    /// Records the peer's entry in the list of members. Its connections stay open.
+    pub(super) fn list_at(&self, addresses: &[PeerAddress]) {
+        self.standing.set(Standing::Listed);
+        if self.addresses.replace(addresses.to_vec()) != addresses {
+            self.occupant.borrow_mut().is_at_recorded_address = false;
+        }
+    }
+
+    /// Makes `process` count as the peer, and ends the connections with any other one.
+    pub(super) fn found_at_recorded_address(&self, process: ProcessId) {
+        self.occupant.borrow_mut().found_at_recorded_address(process);
+        self.wake_connections();
+    }
+
+    pub(super) fn check_occupant(&self, process: ProcessId) -> Result<(), BrokenConnection> {
+        if self.occupant.borrow().is(process) { Ok(()) } else { Err(BrokenConnection::Replaced) }
     }
 
     /// Whether the peer's release can resume a broken snapshot transfer on a new connection.
@@ -106,7 +150,9 @@ impl RemotePeer {
         match purpose {
             ConnectionPurpose::Control => Some(&self.control_queue),
             ConnectionPurpose::Bulk => Some(&self.bulk_queue),
-            ConnectionPurpose::Snapshot | ConnectionPurpose::Request => None,
+            ConnectionPurpose::Snapshot
+            | ConnectionPurpose::Request
+            | ConnectionPurpose::Callback => None,
         }
     }
 
@@ -117,8 +163,8 @@ impl RemotePeer {
     /// Ends the connections for raft messages and requests to and from a removed peer, and fails the requests that wait for it.
     /// The peer learns of its removal when its next handshake is refused.
     pub(super) fn mark_removed(&self) {
-        let was_removed = self.is_removed.replace(true);
-        debug_assert!(!was_removed, "invariant: a peer is removed once");
+        let former = self.standing.replace(Standing::Removed);
+        debug_assert_ne!(former, Standing::Removed, "invariant: a peer is removed once");
         self.requests.fail_all(&RequestError::Unreachable("the member was removed".to_owned()));
         self.requests.wake_writer.notify_one();
         self.wake_connections();
@@ -136,9 +182,10 @@ impl RemotePeer {
     pub(super) async fn wait_until_removed_or_incompatible(
         &self,
         shared: &TransportState,
+        process: ProcessId,
     ) -> Result<(), BrokenConnection> {
-        while !self.is_removed.get() {
-            self.check_still_compatible(shared)?;
+        while !self.is_removed() {
+            self.check_still_compatible(shared, process)?;
             self.wake_incoming_connections.notified().await;
         }
         Ok(())
@@ -147,14 +194,17 @@ impl RemotePeer {
     /// Durably records the id of the peer's disk from `card`, its description of itself in a handshake. The caller has checked
     /// that both members have the same raft log, which clears an earlier mismatch. Await this before accepting any message from
     /// the peer.
-    pub(super) async fn record_disk(
-        &self,
-        shared: &TransportState,
-        card: &Card,
-    ) -> Result<(), String> {
+    ///
+    /// If the record cannot be written, it is kept in memory, and the peer is accepted anyway: moving to a new member may be the
+    /// operator's way out of a full disk. The log will have the id, too.
+    pub(super) async fn record_disk(&self, shared: &TransportState, card: &Card) {
         self.history_check.is_mismatched.set(false);
         let stored = Rc::clone(&shared.records).record_peer_disk(self.id, card).await;
-        stored.map_err(|error| format!("cannot record the disk of member {}: {error}", self.id))
+        if let Err(error) = stored
+            && shared.should_log(&error)
+        {
+            tracing::warn!("cannot record the disk of member {} yet: {error}", self.id);
+        }
     }
 
     /// Ends the connections for raft messages and requests with the peer, because the two members have different raft logs, or
@@ -169,12 +219,14 @@ impl RemotePeer {
         shared.report_mismatch(self.id, mismatch)
     }
 
-    /// Fails if the peer has become incompatible since its handshake. Either the cluster version was raised beyond its release,
-    /// or the two members have found that they have different raft logs, or know different disk ids for the same member.
+    /// Fails if a connection with `process` must end: another process has replaced it, the cluster version was raised beyond its
+    /// release, or the two members' cards no longer agree.
     pub(super) fn check_still_compatible(
         &self,
         shared: &TransportState,
+        process: ProcessId,
     ) -> Result<(), BrokenConnection> {
+        self.check_occupant(process)?;
         if self.history_check.is_mismatched.get() {
             return Err(BrokenConnection::CardMismatch);
         }

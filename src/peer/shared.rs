@@ -5,7 +5,7 @@
 //! understand the cluster version is refused, and its connections are closed when the cluster version is raised: the peer
 //! would stop at the first entry that it does not know.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,13 +15,17 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
+use urd_base::random::SplitMix64;
 use urd_base::version::{self, SUPPORTED_VERSIONS, Version, VersionRange};
 use urd_client::tls::TlsIdentity;
 use urd_member::admission::{Card, CardMismatch};
 use urd_member::condition::Condition;
 
+use super::dial::Dialler;
 use super::error::PeerRefusal;
 use super::frame::{self, ConnectionPurpose, Hello, PRIORITY_DEFAULT, PeerFrameKind};
+use super::host::PeerHost;
+use super::occupant::ProcessId;
 use super::records::DiskRecords;
 use super::refused::LoggedErrors;
 use super::snapshot_reader::{ResumableSnapshot, SnapshotReader};
@@ -30,6 +34,8 @@ use super::snapshot_reader::{ResumableSnapshot, SnapshotReader};
 const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 /// The longest time between two pings. A peer's election timeout may be much shorter than this member's.
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The shortest default for the tolerated silence, as in etcd. On a congested link, TCP alone pauses for seconds.
+const SILENCE_MIN: Duration = Duration::from_secs(5);
 
 /// This member's identity, and the limits of its connections.
 #[derive(Clone, Debug)]
@@ -44,11 +50,11 @@ pub struct TransportOptions {
     pub leader_priority: u32,
     /// This member takes no part in raft. It makes no connections for messages, so its peers count it as not connected.
     pub skips_raft_connections: bool,
-    /// Seed for the jitter of the pauses between attempts to connect to a peer.
+    /// A new random number at each start. It gives the process its id, and the pauses between attempts to connect their jitter.
     pub seed: u64,
     /// Time between two pings on a connection.
     pub ping_interval: Duration,
-    /// A connection for raft messages or requests is closed if no frame arrives from the peer for this long. One that the peer
+    /// A connection for raft messages or requests is closed if no byte arrives from the peer for this long. One that the peer
     /// has made may get longer: see `incoming_silence_max`.
     pub silence_max: Duration,
     /// A connection ends if the peer reads nothing for this long.
@@ -63,7 +69,7 @@ pub struct TransportOptions {
 
 impl TransportOptions {
     /// Options with the default limits. An outgoing connection ends if the peer sends nothing for `silence_max`, or reads nothing
-    /// for `stall_max`. `seed` is for the jitter of the pauses between attempts to connect.
+    /// for `stall_max`.
     pub fn new(
         cluster: ClusterId,
         member: MemberId,
@@ -79,13 +85,18 @@ impl TransportOptions {
             skips_raft_connections: false,
             seed,
             ping_interval: PING_INTERVAL_MAX.min(election_timeout / 4),
-            silence_max: election_timeout * 2,
+            silence_max: SILENCE_MIN.max(election_timeout * 2),
             stall_max: limits::PEER_STALL_MAX,
             queue_messages_max: PEER_QUEUE_MESSAGES_MAX,
             queue_bytes_max: limits::PEER_QUEUE_BYTES_MAX,
             // No TLS certificates.
             identity: None,
         }
+    }
+
+    /// The limit for each step of a handshake. It grows with the election timeout, which operators raise for slow networks.
+    pub(super) fn handshake_timeout(&self) -> Duration {
+        self.silence_max.max(limits::PEER_HANDSHAKE_TIMEOUT)
     }
 
     /// How long a connection that the peer has made may be silent. It spans two pings, whatever the peer's election timeout is.
@@ -115,10 +126,17 @@ pub trait Handler {
     fn refused(&self, refusal: &PeerRefusal);
     /// Whether `member` was removed from the cluster. Its connections are refused with this reason.
     fn was_removed(&self, member: MemberId) -> bool;
+    /// The leader that this member knows, which may be itself. Without one, it accepts members that it does not know yet.
+    fn leader(&self) -> Option<MemberId> {
+        None
+    }
 }
 
 pub(super) struct TransportState {
     pub(super) options: TransportOptions,
+    pub(super) host: Rc<dyn PeerHost>,
+    pub(super) process: ProcessId,
+    pub(super) jitter_source: RefCell<SplitMix64>,
     pub(super) handler: Rc<dyn Handler>,
     pub(super) records: Rc<dyn DiskRecords>,
     /// The instant from which the timestamps in pings are counted.
@@ -130,7 +148,7 @@ pub(super) struct TransportState {
     pub(super) non_member_connections: Rc<()>,
     /// The condition that this member reports to its peers. `None` until it has one.
     pub(super) condition: Cell<Option<Condition>>,
-    pub(super) logged_errors: LoggedErrors,
+    logged_errors: LoggedErrors,
     pub(super) resumable_snapshot: ResumableSnapshot,
 }
 
@@ -139,14 +157,18 @@ impl TransportState {
     /// handshakes compare. `condition` is this member's health as it is reported to peers, and is not known yet.
     pub(super) fn new(
         options: TransportOptions,
+        host: Rc<dyn PeerHost>,
         handler: Rc<dyn Handler>,
         records: Rc<dyn DiskRecords>,
     ) -> Rc<Self> {
         Rc::new(Self {
+            process: ProcessId::from_seed(options.seed),
+            jitter_source: RefCell::new(SplitMix64::new(options.seed)),
             options,
             handler,
             records,
-            started: Instant::now(),
+            started: host.now(),
+            host,
             is_stopping: Cell::new(false),
             required_version: Cell::new(version::FIRST),
             non_member_connections: Rc::default(),
@@ -154,6 +176,34 @@ impl TransportState {
             logged_errors: LoggedErrors::default(),
             resumable_snapshot: ResumableSnapshot::default(),
         })
+    }
+
+    /// Runs `task` in the background, with its own reference to this state.
+    pub(super) fn spawn(self: &Rc<Self>, task: impl AsyncFnOnce(Rc<Self>) + 'static) {
+        let shared = Rc::clone(self);
+        self.host.spawn(Box::pin(async move { task(shared).await }));
+    }
+
+    pub(super) fn should_log(&self, text: &str) -> bool {
+        self.logged_errors.should_log(text, self.host.now())
+    }
+
+    pub(super) fn dialler(&self) -> Dialler<'_> {
+        Dialler {
+            host: &self.host,
+            identity: self.options.identity.as_deref(),
+            timeout: self.options.handshake_timeout(),
+        }
+    }
+
+    /// The frames with this member's process id and card, for a peer that has sent its card. Version 12 ignores the first.
+    pub(super) fn introduction(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        frame::put(&mut out, PeerFrameKind::Process, |out| {
+            out.extend(self.process.0.to_le_bytes())
+        });
+        frame::put(&mut out, PeerFrameKind::Card, |out| out.extend(self.encode_card()));
+        out
     }
 
     pub(super) fn hello(&self, to: MemberId, purpose: ConnectionPurpose) -> Hello {
@@ -179,7 +229,7 @@ impl TransportState {
     /// id. Records the conflict for the metrics. Returns a short text for the refusal.
     pub(super) fn report_mismatch(&self, peer: MemberId, mismatch: CardMismatch) -> String {
         let explanation = mismatch.explain(self.options.member, peer);
-        if self.logged_errors.should_log(&explanation) {
+        if self.should_log(&explanation) {
             tracing::error!("{explanation}");
         }
         self.records.conflict(peer, &explanation);
@@ -196,7 +246,7 @@ impl TransportState {
     }
 
     pub(super) fn nanoseconds_since_start(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from((self.host.now() - self.started).as_nanos()).unwrap_or(u64::MAX)
     }
 
     pub(super) fn put_ping(&self, out: &mut Vec<u8>) {

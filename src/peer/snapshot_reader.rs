@@ -12,11 +12,11 @@ use tokio::sync::mpsc;
 use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
-use urd_runtime as runtime;
 
 use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
 use super::error::SnapshotError;
 use super::frame::{self, PeerFrameKind};
+use super::host::PeerHost;
 use super::transfer::CountedTransfer;
 
 /// One connection on which a snapshot's chunks arrive. The transfer can resume on another if this one breaks.
@@ -27,6 +27,8 @@ struct SnapshotConnection {
     next_chunk_index: u64,
     /// Whether the last chunk that arrived on this connection is not acknowledged yet.
     owes_ack: bool,
+    /// False if the sender runs an earlier release, which accepts no receipts on this connection.
+    sends_receipts: bool,
 }
 
 /// Sender and header of the newest incoming snapshot, and a channel that passes a reconnect to its reader to resume the transfer.
@@ -41,7 +43,15 @@ impl SnapshotConnection {
         if std::mem::take(&mut self.owes_ack) {
             self.writer.write_frame(PeerFrameKind::ChunkAck, &[], limits::PEER_STALL_MAX).await?;
         }
-        self.reader.read_frame_within(limits::PEER_SNAPSHOT_STALL_MAX).await
+        loop {
+            let frame = self.reader.read_frame_or_owe_receipt(limits::PEER_SNAPSHOT_STALL_MAX);
+            if let Some(frame) = frame.await? {
+                return Ok(frame);
+            }
+            if self.sends_receipts {
+                self.writer.write_frame(PeerFrameKind::Pong, &[], limits::PEER_STALL_MAX).await?;
+            }
+        }
     }
 
     /// Sends the outcome of the snapshot transfer to its sender, and closes the connection.
@@ -62,6 +72,7 @@ impl SnapshotConnection {
 
 /// Receives a snapshot from a peer in chunks. If it is dropped without [`finish`](Self::finish), the transfer fails.
 pub struct SnapshotReader {
+    host: Rc<dyn PeerHost>,
     connection: SnapshotConnection,
     /// New connections on which the sender resumes the transfer. The channel is closed when another transfer begins.
     new_connections: mpsc::Receiver<SnapshotConnection>,
@@ -144,7 +155,7 @@ impl SnapshotReader {
             "a snapshot broke off, waiting for its sender: {broken}"
         );
         let resumed =
-            runtime::within(limits::PEER_SNAPSHOT_RESUME_MAX, self.new_connections.recv());
+            self.host.within(limits::PEER_SNAPSHOT_RESUME_MAX, self.new_connections.recv());
         resumed.await.ok_or_else(|| resume_timeout_error(&broken))
     }
 
@@ -155,7 +166,7 @@ impl SnapshotReader {
     pub async fn finish(self, outcome: Result<(), String>) -> Result<(), SnapshotError> {
         let written = self.connection.close_with_outcome(&outcome).await;
         if outcome.is_ok() {
-            self.transfer.succeeded();
+            self.transfer.succeeded(self.host.now());
         }
         Ok(written?)
     }

@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use urd_base::limits;
-use urd_runtime as runtime;
 
 use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
 use super::error::SnapshotError;
 use super::frame::{self, ConnectionPurpose, PeerFrameKind};
-use super::outgoing::ConnectionEnd;
+use super::handshake::ConnectionEnd;
 use super::remote::RemotePeer;
 use super::shared::TransportState;
 use super::snapshot_reader::resume_timeout_error;
@@ -40,6 +39,19 @@ impl SnapshotSender<'_> {
         Ok(())
     }
 
+    /// The next frame other than a receipt. Each receipt starts the timeout again.
+    async fn read_response(
+        &mut self,
+        timeout: Duration,
+    ) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
+        loop {
+            let (kind, body) = self.reader.read_frame(timeout).await?;
+            if kind != PeerFrameKind::Pong {
+                return Ok((kind, body));
+            }
+        }
+    }
+
     /// Sends a frame, and waits up to `timeout` for a response of kind `expected`. If the connection breaks, reconnects with
     /// backoff and sends the frame again, provided that the peer's release can resume a transfer.
     async fn exchange(
@@ -55,7 +67,7 @@ impl SnapshotSender<'_> {
             let written = self.write_frame(kind, body).await;
             // Read briefly even after a failed write: a receiver that rejects the snapshot sends its reason before it closes.
             let timeout = if written.is_ok() { timeout } else { limits::PEER_RETRY_MIN };
-            let broken = match self.reader.read_frame_within(timeout).await {
+            let broken = match self.read_response(timeout).await {
                 // The reason of a rejection follows the status byte.
                 Ok((PeerFrameKind::Outcome, body))
                     if body.first().is_some_and(|status| *status != frame::SUCCEEDED) =>
@@ -76,8 +88,8 @@ impl SnapshotSender<'_> {
                 chunks = self.acknowledged_chunks,
                 "a snapshot broke off, connecting again to continue it: {broken}"
             );
-            let deadline =
-                *resume_deadline.get_or_insert(Instant::now() + limits::PEER_SNAPSHOT_RESUME_MAX);
+            let deadline = *resume_deadline
+                .get_or_insert(self.shared.host.now() + limits::PEER_SNAPSHOT_RESUME_MAX);
             self.resume_before(deadline, &mut backoff, broken).await?;
         }
     }
@@ -90,16 +102,16 @@ impl SnapshotSender<'_> {
         backoff: &mut Duration,
         broken: BrokenConnection,
     ) -> Result<(), SnapshotError> {
-        while Instant::now() < deadline {
-            if self.peer.is_removed.get() || self.shared.is_stopping.get() {
+        while self.shared.host.now() < deadline {
+            if self.peer.is_removed() || self.shared.is_stopping.get() {
                 return Err(broken.into());
             }
-            runtime::sleep(*backoff).await;
+            self.shared.host.sleep(*backoff).await;
             *backoff = (2 * *backoff).min(limits::PEER_RETRY_MAX);
             match self.resume().await {
                 Ok(()) => return Ok(()),
-                Err(ConnectionEnd::Broken(_)) => {}
-                Err(refused) => return Err(refused.into()),
+                Err(ConnectionEnd::Refused(refusal)) => return Err(refusal.into()),
+                Err(_) => {}
             }
         }
         Err(resume_timeout_error(&broken))
@@ -126,7 +138,11 @@ pub(super) async fn send(
     header: Bytes,
     mut next_chunk: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
 ) -> Result<(), SnapshotError> {
-    let transfer = CountedTransfer::begin(&peer.traffic, |traffic| &mut traffic.snapshots_sent);
+    let transfer = CountedTransfer::begin(
+        &peer.traffic,
+        |traffic| &mut traffic.snapshots_sent,
+        shared.host.now(),
+    );
     let (reader, writer) = connect(shared, peer).await?;
     let mut sender =
         SnapshotSender { shared, peer, header, reader, writer, acknowledged_chunks: 0 };
@@ -157,31 +173,23 @@ pub(super) async fn send(
         sender.acknowledged_chunks += 1;
     }
     sender.exchange(PeerFrameKind::End, &[], PeerFrameKind::Outcome, PEER_INSTALL_TIMEOUT).await?;
-    transfer.succeeded();
+    transfer.succeeded(shared.host.now());
     Ok(())
 }
 
-/// Connects to the first of the peer's addresses that accepts the connection.
 async fn connect(
     shared: &TransportState,
     peer: &RemotePeer,
 ) -> Result<(PeerFrameReader, PeerFrameWriter), ConnectionEnd> {
-    let mut connected = peer.connect(shared, ConnectionPurpose::Snapshot, 0).await;
-    let address_count = peer.addresses.borrow().len();
-    for attempt in 1..address_count {
-        if connected.is_ok() {
-            break;
-        }
-        connected = peer.connect(shared, ConnectionPurpose::Snapshot, attempt).await;
-    }
-    connected
+    let (stream, _) = Box::pin(peer.connect(shared, ConnectionPurpose::Snapshot)).await?;
+    Ok(stream)
 }
 
 impl From<ConnectionEnd> for SnapshotError {
     fn from(ended: ConnectionEnd) -> Self {
         match ended {
             ConnectionEnd::Refused(refusal) => Self::Refused(refusal),
-            ConnectionEnd::Broken(text) => Self::Broken(text),
+            other => Self::Broken(other.to_string()),
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Members that talk to each other on the loopback interface, all on one executor.
 
 mod encrypted;
+mod networks;
 mod resumed;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -12,17 +13,18 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use urd_base::history::{LogId, Origin, Timeline};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::{FIRST, SUPPORTED_VERSIONS, Version, VersionRange};
+use urd_client::tls::{MaybeTlsStream, TlsIdentity};
 use urd_member::admission::Card;
 use urd_runtime::{self as runtime, Executor, Task, TcpListener};
 
-use super::connection::{
-    BrokenConnection, PeerFrameReader, PeerFrameWriter, connect, split_stream,
-};
+use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, split_stream};
+use super::dial::Dialler;
 use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
+use super::occupant::ProcessId;
 use super::{
-    Handler, Peer, PeerAddress, PeerEndpoint, PeerRefusal, PeerStream, PeerTransport,
-    RefusalReason, RequestError, ResponseFuture, SnapshotError, SnapshotReader, TransportOptions,
-    accept_tls, request_once,
+    DiskRecorded, DiskRecords, Handler, Peer, PeerAddress, PeerEndpoint, PeerHost, PeerRefusal,
+    PeerTransport, RefusalReason, RequestError, ResponseFuture, RuntimeHost, SnapshotError,
+    SnapshotReader, TransportOptions, accept_tls, request_once,
 };
 
 /// The longest time that anything here takes, on a slow machine.
@@ -38,6 +40,10 @@ struct Recorder {
     snapshots: RefCell<Vec<Snapshot>>,
     /// The reader of a snapshot with the header "hold", which the test reads itself.
     held_reader: RefCell<Option<SnapshotReader>>,
+    leader: Cell<Option<MemberId>>,
+    /// The applied index on the card.
+    applied: Cell<u64>,
+    is_disk_full: Cell<bool>,
 }
 
 /// The sender, the header and the data.
@@ -107,6 +113,52 @@ impl Handler for Rc<Recorder> {
     fn was_removed(&self, member: MemberId) -> bool {
         self.removed.borrow().contains(&member)
     }
+
+    fn leader(&self) -> Option<MemberId> {
+        self.leader.get()
+    }
+}
+
+impl DiskRecords for Recorder {
+    fn card(&self) -> Card {
+        let mut card = Card::default();
+        card.marks.applied = self.applied.get();
+        card
+    }
+
+    fn record_peer_disk(self: Rc<Self>, _: MemberId, _: &Card) -> DiskRecorded {
+        Box::pin(
+            async move { if self.is_disk_full.get() { Err("full".to_owned()) } else { Ok(()) } },
+        )
+    }
+
+    fn conflict(&self, _: MemberId, _: &str) {}
+}
+
+/// The seed of all members but clones.
+const SEED: u64 = 7;
+
+fn host() -> Rc<dyn PeerHost> {
+    Rc::new(RuntimeHost)
+}
+
+fn dialler<'a>(host: &'a Rc<dyn PeerHost>, identity: Option<&'a TlsIdentity>) -> Dialler<'a> {
+    Dialler { host, identity, timeout: PATIENCE }
+}
+
+async fn ask_once(address: &PeerAddress, kind: u8, body: Bytes) -> Result<Bytes, RequestError> {
+    request_once(&host(), std::slice::from_ref(address), None, kind, body, PATIENCE).await
+}
+
+/// Skips receipts and requests for callbacks, and fails unless the other side then ends the connection.
+async fn until_closed(reader: &mut PeerFrameReader) {
+    loop {
+        match reader.read_frame(PATIENCE).await {
+            Ok((PeerFrameKind::Pong | PeerFrameKind::CallBack, _)) => {}
+            Err(BrokenConnection::Closed | BrokenConnection::Io(_)) => return,
+            other => panic!("the connection stays open: {other:?}"),
+        }
+    }
 }
 
 fn options(cluster: u64, member: u64) -> TransportOptions {
@@ -114,7 +166,7 @@ fn options(cluster: u64, member: u64) -> TransportOptions {
     TransportOptions {
         queue_messages_max: 64,
         queue_bytes_max: 1 << 20,
-        ..TransportOptions::new(ClusterId(cluster), MemberId(member), 7, election_timeout)
+        ..TransportOptions::new(ClusterId(cluster), MemberId(member), SEED, election_timeout)
     }
 }
 
@@ -129,18 +181,22 @@ impl Member {
     fn at(address: PeerAddress, listener: TcpListener, options: TransportOptions) -> Self {
         let identity = if address.is_encrypted { options.identity.clone() } else { None };
         let recorder: Rc<Recorder> = Rc::default();
-        let transport =
-            PeerTransport::start(options, Rc::new(Rc::clone(&recorder)), Rc::new(super::Anonymous));
+        let transport = PeerTransport::start(
+            options,
+            host(),
+            Rc::new(Rc::clone(&recorder)),
+            Rc::clone(&recorder) as _,
+        );
         let serving = Rc::clone(&transport);
         let _accepting = runtime::spawn_local(async move {
             while let Ok(accepted) = listener.accept().await {
                 let stream = accepted.bind_to_executor();
                 let stream = match &identity {
-                    None => Ok(PeerStream::Plain(stream)),
+                    None => Ok(MaybeTlsStream::Plain(stream)),
                     Some(identity) => accept_tls(stream, identity).await,
                 };
                 if let Ok(stream) = stream {
-                    serving.serve(stream, None);
+                    serving.serve(Box::new(stream), String::new(), None);
                 }
             }
         });
@@ -204,13 +260,15 @@ async fn greet(
     address: &PeerAddress,
     hello: Hello,
 ) -> (PeerFrameKind, Bytes, PeerFrameReader, PeerFrameWriter) {
-    let stream = connect(address, None, PATIENCE).await.unwrap();
-    let (mut reader, writer) = split_stream(stream, 1 << 16);
+    let stream = dialler(&host(), None).connect(address).await.unwrap();
+    let (mut reader, writer) = split_stream(&host(), Box::new(stream), 1 << 16);
     let mut out = Vec::new();
     frame::put_hello(&mut out, &hello);
     writer.write(&out, PATIENCE).await.unwrap();
     let mut frame = reader.read_frame_within(PATIENCE).await.unwrap();
     if frame.0 == PeerFrameKind::Card {
+        let process = ProcessId::from_seed(SEED).0.to_le_bytes();
+        writer.write_frame(PeerFrameKind::Process, &process, PATIENCE).await.unwrap();
         let mut card = Vec::new();
         Card::default().encode(hello.from, &mut card);
         writer.write_frame(PeerFrameKind::Card, &card, PATIENCE).await.unwrap();
@@ -262,8 +320,9 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
             let mut idle = Vec::new();
             loop {
                 let stream = listener.accept().await.unwrap().bind_to_executor();
-                let (mut reader, writer) = split_stream(PeerStream::Plain(stream), 1 << 20);
-                let (_, hello) = reader.read_frame().await.unwrap();
+                let (mut reader, writer) = split_stream(&host(), Box::new(stream), 1 << 20);
+                // Like an earlier release, it knows no HTTP upgrade.
+                let Ok((_, hello)) = reader.read_frame(PATIENCE).await else { continue };
                 let mut out = Vec::new();
                 frame::put(&mut out, PeerFrameKind::Welcome, |_| {});
                 writer.write(&out, PATIENCE).await.unwrap();
@@ -273,7 +332,7 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
                 }
                 let counted = Rc::clone(&counted);
                 runtime::spawn_local(async move {
-                    while let Ok((kind, body)) = reader.read_frame().await {
+                    while let Ok((kind, body)) = reader.read_frame(PATIENCE).await {
                         match kind {
                             PeerFrameKind::Message => *counted.borrow_mut() += 1,
                             _ => {
@@ -423,7 +482,7 @@ fn a_message_with_another_sender_or_receiver_ends_the_connection() {
                 protobuf::Message::write_to_vec(&foreign, out).unwrap();
             });
             writer.write(&out, PATIENCE).await.unwrap();
-            assert!(reader.read_frame_within(PATIENCE).await.is_err());
+            until_closed(&mut reader).await;
         }
         assert!(one.recorder.messages.borrow().is_empty());
     });
@@ -442,7 +501,7 @@ fn connections_are_made_again() {
         let failures = || one.transport.traffic(MemberId(2)).unwrap().failures;
         until("it fails to connect", || failures() > 2).await;
         let two = Member::new(options(9, 2));
-        two.transport.set_peers(&[one.peer(1)]);
+        two.transport.set_peers(&[Peer { id: MemberId(1), addresses: Vec::new() }]);
         let transport = Rc::clone(&two.transport);
         let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
         let serving = runtime::spawn_local(async move {
@@ -450,7 +509,9 @@ fn connections_are_made_again() {
                 let accepted = listener.accept().await.unwrap();
                 match nth {
                     0..6 => drop(accepted.bind_to_executor()),
-                    _ => transport.serve(PeerStream::Plain(accepted.bind_to_executor()), None),
+                    _ => {
+                        transport.serve(Box::new(accepted.bind_to_executor()), String::new(), None)
+                    }
                 }
             }
         });
@@ -521,13 +582,12 @@ fn requests_get_responses() {
         assert_eq!(unknown, Err(RequestError::UnknownPeer(MemberId(7))));
 
         // From a process that is not a member.
-        let response =
-            request_once(&two.address, None, ECHO, Bytes::from_static(b"who"), PATIENCE).await;
+        let response = ask_once(&two.address, ECHO, Bytes::from_static(b"who")).await;
         assert_eq!(response.unwrap(), "who");
-        let failed = request_once(&two.address, None, FAIL, Bytes::new(), PATIENCE).await;
+        let failed = ask_once(&two.address, FAIL, Bytes::new()).await;
         assert_eq!(failed, Err(RequestError::Failed("None has no permission".to_owned())));
         let nobody = PeerAddress::plain("127.0.0.1", 1);
-        let nobody = request_once(&nobody, None, ECHO, Bytes::new(), PATIENCE).await;
+        let nobody = ask_once(&nobody, ECHO, Bytes::new()).await;
         assert!(matches!(nobody, Err(RequestError::Unreachable(_))), "{nobody:?}");
     });
 }
@@ -564,8 +624,7 @@ fn a_short_timeout_leaves_a_peer_time_for_its_pings() {
             let begun = Instant::now();
             let (verdict, _, mut reader, _writer) = greet(&one.address, hello).await;
             assert_eq!(verdict, PeerFrameKind::Welcome);
-            let end = reader.read_frame_within(PATIENCE).await;
-            assert!(matches!(end, Err(BrokenConnection::Closed)), "{end:?}");
+            until_closed(&mut reader).await;
             assert!(begun.elapsed() >= Duration::from_secs(2), "{purpose:?} is closed early");
         }
     });
@@ -684,8 +743,7 @@ fn a_request_connection_ends_with_a_removal_or_a_mismatch_of_cards() {
                 card.encode(MemberId(2), &mut body);
                 control.write_frame(PeerFrameKind::Card, &body, PATIENCE).await.unwrap();
             }
-            let end = responses.read_frame_within(PATIENCE).await;
-            assert!(matches!(end, Err(BrokenConnection::Closed)), "{end:?}");
+            until_closed(&mut responses).await;
         }
     });
 }
@@ -719,7 +777,7 @@ fn damaged_frames_end_the_connection() {
             }
             out[at] ^= 1 << (random.draw() % 8);
             writer.write(&out, PATIENCE).await.unwrap();
-            assert!(reader.read_frame_within(PATIENCE).await.is_err());
+            until_closed(&mut reader).await;
         }
         assert!(one.recorder.messages.borrow().is_empty());
     });
@@ -727,7 +785,7 @@ fn damaged_frames_end_the_connection() {
 
 impl PeerAddress {
     /// A TCP port without TLS.
-    fn plain(host: &str, port: u16) -> Self {
+    pub(crate) fn plain(host: &str, port: u16) -> Self {
         Self { endpoint: PeerEndpoint::Tcp { host: host.to_owned(), port }, is_encrypted: false }
     }
 }

@@ -25,19 +25,20 @@ impl CountedTransfer {
     pub(super) fn begin(
         traffic: &Rc<RefCell<PeerTraffic>>,
         select_counters: fn(&mut PeerTraffic) -> &mut TransferCounters,
+        now: Instant,
     ) -> Self {
         select_counters(&mut traffic.borrow_mut()).begin();
         Self {
             traffic: Rc::clone(traffic),
             select_counters,
-            started_at: Instant::now(),
+            started_at: now,
             duration_if_succeeded: None,
         }
     }
 
     /// Counts the snapshot transfer as successful, and records its duration.
-    pub(super) fn succeeded(mut self) {
-        self.duration_if_succeeded = Some(self.started_at.elapsed());
+    pub(super) fn succeeded(mut self, now: Instant) {
+        self.duration_if_succeeded = Some(now - self.started_at);
     }
 }
 

@@ -14,17 +14,17 @@ use urd_base::version::{SUPPORTED_VERSIONS, Version};
 use urd_client::tls::TlsIdentity;
 use urd_member::PeerConnection;
 use urd_member::condition::Condition;
-use urd_runtime as runtime;
 
 use super::address::{Peer, PeerAddress};
-use super::connection::{BrokenConnection, PeerStream, within};
+use super::connection::BrokenConnection;
+use super::dial::Dialler;
 use super::error::{RequestError, SnapshotError};
 use super::frame::{ConnectionPurpose, Hello, PeerFrameKind, RequestOrResponse};
-use super::outgoing::dial_as_non_member;
+use super::host::{ByteStream, PeerHost};
 use super::records::DiskRecords;
-use super::remote::{RemotePeer, RemotePeers};
+use super::remote::{RemotePeer, RemotePeers, Standing};
 use super::shared::{Handler, TransportOptions, TransportState};
-use super::{incoming, refused, snapshot_sender};
+use super::{refused, snapshot_sender};
 
 /// How long a shutdown, or the removal of a peer, waits until the messages queued for a peer are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,11 +44,12 @@ impl PeerTransport {
     /// the members' disks. Handshakes compare them, to refuse a peer that has another log or has lost its data.
     pub fn start(
         options: TransportOptions,
+        host: Rc<dyn PeerHost>,
         handler: Rc<dyn Handler>,
         records: Rc<dyn DiskRecords>,
     ) -> Rc<Self> {
         Rc::new(Self {
-            shared: TransportState::new(options, handler, records),
+            shared: TransportState::new(options, host, handler, records),
             peers: Rc::default(),
         })
     }
@@ -56,25 +57,25 @@ impl PeerTransport {
     /// Sets the list of peers, ignoring this member's own entry, and connects to new ones. A removed peer still gets its queued
     /// messages, so that it learns of its removal.
     pub fn set_peers(&self, peers: &[Peer]) {
-        let options = &self.shared.options;
-        let mut known_peers = self.peers.by_id.borrow_mut();
-        let removed = known_peers.extract_if(.., |id, _| !peers.iter().any(|peer| peer.id == *id));
-        for (_, peer) in removed {
-            runtime::spawn_local(async move {
-                wait_for_flush(REMOVAL_POLL_INTERVAL, || peer.has_sent_all()).await;
+        let has_left = |id: &MemberId, known: &mut Rc<RemotePeer>| {
+            // An unlisted peer stays while this member applies the changes that precede its addition.
+            let was_member = known.is_listed() || self.shared.handler.was_removed(*id);
+            was_member && !peers.iter().any(|peer| peer.id == *id)
+        };
+        for (_, peer) in self.peers.by_id.borrow_mut().extract_if(.., has_left) {
+            peer.standing.set(Standing::Leaving);
+            self.shared.spawn(async move |shared| {
+                wait_for_flush(&shared.host, REMOVAL_POLL_INTERVAL, || peer.has_sent_all()).await;
                 peer.mark_removed();
-            })
-            .detach();
+            });
         }
-        for Peer { id, addresses } in peers.iter().filter(|peer| peer.id != options.member) {
-            if let Some(peer) = known_peers.get(id) {
-                peer.addresses.replace(addresses.clone());
-                continue;
+        let own_id = self.shared.options.member;
+        for Peer { id, addresses } in peers.iter().filter(|peer| peer.id != own_id) {
+            if let Some(peer) = self.peers.get(*id) {
+                peer.list_at(addresses);
+            } else {
+                self.peers.add(&self.shared, *id, addresses.clone(), Standing::Listed);
             }
-            // The seed is for the jitter of the pauses between attempts to connect.
-            let peer = RemotePeer::new(*id, addresses.clone(), options.seed);
-            peer.start(&self.shared);
-            known_peers.insert(*id, peer);
         }
     }
 
@@ -92,18 +93,25 @@ impl PeerTransport {
         }
     }
 
-    /// Serves a connection to the peer port in a new task. If `refusal_text` is set, refuses the handshake with that text.
-    pub fn serve(&self, stream: PeerStream, refusal_text: Option<String>) {
-        let shared = Rc::clone(&self.shared);
+    /// Serves a connection to the peer port in a new task. `origin` names its other end in the log. If `refusal_text` is set,
+    /// refuses the handshake with that text.
+    pub fn serve(&self, stream: Box<dyn ByteStream>, origin: String, refusal_text: Option<String>) {
         let peers = Rc::clone(&self.peers);
-        runtime::spawn_local(incoming::serve(shared, peers, stream, refusal_text)).detach();
+        self.shared
+            .spawn(async move |shared| shared.serve(&peers, stream, &origin, refusal_text).await);
+    }
+
+    /// Whether the process that responds as this member at `addresses` is this very one. `None` if none does.
+    pub async fn is_own_address(&self, addresses: &[PeerAddress]) -> Option<bool> {
+        let process = self.shared.process_at(self.shared.options.member, addresses).await.ok()?;
+        Some(process == self.shared.process)
     }
 
     /// Logs a failed TLS handshake with a client on a peer address, unless the same error was logged lately.
     pub fn log_tls_failure(&self, client: Option<IpAddr>, error: &io::Error) {
         let address = client.map_or_else(|| "a unix socket".to_owned(), |ip| ip.to_string());
         match refused::explain_incoming(error) {
-            Some(text) if self.shared.logged_errors.should_log(&format!("{address}: {text}")) => {
+            Some(text) if self.shared.should_log(&format!("{address}: {text}")) => {
                 tracing::warn!(address, "rejected connection on peer endpoint: {text}");
             }
             Some(text) => tracing::debug!(address, "rejected connection on peer endpoint: {text}"),
@@ -125,7 +133,7 @@ impl PeerTransport {
     ) -> Result<Bytes, RequestError> {
         let peer = self.peers.get(to).ok_or(RequestError::UnknownPeer(to))?;
         let (number, response) = peer.requests.push(kind, body)?;
-        let Some(response) = runtime::within(timeout, response).await else {
+        let Some(response) = self.shared.host.within(timeout, response).await else {
             // Forget the request, and do not send it if it is still queued.
             peer.requests.cancel(number);
             return Err(RequestError::TimedOut);
@@ -177,7 +185,7 @@ impl PeerTransport {
         self.peers.get(peer)?.liveness.connected_since()
     }
 
-    /// Whether a process at the peer's address accepts connections as that member.
+    /// Whether a process accepts connections as that member.
     pub fn answers(&self, peer: MemberId) -> bool {
         self.peers.get(peer).is_some_and(|peer| peer.liveness.outgoing_since.get().is_some())
     }
@@ -186,11 +194,12 @@ impl PeerTransport {
     /// health that the peer last reported, and `understands` its highest protocol version.
     pub fn connection(&self, peer: MemberId) -> Option<PeerConnection> {
         let peer = self.peers.get(peer)?;
+        let now = self.shared.host.now();
         Some(PeerConnection {
-            age: peer.liveness.connected_since()?.elapsed(),
+            age: now - peer.liveness.connected_since()?,
             understands: peer.supported_versions.get().map(|range| range.highest),
             priority: peer.leader_priority.get(),
-            silence: peer.liveness.silence(),
+            silence: peer.liveness.silence(now),
             round_trip: peer.liveness.round_trip(),
             condition: peer.liveness.condition.get(),
         })
@@ -222,7 +231,7 @@ impl PeerTransport {
     /// open until the executor ends.
     pub async fn stop(&self) {
         self.shared.is_stopping.set(true);
-        wait_for_flush(STOP_POLL_INTERVAL, || {
+        wait_for_flush(&self.shared.host, STOP_POLL_INTERVAL, || {
             let peers = self.peers.by_id.borrow();
             // Do not wait for a peer without a connection: its queue would not drain.
             peers
@@ -234,20 +243,26 @@ impl PeerTransport {
 }
 
 /// Waits for the send queues to drain: checks `is_flushed` at each `poll_interval`, for [`FLUSH_TIMEOUT`] at most.
-async fn wait_for_flush(poll_interval: Duration, is_flushed: impl Fn() -> bool) {
-    let started_at = Instant::now();
-    while !is_flushed() && started_at.elapsed() < FLUSH_TIMEOUT {
-        runtime::sleep(poll_interval).await;
+async fn wait_for_flush(
+    host: &Rc<dyn PeerHost>,
+    poll_interval: Duration,
+    is_flushed: impl Fn() -> bool,
+) {
+    let deadline = host.now() + FLUSH_TIMEOUT;
+    while !is_flushed() && host.now() < deadline {
+        host.sleep(poll_interval).await;
     }
 }
 
-/// Sends one request to the member that listens at `address`. The caller need not be a member. An address with TLS needs
-/// `identity`. `kind` is the request's type, which only the receiver's [`Handler::request`] interprets.
+/// Sends one request to the member that listens at one of `addresses`. The caller need not be a member. An address with TLS
+/// needs `identity`. `kind` is the request's type, which only the receiver's [`Handler::request`] interprets. `timeout` limits
+/// each step of connecting, except for name lookups.
 ///
 /// # Errors
 /// Fails with a [`RequestError`] if there is no response, or if the member responds with an error.
 pub async fn request_once(
-    address: &PeerAddress,
+    host: &Rc<dyn PeerHost>,
+    addresses: &[PeerAddress],
     identity: Option<&TlsIdentity>,
     kind: u8,
     body: Bytes,
@@ -261,20 +276,19 @@ pub async fn request_once(
         to: MemberId(0),
         purpose: ConnectionPurpose::Request,
     };
-    let responded = async {
-        let (mut reader, writer) = dial_as_non_member(address, identity, hello, timeout).await?;
-        let mut request = Vec::new();
-        RequestOrResponse { number: 1, kind, body }.encode(&mut request);
-        writer.write_frame(PeerFrameKind::Request, &request, timeout).await?;
-        reader.body_bytes_max = limits::PEER_REQUEST_BYTES_MAX + RequestOrResponse::HEAD_BYTES;
-        match reader.read_frame().await? {
-            (PeerFrameKind::Response, body) => {
-                RequestOrResponse::decode(body).map_err(BrokenConnection::from)?.into_result()
-            }
-            _ => Err(BrokenConnection::unexpected_frame().into()),
+    let dialler = Dialler { host, identity, timeout };
+    let ((mut reader, writer), _) = dialler.greet_as_non_member(addresses, hello).await?;
+    let mut request = Vec::new();
+    RequestOrResponse { number: 1, kind, body }.encode(&mut request);
+    writer.write_frame(PeerFrameKind::Request, &request, timeout).await?;
+    reader.body_bytes_max = limits::PEER_REQUEST_BYTES_MAX + RequestOrResponse::HEAD_BYTES;
+    // The member is alive, but its response may wait for a slow disk.
+    match reader.read_frame(timeout.max(limits::PEER_HANDSHAKE_TIMEOUT)).await? {
+        (PeerFrameKind::Response, body) => {
+            RequestOrResponse::decode(body).map_err(BrokenConnection::from)?.into_result()
         }
-    };
-    within(timeout, RequestError::TimedOut, responded).await
+        _ => Err(BrokenConnection::unexpected_frame().into()),
+    }
 }
 
 impl From<BrokenConnection> for RequestError {

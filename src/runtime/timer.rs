@@ -25,7 +25,7 @@ pub async fn sleep(duration: Duration) {
 
 /// Completes at the next multiple of `interval` on a process-wide clock, so that periodic tasks share their wake-ups.
 pub async fn tick(interval: Duration) {
-    Timer { timers: current(&TIMERS), deadline: next_tick(interval), id: None }.await;
+    Timer::at(next_tick(interval)).await;
 }
 
 /// The next multiple of `interval` since the first call in this process. Periodic tasks that wait for it share their wake-ups.
@@ -51,7 +51,11 @@ pub struct Timer {
 impl Timer {
     /// A timer that expires `duration` from now.
     pub fn new(duration: Duration) -> Self {
-        Self { timers: current(&TIMERS), deadline: Instant::now() + duration, id: None }
+        Self::at(Instant::now() + duration)
+    }
+
+    pub fn at(deadline: Instant) -> Self {
+        Self { timers: current(&TIMERS), deadline, id: None }
     }
 }
 

@@ -3,7 +3,8 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::header::CONNECTION;
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use urd_formats::etcd::buckets::EtcdMember;
 use urd_rpc::responses::{add_cluster, json, method_not_allowed, not_found};
 
@@ -21,6 +22,12 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         "/members" if request.method() != Method::GET => method_not_allowed("GET"),
         "/members" => members(&**node),
         "/version" | "/health" => pages::serve(node, request).await,
+        // A member's upgrade is recognized only as the first request of a connection. So a proxy must not reuse this one.
+        "/raft/urd" if request.version() == Version::HTTP_11 => {
+            let mut response = not_found();
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            response
+        }
         _ => redirect_if_unclean(request).unwrap_or_else(not_found),
     }
 }

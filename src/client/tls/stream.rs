@@ -6,7 +6,7 @@
 //! All connections of a thread share its buffers, so that an idle connection has none.
 
 use std::cell::Cell;
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{self, BufRead, IoSlice, Read, Write};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -165,6 +165,17 @@ fn tls_io_error(error: impl Into<rustls::Error>) -> io::Error {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
+    /// Waits for the first record with data, and copies its first bytes without consuming them. Returns their number.
+    pub async fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.tls.reader().fill_buf() {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                record => return record?.read(buffer),
+            }
+            poll_fn(|context| self.poll_receive(context)).await?;
+        }
+    }
+
     /// Sends and receives handshake messages until the handshake is complete. Fails if the other side closes the connection
     /// first.
     fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {

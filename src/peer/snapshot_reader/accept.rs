@@ -5,6 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use urd_base::limits;
+use urd_base::version::Feature;
 
 use super::{SnapshotConnection, SnapshotReader};
 use crate::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
@@ -24,10 +25,15 @@ pub(crate) async fn accept_snapshot(
     writer: PeerFrameWriter,
 ) -> Result<(), BrokenConnection> {
     reader.body_bytes_max = PEER_SNAPSHOT_HEADER_BYTES_MAX;
-    let (kind, body) = reader.read_frame_within(limits::PEER_HANDSHAKE_TIMEOUT).await?;
+    let (kind, body) = reader.read_frame(shared.options.handshake_timeout()).await?;
     reader.body_bytes_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
-    let mut connection =
-        SnapshotConnection { reader, writer, next_chunk_index: 0, owes_ack: false };
+    let mut connection = SnapshotConnection {
+        reader,
+        writer,
+        next_chunk_index: 0,
+        owes_ack: false,
+        sends_receipts: peer.supports(Feature::Callbacks),
+    };
     match (kind, body.split_first_chunk()) {
         (PeerFrameKind::Header, _) => begin_transfer(shared, peer, body, connection),
         (PeerFrameKind::Resume, Some((acknowledged_chunks, header))) => {
@@ -50,11 +56,16 @@ fn begin_transfer(
     // Remember this transfer, so that it can be resumed. Replacing the former one closes its channel, which aborts it.
     shared.resumable_snapshot.newest.replace(Some((peer.id, header.clone(), connection_sender)));
     let reader = SnapshotReader {
+        host: Rc::clone(&shared.host),
         connection,
         new_connections,
         can_resume_snapshot: peer.can_resume_snapshot(),
         traffic: Rc::clone(&peer.traffic),
-        transfer: CountedTransfer::begin(&peer.traffic, |traffic| &mut traffic.snapshots_received),
+        transfer: CountedTransfer::begin(
+            &peer.traffic,
+            |traffic| &mut traffic.snapshots_received,
+            shared.host.now(),
+        ),
         chunks_received: 0,
         is_complete: false,
     };

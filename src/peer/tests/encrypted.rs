@@ -11,7 +11,7 @@ use urd_runtime::unix as socket;
 
 use super::*;
 use crate::PeerEndpoint;
-use crate::outgoing::{ConnectionEnd, dial_as_non_member};
+use crate::tests::networks::{exchange_everything, forward, listen};
 
 /// A CA and a directory for its files.
 struct Issuer {
@@ -147,11 +147,12 @@ async fn reason(from: Option<&Arc<TlsIdentity>>, to: &PeerAddress) -> String {
         to: MemberId(0),
         purpose: ConnectionPurpose::Request,
     };
-    let dialled = dial_as_non_member(to, from.map(|it| &**it), hello, PATIENCE).await;
+    let dialled = dialler(&host(), from.map(|it| &**it))
+        .greet_as_non_member(std::slice::from_ref(to), hello)
+        .await;
     match dialled {
         Ok(_) => "connected".to_owned(),
-        Err(ConnectionEnd::Broken(text)) => text,
-        Err(ConnectionEnd::Refused(refusal)) => refusal.to_string(),
+        Err(end) => end.to_string(),
     }
 }
 
@@ -201,7 +202,7 @@ fn new_connections_use_a_renewed_certificate() {
         let one = encrypted(9, 1, &identity);
         let dials = issuer.identity("two");
         let name = async || {
-            let stream = connect(&one.address, Some(&dials), PATIENCE).await.unwrap();
+            let stream = dialler(&host(), Some(&dials)).connect(&one.address).await.unwrap();
             (stream.common_name().unwrap().to_owned(), stream)
         };
         let (before, stream) = name().await;
@@ -214,7 +215,7 @@ fn new_connections_use_a_renewed_certificate() {
         assert_eq!(name().await.0, "renewed");
 
         // The earlier connection still works.
-        let (mut reader, writer) = split_stream(stream, 1 << 16);
+        let (mut reader, writer) = split_stream(&host(), Box::new(stream), 1 << 16);
         let hello = Hello {
             supported_versions: SUPPORTED_VERSIONS,
             cluster: ClusterId(9),
@@ -226,6 +227,32 @@ fn new_connections_use_a_renewed_certificate() {
         frame::put_hello(&mut out, &hello);
         writer.write(&out, PATIENCE).await.unwrap();
         assert_eq!(reader.read_frame_within(PATIENCE).await.unwrap().0, PeerFrameKind::Welcome);
+    });
+}
+
+#[test]
+fn a_proxy_may_terminate_tls_with_or_without_alpn() {
+    run(async {
+        let identity = Issuer::new("CA").identity("all");
+        for alpn_protocols in [Vec::new(), vec![b"h2".to_vec(), b"http/1.1".to_vec()]] {
+            let one = Member::new(TransportOptions {
+                identity: Some(Arc::clone(&identity)),
+                ..options(9, 1)
+            });
+            let mut two = Member::new(options(9, 2));
+            let mut config = rustls::ServerConfig::clone(&identity.server());
+            config.alpn_protocols = alpn_protocols;
+            let config = Arc::new(config);
+            let real = two.address.clone();
+            let proxy = listen(async move |stream| {
+                if let Ok(stream) = MaybeTlsStream::accept(stream, Arc::clone(&config)).await {
+                    forward(stream, &real, Duration::ZERO).await;
+                }
+            });
+            two.address = PeerAddress { is_encrypted: true, ..proxy };
+            introduce(&one, &two, &[Peer { id: MemberId(1), addresses: Vec::new() }, two.peer(2)]);
+            exchange_everything(&one, &two).await;
+        }
     });
 }
 

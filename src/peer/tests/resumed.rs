@@ -62,6 +62,11 @@ fn forward(ends: &[TcpStream; 2], from: usize, cut: Cut, bytes: &AtomicUsize, cu
     }
 }
 
+/// A peer without an address, so that no callback bypasses the relay.
+fn undiallable(id: u64) -> Peer {
+    Peer { id: MemberId(id), addresses: Vec::new() }
+}
+
 fn chunk(number: u8) -> Bytes {
     vec![number; CHUNK_BYTES].into()
 }
@@ -74,7 +79,7 @@ fn a_snapshot_continues_where_its_connection_broke() {
             let two = Member::new(options(9, 2));
             let cuts = Arc::default();
             let addresses = vec![relay(&two.address, cut, &cuts)];
-            introduce(&one, &two, &[one.peer(1), Peer { id: MemberId(2), addresses }]);
+            introduce(&one, &two, &[undiallable(1), Peer { id: MemberId(2), addresses }]);
             let mut chunks = (0..CHUNKS).map(chunk);
             let next = async || Ok(chunks.next());
             assert_eq!(one.transport.send_snapshot(MemberId(2), "take".into(), next).await, Ok(()));
@@ -123,13 +128,13 @@ fn a_restarted_receiver_refuses_to_continue() {
         let one = Member::new(options(9, 1));
         let two = Member::new(options(9, 2));
         let addresses = vec![relay(&two.address, Cut::InChunk, &Arc::default())];
-        introduce(&one, &two, &[one.peer(1), Peer { id: MemberId(2), addresses }]);
+        introduce(&one, &two, &[undiallable(1), Peer { id: MemberId(2), addresses }]);
         let restarted = Member::new(options(9, 2));
         let mut chunks = (0..CHUNKS).map(chunk);
         let next = async || {
             let chunk = chunks.next();
             if chunk.as_ref().is_some_and(|chunk| chunk[0] == 1) {
-                introduce(&one, &restarted, &[one.peer(1), restarted.peer(2)]);
+                introduce(&one, &restarted, &[undiallable(1), restarted.peer(2)]);
             }
             Ok(chunk)
         };
@@ -171,7 +176,10 @@ fn a_chunk_is_acknowledged_once_if_the_sender_reconnects_while_it_is_processed()
         assert_eq!(snapshot.next().await, Ok(None));
         snapshot.finish(Ok(())).await.unwrap();
         for expected in [PeerFrameKind::ChunkAck, PeerFrameKind::Outcome] {
-            let (kind, _) = responses.read_frame_within(PATIENCE).await.unwrap();
+            let mut kind = PeerFrameKind::Pong;
+            while kind == PeerFrameKind::Pong {
+                kind = responses.read_frame_within(PATIENCE).await.unwrap().0;
+            }
             assert_eq!(kind, expected);
         }
     });

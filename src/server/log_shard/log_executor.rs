@@ -13,7 +13,7 @@ use urd_base::{limits, url};
 use urd_formats::archive::ArchiveQueue;
 use urd_member::admission::DiskRecord;
 use urd_member::{FailoverSettings, Member, MemberEnd, MemberSettings, Quota, WorkBounds, raft};
-use urd_peer::PeerTransport;
+use urd_peer::{PeerTransport, RuntimeHost};
 use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_runtime::{self as runtime, Task};
 use urd_shard::frontend::Frontend;
@@ -268,7 +268,8 @@ impl LogExecutor {
         );
         let rejoins = Rc::clone(&service.rejoins);
         let roster = Rc::clone(&service.roster);
-        let transport = PeerTransport::start(options, Rc::new(service), roster);
+        let transport =
+            PeerTransport::start(options, Rc::new(RuntimeHost), Rc::new(service), roster);
         // The transport owns the service, so the service refers back to it only weakly.
         rejoins.transport.get_or_init(|| Rc::downgrade(&transport));
         // A member that joins has no members in its store yet, so it uses the list that the running cluster has sent.

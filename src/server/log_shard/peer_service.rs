@@ -86,6 +86,10 @@ impl Handler for PeerService {
         let is_learner = published.view.members().is_learner(self.shared.identity.member);
         published.view.members().is_removed(member) && !is_learner
     }
+
+    fn leader(&self) -> Option<MemberId> {
+        self.shared.publication.load().leader
+    }
 }
 
 impl PeerService {

@@ -3,9 +3,11 @@
 //! The first line is JSON, `{"format":1,"record":{…}}`, and the second one that line's CRC-32. A member that loses the record
 //! counts as another disk, so there are two files. Either is enough.
 
-use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::{fs, io};
 
+use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 use urd_base::history::DiskId;
 use urd_base::random;
@@ -56,10 +58,26 @@ pub fn write(state_dir: &Path, record: &DiskRecord) -> Result<(), DataDirError> 
     for name in FILE_NAMES {
         if !fs::read(state_dir.join(name)).is_ok_and(|found| found == bytes) {
             data_dir::create_private_dir(state_dir)?;
-            data_dir::replace(state_dir, name, &bytes)?;
+            data_dir::replace(state_dir, name, &bytes)
+                .or_else(|error| overwrite(state_dir, name, &bytes).map_err(|_| error))?;
         }
     }
     Ok(())
+}
+
+/// Overwrites the file `name` within its blocks, which usually works on a full disk. A crash may tear it, so its twin must be
+/// intact.
+fn overwrite(state_dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    for twin in FILE_NAMES.iter().filter(|twin| **twin != name) {
+        decode::<DiskRecord>(&fs::read(state_dir.join(twin))?).ok_or(io::ErrorKind::InvalidData)?;
+    }
+    let file = fs::OpenOptions::new().write(true).open(state_dir.join(name))?;
+    fallocate(&file, FallocateFlags::KEEP_SIZE, 0, bytes.len() as u64)?;
+    file.write_all_at(bytes, 0)?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_all()?;
+    // The failed attempt may have renamed the file without syncing the directory.
+    urd_base::files::sync_path(state_dir)
 }
 
 /// Writes the disk record of a new data directory whose `store` was restored from a backup. The disk gets a new random id.
@@ -126,6 +144,23 @@ mod tests {
             write(state, &record()).unwrap();
             assert_eq!(fs::read(state.join(name)).unwrap(), whole);
         }
+    }
+
+    #[test]
+    fn the_record_changes_even_if_no_file_can_be_created() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = directory.path();
+        let short = DiskRecord::new(DiskId(1));
+        write(state, &short).unwrap();
+        for name in FILE_NAMES {
+            fs::create_dir(state.join(format!("{name}.new"))).unwrap();
+        }
+        for changed in [record(), short] {
+            write(state, &changed).unwrap();
+            assert_eq!(read(state).unwrap(), Some(changed));
+        }
+        fs::write(state.join(FILE_NAMES[1]), "torn").unwrap();
+        assert!(write(state, &record()).is_err(), "the only intact file is not put at risk");
     }
 
     #[test]

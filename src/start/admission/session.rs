@@ -23,7 +23,9 @@ use urd_member::admission::{
     NewcomerRole, NewcomerStep, RunningMember, Wait,
 };
 use urd_member::peer_request::PeerRequestKind;
-use urd_peer::{Anonymous, Handler, PeerRefusal, PeerTransport, ResponseFuture, SnapshotReader};
+use urd_peer::{
+    Anonymous, Handler, PeerRefusal, PeerTransport, ResponseFuture, RuntimeHost, SnapshotReader,
+};
 use urd_runtime as runtime;
 use urd_system::SystemError;
 use urd_system::stop::Stop;
@@ -178,7 +180,12 @@ impl Session {
         // The seed (0) is for the jitter of reconnections, and this transport only accepts connections. With `Anonymous`, its
         // handshakes neither show nor record ids of logs and data directories.
         let options = peer_port::transport_options(&self.config, identity, 0, &self.certificate);
-        let transport = PeerTransport::start(options, Rc::clone(&service) as _, Rc::new(Anonymous));
+        let transport = PeerTransport::start(
+            options,
+            Rc::new(RuntimeHost),
+            Rc::clone(&service) as _,
+            Rc::new(Anonymous),
+        );
         let accept_tasks = peer_port::accept_all(listeners, &transport, /* http */ None);
         let decided = self.decide(&service).await;
         peer_port::stop_accepting(accept_tasks).await;

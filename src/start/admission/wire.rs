@@ -1,5 +1,6 @@
 //! The requests of a newcomer and their responses, as bytes. [`peer_request`](urd_member::peer_request) has the layout.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,12 +9,15 @@ use urd_base::url::Url;
 use urd_client::tls::TlsIdentity;
 use urd_member::admission::{AdmissionReply, AdmissionRequest, AdmissionResponse, RunningMember};
 use urd_member::peer_request::PeerRequestKind;
-use urd_peer::{RequestError, request_once};
+use urd_peer::{PeerHost, RequestError, RuntimeHost, request_once};
+use urd_runtime as runtime;
 
 use crate::member_list::{self, MemberList};
 
-/// How long a newcomer waits for a response.
+/// How long a newcomer waits for each step of a connection.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limit for a whole request. It leaves time for a name lookup that meets two dead name servers.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Encodes the response to a process that looks for its cluster: a line of JSON, and then a running member's list of members.
 #[must_use]
@@ -96,23 +100,17 @@ pub(crate) async fn ask_members(
     MemberList::decode(&list).map_err(|error| error.to_string())
 }
 
-/// Sends a request to one of a peer's `urls` after another, until the peer responds.
+/// Sends a request to the first of a peer's `urls` that accepts a connection.
 pub(super) async fn send(
     urls: &[String],
     kind: PeerRequestKind,
     body: Bytes,
     certificate: &TlsIdentity,
 ) -> Result<Bytes, RequestError> {
-    let mut outcome = Err(RequestError::Unreachable("it has no valid peer URL".to_owned()));
-    for url in urls.iter().filter_map(|url| Url::parse(url).ok()) {
-        let address = member_list::peer_address(&url);
-        outcome =
-            request_once(&address, Some(certificate), kind as u8, body.clone(), RESPONSE_TIMEOUT)
-                .await;
-        // `Failed` is the peer's own refusal, so another of its URLs would not help.
-        if matches!(outcome, Ok(_) | Err(RequestError::Failed(_))) {
-            break;
-        }
-    }
-    outcome
+    let urls = urls.iter().filter_map(|url| Url::parse(url).ok());
+    let addresses: Vec<_> = urls.map(|url| member_list::peer_address(&url)).collect();
+    let host: Rc<dyn PeerHost> = Rc::new(RuntimeHost);
+    let request =
+        request_once(&host, &addresses, Some(certificate), kind as u8, body, RESPONSE_TIMEOUT);
+    runtime::within(REQUEST_TIMEOUT, Box::pin(request)).await.ok_or(RequestError::TimedOut)?
 }

@@ -1,8 +1,7 @@
 //! Serves the peer addresses. Members connect to them, and scripts send HTTP requests, as to etcd.
 //!
-//! Without TLS the first four bytes show the protocol: a member's first frame begins with its length in little-endian order,
-//! which is far below 2^24, so the fourth byte is zero. In an HTTP request that byte belongs to the method or is the space
-//! after it. With TLS, members ask for the protocol [`PROTOCOL`] by ALPN.
+//! With TLS, members ask for the protocol [`PROTOCOL`] by ALPN. Without TLS, or behind a proxy that terminates it, the first bytes
+//! show whether the connection is a member's.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,12 +11,12 @@ use futures_util::future::LocalBoxFuture;
 use tokio::sync::Semaphore;
 use urd_base::identity::MemberIdentity;
 use urd_base::limits;
-use urd_client::tls::TlsIdentity;
+use urd_client::tls::{MaybeTlsStream, TlsIdentity};
 use urd_config::Config;
 use urd_config::network::PeerTimeouts;
 use urd_net::accept;
 use urd_net::{self as net, ListenerOptions};
-use urd_peer::{self as peer, PROTOCOL, PeerStream, PeerTransport};
+use urd_peer::{self as peer, PROTOCOL, PeerTransport, UPGRADE_REQUEST_START};
 use urd_runtime::{self as runtime, Task, TcpStream};
 
 use super::listen::Listening;
@@ -25,7 +24,7 @@ use super::listen::Listening;
 /// Most concurrent TLS handshakes on a peer port. Further TLS connections are closed.
 const PEER_HANDSHAKES_MAX: usize = 1024;
 /// Number of bytes at the start of a connection that identify its protocol.
-const PROTOCOL_BYTES: usize = 4;
+const PROTOCOL_BYTES: usize = UPGRADE_REQUEST_START.len();
 /// Pause before peeking again if too few bytes have arrived to identify the protocol. That hardly ever happens.
 const PEEK_PAUSE: Duration = Duration::from_millis(10);
 
@@ -54,7 +53,7 @@ struct PeerPort {
     handshake_permits: Semaphore,
 }
 
-/// The settings of the connections with other members. `seed` is for the jitter of the pauses between attempts to connect.
+/// The settings of the connections with other members. `seed` must be a new random number at each start of a member.
 pub fn transport_options(
     config: &Config,
     identity: MemberIdentity,
@@ -114,7 +113,7 @@ pub async fn stop_accepting(accept_tasks: Vec<Task<()>>) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     Http,
-    /// Urd's binary protocol between members.
+    /// Urd's binary protocol between members, with or without an HTTP upgrade.
     Frames,
     Tls,
 }
@@ -129,11 +128,11 @@ impl PeerPort {
         };
         match (protocol, &self.options.identity) {
             (Protocol::Tls, Some(identity)) => self.serve_encrypted(stream, identity).await,
-            (Protocol::Frames, None) => self.transport.serve(PeerStream::Plain(stream), None),
+            (Protocol::Frames, None) => self.serve_member(MaybeTlsStream::Plain(stream), None),
             (Protocol::Frames, Some(_)) => {
                 let refusal_reason = "this address needs TLS: the member's peer URL must begin with https:// \
                                  (`member update` changes it)";
-                self.transport.serve(PeerStream::Plain(stream), Some(refusal_reason.to_owned()));
+                self.serve_member(MaybeTlsStream::Plain(stream), Some(refusal_reason.to_owned()));
             }
             // The HTTP server also gets TLS connections to a plaintext peer port, and rejects them as it does on a client port.
             (Protocol::Http, _) | (Protocol::Tls, None) => {
@@ -142,6 +141,16 @@ impl PeerPort {
                 }
             }
         }
+    }
+
+    fn serve_member(&self, stream: net::ClientStream, refusal_reason: Option<String>) {
+        // Nagle's algorithm could delay a heartbeat until the previous one is acknowledged. An error does no harm.
+        stream.inner().set_nodelay(true).ok();
+        let origin = match stream.inner().peer_addr() {
+            Ok(address) => address.to_string(),
+            Err(_) => "a unix socket".to_owned(),
+        };
+        self.transport.serve(Box::new(stream), origin, refusal_reason);
     }
 
     /// Does the TLS handshake, and passes the connection to the transport if it asks for the members' protocol, or else to HTTP.
@@ -165,7 +174,7 @@ impl PeerPort {
         // Box the TLS handshake's future, so that it does not enlarge the tasks of connections without TLS.
         let accepted = Box::pin(within_handshake_timeout(handshake)).await;
         drop(permit);
-        let stream = match accepted {
+        let mut stream = match accepted {
             Some(Ok(stream)) => stream,
             Some(Err(error)) => return self.transport.log_tls_failure(address, &error),
             None => return,
@@ -179,8 +188,8 @@ impl PeerPort {
         let timeout_error = || Err("looking up the certificate's hosts takes too long".to_owned());
         let refusal_reason =
             within_handshake_timeout(host_check).await.unwrap_or_else(timeout_error).err();
-        if stream.protocol() == Some(PROTOCOL) {
-            self.transport.serve(stream, refusal_reason);
+        if is_from_member(&mut stream).await {
+            self.serve_member(stream, refusal_reason);
         } else if let Some(refusal_reason) = refusal_reason {
             tracing::debug!(?address, "rejected connection on peer endpoint: {refusal_reason}");
         } else if let Some(http) = &self.http {
@@ -194,28 +203,42 @@ async fn within_handshake_timeout<T>(work: impl Future<Output = T>) -> Option<T>
     runtime::within(limits::PEER_HANDSHAKE_TIMEOUT, work).await
 }
 
-/// Detects a connection's protocol by peeking at its first four bytes. `None` if it fails, or ends without any byte. The caller
-/// must set a timeout: after one to three bytes, peeking does not show that the connection has ended.
+/// Whether a TLS connection carries the peer protocol.
+async fn is_from_member(stream: &mut net::ClientStream) -> bool {
+    if let Some(protocol) = stream.protocol().filter(|protocol| *protocol != b"http/1.1") {
+        return protocol == PROTOCOL.as_bytes();
+    }
+    let MaybeTlsStream::Tls(encrypted) = stream else { return false };
+    let mut bytes = [0; PROTOCOL_BYTES];
+    let peeked = within_handshake_timeout(encrypted.peek(&mut bytes)).await;
+    matches!(peeked, Some(Ok(length)) if protocol_of(&bytes[..length]) == Some(Protocol::Frames))
+}
+
+/// Detects a connection's protocol by peeking at its first bytes. `None` if it fails, or ends without any byte. The caller must
+/// set a timeout: after too few bytes, peeking does not show that the connection has ended.
 async fn detect_protocol(stream: &TcpStream) -> Option<Protocol> {
     let mut bytes = [0; PROTOCOL_BYTES];
     loop {
-        match stream.peek(&mut bytes).await {
-            Ok(PROTOCOL_BYTES) => return Some(protocol_of(bytes)),
-            Ok(0) | Err(_) => return None,
-            Ok(_) => runtime::sleep(PEEK_PAUSE).await,
+        let Ok(length @ 1..) = stream.peek(&mut bytes).await else { return None };
+        if let Some(protocol) = protocol_of(&bytes[..length]) {
+            return Some(protocol);
         }
+        runtime::sleep(PEEK_PAUSE).await;
     }
 }
 
-/// The protocol of a connection to the peer port that begins with `bytes`. `Frames` is the one between members, without TLS.
-fn protocol_of(bytes: [u8; PROTOCOL_BYTES]) -> Protocol {
+/// The protocol of a connection to the peer port that begins with `bytes`. `None` if they are too few.
+fn protocol_of(bytes: &[u8]) -> Option<Protocol> {
+    let upgrade = UPGRADE_REQUEST_START.as_bytes();
     match bytes {
         // A TLS handshake record. No unencrypted peer connection begins like this: its first bytes are the little-endian length
         // of its first frame, which is below 0x0316.
-        [0x16, 0x03, ..] => Protocol::Tls,
+        [0x16, 0x03, ..] => Some(Protocol::Tls),
         // A frame's length is far below 2^24, so its fourth byte is zero. In HTTP that byte is text.
-        [.., 0] => Protocol::Frames,
-        _ => Protocol::Http,
+        [_, _, _, 0, ..] => Some(Protocol::Frames),
+        _ if bytes == upgrade => Some(Protocol::Frames),
+        _ if bytes.len() < 4 || upgrade.starts_with(bytes) => None,
+        _ => Some(Protocol::Http),
     }
 }
 
@@ -225,11 +248,13 @@ mod tests {
 
     #[test]
     fn first_bytes_show_the_protocol() {
-        assert_eq!(protocol_of(*b"GET "), Protocol::Http);
-        assert_eq!(protocol_of(*b"PRI "), Protocol::Http);
-        assert_eq!(protocol_of([40, 0, 0, 0]), Protocol::Frames);
+        assert_eq!(protocol_of(b"GET /raft/"), None);
+        assert_eq!(protocol_of(b"GET /raft/urd "), Some(Protocol::Frames));
+        assert_eq!(protocol_of(b"GET /raft/s"), Some(Protocol::Http));
+        assert_eq!(protocol_of(b"PRI "), Some(Protocol::Http));
+        assert_eq!(protocol_of(&[40, 0, 0, 0]), Some(Protocol::Frames));
         // A short and a long TLS handshake record.
-        assert_eq!(protocol_of([0x16, 3, 1, 0]), Protocol::Tls);
-        assert_eq!(protocol_of([0x16, 3, 1, 2]), Protocol::Tls);
+        assert_eq!(protocol_of(&[0x16, 3, 1, 0]), Some(Protocol::Tls));
+        assert_eq!(protocol_of(&[0x16, 3, 1, 2]), Some(Protocol::Tls));
     }
 }

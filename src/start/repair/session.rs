@@ -205,6 +205,7 @@ impl Session {
             Rc::new(RepairService { pieces: repair.pieces(), ..RepairService::default() });
         let transport = PeerTransport::start(
             self.options.clone(),
+            Rc::new(peer::RuntimeHost),
             Rc::clone(&service) as _,
             self.disk_records()?,
         );

@@ -1,0 +1,209 @@
+//! The listening side of a handshake: decides whether to accept a connection.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use urd_base::ids::{ClusterId, MemberId};
+use urd_base::limits;
+use urd_base::version::Feature;
+use urd_member::admission::{Card, CardMismatch};
+
+use super::connection::{BrokenConnection, FrameStream};
+use super::error::RefusalReason;
+use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
+use super::occupant::{ProcessId, Rival};
+use super::remote::{RemotePeer, RemotePeers, Standing};
+use super::shared::TransportState;
+
+/// Most connections that are accepted at a time from processes that are not members.
+const NON_MEMBER_CONNECTIONS_MAX: usize = 64;
+/// Most peers at a time that are not in this member's list.
+const UNLISTED_PEERS_MAX: usize = 32;
+/// How long a new process waits while this member asks who is at the recorded address. Earlier releases give up after 3 s.
+const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
+
+const _: () = assert!(Card::BYTES_MAX <= limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
+
+/// The refusal to send to the dialling side.
+pub(super) type Refused = (RefusalReason, String);
+
+/// The process whose connection was accepted.
+pub(super) enum Caller {
+    Member(Rc<RemotePeer>, ProcessId),
+    NonMember,
+}
+
+impl TransportState {
+    /// Decides whether to accept a connection. Two members first exchange cards, and the disk of an accepted member is recorded.
+    pub(super) async fn admit(
+        self: &Rc<Self>,
+        peers: &Rc<RemotePeers>,
+        hello: &Hello,
+        stream: &mut FrameStream,
+    ) -> Result<Caller, Refused> {
+        self.check_cluster(hello)?;
+        if !hello.is_from_member() {
+            return self.check_hello(peers, hello).map(|()| Caller::NonMember);
+        }
+        let introduction = self.exchange_cards(hello, stream).await;
+        let (process, card) =
+            introduction.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
+        // A clone is refused before its card counts, so that it leaves no trace.
+        let mut is_at_recorded_address = false;
+        if let Some(peer) = peers.get(hello.from) {
+            self.check_process(&peer, process).await?;
+            is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
+        }
+        if let Some(card) = &card {
+            self.records.meet(hello.from, card, is_at_recorded_address);
+        }
+        let has_card = card.is_some();
+        let card = card.unwrap_or_default();
+        let comparison = self.compare_card(hello.from, &card);
+        // Check the membership only if the raft logs agree, as they do if just one of the two has a new disk. A member with
+        // another log must not be refused as removed: it would stop, and its data would seem worthless.
+        if !has_card || matches!(comparison, Ok(()) | Err(CardMismatch::Disk { .. })) {
+            self.check_hello(peers, hello)?;
+            if peers.get(hello.from).is_none() && !self.may_have_missed(peers, hello, &card) {
+                let text = format!("member {} is not known here", hello.from);
+                return Err((RefusalReason::Unknown, text));
+            }
+        }
+        // Refuse only this connection: in an earlier release, the process may be a second one with the member's id.
+        comparison.map_err(|mismatch| {
+            (RefusalReason::History, self.report_mismatch(hello.from, mismatch))
+        })?;
+        let peer = peers.get(hello.from).unwrap_or_else(|| {
+            tracing::info!(member = %hello.from, "accepting a member that was added while this one was away");
+            peers.add(self, hello.from, Vec::new(), Standing::Unlisted)
+        });
+        self.check_process(&peer, process).await?;
+        peer.record_disk(self, &card).await;
+        Ok(Caller::Member(peer, process))
+    }
+
+    /// Sends this member's card, and reads the process id and the card of the dialling member, as far as its release has them.
+    async fn exchange_cards(
+        &self,
+        hello: &Hello,
+        (reader, writer): &mut FrameStream,
+    ) -> Result<(ProcessId, Option<Card>), BrokenConnection> {
+        let mut process = ProcessId::UNKNOWN;
+        if !self.shares_feature(hello, Feature::Histories) {
+            return Ok((process, None));
+        }
+        let timeout = self.options.handshake_timeout();
+        writer.write_frame(PeerFrameKind::Card, &self.encode_card(), timeout).await?;
+        reader.body_bytes_max = limits::UNKNOWN_PEER_REQUEST_BYTES_MAX;
+        let mut frame = reader.read_frame_within(timeout).await?;
+        if let (PeerFrameKind::Process, body) = &frame {
+            process = frame::decode_process(body)?;
+            frame = reader.read_frame_within(timeout).await?;
+        }
+        match frame {
+            (PeerFrameKind::Card, body) => Ok((process, Some(frame::decode_card(&body)?))),
+            _ => Err(BrokenConnection::unexpected_frame()),
+        }
+    }
+
+    /// Whether both this member and the sender of `hello` understand `feature`.
+    pub(super) fn shares_feature(&self, hello: &Hello, feature: Feature) -> bool {
+        let common_version = self.options.supported_versions.common(hello.supported_versions);
+        common_version.is_some_and(|version| version.has(feature))
+    }
+
+    /// Refuses `process` if another one counts as `peer`.
+    async fn check_process(&self, peer: &RemotePeer, process: ProcessId) -> Result<(), Refused> {
+        if peer.occupant.borrow().is(process) {
+            return Ok(());
+        }
+        let asking = Box::pin(peer.process_at_recorded_address(self));
+        let at_address = self.host.within(ADDRESS_CHECK_TIMEOUT, asking).await.and_then(Result::ok);
+        let verdict = peer.occupant.borrow_mut().claim(process, at_address, peer.is_connected());
+        peer.wake_connections();
+        let member = peer.id;
+        let text = match verdict {
+            Ok(()) => return Ok(()),
+            Err(Rival::AtRecordedAddress) => format!(
+                "process {process} is a clone of member {member}: another process has responded at that member's peer URL. Stop \
+                 the clone. To move the member instead, stop the original, and record the new URL with `member update`"
+            ),
+            Err(Rival::Connected) => format!(
+                "process {process} may be a clone of member {member}: another process is still connected as that member. If both \
+                 run, stop one of them"
+            ),
+        };
+        Err((RefusalReason::Duplicate, text))
+    }
+
+    /// Whether the unknown sender of `hello` may have been added by an entry that this member lacks. The sender may then need
+    /// this member's vote, or be its leader. With a listed leader there is no such need: that leader will send the entry.
+    fn may_have_missed(&self, peers: &RemotePeers, hello: &Hello, card: &Card) -> bool {
+        let own_id = self.options.member;
+        let is_listed = |id| id == own_id || peers.get(id).is_some_and(|peer| peer.is_listed());
+        let unlisted_peers = peers.by_id.borrow().values().filter(|peer| !peer.is_listed()).count();
+        // Without an address, only callbacks reach the sender.
+        self.shares_feature(hello, Feature::Callbacks)
+            && !self.options.skips_raft_connections
+            && hello.from != own_id
+            && card.marks.applied > self.records.card().marks.applied
+            && !self.handler.leader().is_some_and(is_listed)
+            && unlisted_peers < UNLISTED_PEERS_MAX
+    }
+
+    /// Refuses all connections while this member stops, and members of other clusters. Member id 0 means a process that is not a
+    /// member yet, and cluster id 0 one that would join any cluster.
+    fn check_cluster(&self, hello: &Hello) -> Result<(), Refused> {
+        if self.is_stopping.get() {
+            return Err((RefusalReason::Stopping, "this member is stopping".to_owned()));
+        }
+        let names_cluster = hello.is_from_member() || hello.cluster != ClusterId(0);
+        if names_cluster && ![hello.cluster, ClusterId(0)].contains(&self.options.cluster) {
+            let own_cluster = self.options.cluster;
+            let text =
+                format!("this is a member of cluster {own_cluster}, not of {}", hello.cluster);
+            return Err((RefusalReason::Cluster, text));
+        }
+        if hello.is_from_member() && self.options.member == MemberId(0) {
+            // With the reason `Stopping`, neither side logs a warning, and the member dials again later.
+            return Err((RefusalReason::Stopping, "this process is not a member yet".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Checks the ids and the versions of a process of this cluster, or of one that is not a member.
+    fn check_hello(&self, peers: &RemotePeers, hello: &Hello) -> Result<(), Refused> {
+        let own_id = self.options.member;
+        // Check the sender's removal before the addressee's id (`hello.to`). A removed member must learn of its removal even if
+        // it meant to reach a former member that had this member's URL.
+        if hello.is_from_member() && self.handler.was_removed(hello.from) {
+            let text = format!("member {} was removed from the cluster", hello.from);
+            return Err((RefusalReason::Removed, text));
+        }
+        self.check_versions(hello.from, hello.supported_versions)
+            .map_err(|text| (RefusalReason::Version, text))?;
+        // The addressee 0 means whichever member listens at this address.
+        if hello.to != MemberId(0) && hello.to != own_id {
+            let text = format!("this is member {own_id}, not {}", hello.to);
+            // Keep etcd's wording: container entrypoint scripts delete the member's data when they find this text in its log. As
+            // in etcd, it is logged only if the sender is a known member.
+            const ID_MISMATCH: &str = "ignored streaming request; ID mismatch";
+            if peers.get(hello.from).is_some() && self.should_log(ID_MISMATCH) {
+                tracing::warn!("remote-peer-id" = %hello.from, "{ID_MISMATCH}: {text}");
+            }
+            return Err((RefusalReason::WrongMember, text));
+        }
+        if !hello.is_from_member() {
+            if hello.purpose != ConnectionPurpose::Request {
+                let text = "only members may open this kind of connection".to_owned();
+                return Err((RefusalReason::NotAllowed, text));
+            }
+            // Each open connection of a non-member holds a clone of this `Rc`.
+            if Rc::strong_count(&self.non_member_connections) > NON_MEMBER_CONNECTIONS_MAX {
+                let text = "too many connections of processes that are not members".to_owned();
+                return Err((RefusalReason::Busy, text));
+            }
+        }
+        Ok(())
+    }
+}

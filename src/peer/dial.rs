@@ -1,0 +1,145 @@
+//! Opens a stream to a peer address: resolves its name, races its IP addresses, and starts TLS.
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_lite::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ServerConfig};
+use urd_client::tls::{self, MaybeTlsStream, TlsIdentity};
+
+use super::address::{PeerAddress, PeerEndpoint};
+use super::host::{ByteStream, PeerHost};
+use super::upgrade::PROTOCOL;
+
+/// How long an attempt to connect runs alone, before the next address is tried beside it.
+const HEAD_START: Duration = Duration::from_millis(300);
+
+type DialledStream = MaybeTlsStream<Box<dyn ByteStream>>;
+
+/// What a process needs to connect to members.
+#[derive(Clone, Copy)]
+pub(super) struct Dialler<'a> {
+    pub(super) host: &'a Rc<dyn PeerHost>,
+    /// Needed for addresses with TLS.
+    pub(super) identity: Option<&'a TlsIdentity>,
+    /// The limit for each step. Name lookups have only the resolver's own limit.
+    pub(super) timeout: Duration,
+}
+
+impl Dialler<'_> {
+    /// Connects to `address`, with TLS if the address requires it.
+    ///
+    /// The first release accepted `https://` in peer URLs, but did not encrypt. So that such a cluster can be upgraded, a member
+    /// without any certificate file for peers connects without TLS if the peer does not support TLS.
+    pub(super) async fn connect(self, address: &PeerAddress) -> io::Result<DialledStream> {
+        let stream = self.connect_socket(address).await?;
+        if !address.is_encrypted {
+            return Ok(MaybeTlsStream::Plain(stream));
+        }
+        let identity = self.identity.ok_or_else(|| io::Error::other("TLS is not set up here"))?;
+        match self.start_tls(stream, address, identity).await {
+            Err(error)
+                if identity.settings().files().next().is_none() && is_without_tls(&error) =>
+            {
+                tracing::warn!(
+                    %address,
+                    "connected to a member without TLS, though its peer URL says https: set TLS up, or correct the URL by \
+                     `member update`"
+                );
+                Ok(MaybeTlsStream::Plain(self.connect_socket(address).await?))
+            }
+            encrypted => encrypted,
+        }
+    }
+
+    async fn connect_socket(self, address: &PeerAddress) -> io::Result<Box<dyn ByteStream>> {
+        let remotes = match &address.endpoint {
+            PeerEndpoint::Unix(path) => return self.host.connect_unix(path),
+            PeerEndpoint::Tcp { host, port } => self.host.resolve(host, *port).await?,
+        };
+        // The TLS settings may name a source address, so that it matches this member's certificate.
+        let local = self.identity.and_then(|identity| identity.settings().local_address);
+        let connect = async |remote: SocketAddr| {
+            let connected = self.host.within(self.timeout, self.host.connect(remote, local)).await;
+            connected.ok_or_else(|| timed_out("connection timed out"))?
+        };
+        let connected = self.first_success(remotes.into_iter().map(&connect)).await;
+        connected.map_err(|mut errors| {
+            errors.pop().unwrap_or_else(|| io::Error::other("the host name has no address"))
+        })
+    }
+
+    /// Does the client's TLS handshake. A member chooses the peer protocol by ALPN, and a proxy chooses HTTP or nothing.
+    async fn start_tls(
+        self,
+        stream: Box<dyn ByteStream>,
+        address: &PeerAddress,
+        identity: &TlsIdentity,
+    ) -> io::Result<DialledStream> {
+        let name =
+            ServerName::try_from(address.server_name().to_owned()).map_err(io::Error::other)?;
+        let mut config = ClientConfig::clone(&identity.client());
+        config.alpn_protocols = vec![PROTOCOL.into(), "http/1.1".into()];
+        // The TLS handshake's future is boxed, since it is large and rarely needed.
+        let handshake = Box::pin(MaybeTlsStream::connect(stream, Arc::new(config), name));
+        let encrypted = self.host.within(self.timeout, handshake).await;
+        encrypted.ok_or_else(|| timed_out("the TLS handshake took too long"))?
+    }
+
+    /// Returns the first of `attempts` that succeeds, or else all errors. The next attempt starts when one fails, or after
+    /// [`HEAD_START`], so an address that drops packets costs little time.
+    pub(super) async fn first_success<T, E>(
+        self,
+        attempts: impl Iterator<Item = impl Future<Output = Result<T, E>>>,
+    ) -> Result<T, Vec<E>> {
+        let mut waiting = attempts.peekable();
+        let mut running = FuturesUnordered::new();
+        let mut errors = Vec::new();
+        loop {
+            running.extend(waiting.next());
+            let ended = match waiting.peek() {
+                Some(_) => self.host.within(HEAD_START, running.next()).await,
+                None => Some(running.next().await),
+            };
+            match ended {
+                Some(Some(Ok(success))) => return Ok(success),
+                Some(Some(Err(error))) => errors.push(error),
+                Some(None) => return Err(errors),
+                None => {}
+            }
+        }
+    }
+}
+
+fn timed_out(text: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, text)
+}
+
+/// Whether a TLS handshake failed because the peer does not support TLS: it has sent other bytes, or closed the connection.
+fn is_without_tls(error: &io::Error) -> bool {
+    match tls::TlsFailure::of(error) {
+        Some(tls::TlsFailure(cause)) => matches!(cause, rustls::Error::InvalidMessage(_)),
+        None => {
+            matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
+        }
+    }
+}
+
+/// Completes the TLS handshake of a member or an HTTP client on a peer address. The caller limits the time.
+///
+/// # Errors
+/// The client does not support TLS, has no valid certificate, or has closed the connection.
+pub async fn accept_tls<S: ByteStream>(
+    stream: S,
+    identity: &TlsIdentity,
+) -> io::Result<MaybeTlsStream<S>> {
+    let mut config = ServerConfig::clone(&identity.server());
+    // Prefer the peer protocol, for which members ask by ALPN, to the protocols of HTTP clients.
+    config.alpn_protocols.insert(0, PROTOCOL.into());
+    MaybeTlsStream::accept(stream, Arc::new(config)).await
+}

@@ -1,0 +1,160 @@
+//! The dialling side of a handshake: the HTTP upgrade, the HELLO, the cards and the verdict.
+
+use std::time::Duration;
+
+use thiserror::Error;
+use urd_base::limits;
+use urd_member::admission::Card;
+
+use super::address::PeerAddress;
+use super::connection::{BrokenConnection, FrameStream, split_stream};
+use super::dial::Dialler;
+use super::error::{PeerRefusal, RequestError};
+use super::frame::{self, Hello, PeerFrameKind, Welcome};
+use super::upgrade::{self, PROTOCOL, SWITCHING_PROTOCOLS};
+
+/// Why a connection could not be made, or ended.
+#[derive(Clone, Debug, Error)]
+pub(super) enum ConnectionEnd {
+    #[error(transparent)]
+    Refused(PeerRefusal),
+    #[error("{address}: {}", upgrade::explain(*.status))]
+    NoUpgrade { address: String, status: u16 },
+    #[error("{0}")]
+    Broken(String),
+}
+
+impl ConnectionEnd {
+    /// The most informative of the errors at a member's addresses.
+    pub(super) fn of_all(mut ends: Vec<Self>) -> Self {
+        ends.sort_by_key(|end| (end.is_verdict_of_member(), !matches!(end, Self::Broken(_))));
+        ends.pop().unwrap_or_else(|| Self::Broken("the member has no address".to_owned()))
+    }
+
+    /// Whether the member has refused, and would do so on any other route, too.
+    pub(super) fn is_verdict_of_member(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if !refusal.reason.depends_on_route())
+    }
+}
+
+impl From<BrokenConnection> for ConnectionEnd {
+    fn from(broken: BrokenConnection) -> Self {
+        Self::Broken(broken.to_string())
+    }
+}
+
+impl From<ConnectionEnd> for RequestError {
+    fn from(end: ConnectionEnd) -> Self {
+        match end {
+            ConnectionEnd::Refused(refusal) => Self::Refused(refusal),
+            other => Self::Unreachable(other.to_string()),
+        }
+    }
+}
+
+/// The listening side's part of a handshake.
+pub(super) struct HandshakeReply {
+    pub(super) stream: FrameStream,
+    /// `None` if the peer runs an earlier release or has refused at once, or if the dialling side is not a member.
+    pub(super) card: Option<Card>,
+    pub(super) verdict: Result<Welcome, PeerRefusal>,
+}
+
+/// The dialling side's part of a handshake.
+#[derive(Clone, Copy)]
+pub(super) struct Greeting<'a> {
+    pub(super) hello: Hello,
+    /// Encodes the frames with which a member responds to the other's card.
+    pub(super) introduction: &'a dyn Fn() -> Vec<u8>,
+}
+
+impl Greeting<'_> {
+    /// Does the handshake on a stream that is ready for frames. `address` only names the stream in a refusal.
+    pub(super) async fn exchange(
+        self,
+        (mut reader, writer): FrameStream,
+        address: String,
+        timeout: Duration,
+    ) -> Result<HandshakeReply, BrokenConnection> {
+        let mut out = Vec::new();
+        frame::put_hello(&mut out, &self.hello);
+        writer.write(&out, timeout).await?;
+        let mut card = None;
+        let mut frame = reader.read_frame_within(timeout).await?;
+        if let (PeerFrameKind::Card, body) = &frame {
+            card = Some(frame::decode_card(body)?);
+            writer.write(&(self.introduction)(), timeout).await?;
+            frame = reader.read_frame_within(timeout).await?;
+        }
+        let verdict = match frame {
+            (PeerFrameKind::Welcome, body) => Ok(Welcome::decode(&body)?),
+            (PeerFrameKind::Refusal, body) => {
+                let (reason, text) = frame::decode_refusal(&body)?;
+                Err(PeerRefusal { peer: self.hello.to, address, reason, text })
+            }
+            _ => return Err(BrokenConnection::unexpected_frame()),
+        };
+        Ok(HandshakeReply { stream: (reader, writer), card, verdict })
+    }
+}
+
+impl Dialler<'_> {
+    /// Connects to `address`, and does the handshake.
+    pub(super) async fn greet(
+        self,
+        address: &PeerAddress,
+        greeting: Greeting<'_>,
+    ) -> Result<HandshakeReply, ConnectionEnd> {
+        let broken =
+            |broken: BrokenConnection| ConnectionEnd::Broken(format!("{address}: {broken}"));
+        let no_upgrade = |status| ConnectionEnd::NoUpgrade { address: address.to_string(), status };
+        let exchange = |stream| greeting.exchange(stream, address.to_string(), self.timeout);
+        let (mut stream, needs_upgrade) = self.open(address).await.map_err(broken)?;
+        if !needs_upgrade {
+            return exchange(stream).await.map_err(broken);
+        }
+        let status = match self.upgrade(&mut stream, address).await {
+            Ok(SWITCHING_PROTOCOLS) => return exchange(stream).await.map_err(broken),
+            Ok(status) if upgrade::is_caused_by_proxy(status) => return Err(no_upgrade(status)),
+            Err(silent @ BrokenConnection::Silent(_)) => return Err(broken(silent)),
+            other => other.ok(),
+        };
+        drop(stream);
+        // An earlier release responds with an error or closes the connection. It expects frames from the first byte.
+        let (stream, _) = self.open(address).await.map_err(broken)?;
+        exchange(stream).await.map_err(|error| match status {
+            Some(status) => no_upgrade(status),
+            None => broken(error),
+        })
+    }
+
+    /// Connects to the first of `addresses` that accepts `hello`, as a process that is not a member.
+    pub(super) async fn greet_as_non_member(
+        self,
+        addresses: &[PeerAddress],
+        hello: Hello,
+    ) -> Result<(FrameStream, Welcome), ConnectionEnd> {
+        let attempts = addresses.iter().map(|address| async move {
+            let reply = self.greet(address, Greeting { hello, introduction: &Vec::new }).await?;
+            Ok((reply.stream, reply.verdict.map_err(ConnectionEnd::Refused)?))
+        });
+        self.first_success(attempts).await.map_err(ConnectionEnd::of_all)
+    }
+
+    /// Connects, and also returns whether the stream needs an upgrade. It does not if TLS has negotiated the peer protocol.
+    async fn open(self, address: &PeerAddress) -> Result<(FrameStream, bool), BrokenConnection> {
+        let stream = Box::new(self.connect(address).await?);
+        let needs_upgrade = stream.protocol() != Some(PROTOCOL.as_bytes());
+        Ok((split_stream(self.host, stream, limits::UNKNOWN_PEER_REQUEST_BYTES_MAX), needs_upgrade))
+    }
+
+    /// Requests the upgrade, and returns the status of the response.
+    async fn upgrade(
+        self,
+        (reader, writer): &mut FrameStream,
+        address: &PeerAddress,
+    ) -> Result<u16, BrokenConnection> {
+        writer.write(upgrade::request(address).as_bytes(), self.timeout).await?;
+        reader.read_preamble(self.timeout, upgrade::parse_status).await
+    }
+}

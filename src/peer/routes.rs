@@ -1,0 +1,225 @@
+//! Reaches a peer: at one of its recorded addresses, or else by a [callback](super::callbacks).
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_lite::future::or;
+use futures_util::future::{Either, select};
+use tokio::sync::Notify;
+use urd_base::ids::MemberId;
+use urd_base::limits;
+
+use super::address::PeerAddress;
+use super::connection::FrameStream;
+use super::error::RefusalReason;
+use super::frame::{ConnectionPurpose, Hello, Welcome};
+use super::handshake::{ConnectionEnd, Greeting, HandshakeReply};
+use super::occupant::ProcessId;
+use super::remote::{RemotePeer, RemotePeers, Standing};
+use super::shared::TransportState;
+
+/// How long an attempt to dial a peer runs alone, before this member also asks for a callback.
+const CALLBACK_DELAY: Duration = Duration::from_millis(500);
+/// Most callbacks to one peer that are being dialled. A peer needs one for each purpose.
+const CALLBACKS_MAX: usize = 16;
+/// How often the recorded address of a peer that has connected from elsewhere is checked.
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A connection to a peer after its handshake, and the process at its other end.
+type Connected = Result<(FrameStream, ProcessId), ConnectionEnd>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    Dialled,
+    CalledBack,
+}
+
+impl TransportState {
+    /// The process that responds as `member` at one of `addresses`.
+    ///
+    /// This member asks as a non-member, because the admission of a member would make the other side ask in return.
+    pub(super) async fn process_at(
+        &self,
+        member: MemberId,
+        addresses: &[PeerAddress],
+    ) -> Result<ProcessId, ConnectionEnd> {
+        let hello = Hello { from: MemberId(0), ..self.hello(member, ConnectionPurpose::Request) };
+        let (_, welcome) = self.dialler().greet_as_non_member(addresses, hello).await?;
+        Ok(welcome.process)
+    }
+}
+
+impl RemotePeer {
+    /// Makes a connection for `purpose` by the route that works first. If none does, returns why dialling has failed.
+    pub(super) async fn connect(
+        &self,
+        shared: &TransportState,
+        purpose: ConnectionPurpose,
+    ) -> Connected {
+        let dial_failed = Notify::new();
+        let dialling = pin!(self.dial(shared, purpose));
+        let calling_back = pin!(async {
+            let is_due = async {
+                self.callbacks.wait_until_possible().await;
+                if self.occupant.borrow().is_at_recorded_address {
+                    shared.host.sleep(CALLBACK_DELAY).await;
+                }
+            };
+            or(dial_failed.notified(), is_due).await;
+            self.connect_by_callback(shared, purpose).await
+        });
+        match select(dialling, calling_back).await {
+            Either::Left((Err(end), calling_back)) if !end.is_verdict_of_member() => {
+                dial_failed.notify_one();
+                // The peer may be unable to dial, too, so this member does not rely on the callback alone.
+                let redialling = Box::pin(self.dial_until_connected(shared, purpose));
+                or(async { calling_back.await.unwrap_or(Err(end)) }, redialling).await
+            }
+            Either::Left((connected, _)) | Either::Right((Some(connected), _)) => connected,
+            Either::Right((None, dialling)) => dialling.await,
+        }
+    }
+
+    async fn dial(&self, shared: &TransportState, purpose: ConnectionPurpose) -> Connected {
+        let addresses = self.addresses.borrow().clone();
+        let greeting = Greeting {
+            hello: shared.hello(self.id, purpose),
+            introduction: &|| shared.introduction(),
+        };
+        let attempts = addresses.iter().map(|address| async move {
+            let reply = shared.dialler().greet(address, greeting).await?;
+            self.check_reply(shared, reply, Route::Dialled).await
+        });
+        shared.dialler().first_success(attempts).await.map_err(ConnectionEnd::of_all)
+    }
+
+    async fn dial_until_connected(
+        &self,
+        shared: &TransportState,
+        purpose: ConnectionPurpose,
+    ) -> Connected {
+        loop {
+            shared.host.sleep(limits::PEER_RETRY_MAX).await;
+            if let connected @ Ok(_) = self.dial(shared, purpose).await {
+                return connected;
+            }
+        }
+    }
+
+    /// `None` if the peer does not call back.
+    async fn connect_by_callback(
+        &self,
+        shared: &TransportState,
+        purpose: ConnectionPurpose,
+    ) -> Option<Connected> {
+        let timeout = shared.options.handshake_timeout();
+        // A callback that comes later, for example after a slow name lookup, serves the next attempt.
+        let stream = shared.host.within(2 * timeout, self.callbacks.request()).await??;
+        let greeting = Greeting {
+            hello: shared.hello(self.id, purpose),
+            introduction: &|| shared.introduction(),
+        };
+        let reply = greeting.exchange(stream, "a callback".to_owned(), timeout).await.ok()?;
+        Some(self.check_reply(shared, reply, Route::CalledBack).await)
+    }
+
+    /// Checks the peer's verdict, versions and card, and records its process and its disk.
+    async fn check_reply(
+        &self,
+        shared: &TransportState,
+        reply: HandshakeReply,
+        route: Route,
+    ) -> Connected {
+        let HandshakeReply { stream, card, verdict } = reply;
+        if let Some(card) = &card {
+            let is_at_address =
+                route == Route::Dialled || self.occupant.borrow().is_at_recorded_address;
+            shared.records.meet(self.id, card, is_at_address);
+        }
+        let card = card.unwrap_or_default();
+        let comparison = shared.compare_card(self.id, &card);
+        // If this member finds the mismatch too, it reports it, and ends its other connections with the peer.
+        if verdict.as_ref().is_err_and(|refusal| refusal.reason == RefusalReason::History)
+            && let Err(mismatch) = comparison
+        {
+            self.disconnect_for_mismatch(shared, mismatch);
+        }
+        let Welcome { supported_versions, leader_priority, process } =
+            verdict.map_err(ConnectionEnd::Refused)?;
+        if route == Route::Dialled {
+            self.found_at_recorded_address(process);
+        }
+        self.check_occupant(process)?;
+        self.leader_priority.set(leader_priority);
+        self.supported_versions.set(Some(supported_versions));
+        shared.check_versions(self.id, supported_versions).map_err(ConnectionEnd::Broken)?;
+        if let Err(mismatch) = comparison {
+            return Err(ConnectionEnd::Broken(self.disconnect_for_mismatch(shared, mismatch)));
+        }
+        self.record_disk(shared, &card).await;
+        Ok((stream, process))
+    }
+
+    /// Dials the peer at its request, and then serves the connection as if the peer had made it.
+    pub(super) fn call_back(self: &Rc<Self>, shared: &Rc<TransportState>, peers: &Rc<RemotePeers>) {
+        if self.callbacks.dialling.get() >= CALLBACKS_MAX {
+            return;
+        }
+        self.callbacks.dialling.update(|count| count + 1);
+        let peer = Rc::clone(self);
+        let peers = Rc::clone(peers);
+        shared.spawn(async move |shared| {
+            let dialled = peer.dial(&shared, ConnectionPurpose::Callback).await;
+            peer.callbacks.dialling.update(|count| count - 1);
+            match dialled {
+                Ok((stream, _)) => shared.serve_frames(&peers, stream, "a callback", None).await,
+                Err(end) => tracing::debug!(member = %peer.id, "cannot call a member back: {end}"),
+            }
+        });
+    }
+
+    pub(super) async fn process_at_recorded_address(
+        &self,
+        shared: &TransportState,
+    ) -> Result<ProcessId, ConnectionEnd> {
+        let addresses = self.addresses.borrow().clone();
+        shared.process_at(self.id, &addresses).await
+    }
+
+    /// Keeps checking the recorded address while the connected process is not known to be there. The real member may come back
+    /// to it, and be unable to dial this one. Also removes an unlisted peer that has disconnected.
+    pub(super) async fn watch_address(&self, shared: &TransportState, peers: &RemotePeers) {
+        loop {
+            shared.host.sleep_until(shared.host.next_tick(ADDRESS_CHECK_INTERVAL)).await;
+            if self.standing.get() == Standing::Unlisted && !self.is_connected() {
+                peers.by_id.borrow_mut().remove(&self.id);
+                self.mark_removed();
+            }
+            match self.standing.get() {
+                Standing::Listed if self.is_connected() => self.check_address(shared).await,
+                Standing::Listed | Standing::Unlisted => {}
+                Standing::Leaving | Standing::Removed => return,
+            }
+        }
+    }
+
+    async fn check_address(&self, shared: &TransportState) {
+        if self.occupant.borrow().is_at_recorded_address {
+            return;
+        }
+        match self.process_at_recorded_address(shared).await {
+            Ok(process) => self.found_at_recorded_address(process),
+            Err(end) => {
+                let text = format!(
+                    "member {} is connected, but cannot be reached at its peer URL: {end}. If it has moved, record its new URL \
+                     with `member update`. Otherwise, check firewalls and DNS",
+                    self.id
+                );
+                if shared.should_log(&text) {
+                    tracing::warn!("{text}");
+                }
+            }
+        }
+    }
+}
