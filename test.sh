@@ -32,7 +32,7 @@ missing_packages() {
     local pair
     for pair in etcd:etcd-server etcdctl:etcd-client protoc:protobuf-compiler mkfs.ext4:e2fsprogs mount:mount ip:iproute2 nft:nftables \
         curl:curl openssl:openssl python3:python3 unshare:util-linux zstd:zstd systemctl:systemd runc:runc age:age \
-        bindfs:bindfs; do
+        bindfs:bindfs haproxy:haproxy; do
         PATH=$PATH:/usr/sbin:/sbin command -v "${pair%%:*}" >/dev/null || printf '%s\n' "${pair##*:}"
     done
     # Python packages without a program.

@@ -147,7 +147,7 @@ impl PeerFrameReader {
         }
     }
 
-    /// The next frame of a handshake. It must be complete within `timeout`, so that a stranger cannot hold the connection.
+    /// The next frame of a handshake. It must be complete within `timeout`, so that no client can drag it out.
     pub(super) async fn read_frame_within(
         &mut self,
         timeout: Duration,

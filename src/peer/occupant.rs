@@ -17,7 +17,7 @@ const CLONES_MAX: usize = 16;
 pub(super) struct ProcessId(pub(super) u64);
 
 impl ProcessId {
-    /// Stands for all processes of releases that send no id.
+    /// Represents all processes of releases that send no id.
     pub(super) const UNKNOWN: Self = Self(0);
 
     pub(super) fn from_seed(seed: u64) -> Self {
