@@ -48,6 +48,9 @@ impl TransportState {
         let introduction = self.exchange_cards(hello, stream).await;
         let (process, card) =
             introduction.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
+        if card.is_none() {
+            self.check_hello(peers, hello)?;
+        }
         // A clone is refused before its card counts, so that it leaves no trace.
         let mut is_at_recorded_address = false;
         if let Some(peer) = peers.get(hello.from) {
@@ -57,12 +60,11 @@ impl TransportState {
         if let Some(card) = &card {
             self.records.meet(hello.from, card, is_at_recorded_address);
         }
-        let has_card = card.is_some();
         let card = card.unwrap_or_default();
         let comparison = self.compare_card(hello.from, &card);
         // Check the membership only if the raft logs agree, as they do if just one of the two has a new disk. A member with
         // another log must not be refused as removed: it would stop, and its data would seem worthless.
-        if !has_card || matches!(comparison, Ok(()) | Err(CardMismatch::Disk { .. })) {
+        if matches!(comparison, Ok(()) | Err(CardMismatch::Disk { .. })) {
             self.check_hello(peers, hello)?;
             if peers.get(hello.from).is_none() && !self.may_have_missed(peers, hello, &card) {
                 let text = format!("member {} is not known here", hello.from);
