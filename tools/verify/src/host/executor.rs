@@ -4,7 +4,9 @@
 //! draw it at random.
 
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -28,17 +30,49 @@ struct Task {
     woken: Arc<Woken>,
 }
 
-/// The tasks and timers of one shard.
+/// The tasks and timers of one thread of the server.
 pub(crate) struct SteppedExecutor {
     tasks: RefCell<Vec<Task>>,
     now: Cell<Instant>,
-    /// The deadline of each sleeping task.
-    timers: RefCell<Vec<(Instant, Waker)>>,
+    /// The sleeping tasks, by the deadline and the number of their [`Sleep`].
+    timers: RefCell<BTreeMap<(Instant, u64), Waker>>,
+    next_sleep: Cell<u64>,
+}
+
+/// Dropping a sleep cancels its timer, because most timeouts never expire.
+struct Sleep {
+    executor: Rc<SteppedExecutor>,
+    deadline: Instant,
+    number: u64,
+}
+
+impl Future for Sleep {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        if self.executor.now() >= self.deadline {
+            return Poll::Ready(());
+        }
+        let mut timers = self.executor.timers.borrow_mut();
+        timers.insert((self.deadline, self.number), context.waker().clone());
+        Poll::Pending
+    }
+}
+
+impl Drop for Sleep {
+    fn drop(&mut self) {
+        self.executor.timers.borrow_mut().remove(&(self.deadline, self.number));
+    }
 }
 
 impl SteppedExecutor {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { tasks: RefCell::default(), now: Cell::new(now), timers: RefCell::default() }
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            tasks: RefCell::default(),
+            now: Cell::new(now),
+            timers: RefCell::default(),
+            next_sleep: Cell::new(0),
+        }
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -48,45 +82,46 @@ impl SteppedExecutor {
     /// Sets the clock, and wakes the tasks whose sleep has ended.
     pub(crate) fn set_clock(&self, now: Instant) {
         self.now.set(now);
-        for (_, waker) in self.timers.borrow_mut().extract_if(.., |(at, _)| *at <= now) {
-            waker.wake();
+        let mut timers = self.timers.borrow_mut();
+        while let Some(timer) = timers.first_entry().filter(|timer| timer.key().0 <= now) {
+            timer.remove().wake();
         }
     }
 
     /// When the next sleep ends.
     pub(crate) fn next_timer(&self) -> Option<Instant> {
-        self.timers.borrow().iter().map(|(at, _)| *at).min()
+        self.timers.borrow().first_key_value().map(|((at, _), _)| *at)
     }
 
-    pub(super) fn spawn(&self, future: BoxedLocal<()>) {
+    pub(crate) fn spawn(&self, future: BoxedLocal<()>) {
         let woken = Arc::new(Woken(AtomicBool::new(true)));
         self.tasks.borrow_mut().push(Task { future, woken });
     }
 
-    pub(super) fn sleep(self: Rc<Self>, duration: Duration) -> impl Future<Output = ()> {
-        let at = self.now().checked_add(duration);
-        let mut is_registered = false;
-        poll_fn(move |context| {
-            let Some(at) = at else { return Poll::Pending };
-            if self.now() >= at {
-                return Poll::Ready(());
+    pub(crate) fn sleep(self: Rc<Self>, duration: Duration) -> impl Future<Output = ()> {
+        let deadline = self.now().checked_add(duration);
+        async move {
+            match deadline {
+                Some(deadline) => self.sleep_until(deadline).await,
+                None => pending().await,
             }
-            if !is_registered {
-                is_registered = true;
-                self.timers.borrow_mut().push((at, context.waker().clone()));
-            }
-            Poll::Pending
-        })
+        }
+    }
+
+    pub(crate) fn sleep_until(self: Rc<Self>, deadline: Instant) -> impl Future<Output = ()> {
+        let number = self.next_sleep.replace(self.next_sleep.get() + 1);
+        Sleep { executor: self, deadline, number }
     }
 
     /// Polls each woken task once. False if there was none.
-    pub(super) fn poll(&self) -> bool {
+    pub(crate) fn poll(&self) -> bool {
         let mut has_polled = false;
         let mut tasks = self.tasks.take();
         tasks.retain_mut(|task| {
-            if !task.woken.0.swap(false, Relaxed) {
+            if !task.woken.0.load(Relaxed) {
                 return true;
             }
+            task.woken.0.store(false, Relaxed);
             has_polled = true;
             let waker = Waker::from(Arc::clone(&task.woken));
             task.future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending()
@@ -96,7 +131,7 @@ impl SteppedExecutor {
         has_polled
     }
 
-    pub(super) fn drop_tasks(&self) {
+    pub(crate) fn drop_tasks(&self) {
         self.tasks.take();
     }
 }

@@ -29,7 +29,7 @@ use urd_rpc::fair::Turns;
 use urd_rpc::slow::{SlowCalls, SlowLog};
 use urd_store::Damage;
 
-use self::executor::SteppedExecutor;
+pub(crate) use self::executor::SteppedExecutor;
 
 /// The Unix time at which a shard begins, in nanoseconds.
 const BEGIN: i64 = 1_700_000_000_000_000_000;

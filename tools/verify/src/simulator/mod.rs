@@ -33,7 +33,7 @@
 //! Half of the seeds have a [`Sequel`]: a restore from a backup, a conversion to the format of release 0.1.0 and back, or a
 //! standby cluster that copies the run and takes over. Each copy must have the changes that the run has published (`contents`).
 //!
-//! The simulator leaves out connections (except for their frames and refusals) and the shards' sockets; `torture` has those.
+//! This mode leaves out the connections between members, which [`transport`] runs, and the shards' sockets, which `torture` has.
 //! Disks do not write durable data to a wrong place.
 
 mod access;
@@ -72,6 +72,7 @@ pub(crate) mod sites;
 mod standby;
 #[cfg(test)]
 mod tests;
+pub mod transport;
 mod truth;
 mod v2;
 mod varied;

@@ -177,7 +177,7 @@ impl Process {
         self.member.into_driver()
     }
 
-    fn world(&self) -> &SimulatedWorld {
+    pub(super) fn world(&self) -> &SimulatedWorld {
         self.member.world()
     }
 

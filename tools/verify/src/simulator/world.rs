@@ -20,10 +20,13 @@ use urd_member::prefetch::Prefetched;
 use urd_member::published::Published;
 use urd_member::raft::PendingLogWrite;
 use urd_member::raft::replay::ApplyObserver;
+use urd_member::supersession::Supersession;
 use urd_member::{
     CompletedLogWrite, Measurement, MemberEvent, PeerConnection, PeerEvent, RequestId,
     ShardResponse, Ticket, World,
 };
+use urd_peer::PeerTransport;
+use urd_start::member_list;
 use urd_store::View;
 use urd_store::auth::TokenChange;
 use urd_store::lease::LeaseChange;
@@ -142,6 +145,10 @@ pub(super) struct Peers {
     pub(super) connected: Members,
     /// This member's last report.
     pub(super) own: Option<Condition>,
+    /// The verdict that this member has drawn from the cards of its peers.
+    pub(super) supersession: Option<Supersession>,
+    /// This member's id and its real transport, if it has one. That then carries raft's messages, and knows the connections.
+    pub(super) transport: Option<(MemberId, Rc<PeerTransport>)>,
 }
 
 /// Requests between members that have no response yet.
@@ -324,6 +331,9 @@ impl World for SimulatedWorld {
     }
 
     fn send(&self, mut messages: Vec<Message>) {
+        if let Some((_, transport)) = &self.peers.borrow().transport {
+            return transport.send(messages);
+        }
         let suspects = !self.peers.borrow().gone.is_empty();
         if suspects && self.settings.canary == Some(Canary::VoteOnSuspicion) {
             for message in &mut messages {
@@ -364,6 +374,9 @@ impl World for SimulatedWorld {
 
     /// A peer counts as connected for two election timeouts after its last message.
     fn connection(&self, member: MemberId) -> Option<PeerConnection> {
+        if let Some((_, transport)) = &self.peers.borrow().transport {
+            return transport.connection(member);
+        }
         let (version, last_message) = *self.peers.borrow().versions.get(&member.0)?;
         let silence = self.now.get().duration_since(last_message);
         let ticks = 2 * self.settings.election_ticks as u64;
@@ -385,11 +398,21 @@ impl World for SimulatedWorld {
     }
 
     fn is_gone(&self, member: MemberId) -> bool {
+        if let Some((_, transport)) = &self.peers.borrow().transport {
+            return transport.is_gone(member);
+        }
         self.peers.borrow().gone.contains(&member.0)
     }
 
     fn report_condition(&self, condition: Condition) {
+        if let Some((_, transport)) = &self.peers.borrow().transport {
+            transport.report_condition(condition);
+        }
         self.peers.borrow_mut().own = Some(condition);
+    }
+
+    fn supersession(&self) -> Option<Supersession> {
+        self.peers.borrow().supersession
     }
 
     fn disk_of(&self, member: MemberId) -> Option<DiskId> {
@@ -397,11 +420,18 @@ impl World for SimulatedWorld {
     }
 
     fn update_connections(&self, members: &Members, _: bool) {
+        if let Some((own, transport)) = &self.peers.borrow().transport {
+            transport.set_peers(&member_list::peers(members.iter(), *own));
+        }
         self.peers.borrow_mut().connected = members.clone();
     }
 
-    /// The cluster reads it from the driver.
-    fn require_version(&self, _: Version) {}
+    /// Without a transport, the cluster reads it from the driver.
+    fn require_version(&self, version: Version) {
+        if let Some((_, transport)) = &self.peers.borrow().transport {
+            transport.require_version(version);
+        }
+    }
 
     fn measure(&self, measurement: Measurement<'_>) {
         if let Measurement::Applied { applied, .. } = measurement {

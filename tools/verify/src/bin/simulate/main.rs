@@ -4,7 +4,7 @@
 extern crate urd_tools;
 
 mod bucket;
-mod disasters;
+mod counted;
 mod planted;
 mod seed;
 
@@ -16,8 +16,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use urd_verify::simulator::disasters::Bug;
+use urd_verify::simulator::disasters::{self, Bug};
 use urd_verify::simulator::scenarios::{self, Scenario};
+use urd_verify::simulator::transport::{self, NetworkBug};
 use urd_verify::simulator::{
     Canary, PathCount, Settings, SimulationFailure, SimulationReport, run,
 };
@@ -69,12 +70,19 @@ struct Arguments {
     /// Plant a bug in the uploaders, and succeed if its own check finds it
     #[arg(long, requires = "bucket", value_name = "BUG")]
     uploader_bug: Option<urd_verify::simulator::bucket::Canary>,
+    /// Run the real connections between members instead: firewalls, narrow links, changed addresses, clones and old copies
+    #[arg(long, conflicts_with_all = ["canary", "scenario", "hours", "settings", "disasters", "bucket"])]
+    network: bool,
+    /// Plant a bug in the connections or in the rule for serving, and succeed if its own check finds it
+    #[arg(long, requires = "network", value_name = "BUG")]
+    network_bug: Option<NetworkBug>,
 
     /// Seeds to run at once; 0 for as many as there are CPUs
     #[arg(long, default_value_t = 0)]
     threads: usize,
 
-    /// Print the requests and responses when something is violated, and all events. With --disasters: the first seed's events
+    /// Print the requests and responses when something is violated, and all events. With --disasters or --network: the first
+    /// seed's events
     #[arg(long)]
     history: bool,
 
@@ -164,14 +172,24 @@ fn main() -> ExitCode {
     if arguments.bucket {
         return bucket::run_seeds(search.seeds, search.threads);
     }
+    SEED.set(arguments.seed);
+    if arguments.network && arguments.history {
+        println!("{}", transport::history(arguments.seed, arguments.network_bug).join("\n"));
+    }
+    if let Some(bug) = arguments.network_bug {
+        return search.find(bug, |_| {});
+    }
+    if arguments.network {
+        return counted::run(search.seeds, search.threads, transport::run);
+    }
     if arguments.disasters && arguments.history {
-        disasters::print_history(arguments.seed, arguments.bug);
+        println!("{}", disasters::history(arguments.seed, arguments.bug).join("\n"));
     }
     if let Some(bug) = arguments.bug {
         return search.find(bug, |_| {});
     }
     if arguments.disasters {
-        return disasters::run(search.seeds, search.threads);
+        return counted::run(search.seeds, search.threads, disasters::run);
     }
     if let Some(canary) = arguments.canary {
         return search.find(canary, |failure| {

@@ -22,27 +22,27 @@ use crate::simulator::world::AppliedEntries;
 
 /// What `identity.json` has, and the members that a joiner has found.
 #[derive(Clone)]
-pub(super) struct Membership {
-    pub(super) identity: MemberIdentity,
-    pub(super) members: Vec<Member>,
+pub(in crate::simulator) struct Membership {
+    pub(in crate::simulator) identity: MemberIdentity,
+    pub(in crate::simulator) members: Vec<Member>,
     /// `members` are the first ones of the cluster, and the store begins with them.
-    pub(super) is_founder: bool,
+    pub(in crate::simulator) is_founder: bool,
 }
 
-pub(super) struct MachineDirectory {
-    pub(super) disk: MemoryDisk,
+pub(in crate::simulator) struct MachineDirectory {
+    pub(in crate::simulator) disk: MemoryDisk,
     /// The file `disk`.
-    pub(super) record: Option<DiskRecord>,
-    pub(super) membership: Option<Membership>,
+    pub(in crate::simulator) record: Option<DiskRecord>,
+    pub(in crate::simulator) membership: Option<Membership>,
     /// For the checks: the keys that this directory has had, and the members that it has met.
     pub(super) hashes: Hashes,
     pub(super) met: BTreeSet<MemberId>,
     /// The directory is a copy, whose original may have gone on.
-    pub(super) is_copy: bool,
+    pub(in crate::simulator) is_copy: bool,
 }
 
 impl MachineDirectory {
-    pub(super) fn empty() -> Self {
+    pub(in crate::simulator) fn empty() -> Self {
         Self {
             disk: MemoryDisk::new(BLOCK),
             record: None,
@@ -53,7 +53,7 @@ impl MachineDirectory {
         }
     }
 
-    pub(super) fn copy(&self) -> Self {
+    pub(in crate::simulator) fn copy(&self) -> Self {
         Self {
             disk: self.disk.copy(),
             record: self.record.clone(),
@@ -79,19 +79,26 @@ impl MachineDirectory {
             HardState { term: store.term().0, commit: applied.0, ..HardState::default() };
         let write = async {
             store.write_checkpoint(&disk).await.map_err(|error| error.to_string())?;
-            entry::write_log(disk.clone(), log_options(random), applied, &hard_state, &[]).await
+            entry::write_log(
+                disk.clone(),
+                log_options(SEGMENT_BYTES_MIN, random),
+                applied,
+                &hard_state,
+                &[],
+            )
+            .await
         };
         drive(&disk, write).expect("the disk has power").expect("the disk has space");
         Self { disk, record: Some(record), membership: Some(membership), ..Self::empty() }
     }
 
     /// Whether the directory belongs to a log, or has restored data.
-    pub(super) fn has_data(&self) -> bool {
+    pub(in crate::simulator) fn has_data(&self) -> bool {
         self.membership.is_some()
     }
 
     /// Opens the store and the log, as a start does after its admission.
-    pub(super) async fn open(
+    pub(in crate::simulator) async fn open(
         &self,
         settings: &Settings,
         forces: bool,
@@ -101,7 +108,8 @@ impl MachineDirectory {
         let membership = self.membership.as_ref().ok_or("it is not a member")?;
         let engine = storage::open(&self.disk, u64::MAX).await.map_err(|error| text(&error))?;
         let mut store = Store::open(engine).map_err(|error| text(&error))?;
-        let opened = Log::open(self.disk.clone(), log_options(random)).await;
+        let opened =
+            Log::open(self.disk.clone(), log_options(settings.segment_bytes, random)).await;
         let (log, recovered) = opened.map_err(|error| text(&error))?;
         if membership.is_founder && store.applied() == Index(0) {
             store.bootstrap(&membership.members).expect("the files are sound");
@@ -119,7 +127,7 @@ impl MachineDirectory {
             start_id: random,
             request_ticks: settings.patience / settings.tick,
             window_entries: settings.window_entries,
-            flow: Flow { message_bytes: u64::from(SEGMENT_BYTES_MIN) / 32, ..Flow::default() },
+            flow: Flow { message_bytes: u64::from(settings.segment_bytes) / 32, ..Flow::default() },
         };
         let entries = AppliedEntries::default();
         let observer = Some(Box::new(entries.clone()) as Box<dyn ApplyObserver>);
@@ -135,6 +143,6 @@ impl MachineDirectory {
     }
 }
 
-fn log_options(salt: u64) -> urd_wal::LogOptions {
-    urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES_MIN, salt }
+fn log_options(segment_bytes: u32, salt: u64) -> urd_wal::LogOptions {
+    urd_wal::LogOptions { segment_bytes, salt }
 }

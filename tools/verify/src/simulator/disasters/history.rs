@@ -1,15 +1,15 @@
 //! The history of a run: the changes of the machines and the counted events, one a line.
 
 #[derive(Default)]
-pub(super) struct DisasterLog {
-    pub(super) lines: Vec<String>,
+pub(crate) struct DisasterLog {
+    pub(crate) lines: Vec<String>,
     /// The last description of each machine.
     machines: Vec<String>,
 }
 
 impl DisasterLog {
     /// Adds a line for each machine whose description has changed since the last call.
-    pub(super) fn observe(&mut self, now: u64, machines: Vec<String>) {
+    pub(crate) fn observe(&mut self, now: u64, machines: Vec<String>) {
         for (nth, present) in machines.iter().enumerate() {
             if self.machines.get(nth) != Some(present) {
                 self.lines.push(format!("{now}: machine {nth}: {present}"));

@@ -10,9 +10,9 @@
 //! An old copy of a directory looks like its original. So its timeline may lose writes, and the other checks still hold.
 
 mod checks;
-mod directory;
+pub(super) mod directory;
 mod faults;
-mod history;
+pub(super) mod history;
 mod links;
 mod network;
 mod operator;

@@ -21,7 +21,7 @@ use crate::simulator::calls::CallId;
 use crate::simulator::job::SimulatedJob;
 use crate::simulator::process::Process;
 use crate::simulator::scale::Scale;
-use crate::simulator::settings::{Faults, MILLISECOND, Settings, Space};
+use crate::simulator::settings::{Faults, MILLISECOND, SEGMENT_BYTES_MIN, Settings, Space};
 use crate::simulator::sites::{Odds, Sites};
 use crate::simulator::world;
 
@@ -166,6 +166,7 @@ impl DisasterSite {
             election_ticks: 5,
             pre_vote: true,
             users: false,
+            segment_bytes: SEGMENT_BYTES_MIN,
             faults: Faults::default(),
             space: Space::default(),
             scale: Scale::default(),

@@ -1,0 +1,280 @@
+//! Connects a member with its transport, as the server's `PeerService`, `Roster` and snapshot tasks do.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future::poll_once;
+use protobuf::Message as _;
+use raft::eraftpb::Message;
+use tokio::sync::{Mutex, oneshot};
+use urd_api::shard::Publication;
+use urd_base::history::DiskId;
+use urd_base::ids::MemberId;
+use urd_base::version::SUPPORTED_VERSIONS;
+use urd_member::admission::{AddressHash, Card, DiskRecord, Whereabouts};
+use urd_member::peer_request::PeerRequestKind;
+use urd_member::raft::message::snapshot_message;
+use urd_member::{MemberEvent, PeerEvent, snapshots};
+use urd_peer::{
+    DiskRecorded, DiskRecords, Handler, PeerRefusal, PeerTransport, RefusalReason, ResponseFuture,
+    SnapshotReader,
+};
+use urd_start::member_list;
+use urd_store::storage::SnapshotExport;
+use urd_wal::disk::memory::MemoryDisk;
+
+use super::checks::NetworkBug;
+use super::host::MachineHost;
+use crate::simulator::job::SimulatedJob;
+use crate::simulator::process::Process;
+use crate::simulator::settings::BLOCK;
+use crate::simulator::world::{Effects, OutgoingSnapshot, PeerCall, PeerReply, SentSnapshot};
+
+/// The server's request timeout with the default election timeout.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// How long a disk takes for a write, or for a step of a job.
+const DISK_TIME: Duration = Duration::from_millis(1);
+
+/// An input that a task has for the member's next pass.
+pub(super) type MemberInput = Box<dyn FnOnce(&mut Process)>;
+
+pub(super) struct MemberService {
+    this: Weak<Self>,
+    own: MemberId,
+    host: MachineHost,
+    bug: Option<NetworkBug>,
+    publication: Arc<Publication>,
+    disk: MemoryDisk,
+    pub(super) record: RefCell<DiskRecord>,
+    whereabouts: Cell<Whereabouts>,
+    pub(super) inputs: RefCell<Vec<MemberInput>>,
+    /// The peers' requests that wait for the member, by number.
+    requests: RefCell<BTreeMap<u64, oneshot::Sender<Bytes>>>,
+    next_request: Cell<u64>,
+    /// Held while a snapshot is received and installed.
+    snapshot_lock: Mutex<()>,
+    snapshot_outcome: Cell<Option<oneshot::Sender<bool>>>,
+    /// Notable events since the site last took them.
+    pub(super) events: RefCell<Vec<&'static str>>,
+}
+
+impl MemberService {
+    pub(super) fn new(
+        own: MemberId,
+        host: MachineHost,
+        bug: Option<NetworkBug>,
+        process: &Process,
+        disk: MemoryDisk,
+        record: DiskRecord,
+    ) -> Rc<Self> {
+        let advertised =
+            Some(AddressHash::of(&[host.network.interface(host.machine).address.peer_url()]));
+        Rc::new_cyclic(|this| Self {
+            this: this.clone(),
+            own,
+            host,
+            bug,
+            publication: Arc::clone(&process.world().publication),
+            disk,
+            record: RefCell::new(record),
+            whereabouts: Cell::new(Whereabouts { advertised, verified: None }),
+            inputs: RefCell::default(),
+            requests: RefCell::default(),
+            next_request: Cell::new(0),
+            snapshot_lock: Mutex::new(()),
+            snapshot_outcome: Cell::new(None),
+            events: RefCell::default(),
+        })
+    }
+
+    pub(super) fn disks(&self) -> BTreeMap<MemberId, DiskId> {
+        self.record.borrow().card(self.own, Default::default()).disks
+    }
+
+    fn push(&self, input: impl FnOnce(&mut Process) + 'static) {
+        self.inputs.borrow_mut().push(Box::new(input));
+    }
+
+    fn push_peer(&self, event: PeerEvent) {
+        self.push(|process| process.push_peer(event));
+    }
+
+    fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce(Rc<Self>) -> F) {
+        let this = self.this.upgrade().expect("a service that is called has an owner");
+        self.host.executor.spawn(Box::pin(task(this)));
+    }
+
+    /// Starts the jobs, requests and snapshots of a pass, and passes on its responses.
+    pub(super) fn carry_out(&self, effects: Effects, transport: &Rc<PeerTransport>) {
+        for job in effects.jobs {
+            self.spawn(|this| this.run_job(job));
+        }
+        for call in effects.calls {
+            self.spawn(|this| this.send_request(Rc::clone(transport), call));
+        }
+        for (message, snapshot) in effects.snapshots {
+            self.spawn(|this| this.send_snapshot(Rc::clone(transport), message, snapshot));
+        }
+        for reply in effects.replies {
+            if let Some(waiting) = self.requests.borrow_mut().remove(&reply.number) {
+                waiting.send(reply.body).ok();
+            }
+        }
+        for (_, is_installed) in effects.verdicts {
+            if let Some(waiting) = self.snapshot_outcome.take() {
+                waiting.send(is_installed).ok();
+            }
+        }
+    }
+
+    /// Finds out whether this process is the one at its member's recorded address.
+    pub(super) async fn verify_address(self: Rc<Self>, transport: Rc<PeerTransport>) {
+        loop {
+            let listed = self.publication.load().view.members().get(self.own).cloned();
+            let verified = listed.as_ref().map(|it| AddressHash::of(&it.peer_ur_ls));
+            if verified != self.whereabouts.get().verified
+                && let [own] = &member_list::peers(listed.iter(), MemberId(0))[..]
+                && transport.is_own_address(&own.addresses).await == Some(true)
+            {
+                self.whereabouts.update(|it| Whereabouts { verified, ..it });
+                transport.show_card();
+            }
+            self.host.sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    async fn run_job(self: Rc<Self>, mut job: SimulatedJob) {
+        loop {
+            self.host.sleep(DISK_TIME).await;
+            if let Some(event) = poll_once(&mut job.future).await {
+                return self.push(|process| process.done(event));
+            }
+        }
+    }
+
+    async fn send_request(self: Rc<Self>, transport: Rc<PeerTransport>, call: PeerCall) {
+        let PeerCall { to, number, kind, body } = call;
+        let response = transport.request(MemberId(to), kind as u8, body, REQUEST_TIMEOUT).await;
+        let reply = response.ok().map(|body| PeerReply { to, number, kind, body });
+        self.push(move |process| process.take_reply(number, reply.as_ref()));
+    }
+
+    async fn send_snapshot(
+        self: Rc<Self>,
+        transport: Rc<PeerTransport>,
+        message: Message,
+        snapshot: OutgoingSnapshot,
+    ) {
+        let to = MemberId(message.to);
+        let header = message.write_to_bytes().expect("a message can be encoded");
+        let scratch = MemoryDisk::new(BLOCK);
+        let export =
+            SnapshotExport::for_version(&scratch, &snapshot.view, SUPPORTED_VERSIONS.highest, 0)
+                .await;
+        let mut export = export.expect("the files are sound");
+        let next_chunk = async || snapshot.next_chunk(&mut export);
+        let is_installed = transport.send_snapshot(to, header.into(), next_chunk).await.is_ok();
+        self.events.borrow_mut().push(if is_installed {
+            "installed snapshots"
+        } else {
+            "failed snapshots"
+        });
+        self.push_peer(PeerEvent::SnapshotSent {
+            to,
+            index: SentSnapshot::by(&message).index,
+            is_installed,
+        });
+    }
+
+    async fn install(&self, message: Message, reader: &mut SnapshotReader) -> Result<(), String> {
+        let _receiving = self.snapshot_lock.lock().await;
+        let sent = SentSnapshot::by(&message);
+        let next_chunk = async || reader.next().await.map_err(|error| error.to_string());
+        let pause = async || self.host.sleep(DISK_TIME).await;
+        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, pause).await?;
+        let (sender, outcome) = oneshot::channel();
+        self.snapshot_outcome.set(Some(sender));
+        self.push(move |process| {
+            process.world().receives.set(Some(sent));
+            process.done(Some(MemberEvent::SnapshotArrived(Box::new(arrived))));
+        });
+        if outcome.await == Ok(true) { Ok(()) } else { Err("it is not needed".to_owned()) }
+    }
+}
+
+impl Handler for MemberService {
+    fn message(&self, message: Message) {
+        self.push_peer(PeerEvent::Message(message));
+    }
+
+    fn unreachable(&self, peer: MemberId) {
+        self.push_peer(PeerEvent::Unreachable(peer));
+    }
+
+    fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
+        let (Some(from), Some(kind)) = (from, PeerRequestKind::from_byte(kind)) else {
+            return Box::pin(ready(Err("only the requests of members are simulated".to_owned())));
+        };
+        self.events.borrow_mut().push("requests between members");
+        let number = self.next_request.replace(self.next_request.get() + 1);
+        let (sender, response) = oneshot::channel();
+        self.requests.borrow_mut().insert(number, sender);
+        let call = PeerCall { to: self.own.0, number, kind, body };
+        self.push(move |process| process.take_call(from.0, &call));
+        Box::pin(async { response.await.map_err(|error| error.to_string()) })
+    }
+
+    fn snapshot(&self, from: MemberId, header: Bytes, mut reader: SnapshotReader) {
+        let message = snapshot_message(&header, from, self.own)
+            .expect("a member announces its snapshot correctly");
+        self.spawn(|this| async move {
+            let outcome = this.install(message, &mut reader).await;
+            reader.finish(outcome).await.ok();
+        });
+    }
+
+    fn refused(&self, refusal: &PeerRefusal) {
+        if refusal.reason == RefusalReason::Removed {
+            self.push_peer(PeerEvent::Removed);
+        }
+    }
+
+    fn was_removed(&self, member: MemberId) -> bool {
+        let published = self.publication.load();
+        let members = published.view.members();
+        members.is_removed(member) && !members.is_learner(self.own)
+    }
+
+    fn leader(&self) -> Option<MemberId> {
+        self.publication.load().leader
+    }
+}
+
+impl DiskRecords for MemberService {
+    fn card(&self) -> Card {
+        self.record.borrow().running_card(
+            self.own,
+            &self.publication.load(),
+            self.whereabouts.get(),
+        )
+    }
+
+    fn meet(&self, peer: MemberId, card: &Card, is_at_recorded_address: bool) {
+        let own_card = self.card();
+        if self.bug != Some(NetworkBug::IgnoreRecovery) || own_card.log == card.log {
+            self.record.borrow_mut().encounters.meet(&own_card, peer, card, is_at_recorded_address);
+        }
+    }
+
+    fn record_peer_disk(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded {
+        self.record.borrow_mut().record_peer_disk(peer, card);
+        Box::pin(ready(Ok(())))
+    }
+
+    fn conflict(&self, _: MemberId, _: &str) {}
+}
