@@ -40,6 +40,10 @@ impl Conflicts {
         self.lock_unexpired().remove(&peer);
     }
 
+    pub fn contains(&self, peer: MemberId) -> bool {
+        self.lock_unexpired().contains_key(&peer)
+    }
+
     /// The peers whose handshakes this member refuses, each with an explanation for operators. Such a peer has data of another
     /// cluster history, or another disk than the one recorded for it.
     pub fn get(&self) -> Vec<(MemberId, String)> {

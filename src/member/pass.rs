@@ -352,8 +352,11 @@ impl<W: World> Member<W> {
     /// Makes the applied entries, and this member's state of raft and disk, visible to the readers on all shards.
     fn publish(&mut self) {
         let view = self.driver.publish();
+        let has_leader = self.driver.node().leader().is_some();
         self.serving = self.serving.next(ServingFacts {
-            has_leader: self.driver.node().leader().is_some(),
+            has_leader,
+            is_outvoted: !has_leader
+                && view.members().has_majority(|id| self.world.has_conflict_with(id)),
             startup_index: self.driver.startup_index(),
             applied: view.applied(),
             is_prepared: self.serving.may_serve() || self.world.is_prepared(&view),

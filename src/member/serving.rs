@@ -2,7 +2,7 @@
 //! result from [`Published`](crate::published::Published).
 //!
 //! ```text
-//! AwaitingLeader <──> CatchingUp ──> Preparing ──> Serving        any state ──> Superseded
+//! AwaitingLeader <──> CatchingUp ──> Preparing ──> Serving <──> Outvoted        any state ──> Superseded
 //! ```
 //!
 //! Knowing a leader does not make a member's data current. So a starting member requests a read index, which covers everything
@@ -25,6 +25,8 @@ pub enum ServingState {
     /// The member has caught up, and waits for the last steps of its startup.
     Preparing,
     Serving,
+    /// The member has served, but most voters now run with another history. Their own data may come back, so this can end.
+    Outvoted,
     /// The cluster has continued with other data. The member has stopped raft, and keeps its files.
     Superseded(Supersession),
 }
@@ -39,6 +41,8 @@ pub struct ServingFacts {
     pub applied: Index,
     /// See [`World::is_prepared`](crate::World::is_prepared).
     pub is_prepared: bool,
+    /// Handshakes with a majority of the voters fail, because their data conflict with this member's.
+    pub is_outvoted: bool,
     pub supersession: Option<Supersession>,
 }
 
@@ -47,8 +51,10 @@ impl ServingState {
     pub fn next(self, facts: ServingFacts) -> Self {
         let has_caught_up = facts.startup_index.is_some_and(|index| index <= facts.applied);
         match (self, facts.supersession) {
-            (Self::Superseded(_), _) | (Self::Serving, None) => self,
+            (Self::Superseded(_), _) => self,
             (_, Some(supersession)) => Self::Superseded(supersession),
+            (Self::Serving | Self::Outvoted, None) if facts.is_outvoted => Self::Outvoted,
+            (Self::Serving | Self::Outvoted, None) => Self::Serving,
             _ if has_caught_up && facts.is_prepared => Self::Serving,
             _ if has_caught_up => Self::Preparing,
             _ if facts.has_leader => Self::CatchingUp,
@@ -63,7 +69,7 @@ impl ServingState {
 
     #[must_use]
     pub fn has_caught_up(self) -> bool {
-        matches!(self, Self::Preparing | Self::Serving)
+        matches!(self, Self::Preparing | Self::Serving | Self::Outvoted)
     }
 
     #[must_use]
@@ -73,7 +79,13 @@ impl ServingState {
 
     #[must_use]
     pub fn is_starting(self) -> bool {
-        !self.may_serve() && !self.is_superseded()
+        matches!(self, Self::AwaitingLeader | Self::CatchingUp | Self::Preparing)
+    }
+
+    /// Whether the member leaves the clients to another side.
+    #[must_use]
+    pub fn has_yielded(self) -> bool {
+        matches!(self, Self::Outvoted | Self::Superseded(_))
     }
 
     /// The state's name in the metrics and for the console.
@@ -84,6 +96,7 @@ impl ServingState {
             Self::CatchingUp => "catching_up",
             Self::Preparing => "preparing",
             Self::Serving => "serving",
+            Self::Outvoted => "outvoted",
             Self::Superseded(_) => "superseded",
         }
     }
@@ -98,6 +111,7 @@ impl fmt::Display for ServingState {
                 "publishing this member's URLs, comparing its data, or enabling authentication"
             }
             Self::Serving => "serving clients",
+Self::Outvoted => "most voters have other data, so this member serves no clients; see docs/histories.md",
             Self::Superseded(supersession) => return supersession.fmt(f),
         })
     }
@@ -107,7 +121,9 @@ impl fmt::Display for ServingState {
 mod tests {
     use urd_base::ids::MemberId;
 
-    use super::ServingState::{AwaitingLeader, CatchingUp, Preparing, Serving, Superseded};
+    use super::ServingState::{
+        AwaitingLeader, CatchingUp, Outvoted, Preparing, Serving, Superseded,
+    };
     use super::*;
     use crate::supersession::SupersessionCause;
 
@@ -123,6 +139,8 @@ mod tests {
             (true, Some(9), 9, false, None, Preparing),
             (true, Some(9), 9, true, None, Serving),
             (false, Some(9), 9, false, None, Serving),
+            (false, Some(9), 9, true, None, Outvoted),
+            (true, Some(9), 9, true, None, Serving),
             (true, Some(9), 9, true, Some(verdict), Superseded(verdict)),
             (true, Some(9), 9, true, None, Superseded(verdict)),
         ] {
@@ -131,6 +149,7 @@ mod tests {
                 startup_index: startup_index.map(Index),
                 applied: Index(applied),
                 is_prepared,
+                is_outvoted: expected == Outvoted,
                 supersession,
             });
             assert_eq!(state, expected);

@@ -277,6 +277,10 @@ pub trait World: 'static {
     fn is_prepared(&self, _view: &View) -> bool {
         true
     }
+    /// Whether the recent handshakes with `member` have failed because the cards disagree.
+    fn has_conflict_with(&self, _member: MemberId) -> bool {
+        false
+    }
     /// The verdict in this member's [`Encounters`](crate::admission::Encounters). Each pass begins by asking for it.
     fn supersession(&self) -> Option<Supersession> {
         None

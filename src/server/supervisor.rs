@@ -50,6 +50,10 @@ pub fn run(
         };
         match reports.recv_timeout(report_timeout) {
             Ok(LogShardReport::Opened) => restarter.set_stage(StartStage::Opened),
+            Ok(LogShardReport::Changed(ServingState::Serving)) if is_ready() => {
+                tracing::info!("serving clients again");
+                manager.set_status("serving clients again");
+            }
             Ok(LogShardReport::Changed(ServingState::Serving)) => {
                 assert!(is_open(), "invariant: the data are open before the member is ready");
                 restarter.set_stage(StartStage::Serving);
@@ -57,9 +61,9 @@ pub fn run(
                 tracing::info!(member = %shared.identity.member, ?clients, "ready to serve client requests");
                 manager.ready(&format!("serving clients at {}", clients.join(",")));
             }
-            Ok(LogShardReport::Changed(ServingState::Superseded(supersession))) => {
-                tracing::error!("{supersession}");
-                manager.set_status(&supersession.to_string());
+            Ok(LogShardReport::Changed(state)) if state.has_yielded() => {
+                tracing::error!("{state}");
+                manager.set_status(&state.to_string());
             }
             Ok(LogShardReport::Changed(_)) => {}
             // The process itself has asked to stop, or to end its clients' calls first (drain). It is about to restart, which the

@@ -82,7 +82,7 @@ impl Check {
                 fail(SHARD_STALLED)
             }
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
-            Self::SerializableRead | Self::LinearizableRead if serving.is_superseded() => {
+            Self::SerializableRead | Self::LinearizableRead if serving.has_yielded() => {
                 fail(&serving.to_string())
             }
             // With `--initial-root-password-file`, a member refuses clients while authentication is disabled. A starting member
@@ -232,7 +232,7 @@ async fn find_fault<N: LogAccess + MaintenanceAccess>(
     }
     let check = match parameters.values("serializable").next() {
         Some("true") => Check::SerializableRead,
-        _ if published.serving.is_superseded() => Check::LinearizableRead,
+        _ if published.serving.has_yielded() => Check::LinearizableRead,
         _ if damage_reason(&**node).is_some() => return Some("DAMAGED FILES".to_owned()),
         _ if published.leader.is_none() => return Some("RAFT NO LEADER".to_owned()),
         _ => Check::LinearizableRead,

@@ -90,7 +90,7 @@ async fn next_status<N: Tasks>(node: &N, reported: ServingStatus) -> ServingStat
         _ => return pending().await,
     };
     if !node.published().serving.may_serve() && was_refusing {
-        // The member is superseded, and is about to close this connection.
+        // The member has yielded to another side, and is about to close this connection.
         return pending().await;
     }
     if node.state().limits.requires_auth {

@@ -63,7 +63,7 @@ impl Accepting {
         let has_conflicts = || !self.shared.metrics.conflicts.get().is_empty();
         let gate = match state {
             ServingState::Serving => ClientGate::Open,
-            ServingState::Superseded(_) => ClientGate::Refusing,
+            _ if state.has_yielded() => ClientGate::Refusing,
             ServingState::AwaitingLeader if has_conflicts() => ClientGate::Refusing,
             _ if is_console_due() => ClientGate::Refusing,
             _ => ClientGate::Holding,

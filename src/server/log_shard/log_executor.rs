@@ -11,7 +11,7 @@ use urd_base::ids::Index;
 use urd_base::version::SUPPORTED_VERSIONS;
 use urd_base::{limits, url};
 use urd_formats::archive::ArchiveQueue;
-use urd_member::admission::DiskRecord;
+use urd_member::admission::{AddressHash, DiskRecord};
 use urd_member::{FailoverSettings, Member, MemberEnd, MemberSettings, Quota, WorkBounds, raft};
 use urd_peer::{PeerTransport, RuntimeHost};
 use urd_proto::etcdserverpb::Member as ProtoMember;
@@ -97,6 +97,7 @@ impl LogExecutor {
         let hasher = Rc::new(Hasher::new(&shared.shards.cpus, Arc::clone(&shared.restarter)));
         let peer_service = self.peer_service(&inbox, &local_shard, &disk, &hasher, &roster);
         let (transport, peer_accept_tasks) = self.connect_peers(peer_service, &frontend, &driver);
+        runtime::spawn_local(Rc::clone(&roster).verify_address(Rc::downgrade(&transport))).detach();
         let comparer = self.comparer(&transport, hasher);
         spawn::periodic_corruption_checks(&local_shard, &self.prepared, &comparer, &inbox);
         // The initial corruption check is skipped at a first start, which has no data to compare.
@@ -209,6 +210,9 @@ impl LogExecutor {
         let open_member = OpenMember {
             publication: Arc::clone(&self.shared.publication),
             metrics: Arc::clone(&self.shared.metrics),
+            advertised: AddressHash::of(&url::texts(
+                &self.prepared.config.initial_advertise_peer_urls,
+            )),
         };
         Ok(Roster::new(own_id, state_dir, record, Some(open_member)))
     }

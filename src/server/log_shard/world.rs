@@ -17,6 +17,7 @@ use urd_member::peer_request::{PeerRequest, PeerResponse};
 use urd_member::prefetch::Prefetched;
 use urd_member::published::Published;
 use urd_member::raft::PendingLogWrite;
+use urd_member::supersession::Supersession;
 use urd_member::{
     CompletedLogWrite, Measurement, MemberEvent, PassResults, PeerConnection, PeerEvent, RequestId,
     ShardResponse, Ticket, World,
@@ -73,6 +74,8 @@ pub struct LastPublished {
     recorded: RecordedSummary,
     /// The newest mark in the log, applied or not.
     logged_mark: Option<Mark>,
+    members_generation: u64,
+    is_superseded: bool,
     sheds_clients: bool,
 }
 
@@ -107,6 +110,8 @@ impl LastPublished {
             logged_mark: published.unapplied_marks.last().or(recorded.marks.last()).copied(),
             // This member cannot keep up, and sends its clients to the others.
             sheds_clients: published.sheds_clients,
+            members_generation: view.members().generation(),
+            is_superseded: published.serving.is_superseded(),
             leader: published.leader,
             revision: view.revision(),
             compacted: view.compacted(),
@@ -205,7 +210,10 @@ impl World for ServerWorld {
             self.roster.adopt_ids(view.members().recorded());
         }
         // Send these ids (the card) to the peers again, with the marks of unapplied entries. They detect diverged logs by them.
-        if current.recorded != previous.recorded || current.logged_mark != previous.logged_mark {
+        let on_card = |it: LastPublished| {
+            (it.recorded, it.logged_mark, it.members_generation, it.is_superseded)
+        };
+        if on_card(current) != on_card(previous) {
             self.transport.show_card();
         }
         if current.is_v2_open && !previous.is_v2_open {
@@ -329,6 +337,14 @@ impl World for ServerWorld {
     /// From now on, keeps connections only with peers that support the cluster version `version`.
     fn require_version(&self, version: Version) {
         self.transport.require_version(version);
+    }
+
+    fn has_conflict_with(&self, member: MemberId) -> bool {
+        self.shared.metrics.conflicts.contains(member)
+    }
+
+    fn supersession(&self) -> Option<Supersession> {
+        self.roster.supersession()
     }
 
     fn is_prepared(&self, view: &View) -> bool {

@@ -1,21 +1,27 @@
 //! The [`DiskRecord`] of a running member: gives the transport its card, and stores each new disk before its first message.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Mutex;
 use urd_api::shard::Publication;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
-use urd_member::admission::{Card, DiskRecord, TermMarks};
+use urd_member::admission::{AddressHash, Card, DiskRecord, TermMarks, Whereabouts};
+use urd_member::supersession::Supersession;
 use urd_monitoring::metrics::Metrics;
-use urd_peer::{DiskRecorded, DiskRecords};
+use urd_peer::{DiskRecorded, DiskRecords, PeerTransport};
 use urd_runtime as runtime;
 use urd_store::history::Recorded;
 
 use super::disk_file;
+use crate::member_list::{peer_address, peer_urls};
+
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The parts of a member with an open store that its [`Roster`] uses.
 pub struct OpenMember {
@@ -23,9 +29,12 @@ pub struct OpenMember {
     pub publication: Arc<Publication>,
     /// Lists the peers that the member refuses.
     pub metrics: Arc<Metrics>,
+    /// From `--initial-advertise-peer-urls`.
+    pub advertised: AddressHash,
 }
 
 pub struct Roster {
+    this: Weak<Self>,
     own_id: MemberId,
     state_dir: PathBuf,
     record: RefCell<DiskRecord>,
@@ -33,6 +42,8 @@ pub struct Roster {
     durable_record: RefCell<DiskRecord>,
     /// Held while the files are written.
     write_lock: Mutex<()>,
+    is_persisting: Cell<bool>,
+    verified_address: Cell<Option<AddressHash>>,
     /// `None` during a repair, when no store is open.
     open_member: Option<OpenMember>,
 }
@@ -46,12 +57,15 @@ impl Roster {
         record: DiskRecord,
         open_member: Option<OpenMember>,
     ) -> Rc<Self> {
-        Rc::new(Self {
+        Rc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             own_id,
             state_dir,
             record: RefCell::new(record.clone()),
             durable_record: RefCell::new(record),
             write_lock: Mutex::new(()),
+            is_persisting: Cell::new(false),
+            verified_address: Cell::new(None),
             open_member,
         })
     }
@@ -71,11 +85,51 @@ impl Roster {
     /// handshakes while the store is not open. Nothing waits for that write: the log has them, too.
     pub fn adopt_ids(self: &Rc<Self>, recorded: &Recorded) {
         self.record.borrow_mut().update_from_store(recorded);
-        let roster = Rc::clone(self);
-        runtime::spawn_local(async move {
-            if let Err(error) = roster.persist_record().await {
-                tracing::warn!("{error}");
+        Rc::clone(self).persist_in_background();
+    }
+
+    pub fn supersession(&self) -> Option<Supersession> {
+        self.record.borrow().encounters.superseded
+    }
+
+    /// A task that dials this member's listed address until it reaches this very process, and again after `member update`. The
+    /// card then says so to peers that cannot dial this member themselves.
+    pub async fn verify_address(self: Rc<Self>, transport: Weak<PeerTransport>) {
+        let Some(member) = &self.open_member else { return };
+        let mut pause = RETRY_PAUSE_MIN;
+        loop {
+            runtime::sleep(pause).await;
+            let Some(transport) = transport.upgrade() else { return };
+            let members = Arc::clone(member.publication.load().view.members());
+            let Some(listed) = members.get(self.own_id) else { continue };
+            let address = Some(AddressHash::of(&listed.peer_ur_ls));
+            let has_had_peers = members.len() + members.removed().len() > 1;
+            if !has_had_peers || self.verified_address.get() == address {
+                continue;
             }
+            let addresses: Vec<_> = peer_urls(listed).iter().map(peer_address).collect();
+            let is_own = transport.is_own_address(&addresses).await == Some(true);
+            self.verified_address.set(address.filter(|_| is_own));
+            pause = if is_own { RETRY_PAUSE_MIN } else { RETRY_PAUSE_MAX.min(2 * pause) };
+            transport.show_card();
+        }
+    }
+
+    /// Starts a task that writes the record until the files have its newest state, unless that task runs already.
+    fn persist_in_background(self: Rc<Self>) {
+        if self.is_persisting.replace(true) {
+            return;
+        }
+        runtime::spawn_local(async move {
+            let mut pause = RETRY_PAUSE_MIN;
+            while self.record != self.durable_record {
+                if let Err(error) = self.persist_record().await {
+                    tracing::warn!("{error}");
+                    runtime::sleep(pause).await;
+                    pause = RETRY_PAUSE_MAX.min(2 * pause);
+                }
+            }
+            self.is_persisting.set(false);
         })
         .detach();
     }
@@ -100,9 +154,25 @@ impl DiskRecords for Roster {
     /// The random ids that this member sends in handshakes, so that peers detect lost or diverged data: those of its raft log, of
     /// the members' data directories, and of the leaders' terms (marks). During a repair no store is open, so there are no marks.
     fn card(&self) -> Card {
-        let marks =
-            self.open_member.as_ref().map(|member| TermMarks::of(&member.publication.load()));
-        self.record.borrow().card(self.own_id, marks.unwrap_or_default())
+        let record = self.record.borrow();
+        let Some(member) = &self.open_member else {
+            return record.card(self.own_id, TermMarks::default());
+        };
+        let whereabouts = Whereabouts {
+            advertised: Some(member.advertised),
+            verified: self.verified_address.get(),
+        };
+        record.running_card(self.own_id, &member.publication.load(), whereabouts)
+    }
+
+    /// A verdict takes effect in the member's next pass, without waiting for the disk.
+    fn meet(&self, peer: MemberId, card: &Card, is_at_recorded_address: bool) {
+        let own_card = self.card();
+        self.record.borrow_mut().encounters.meet(&own_card, peer, card, is_at_recorded_address);
+        let is_durable = self.record.borrow().encounters == self.durable_record.borrow().encounters;
+        if !is_durable && let Some(roster) = self.this.upgrade() {
+            roster.persist_in_background();
+        }
     }
 
     /// Records the random id of the data directory (disk) that `peer` has shown in its handshake (`card`). The future completes

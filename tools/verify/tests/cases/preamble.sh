@@ -112,6 +112,11 @@ are_ready() {
 }
 # Prints the lines of member N's metrics that begin with this name.
 metric() { curl -sm 3 "http://127.0.0.1:$((C + 10 * $1 + 2))/metrics" | grep "^$2[ {]"; }
+# Whether the members of the further arguments have the serving state of the first.
+is_in_state() {
+    local n
+    for n in "${@:2}"; do metric "$n" urd_serving_state | grep -q "\"$1\"" || return 1; done
+}
 # Whether member N's log has this text.
 logs() { grep -qs -- "$2" "$T/m$1.log"; }
 # Starts the members of the three whose numbers are the characters of the first argument, with the other arguments.

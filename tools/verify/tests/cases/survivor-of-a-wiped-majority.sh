@@ -39,12 +39,12 @@ start_members 0
 eventually has 0 new || wrong "the emptied member does not join: $(last_words "$T/m0.log")"
 eventually has_conflicts 1 0 || wrong "the conflict stays in the metrics"
 
-# The data of the odd member count. The others are not told that they were removed.
+# The data of the odd member count. The others stop serving, but are not told that they were removed.
 end_members KILL 0
 rm -r "$T/m0" && mv "$T/kept" "$T/m0"
 start_members 0 --force-new-cluster
 eventually has 0 old || wrong "the old data are gone: $(last_words "$T/m0.log")"
 forced=$(metric 0 urd_history)
 [ "${forced%,*}" = "${old%,*}" ] && [ "$forced" != "$old" ] || wrong "no new timeline of the same origin: $old, $forced"
-eventually has_conflicts 0 2 && has 1 new || wrong "the other cluster does not go on beside it"
+eventually is_in_state superseded 1 2 && are_ready 0 || wrong "the other cluster goes on beside it"
 right
