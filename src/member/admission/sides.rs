@@ -6,7 +6,7 @@
 //! - The peer is *in place*: it runs at the address that this member's list has for a started member.
 //! - The peer has a *sighting*: it has earlier worked with a process at this member's address, and remembers its member list.
 //!
-//! Sides with the same member list need no rule, since only one of them can have a quorum.
+//! Sides with the same voters need no rule, since only one of them can have a quorum.
 
 #[cfg(test)]
 mod tests;
@@ -200,6 +200,9 @@ impl Meeting<'_> {
     /// Finds out whether this side runs on old copies that have elected their own leader. Until then a copy can catch up.
     fn judge_same_log(&self, has_forked: bool) -> Option<SupersessionCause> {
         let Self { own, peer, .. } = *self;
+        if own.voters().map(|seat| seat.id).eq(peer.voters().map(|seat| seat.id)) {
+            return None;
+        }
         // The marks of a very old copy show no fork. However, with the real leader it would have caught up on the changes.
         if let Some(&Seat { id, sighted: Some(generation), .. }) = self.claim()
             && (has_forked || (own.has_caught_up && id == own.member))

@@ -182,6 +182,13 @@ fn an_old_copy_yields_although_it_has_grown_further_or_lists_an_earlier_address(
 }
 
 #[test]
+fn copies_that_still_have_the_right_voters_keep_their_quorum() {
+    let mut current = of_three(3);
+    current.meet(&of_three(1).with(|it| it.generation += 3));
+    assert_eq!(verdicts(&of_three(1).elected(8), &current.elected(7)), [None, None]);
+}
+
+#[test]
 fn an_old_copy_of_a_removed_member_yields() {
     let copy = member(1, &[1, 2]).with(|it| it.seats[1].is_voter = false).elected(8);
     let current = member(2, &[2]).elected(7).with(|it| {
