@@ -1,7 +1,6 @@
 //! Clients that put and get continuously, and record the times of their responses.
 //!
-//! Each member gets puts and linearizable gets at a fixed rate, whether or not earlier ones have a response. So a request that a
-//! member holds back, because it was forwarded to a dead leader, does not delay the next one. The load is light.
+//! Each member gets a light load of puts and linearizable gets, in one of two kinds of [`Pacing`].
 
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader};
@@ -35,6 +34,15 @@ const METHODS: [&str; 2] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"];
 pub enum ProbeKind {
     Put,
     Get,
+}
+
+/// When a client sends its next request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pacing {
+    /// At a fixed rate, whether or not earlier requests have a response. This shows how soon the cluster serves again.
+    FixedRate,
+    /// After the response to its last request of that kind. This shows lost requests, which a later one would hide or rescue.
+    OneAtATime,
 }
 
 /// The end of a request.
@@ -72,10 +80,12 @@ pub struct Prober {
 
 impl Prober {
     /// Starts a client at each member. Another thread keeps `load` further puts under way at each, which are not recorded.
-    pub fn start(endpoints: &[String], load: usize) -> io::Result<Prober> {
+    pub fn start(endpoints: &[String], load: usize, pacing: Pacing) -> io::Result<Prober> {
         let dials = endpoints.iter().map(|it| dial(it)).collect::<io::Result<Vec<Dial>>>()?;
         let mut prober = Prober { shared: Arc::default(), program: None, threads: Vec::new() };
-        prober.spawn(dials.clone(), probe);
+        prober.spawn(dials.clone(), move |channel, client, shared| {
+            probe(channel, client, pacing, shared)
+        });
         if load > 0 {
             prober.spawn(dials, move |channel, _, shared| burden(channel, load, shared));
         }
@@ -209,16 +219,16 @@ fn request(kind: ProbeKind, key: String) -> Vec<u8> {
     }
 }
 
-/// Starts a put and a get at each [`PACE`], until the connection or the prober ends.
-async fn probe(channel: Rc<Channel>, client: usize, shared: Arc<Shared>) {
-    let under_way = Rc::new(Cell::new(0));
+/// Starts a put and a get at each [`PACE`] if `pacing` allows, until the connection or the prober ends.
+async fn probe(channel: Rc<Channel>, client: usize, pacing: Pacing, shared: Arc<Shared>) {
+    let under_way_max = if pacing == Pacing::OneAtATime { 1 } else { UNDER_WAY_MAX };
+    let kinds = [ProbeKind::Put, ProbeKind::Get].map(|kind| (kind, Rc::new(Cell::new(0))));
     while !channel.is_dead() && !shared.is_stopped() {
-        for kind in [ProbeKind::Put, ProbeKind::Get] {
-            if under_way.get() >= 2 * UNDER_WAY_MAX {
-                break;
+        for (kind, under_way) in kinds.clone() {
+            if under_way.get() >= under_way_max {
+                continue;
             }
             under_way.update(|requests| requests + 1);
-            let under_way = Rc::clone(&under_way);
             let channel = Rc::clone(&channel);
             let shared = Arc::clone(&shared);
             runtime::spawn_local(async move {

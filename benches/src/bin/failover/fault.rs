@@ -51,6 +51,12 @@ impl Fault {
         }
     }
 
+    /// Whether the fault is also measured with clients that make one request at a time. These need rounds of their own, because
+    /// any other read at their member would rescue a lost one.
+    pub fn has_sequential_rounds(self) -> bool {
+        matches!(self, Self::Kill | Self::Freeze | Self::Stop | Self::Removal)
+    }
+
     pub fn needs_network(self) -> bool {
         matches!(self, Self::Deaf | Self::Gone | Self::Cut)
     }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use urd_benches::cargo;
 use urd_benches::cluster::Program;
+use urd_benches::prober::Pacing;
 use urd_benches::statistics::Sample;
 use urd_benches::table::Table;
 
@@ -142,13 +143,17 @@ fn failover(cli: &Cli) -> io::Result<()> {
         |it: &Program| ["puts", "gets", "failed"].map(|column| format!("{}: {column}", it.name));
     let mut table =
         Table::new(["fault".to_owned()].into_iter().chain(programs.iter().flat_map(columns)));
-    for fault in faults {
-        let mut row = vec![fault.description().to_owned()];
+    let sequential = faults.iter().filter(|fault| fault.has_sequential_rounds());
+    let sequential =
+        sequential.map(|fault| (*fault, Pacing::OneAtATime, ": one request at a time"));
+    let at_fixed_rate = faults.iter().map(|fault| (*fault, Pacing::FixedRate, ""));
+    for (fault, pacing, suffix) in at_fixed_rate.chain(sequential) {
+        let mut row = vec![format!("{}{suffix}", fault.description())];
         for program in &programs {
             let named = |error| {
                 io::Error::other(format!("{}, {}: {error}", program.name, fault.description()))
             };
-            row.extend(cells(&setup, program, fault, cli.times).map_err(named)?);
+            row.extend(cells(&setup, program, fault, pacing, cli.times).map_err(named)?);
         }
         table.row(row);
     }
@@ -167,6 +172,7 @@ fn cells(
     setup: &RoundSetup<'_>,
     program: &Program,
     fault: Fault,
+    pacing: Pacing,
     times: u32,
 ) -> io::Result<[String; 3]> {
     if fault == Fault::StopAll {
@@ -178,8 +184,9 @@ fn cells(
     let mut rounds = Vec::new();
     for nth in 1..=times {
         // A round has its own thread, since it may enter a network namespace.
-        let measured =
-            thread::scope(|scope| scope.spawn(|| round::measure(setup, program, fault)).join());
+        let measured = thread::scope(|scope| {
+            scope.spawn(|| round::measure(setup, program, fault, pacing)).join()
+        });
         let pauses = measured.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         eprintln!(
             "{}, {}, {nth}/{times}: {} ms",

@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use urd_benches::cluster::{Cluster, Program, Security};
-use urd_benches::prober::{ProbeKind, Prober};
+use urd_benches::prober::{Pacing, ProbeKind, Prober};
 use urd_tools::lab::disk::{Frozen, LoopDisk};
 use urd_tools::lab::network::{Namespaces, Network};
 use urd_tools::member::MemberProcess;
@@ -44,10 +44,15 @@ pub struct Pauses {
 }
 
 /// Measures one fault. It may move the calling thread into a network namespace.
-pub fn measure(setup: &RoundSetup<'_>, program: &Program, fault: Fault) -> io::Result<Pauses> {
+pub fn measure(
+    setup: &RoundSetup<'_>,
+    program: &Program,
+    fault: Fault,
+    pacing: Pacing,
+) -> io::Result<Pauses> {
     let mut site = Site::start(setup, program, fault)?;
     let endpoints = site.cluster.endpoints();
-    let members = Prober::start(&endpoints, setup.load)?;
+    let members = Prober::start(&endpoints, setup.load, pacing)?;
     let clientv3 = match setup.clientv3 {
         Some(path) if fault.needs_clientv3() => Some(Prober::of_program(path, &endpoints)?),
         _ => None,
@@ -78,7 +83,7 @@ pub fn measure(setup: &RoundSetup<'_>, program: &Program, fault: Fault) -> io::R
 /// The number of new terms after all members have stopped at once, and have started again.
 pub fn terms_of_a_restart(setup: &RoundSetup<'_>, program: &Program) -> io::Result<u64> {
     let mut site = Site::start(setup, program, Fault::StopAll)?;
-    let _clients = Prober::start(&site.cluster.endpoints(), setup.load)?;
+    let _clients = Prober::start(&site.cluster.endpoints(), setup.load, Pacing::FixedRate)?;
     sleep(BEFORE);
     let before = site.cluster.term()?;
     site.cluster.restart_all()?;
