@@ -69,7 +69,7 @@ impl Check {
             Self::DiskSpace if node.published().is_disk_full => {
                 Err("the disk is full: writes are refused, reads go on".to_owned())
             }
-            // An arbiter is a voter that serves no clients. Like a learner, it must not get a load balancer's traffic.
+            // An arbiter is usually far away. Like a learner, it must not get a load balancer's traffic.
             Self::NonLearner if roles.is_arbiter => fail(ARBITER),
             Self::NonLearner if node.is_learner() && !roles.learner_serves_clients => {
                 Err("not supported for learner".to_owned())
@@ -245,5 +245,5 @@ pub const STARTING: &str = "the member is starting";
 const SHEDS_CLIENTS: &str =
     "this member cannot keep up with the cluster, and sends its clients to the others";
 const SHARD_STALLED: &str = "a shard of this member does not run: it may wait for the disk";
-/// The reason why an arbiter is not ready, and refuses the v2 API.
-pub(super) const ARBITER: &str = "an arbiter serves no clients";
+/// The reason why an arbiter is not ready.
+const ARBITER: &str = "an arbiter takes no traffic from load balancers";

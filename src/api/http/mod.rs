@@ -21,7 +21,7 @@ use urd_rpc::body::Body;
 use urd_rpc::call::ClientInfo;
 use urd_rpc::responses::{self, not_found, text};
 use urd_rpc::scope::{NOT_READY_TEXT, Scope};
-use urd_rpc::status::{Code, Status};
+use urd_rpc::status::Status;
 
 use super::node::ApiNode;
 use super::{console, required_auth, v2, v3};
@@ -82,11 +82,9 @@ async fn serve_clients<N: ApiNode>(
         // Any `OPTIONS` request gets an empty body: a browser's CORS preflight needs only the headers.
         Response::new(Body::Whole(Bytes::new()))
     } else if limits.v2 && v2::is_ours(path) {
-        // The v2 API is unavailable on an arbiter, which only votes, and while authentication is still to come: from
+        // The v2 API is unavailable while authentication is still to come: from
         // `--initial-root-password-file`, or from a migration's copy of etcd's users.
-        if limits.roles.is_arbiter {
-            v2_unavailable(&Status::new(Code::Unavailable, health::ARBITER))
-        } else if required_auth::is_unmet(&**node) {
+        if required_auth::is_unmet(&**node) {
             v2_unavailable(&required_auth::unmet_error())
         } else if v3::migration::awaits_etcd_users(&**node) {
             v2_unavailable(&Unavailable::Incomplete.into())

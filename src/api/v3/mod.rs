@@ -185,27 +185,12 @@ fn serve_deep_txn<N: ApiNode>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dy
     });
 }
 
-/// Whether this member's role lets it serve a call. An arbiter (a voter that serves no clients) refuses most calls, and so does a
-/// learner without `--learner-serves-clients`.
+/// Whether this member's role lets it serve a call. A learner without `--learner-serves-clients` refuses most calls. An arbiter
+/// serves all, because clients that discover endpoints cannot tell it from other voters.
 fn is_allowed_in_role(node: &impl ApiNode, call: &Call) -> bool {
-    let roles = node.state().limits.roles;
-    if roles.is_arbiter {
-        return is_allowed_on_arbiter(call.method);
-    }
-    roles.learner_serves_clients
+    node.state().limits.roles.learner_serves_clients
         || !node.is_learner()
         || is_allowed_on_learner(call.method, &call.message)
-}
-
-/// Whether an arbiter, a voter that serves no clients, accepts a call: only those that an operator must send to this very member,
-/// and the login for them.
-fn is_allowed_on_arbiter(method: Method) -> bool {
-    use Method::{
-        Alarm, Authenticate, Defragment, Hash, HashKv, MemberList, MoveLeader, RepairHashKv, Scrub,
-        Snapshot, Status,
-    };
-    matches!(method, Alarm | Authenticate | MemberList | MoveLeader | Snapshot | Status)
-        || matches!(method, Defragment | Hash | HashKv | RepairHashKv | Scrub)
 }
 
 /// Whether a learner serves a call: as in etcd, only its status, snapshots and serializable reads; and Urd's service `Repair`.

@@ -1,12 +1,14 @@
 #!/bin/bash
-# An arbiter keeps the majority, serves no clients, and hands leadership over. A learner serves clients only with its flag.
+# An arbiter keeps the majority, serves the clients that discover it, and hands leadership over. A learner serves clients only with
+# its flag.
 . "$(dirname "$0")/preamble.sh"
 start_members 01
 start_members 2 --arbiter
 eventually are_ready 0 1 && eventually at 2 endpoint status >/dev/null 2>&1 || wrong "no cluster: $(last_words "$T/m2.log")"
 ! are_ready 2 || wrong "the arbiter is ready"
-! at 2 get key --consistency s >/dev/null 2>&1 || wrong "the arbiter serves a read"
-curl -sm 5 "http://127.0.0.1:$((C + 20))/v2/keys/" | grep -q arbiter || wrong "the arbiter serves the v2 API"
+for api in etcd3 etcd; do
+    /usr/bin/python3 "$(dirname "$0")/../suite/clients/discover_with_patroni.py" $api $C $((C + 20)) || wrong "Patroni fails over $api"
+done
 # Only the arbiter has the newest entry, so it must lead before m1 can.
 end_members KILL 1
 eventually at 0 put key newest >/dev/null 2>&1 || wrong "a data member and the arbiter take no put"
