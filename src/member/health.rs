@@ -19,6 +19,8 @@ use crate::world::{PeerConnection, World, responsive_connection};
 /// Ticks in a row at which clients would be better off elsewhere, before they are shed. A shared disk recovers for one member
 /// first.
 const TICKS_TO_SHED: u32 = 2;
+/// Election timeouts for which a leader with a stuck disk keeps leading, provided that no request waits for that disk.
+const TOLERATED_STALL_TIMEOUTS: u32 = 5;
 
 #[derive(Default)]
 pub(super) struct Health {
@@ -38,7 +40,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Whether this member sends its clients to others, by failing its readiness check and timing requests out early. It does so
+    /// Whether this member sends its clients to others, by failing its readiness check and asking them to reconnect. It does so
     /// once its own fault has delayed them for several ticks in a row, while another member could serve.
     pub(super) fn sheds_clients(&self) -> bool {
         self.should_shed_ticks >= TICKS_TO_SHED
@@ -87,23 +89,35 @@ impl Health {
             reached_voters,
         };
         world.report_condition(self.condition);
-        driver.set_peer_survey(PeerSurvey { own_condition: self.condition, ..survey });
+        let tolerates_stall =
+            driver.disks().is_own_stuck() && driver.node().leads() && !self.fault_delays_clients;
+        driver.set_peer_survey(PeerSurvey {
+            own_condition: self.condition,
+            tolerates_stall,
+            ..survey
+        });
     }
 
     /// Decides at each tick whether to shed clients, that is, to send them to other members: only if a fault of this member
     /// delays them, and another member serves. `oldest_request_at` is when the longest waiting request has arrived.
+    /// `defers_entries` is whether entries from other members wait for space here.
     pub(super) fn decide_shedding(
         &mut self,
         now: Instant,
         settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
         oldest_request_at: Option<Instant>,
+        defers_entries: bool,
     ) {
         let is_disk_stuck = self.condition.disk == DiskState::Stuck;
         let has_overdue_request =
             oldest_request_at.is_some_and(|at| now >= at + settings.election_timeout / 2);
-        // A leader with a stuck disk still serves. But it is about to transfer leadership, and cannot write the next term.
-        let will_lag = is_disk_stuck && driver.node().leads();
+        // A leader with a stuck disk still serves. If the stall lasts, or holds up its followers' writes, it transfers leadership,
+        // and then cannot write the next term.
+        let stall = settings.failover.heartbeat_interval * driver.disks().write_ticks();
+        let must_transfer =
+            defers_entries || stall >= settings.election_timeout * TOLERATED_STALL_TIMEOUTS;
+        let will_lag = is_disk_stuck && driver.node().leads() && must_transfer;
         let has_fault = is_disk_stuck || self.condition.lacks_space;
         // Once a fault has delayed clients, that holds until the fault is over.
         self.fault_delays_clients =

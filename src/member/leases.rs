@@ -157,6 +157,7 @@ impl LeaseService {
 
     /// Sends the lessor's finished responses to the shards and peers that made the lease requests.
     pub(super) fn respond(&mut self, world: &impl World) {
+        self.lessor.respond_to_late_renewals(world.now());
         let renewal_count = self.lessor.take_renewal_count();
         if renewal_count > 0 {
             world.measure(Measurement::LeasesRenewed(renewal_count));

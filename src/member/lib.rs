@@ -275,7 +275,13 @@ impl<W: World> Member<W> {
         let (failed_proposals, reads_to_repeat) = self.driver.tick();
         // The tick may have found the disk stuck. A member with such a fault sheds its clients: it sends them to other members.
         self.update_condition();
-        self.health.decide_shedding(now, &self.settings, &self.driver, self.oldest_request_at());
+        self.health.decide_shedding(
+            now,
+            &self.settings,
+            &self.driver,
+            self.oldest_request_at(),
+            self.peers.defers_entries(),
+        );
         for (unavailable, proposal) in failed_proposals {
             // Its parts are the shards' batches of requests.
             self.fail_batches(proposal.parts, unavailable);

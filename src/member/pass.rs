@@ -67,6 +67,7 @@ impl<W: World> Member<W> {
         // Also wake up when a log write becomes late, and when held-back messages with the commit index must be sent.
         next_pass.no_later_than(self.late_write_at());
         next_pass.no_later_than(self.peers.commit_notices.due_at());
+        next_pass.no_later_than(self.leases.lessor.next_renewal_deadline());
         // Writes are throttled by pauses. Compare with the pass's start: a pause that has ended since may have held back a
         // proposal.
         next_pass.no_later_than(self.proposals.paused_until(pass_begun_at));
@@ -192,7 +193,7 @@ impl<W: World> Member<W> {
         // A snapshot that was promised to a peer with damaged files waits for an index, which may be applied by now.
         self.snapshots.repair_offers.send_due_snapshots(&self.world, &mut self.driver);
         self.upkeep.defragmentation.report_end();
-        self.membership.transfers.respond(&self.world, self.driver.node().leader());
+        self.membership.transfers.respond(&self.world, &self.settings, self.driver.node().leader());
         Ok(())
     }
 
@@ -366,7 +367,7 @@ impl<W: World> Member<W> {
             view,
             serving: self.serving,
             term: self.driver.node().term(),
-            leader: self.driver.node().leader(),
+            leader: self.membership.suspicion.presumed_leader(self.driver.node()),
             committed: self.driver.node().committed(),
             sizes: self.driver.statistics(),
             is_disk_full: self.upkeep.space.is_full(),

@@ -52,6 +52,11 @@ impl PeerEvents {
         self.appended_entries > 0 && !self.events.is_empty()
     }
 
+    /// Whether the last pass had to set aside messages with entries, and could append none.
+    pub(super) fn defers_entries(&self) -> bool {
+        self.deferred_bytes > 0 && self.appended_entries == 0
+    }
+
     /// The next peer event that the current pass (one run of the member's loop) may handle. The caller handles each before the
     /// next call, until `None`. Messages with entries wait in order for a later pass if this one is full, or while log space or
     /// memory is short or applying lags. Beyond `deferred_bytes_max`, appends are dropped, and the leader sends them again.

@@ -47,7 +47,7 @@ pub struct FailoverSettings {
     pub silence_min: Duration,
     /// `--shed-clients`.
     pub sheds_clients: bool,
-    /// False for an arbiter.
+    /// False for an arbiter, to which no clients are sent.
     pub takes_clients: bool,
     /// Whether the other members start at the same time, so that the first election need not wait for a timeout.
     pub campaigns_at_start: bool,

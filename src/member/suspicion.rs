@@ -1,6 +1,6 @@
 //! Elects a leader before the election timeout, if the former one is gone or silent.
 //!
-//! A follower suspects its leader if that has closed its connection and accepts no new one, or has sent no message or no pong for
+//! A follower suspects its leader if that has closed its connection and accepts no new one, or has responded to no ping for
 //! some heartbeats. The follower then forgets the leader, and so grants pre-votes. The voters ask for them in the order of their
 //! [`Rank`], some round trips apart, and repeat the request, since a voter that does not suspect yet ignores it.
 //!
@@ -15,8 +15,8 @@ use urd_base::coverage::RarePath;
 use urd_base::ids::{MemberId, Term};
 use urd_wal::disk::Disk;
 
-use crate::condition::{Condition, Rank};
-use crate::raft::Fatal;
+use crate::condition::{Condition, DiskState, Rank};
+use crate::raft::{Fatal, RaftNode};
 use crate::settings::MemberSettings;
 use crate::waiters::MemberDriver;
 use crate::world::{World, responsive_connection};
@@ -50,6 +50,8 @@ pub(super) struct Suspicion {
 
 /// The search for the successor of a suspected leader.
 struct LeaderSearch {
+    /// The suspected leader and its term. `None` in the first election after a start.
+    suspect: Option<(MemberId, Term)>,
     /// The newest term that this member has seen.
     term: Term,
     deadline: Instant,
@@ -80,11 +82,13 @@ impl LeaderSearch {
         let own_key = order_key(own_condition, settings.failover.priority, settings.member);
         let mut better_voters = Vec::new();
         let mut longest_round_trip = Duration::ZERO;
+        let mut has_slow_voter = own_condition.disk == DiskState::Slow;
         for id in
             driver.members().voter_ids().filter(|id| *id != settings.member && Some(*id) != suspect)
         {
             let Some(peer) = responsive_connection(world, settings, id) else { continue };
             longest_round_trip = longest_round_trip.max(peer.round_trip);
+            has_slow_voter |= peer.condition.is_some_and(|it| it.disk == DiskState::Slow);
             if order_key(peer.condition.unwrap_or_default(), peer.priority, id) > own_key {
                 better_voters.push(id);
             }
@@ -92,12 +96,18 @@ impl LeaderSearch {
         let now = world.now();
         let turn_length = TURN_BASE + 2 * longest_round_trip;
         let mut search = Self {
+            suspect: suspect.map(|id| (id, driver.node().term())),
             term: driver.node().term(),
             // Then raft's own election timer takes over.
             deadline: now + settings.election_timeout,
             campaign_at: now,
             turn_length,
-            wait_for_other_candidate: turn_length * TURNS_OF_AN_ELECTION,
+            // An election takes two writes in a row, and a second candidate would split the votes meanwhile.
+            wait_for_other_candidate: if has_slow_voter {
+                settings.election_timeout
+            } else {
+                turn_length * TURNS_OF_AN_ELECTION
+            },
             better_voters,
         };
         search.schedule_campaign_after_better_voters(now);
@@ -126,6 +136,15 @@ fn reaches_majority(
 }
 
 impl Suspicion {
+    /// The leader as clients see it. A suspected one still counts until the search ends or a new term begins, because calls that
+    /// require a leader must not fail on a mere suspicion.
+    pub(super) fn presumed_leader(&self, node: &RaftNode) -> Option<MemberId> {
+        node.leader().or_else(|| {
+            let (suspect, term) = self.search.as_ref()?.suspect?;
+            (term == node.term()).then_some(suspect)
+        })
+    }
+
     /// Replaces a lost leader before the election timeout: forgets a leader that is gone or silent, and asks for pre-votes after
     /// the better suited voters have had time to. `own_condition`, the state of this member's disk and space, decides how suited
     /// it is. Returns when to call again, if a search for a leader is under way.
@@ -265,8 +284,8 @@ impl Suspicion {
         }
     }
 
-    /// Whether this follower takes `leader` for lost before the election timeout: it accepts no connections, or has sent no
-    /// message or no pong for too long. That time grows with recent false alarms, and with the leader's distance.
+    /// Whether this follower takes `leader` for lost before the election timeout: it accepts no connections, or has been
+    /// silent for too long. That time grows with recent false alarms, and with the leader's distance.
     fn suspects(
         &mut self,
         world: &impl World,
@@ -277,7 +296,11 @@ impl Suspicion {
         if world.is_gone(leader) {
             return true;
         }
-        let silent_ticks = driver.node().silent_ticks().max(self.ticks_without_pong(leader));
+        // On an open connection only pings count: a live leader's heartbeats may wait behind a large entry, or for its disk.
+        let silent_ticks = match driver.node().silent_ticks() {
+            ticks @ 1.. if world.connection(leader).is_none() => ticks,
+            _ => self.ticks_without_pong(leader),
+        };
         let silence = settings.failover.heartbeat_interval * silent_ticks;
         let silence_min = settings.failover.silence_min;
         if silence < silence_min {

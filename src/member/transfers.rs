@@ -18,7 +18,7 @@ pub(super) struct Transfers {
 
 /// A transfer of leadership that a shard has requested.
 struct Transfer {
-    deadline: Instant,
+    begun_at: Instant,
     to: MemberId,
     shard: usize,
     key: RequestKey,
@@ -44,19 +44,26 @@ impl Transfers {
         } else {
             tracing::info!(%to, "transferring leadership");
             driver.transfer_leader(to);
-            let deadline = world.now() + settings.election_timeout;
-            return self.waiting.push(Transfer { deadline, to, shard, key });
+            return self.waiting.push(Transfer { begun_at: world.now(), to, shard, key });
         };
         world.respond(shard, ShardResponse::LeaderMoved { key, outcome });
     }
 
     /// Responds to the `MoveLeader` requests whose transfer of leadership has completed or timed out.
-    pub(super) fn respond(&mut self, world: &impl World, leader: Option<MemberId>) {
+    pub(super) fn respond(
+        &mut self,
+        world: &impl World,
+        settings: &MemberSettings,
+        leader: Option<MemberId>,
+    ) {
         if self.waiting.is_empty() {
             return;
         }
         let now = world.now();
-        let is_over = |it: &mut Transfer| leader == Some(it.to) || now >= it.deadline;
+        // raft gives up after an election timeout. If the election has begun by then, slow disks may need longer to finish it.
+        let timeout =
+            if leader.is_some() { settings.election_timeout } else { settings.request_timeout };
+        let is_over = |it: &mut Transfer| leader == Some(it.to) || now >= it.begun_at + timeout;
         for Transfer { to, shard, key, .. } in self.waiting.extract_if(.., is_over) {
             let has_moved = leader == Some(to);
             let outcome =

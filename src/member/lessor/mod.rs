@@ -19,6 +19,8 @@
 //! - A renewal gives the lease its whole TTL again. While the store has a checkpoint of the lease, or one is under way, a later
 //!   leader would give it less. So the holder gets its response when an entry that clears the checkpoint is applied, and thus
 //!   durable. Without a checkpoint, the response comes from memory.
+//! - A renewal must not depend on disks. If the clearing is late or fails, the holder is promised the checkpoint's remaining TTL,
+//!   which any later leader grants too. This leader still counts the whole TTL.
 //! - No new checkpoint can be written between the clearing and the response, since one entry is under way at a time.
 //! - An entry is about the leases *as of* the index that was applied when it was proposed. It does not affect a lease that was
 //!   revoked and granted again with the same ID meanwhile.
@@ -27,7 +29,7 @@
 //! election timeout.)
 //!
 //! Checkpoints are cheap: a lease that is renewed before its first checkpoint is due has none, and the interval grows with the
-//! number of leases.
+//! number of leases. After a renewal, none is due for half the TTL, because clients renew after a third of it.
 //!
 //! # Held leases
 //!
@@ -61,6 +63,8 @@ const LEASE_TIMERS_PER_PASS: usize = 4096;
 const TIMER_RESOLUTION: Duration = Duration::from_millis(100);
 /// Pause before the lessor proposes again after a failed entry.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a renewal waits for its checkpoint to be cleared, before it is confirmed with a shorter TTL.
+const CLEARING_WAIT: Duration = Duration::from_millis(250);
 
 /// Whether the store has a remaining TTL for a lease. One that is proposed and not applied yet counts, too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +82,11 @@ struct TimedLease {
     ttl: Duration,
     expires_at: Instant,
     stored_ttl: StoredTtl,
+    /// The least TTL that a new leader would give the lease, whichever of the proposed checkpoints it finds.
+    assured_ttl: Duration,
+    /// Whether a renewal has waited in vain for the stored TTL to be cleared. Further ones do not wait.
+    is_clearing_late: bool,
+    was_renewed: bool,
     /// The time at which the lease expires, or its remaining TTL is due to be stored. `None` if the lease has expired, or was
     /// migrated from an etcd that may still renew it.
     timer_at: Option<Instant>,
@@ -86,6 +95,20 @@ struct TimedLease {
 }
 
 impl TimedLease {
+    /// A lease without a timer, for which the store has `time_left` of its `ttl`.
+    fn new(now: Instant, ttl: Duration, time_left: Duration, stored_ttl: StoredTtl) -> Self {
+        Self {
+            ttl,
+            expires_at: now + time_left,
+            stored_ttl,
+            assured_ttl: time_left,
+            is_clearing_late: false,
+            was_renewed: false,
+            timer_at: None,
+            etcd_may_renew: false,
+        }
+    }
+
     /// Whether the lease's time is over, so that it will be revoked, and cannot be renewed. A migrated lease does not expire
     /// while its client may still renew it at the former etcd cluster.
     fn has_expired(&self, now: Instant) -> bool {
@@ -118,6 +141,8 @@ pub(crate) struct Lessor<A> {
     to_checkpoint: VecDeque<LeaseId>,
     /// For each lease, the senders of requests that wait until its TTL checkpoint is cleared, or until it is revoked.
     waiting_renewals: BTreeMap<LeaseId, Vec<A>>,
+    /// When the renewals of each lease stop waiting for its checkpoint to be cleared, the earliest first.
+    renewal_deadlines: VecDeque<(Instant, LeaseId)>,
     in_flight: Option<ProposalInFlight>,
     /// After a failed proposal: the earliest time at which the lessor proposes expiries or lease checkpoints again.
     retry_at: Option<Instant>,
@@ -137,6 +162,7 @@ impl<A> Lessor<A> {
             checkpoints_to_clear: VecDeque::new(),
             to_checkpoint: VecDeque::new(),
             waiting_renewals: BTreeMap::new(),
+            renewal_deadlines: VecDeque::new(),
             in_flight: None,
             retry_at: None,
             responses: Vec::new(),
@@ -171,16 +197,8 @@ impl<A> Lessor<A> {
             let ttl = seconds(lease.ttl);
             // A lease that was migrated from etcd is held, and does not expire, while etcd may still renew it.
             let etcd_may_renew = view.lease_hold().is_some_and(|hold| hold.covers(lease.granted));
-            self.leases.insert(
-                id,
-                TimedLease {
-                    ttl,
-                    expires_at: now + time_left,
-                    stored_ttl,
-                    timer_at: None,
-                    etcd_may_renew,
-                },
-            );
+            let lease = TimedLease::new(now, ttl, time_left, stored_ttl);
+            self.leases.insert(id, TimedLease { etcd_may_renew, ..lease });
         })?;
         let ids: Vec<LeaseId> = self.leases.keys().copied().collect();
         for id in ids {
@@ -202,14 +220,7 @@ impl<A> Lessor<A> {
         match change {
             LeaseChange::Granted { id, ttl } => {
                 let ttl = seconds(ttl);
-                let lease = TimedLease {
-                    ttl,
-                    expires_at: now + ttl,
-                    stored_ttl: StoredTtl::Full,
-                    timer_at: None,
-                    etcd_may_renew: false,
-                };
-                self.leases.insert(id, lease);
+                self.leases.insert(id, TimedLease::new(now, ttl, ttl, StoredTtl::Full));
                 self.set_timer(id, now);
             }
             LeaseChange::Revoked { id, .. } => {
@@ -263,7 +274,7 @@ impl<A> Lessor<A> {
     }
 
     /// Gives a lease its whole TTL again. If the store has a remaining TTL for it, a new leader would give it only that time. So
-    /// the response then waits for an entry that clears the stored value.
+    /// the response then waits briefly for an entry that clears the stored value.
     fn renew(&mut self, now: Instant, sender: A, id: LeaseId) {
         let Some(lease) = self.leases.get_mut(&id) else {
             // `None` means that the lease does not exist.
@@ -277,11 +288,11 @@ impl<A> Lessor<A> {
         }
         self.renewal_count += 1;
         lease.expires_at = now + lease.ttl;
-        let stored_ttl = lease.stored_ttl;
-        let ttl = whole_seconds(lease.ttl);
+        lease.was_renewed = true;
+        let TimedLease { stored_ttl, assured_ttl, is_clearing_late, .. } = *lease;
         self.set_timer(id, now);
-        if stored_ttl == StoredTtl::Full {
-            self.responses.push((sender, Ok(Some(ttl))));
+        if stored_ttl == StoredTtl::Full || is_clearing_late {
+            self.responses.push((sender, Ok(Some(whole_seconds(assured_ttl)))));
             return;
         }
         let waiting = self.waiting_renewals.entry(id).or_default();
@@ -290,7 +301,38 @@ impl<A> Lessor<A> {
         if waiting.is_empty() && stored_ttl == StoredTtl::Partial {
             self.checkpoints_to_clear.push_back(id);
         }
+        if waiting.is_empty() {
+            self.renewal_deadlines.push_back((now + CLEARING_WAIT, id));
+        }
         waiting.push(sender);
+    }
+
+    /// When [`Self::respond_to_late_renewals`] is due next.
+    pub(crate) fn next_renewal_deadline(&self) -> Option<Instant> {
+        self.renewal_deadlines.front().map(|(deadline, _)| *deadline)
+    }
+
+    /// Confirms the renewals that have waited too long for the disks, with the TTL that a new leader would give them.
+    pub(crate) fn respond_to_late_renewals(&mut self, now: Instant) {
+        while let Some(&(deadline, id)) = self.renewal_deadlines.front() {
+            if self.waiting_renewals.contains_key(&id) {
+                if now < deadline {
+                    return;
+                }
+                self.confirm_renewals(now, id);
+            }
+            self.renewal_deadlines.pop_front();
+        }
+    }
+
+    /// Responds to the waiting renewals of a lease with the TTL that is assured now.
+    fn confirm_renewals(&mut self, now: Instant, id: LeaseId) {
+        // If the lease has expired meanwhile, a TTL would be a false promise. The renewals then wait for the revocation.
+        if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.has_expired(now)) {
+            lease.is_clearing_late = lease.stored_ttl != StoredTtl::Full;
+            let ttl = whole_seconds(lease.assured_ttl);
+            self.respond_to_waiting_renewals(id, Ok(Some(ttl)));
+        }
     }
 
     /// Takes the responses to lease requests that became ready since the last call.
@@ -319,7 +361,11 @@ impl<A> Lessor<A> {
         };
         let checkpoint_interval =
             LEASE_CHECKPOINT_INTERVAL.max(lease.ttl / 10).max(rate_limit_interval);
-        let fires_at = lease.expires_at.min(now + checkpoint_interval);
+        let mut checkpoint_at = now + checkpoint_interval;
+        if lease.was_renewed {
+            checkpoint_at = checkpoint_at.max(lease.expires_at - lease.ttl / 2);
+        }
+        let fires_at = lease.expires_at.min(checkpoint_at);
         if let Some(former_timer_at) = lease.timer_at.replace(fires_at) {
             self.timers.remove(&(former_timer_at, id));
         }
@@ -442,6 +488,7 @@ impl<A> Lessor<A> {
             if is_worth_storing && lease.stored_ttl != StoredTtl::Clearing && !lease.etcd_may_renew
             {
                 lease.stored_ttl = StoredTtl::Partial;
+                lease.assured_ttl = lease.assured_ttl.min(seconds(remaining_ttl));
                 checkpoints.push(LeaseCheckpoint { id: id.0, remaining_ttl });
             }
         }
@@ -471,8 +518,8 @@ impl<A> Lessor<A> {
         self.end_clearing(now, cleared, Ok(()));
     }
 
-    /// Records that the batch from `Lessor::take_next_batch` was refused or lost. Its expiries are retried. The renewals of the
-    /// leases `cleared` fail: the batch was to remove their stored remaining TTLs, by which a new leader would expire them early.
+    /// Records that the batch from `Lessor::take_next_batch` was refused or lost. Its expiries are retried, and so is
+    /// the clearing of the stored remaining TTLs of renewed leases.
     pub(crate) fn proposal_failed(&mut self, now: Instant, unavailable: Unavailable) {
         let Some(ProposalInFlight { cleared, expired }) = self.in_flight.take() else { return };
         self.retry_at = Some(now + RETRY_DELAY);
@@ -495,15 +542,21 @@ impl<A> Lessor<A> {
             if let Some(lease) = self.leases.get_mut(&id)
                 && lease.stored_ttl == StoredTtl::Clearing
             {
-                lease.stored_ttl =
-                    if outcome.is_ok() { StoredTtl::Full } else { StoredTtl::Partial };
-                // The lease has expired meanwhile, so a TTL would be a false promise, whereas an error can be sent at once. When
-                // the revocation is applied, the waiting renewals are notified that the lease does not exist.
-                if outcome.is_ok() && lease.has_expired(now) {
-                    continue;
+                match outcome {
+                    Ok(()) => {
+                        lease.stored_ttl = StoredTtl::Full;
+                        lease.assured_ttl = lease.ttl;
+                    }
+                    Err(unavailable) if lease.has_expired(now) => {
+                        lease.stored_ttl = StoredTtl::Partial;
+                        self.respond_to_waiting_renewals(id, Err(unavailable));
+                    }
+                    Err(_) => {
+                        lease.stored_ttl = StoredTtl::Partial;
+                        self.checkpoints_to_clear.push_back(id);
+                    }
                 }
-                let ttl = whole_seconds(lease.ttl);
-                self.respond_to_waiting_renewals(id, outcome.map(|()| Some(ttl)));
+                self.confirm_renewals(now, id);
             }
         }
     }

@@ -218,8 +218,9 @@ fn no_lease_ends_before_its_holder_was_told() {
                 }
                 _ => entry = entry.or(bench.propose()),
             }
+            bench.lessor.respond_to_late_renewals(bench.now);
             for (step, answer) in bench.lessor.take_responses() {
-                if answer == Ok(Some(ttl)) {
+                if let Ok(Some(ttl)) = answer {
                     promised = promised.max(asked[&step] + seconds(ttl));
                 }
             }
@@ -297,6 +298,38 @@ fn a_lease_that_is_kept_alive_often_is_never_checkpointed() {
 }
 
 #[test]
+fn regular_renewals_write_nothing_whatever_the_ttl() {
+    for ttl in [2, 20, 60, 3600] {
+        let mut bench = Bench::new();
+        bench.grant(7, ttl);
+        for sender in 0..10 {
+            assert_eq!(bench.renew(sender, 7), [(sender, Ok(Some(ttl)))]);
+            bench.sleep(ttl.unsigned_abs() * 400);
+            assert!(bench.propose().is_none());
+        }
+    }
+}
+
+#[test]
+fn a_checkpointed_lease_is_renewed_while_no_entry_commits() {
+    let mut bench = Bench::new();
+    bench.grant(7, 60);
+    bench.live(20);
+    assert_eq!(bench.renew(1, 7), []);
+    let stalled = bench.propose().expect("it is cleared");
+    bench.now = bench.lessor.next_renewal_deadline().expect("the renewal waits");
+    bench.lessor.respond_to_late_renewals(bench.now);
+    assert_eq!(bench.lessor.take_responses(), [(1, Ok(Some(bench.checkpointed(7))))]);
+    for sender in 2..10 {
+        bench.live(50);
+        assert_eq!(bench.renew(sender, 7), [(sender, Ok(Some(42)))]);
+    }
+    bench.apply(stalled);
+    bench.lessor.proposal_applied(bench.now);
+    assert_eq!(bench.renew(1, 7), [(1, Ok(Some(60)))]);
+}
+
+#[test]
 fn an_entry_that_failed_is_proposed_again_after_a_while() {
     let mut bench = Bench::new();
     bench.grant(7, 2);
@@ -311,13 +344,12 @@ fn an_entry_that_failed_is_proposed_again_after_a_while() {
     assert_eq!(bench.renew(1, 8), []);
     assert!(bench.propose().is_some());
     bench.lessor.proposal_failed(bench.now, Unavailable::NoSpace);
-    assert_eq!(bench.lessor.take_responses(), [(1, Err(Unavailable::NoSpace))]);
+    assert_eq!(bench.lessor.take_responses(), [(1, Ok(Some(30)))]);
     assert!(bench.propose().is_none(), "not at once");
     bench.sleep(1000);
-    assert_eq!(bench.renew(2, 8), []);
     bench.settle();
     assert!(!bench.exists(7));
-    assert_eq!(bench.lessor.take_responses(), [(2, Ok(Some(60)))]);
+    assert_eq!(bench.renew(2, 8), [(2, Ok(Some(60)))]);
 }
 
 /// The id of an expired lease may be taken again before the entry that revokes it is applied.

@@ -19,8 +19,8 @@ pub(super) mod writes;
 
 use std::sync::Arc;
 
-use raft::RawNode;
 use raft::eraftpb::{Message, MessageType};
+use raft::{RawNode, StateRole};
 use urd_base::coverage::RarePath;
 use urd_wal::disk::Disk;
 use urd_wal::{CloseError, CompletedWrite, Log, LogEntries, Recovered};
@@ -167,6 +167,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             raw: RawNode::new(&config, window, &logging::logger())?,
             stage,
             last_leader: None,
+            last_commit_term: store.term(),
         };
         let apply_queue =
             ApplyQueue::new(Term(node.raw.raft.raft_log.last_term()), Index(last_index));
@@ -218,6 +219,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
                 &self.clock,
                 &self.leadership.survey.unreached,
             );
+            self.node.forget_silent_leader_if_learner();
+            self.repeat_late_read_index();
             // The tick may have won an election. A new leader puts a random number, its mark, into its term's first entry, so
             // that peers can notice forked logs.
             self.write_term_mark();
@@ -364,7 +367,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.retention.route_messages(last_messages, &self.state, output);
     }
 
-    /// Drops what depends on the former leader, if raft has lost it since the last call.
+    /// Drops what depends on the former leader, if raft has lost it since the last call. Also returns the reads that a new
+    /// leader may have dropped.
     fn handle_change_of_leader(&mut self, output: &mut DriverOutput<P, R>) {
         let leader = self.node.leader();
         let former_leader = std::mem::replace(&mut self.node.last_leader, leader);
@@ -374,6 +378,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             output.failed_reads.extend(self.reads.take_unconfirmed());
             // If this member was that leader, it need no longer keep entries for the followers to which it sent a snapshot.
             self.retention.forget_snapshot_receivers();
+        }
+        // raft-rs drops the read index requests that reach a leader before its first commit. The follower repeats them when it
+        // learns of that commit, which also works with leaders of earlier releases.
+        let term = self.node.term();
+        if self.node.last_commit_term < term && self.node.raw.raft.commit_to_current_term() {
+            self.node.last_commit_term = term;
+            if leader != Some(MemberId(self.node.raw.raft.id)) {
+                output.failed_reads.extend(self.reads.take_unconfirmed());
+            }
         }
     }
 
@@ -448,9 +461,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Ok(());
         }
         // Some of a follower's messages need not wait for its disk, so that a slow disk does not delay reads on other members.
-        let (sendable_now, persisted_messages) =
+        let (sendable_now, persisted_messages): (_, Vec<_>) =
             persisted_messages.into_iter().partition(|message| barriers.may_send_now(message));
         self.retention.route_messages(sendable_now, &self.state, output);
+        // A leader with a stuck disk falls silent instead. It cannot complete the membership change, and must be replaced.
+        if !self.disks.is_own_stuck() || self.node.raw.raft.state != StateRole::Leader {
+            let waiting = held_messages.iter().chain(&persisted_messages);
+            let heartbeats = waiting.filter_map(|it| barriers.early_heartbeat(it)).collect();
+            self.retention.route_messages(heartbeats, &self.state, output);
+        }
         self.writer.push_ready(ready_number, has_new_term_or_vote, persisted_messages);
         for message in held_messages {
             self.writer.hold(barriers.awaited_write(&message).unwrap_or(newest_write), message);

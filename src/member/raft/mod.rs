@@ -34,7 +34,7 @@
 //! After two changes, a majority of the old configuration and one of the new may have no member in common, and both could
 //! elect a leader. So the commit index is written at once, the change is applied after that write, and messages that report
 //! the commit wait for it too: a removed member stops when it learns of its removal, and a member that then forgot the
-//! commit in a crash could still need its vote.
+//! commit in a crash could still need its vote. Heartbeats continue meanwhile, with an older commit index.
 //!
 //! **A leader that is to be removed transfers leadership first**, and the next leader proposes the removal (raft thesis,
 //! 4.2.2). If the transfer fails, it proposes its own removal, but never in a group of two. A new leader may also find its

@@ -92,7 +92,13 @@ impl<R> ReadIndex<R> {
 
     pub(super) fn oldest(&self) -> Option<&R> {
         let confirmed = self.confirmed.front().map(|(_, reader)| reader);
-        confirmed.or_else(|| self.unconfirmed.front()?.readers.first())
+        confirmed.or_else(|| self.unconfirmed.iter().find_map(|it| it.readers.first()))
+    }
+
+    /// The tick of the newest request, if any reader waits for a confirmation.
+    pub(super) fn awaited_since(&self) -> Option<u64> {
+        let newest = self.unconfirmed.back()?;
+        self.unconfirmed.iter().any(|it| !it.readers.is_empty()).then_some(newest.requested_tick)
     }
 
     /// Moves the reads whose read index is applied to `released`.

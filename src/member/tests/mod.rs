@@ -1,6 +1,7 @@
 //! Single rules of whole members. The simulator runs them together, with faults.
 
 mod cluster;
+mod failover;
 mod world;
 
 use std::time::Duration;
@@ -120,7 +121,13 @@ fn either_a_stuck_disk_or_a_lack_of_space_sheds_clients_that_wait() {
         health.update_condition(world, settings, driver, upkeep);
         health.condition = condition;
         [1, 2].map(|_tick| {
-            health.decide_shedding(world.now() + waited, settings, driver, Some(world.now()));
+            health.decide_shedding(
+                world.now() + waited,
+                settings,
+                driver,
+                Some(world.now()),
+                false,
+            );
             health.sheds_clients()
         })
     };

@@ -33,6 +33,8 @@ pub(super) struct TestWorld {
     pub(super) has_memory_pressure: Cell<bool>,
     /// Whether log writes stay in flight.
     pub(super) holds_writes: Cell<bool>,
+    /// A member that accepts no connections.
+    pub(super) gone: Cell<Option<MemberId>>,
     writes: RefCell<VecDeque<PendingLogWrite>>,
     jobs: RefCell<VecDeque<Job>>,
     pub(super) messages: RefCell<Vec<Message>>,
@@ -49,6 +51,7 @@ impl TestWorld {
             now: Cell::new(Instant::now()),
             has_memory_pressure: Cell::default(),
             holds_writes: Cell::default(),
+            gone: Cell::default(),
             writes: RefCell::default(),
             jobs: RefCell::default(),
             messages: RefCell::default(),
@@ -145,12 +148,16 @@ impl World for TestWorld {
             priority: 1,
             silence: Duration::ZERO,
             round_trip: Duration::ZERO,
-            condition: Some(Condition { is_serving: true, ..Condition::default() }),
+            condition: Some(Condition {
+                is_serving: true,
+                reached_voters: 3,
+                ..Condition::default()
+            }),
         })
     }
 
-    fn is_gone(&self, _: MemberId) -> bool {
-        false
+    fn is_gone(&self, member: MemberId) -> bool {
+        self.gone.get() == Some(member)
     }
 
     fn report_condition(&self, _: Condition) {}

@@ -73,6 +73,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         // Only a voter that uses pre-votes and does not lead may campaign before its timeout. raft-rs panics in a campaign if a
         // snapshot, or a sole voter's entries, are not durable yet.
         if self.node.may_campaign_early() && !self.node.would_campaign_panic() && !is_disk_busy {
+            // The voters may still be writing their votes, which a new campaign would discard.
+            if self.node.is_unopposed_candidate() {
+                self.node.repeat_vote_requests();
+                return Ok(());
+            }
             self.node.raw.campaign()?;
             // A sole voter wins at once. It puts a random number into its term's first entry, by which peers notice forked logs.
             self.write_term_mark();

@@ -25,6 +25,8 @@ const DOUBLINGS_RESET_TIMEOUTS: u64 = 3600;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerSurvey {
     pub(crate) own_condition: Condition,
+    /// Whether this member's disk is stuck, but not for long yet, and no request waits for it.
+    pub(crate) tolerates_stall: bool,
     /// This member's `--leader-priority`.
     pub(crate) own_priority: u32,
     /// The other members that respond to pings.
@@ -168,6 +170,16 @@ impl Leadership {
             let is_optional =
                 matches!(reason, TransferReason::Connectivity | TransferReason::Priority);
             if !self.can_lead(id, progress, rank, node) || is_optional && !allows_optional {
+                continue;
+            }
+            // A leader commits with its followers' disks, but as a follower it would first have to write the new term. So a transfer
+            // during a short stall would interrupt its clients for nothing.
+            let is_only_for_stall = reason == TransferReason::StuckDisk
+                && (rank.has_space, rank.reached_voters)
+                    <= (own_rank.has_space, own_rank.reached_voters);
+            if is_only_for_stall
+                && (self.survey.tolerates_stall || !disks.may_transfer_for_stall(node))
+            {
                 continue;
             }
             let since_tick = match previously_higher.get(&id) {

@@ -17,6 +17,8 @@ pub struct RaftNode {
     pub(super) stage: MembershipStage,
     /// The leader at the last [`Driver::advance`](super::Driver::advance).
     pub(super) last_leader: Option<MemberId>,
+    /// The latest term that was known to have a committed entry at that time.
+    pub(super) last_commit_term: Term,
 }
 
 /// Whether this member belongs to the cluster, was removed but still runs raft, or has stopped raft.
@@ -164,6 +166,38 @@ impl RaftNode {
             && raft.state != StateRole::Leader
             && raft.pre_vote
             && raft.promotable()
+    }
+
+    /// Makes a learner forget a leader that has been silent for its election timeout. raft-rs forgets a leader only by
+    /// campaigning, which a learner never does. The leader's next message undoes this.
+    pub(super) fn forget_silent_leader_if_learner(&mut self) {
+        let raft = &mut self.raw.raft;
+        if raft.state == StateRole::Follower && !raft.promotable() && raft.pass_election_timeout() {
+            raft.leader_id = raft::INVALID_ID;
+        }
+    }
+
+    /// Whether this member has requested votes, and no voter has refused so far.
+    pub(super) fn is_unopposed_candidate(&self) -> bool {
+        let (_, refusals, _) = self.raw.raft.prs().tally_votes();
+        self.raw.raft.state == StateRole::Candidate && refusals == 0
+    }
+
+    /// Sends this candidate's vote requests again, in the same term.
+    pub(super) fn repeat_vote_requests(&mut self) {
+        let raft = &self.raw.raft;
+        assert_eq!(raft.state, StateRole::Candidate, "invariant: only a candidate requests votes");
+        let request = |(to, _): (MemberId, _)| Message {
+            msg_type: MessageType::MsgRequestVote,
+            from: raft.id,
+            to: to.0,
+            term: raft.term,
+            index: raft.raft_log.last_index(),
+            log_term: raft.raft_log.last_term(),
+            ..Message::default()
+        };
+        let requests: Vec<_> = self.other_voters().map(request).collect();
+        self.raw.raft.msgs.extend(requests);
     }
 
     /// On a follower, the whole ticks for which the leader has sent nothing. A stall of this member's disk does not count, since

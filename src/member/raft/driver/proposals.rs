@@ -14,6 +14,9 @@ use super::super::{conf_state, pending};
 use super::Driver;
 use super::node::MembershipStage;
 
+/// Ticks after which a follower repeats an unconfirmed read index request. etcd does so after 500 ms.
+const READ_REPEAT_TICKS: u64 = 2;
+
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// Proposes a batch as one entry. The log must have space for it. The caller gets `proposal` back later: in
     /// [`DriverOutput::outcomes`](super::DriverOutput::outcomes) once the batch is applied, in
@@ -165,6 +168,17 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let entry = Entry { data, ..Entry::default() };
         self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)?;
         Ok(self.node.last_index())
+    }
+
+    /// Sends another read index request if a follower's last one is late, since a broken connection may have lost it. The new
+    /// request needs no readers, because its confirmation covers the earlier ones. These stay valid if the leader is only slow.
+    pub(super) fn repeat_late_read_index(&mut self) {
+        let now_tick = self.clock.now_tick;
+        let is_late =
+            self.reads.awaited_since().is_some_and(|tick| now_tick >= tick + READ_REPEAT_TICKS);
+        if is_late && self.node.raw.raft.state == StateRole::Follower && self.node.can_read() {
+            self.node.raw.read_index(self.reads.request(now_tick, Vec::new()));
+        }
     }
 
     /// Requests one read index for all `readers`.

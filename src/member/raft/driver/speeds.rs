@@ -15,6 +15,8 @@ use super::node::RaftNode;
 
 /// After this many raft ticks without a write, a disk's count of ticks with an overdue write falls by one.
 const IDLE_TICKS_PER_DECAY: u32 = 10;
+/// Number of late writes before a leader gives way because of a slow disk. Fewer are stalls that have already ended.
+const LATE_WRITES_MIN: u32 = 3;
 
 /// Whether a disk's log writes were overdue, timely or absent during one raft tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +90,8 @@ struct Follower {
 #[derive(Debug, Default)]
 pub(super) struct Speeds {
     own_speed: Speed,
+    /// This member's late writes since its disk last had a series of timely ones, or no lateness.
+    late_writes: u32,
     last_durable_write: WriteNumber,
     /// The disk speed of each follower in the current term. Empty unless this member leads.
     followers: BTreeMap<u64, Follower>,
@@ -124,6 +128,11 @@ impl Speeds {
             0 => TickWrites::Idle,
         };
         let has_slowness_changed = self.own_speed.record(tick, timeout_ticks);
+        if oldest_write_ticks == 1 {
+            self.late_writes = self.late_writes.saturating_add(1);
+        } else if self.own_speed.lateness == 0 || 2 * self.own_speed.timely_ticks >= timeout_ticks {
+            self.late_writes = 0;
+        }
         if has_slowness_changed && self.own_speed.is_slow {
             tracing::warn!(
                 "the disk is slow: writes to the log take longer than a heartbeat interval"
@@ -182,7 +191,8 @@ impl Speeds {
 
     /// Whether most of this member's recent log writes have taken longer than a raft tick, for at least 1.5 election timeouts.
     pub(super) fn is_own_persistently_late(&self, node: &RaftNode) -> bool {
-        self.own_speed.is_persistently_late(election_ticks(node))
+        self.late_writes >= LATE_WRITES_MIN
+            && self.own_speed.is_persistently_late(election_ticks(node))
     }
 
     /// Whether the follower `member` has shown by several writes that its disk is fast.

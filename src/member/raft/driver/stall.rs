@@ -5,10 +5,10 @@
 //! could not vote anyway. A leader sends heartbeats, but does not check whether a quorum responds. This ends when the write
 //! completes, or after the timeout of requests.
 //!
-//! If only the leader's disk stalls, another member should lead, but only one that has acknowledged an entry proposed after
-//! the write got stuck: an earlier acknowledgement may be older than a stall of both disks. So entries are then proposed
-//! without waiting for the stuck write ([`Disks::is_own_stuck`]), at least an empty one. With the default timeouts, another
-//! member leads within an election timeout after the stall began.
+//! If only the leader's disk stalls, it keeps leading for at least an election timeout, as in etcd, and for several if no request
+//! waits for its disk. Its successor must have acknowledged an entry proposed after the write got stuck: an earlier
+//! acknowledgement may be older than a stall of both disks. So entries are then proposed without waiting for the stuck write
+//! ([`Disks::is_own_stuck`]), at least an empty one.
 //!
 //! [`speeds`](super::speeds) measures disks that are slow without being stuck, and [`leadership`](super::leadership) transfers.
 
@@ -50,6 +50,13 @@ impl Disks {
     /// since their acknowledgements show which followers' disks work.
     pub(crate) fn is_own_stuck(&self) -> bool {
         self.oldest_write.last_index_when_stuck.is_some()
+    }
+
+    /// Whether this leader's stall has lasted an election timeout, and enough other disks work to elect a successor.
+    pub(super) fn may_transfer_for_stall(&self, node: &RaftNode) -> bool {
+        let OldestWrite { ticks_in_flight, last_index_when_stuck, .. } = self.oldest_write;
+        ticks_in_flight >= node.raw.raft.election_timeout() as u64
+            && last_index_when_stuck.is_some_and(|index| node.committed() > index)
     }
 
     /// Whether a WAL write has been in flight for a whole tick.

@@ -277,6 +277,16 @@ impl Barriers {
         vote_write.max(membership_commit.map(|(_, write)| write))
     }
 
+    /// If `message` is a heartbeat or its response, and waits only because it reports the commit of a membership change, returns
+    /// a copy with an older commit index that can be sent at once. Otherwise a slow disk would look like a lost member.
+    pub(super) fn early_heartbeat(self, message: &Message) -> Option<Message> {
+        use MessageType::{MsgHeartbeat, MsgHeartbeatResponse};
+        let (change, _) = self.membership_commit?;
+        let is_heartbeat = matches!(message.get_msg_type(), MsgHeartbeat | MsgHeartbeatResponse);
+        (is_heartbeat && self.vote_write.is_none() && reports_commit(message, change))
+            .then(|| Message { commit: change.0 - 1, ..message.clone() })
+    }
+
     /// Whether a follower may send this raft message at once, without waiting for its log writes in flight.
     pub(super) fn may_send_now(self, message: &Message) -> bool {
         // Forwarded requests (`MsgPropose`, `MsgReadIndex`) and heartbeat responses acknowledge no entries. `awaited_write` is

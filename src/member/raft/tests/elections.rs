@@ -356,11 +356,13 @@ fn pass(group: &mut Group, ticks: usize) {
 
 /// No client proposes anything after the write that does not complete.
 #[test]
-fn a_leader_with_a_stuck_disk_hands_over_within_an_election_timeout() {
+fn a_leader_with_a_stuck_disk_hands_over_after_an_election_timeout() {
     let mut group = led_by_1_of(3);
     group.node(1).holds_writes = true;
     group.put(1, "a", "1");
-    pass(&mut group, 9);
+    pass(&mut group, 10);
+    assert!(group.driver(1).node().leads());
+    pass(&mut group, 3);
     assert!(group.driver(2).node().leads() || group.driver(3).node().leads());
     assert_eq!(group.driver(1).disks().transfers(), 1);
     group.node(1).holds_writes = false;
@@ -491,4 +493,31 @@ fn each_member_records_the_mark_of_a_new_leader() {
     let marks = [2, 3].map(|id| group.driver(id).members().recorded().marks.clone());
     assert_eq!(marks[0].last().map(|mark| mark.term), Some(term.0));
     assert_eq!(marks[0], marks[1]);
+}
+
+#[test]
+fn a_learner_forgets_a_silent_leader_until_it_hears_from_it() {
+    let mut group = Group::new(1);
+    lead(&mut group, 1);
+    group.add_member(1, 2, true);
+    group.add(2);
+    group.settle();
+    (0..20).for_each(|_| group.tick(2));
+    assert_eq!(group.driver(2).node().leader(), None);
+    group.tick(1);
+    group.deliver(0, 0, 1000);
+    assert_eq!(group.driver(2).node().leader(), Some(MemberId(1)));
+}
+
+#[test]
+fn heartbeats_continue_while_the_commit_of_a_membership_change_is_written() {
+    let mut group = led_by_1_of(3);
+    group.add_member(1, 4, true);
+    group.node(1).holds_writes = true;
+    group.deliver(0, 0, 1000);
+    pass(&mut group, 4);
+    assert_eq!(group.driver(2).node().silent_ticks(), 0);
+    assert!(group.driver(2).node().committed() < group.driver(1).node().committed());
+    pass(&mut group, 60);
+    assert!((2..=3).any(|id| group.driver(id).node().leads()), "a stuck leader is replaced");
 }

@@ -203,8 +203,8 @@ impl Clients {
         let is_done = matches!(reply, Some(ClientReply::Written(_)));
         match what {
             What::KeepAlive(lease) => {
-                if let Some(ClientReply::KeptAlive(Some(_))) = reply {
-                    ClusterChecker::Leases.check(self.record_renewal(lease, begun))?;
+                if let Some(ClientReply::KeptAlive(Some(ttl))) = reply {
+                    ClusterChecker::Leases.check(self.record_renewal(lease, begun, ttl))?;
                 }
             }
             What::Operation(request) => {
@@ -212,7 +212,8 @@ impl Clients {
                 if let (ClientOutcome::Done(_), ClientRequest::LeaseGrant(grant)) =
                     (&answer, &request)
                 {
-                    ClusterChecker::Leases.check(self.record_renewal(grant.id, begun))?;
+                    ClusterChecker::Leases
+                        .check(self.record_renewal(grant.id, begun, grant.ttl))?;
                 }
                 if answer.is_refused_for_space() {
                     self.refused_for_space += 1;
@@ -227,10 +228,10 @@ impl Clients {
         Ok(Some(CallEnd { client, is_done }))
     }
 
-    /// A lease was renewed by a request that began at `begun`.
-    fn record_renewal(&mut self, lease: i64, begun: Time) -> Result<(), String> {
+    /// A lease was renewed for `ttl` seconds by a request that began at `begun`.
+    fn record_renewal(&mut self, lease: i64, begun: Time, ttl: i64) -> Result<(), String> {
         let Some(held) = self.leases.get_mut(&lease) else { return Ok(()) };
-        held.lives_until = held.lives_until.max(begun + held.ttl);
+        held.lives_until = held.lives_until.max(begun + ttl.unsigned_abs() * SECOND);
         check_lease(lease, held)
     }
 

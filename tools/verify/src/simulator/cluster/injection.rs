@@ -148,16 +148,20 @@ impl SimulatedCluster {
         let leads =
             |member: &&mut SimulatedMember| member.process.as_ref().is_some_and(|it| it.leads());
         let Some(leader) = self.members.values_mut().find(leads) else { return false };
-        leader.stalled_until = now + self.rng.u64(30..=60) * tick;
+        let hand_over_ticks = 5 * self.settings.election_ticks as u64 + 7;
+        let stall_ticks = self.rng.u64(30..=hand_over_ticks + 30);
+        leader.stalled_until = now + stall_ticks * tick;
         let member = leader.id;
-        if self.settings.faults.only_stalls_leader() && self.settings.members > 2 {
-            let timeout = self.settings.election_ticks as u64 * tick;
-            self.at(now + timeout + 2 * tick, ScheduledEvent::LeadAgain { member, since: now });
+        if self.settings.faults.only_stalls_leader()
+            && self.settings.members > 2
+            && stall_ticks > hand_over_ticks
+        {
+            self.at(now + hand_over_ticks * tick, ScheduledEvent::LeadAgain { member, since: now });
         }
         true
     }
 
-    /// Another member must lead, `since` the disk of the leader has stalled: within an election timeout.
+    /// Another member must lead, `since` the disk of the leader has stalled: soon after five election timeouts.
     pub(super) fn lead_again(&self, stalled: u64, since: Time) -> Result<(), ClusterViolation> {
         let leads = |member: &SimulatedMember| {
             member.id != stalled && member.process.as_ref().is_some_and(|it| it.leads())

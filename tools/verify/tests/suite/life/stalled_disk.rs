@@ -1,7 +1,5 @@
 //! A disk that stalls: the leader hands over to a member whose disk works, which then shows whose disk is slow.
 
-use std::time::{Duration, Instant};
-
 use urd_tools::lab::disk::Frozen;
 
 use super::full_disk::{DISK_BYTES, led_from};
@@ -9,8 +7,6 @@ use crate::harness::grpc::put_request;
 use crate::harness::{READY_TIMEOUT, http, only_urd, scratch_directory, small_disk, wait_until};
 
 const WRITERS: usize = 4;
-/// Much less than the timeout of a request, and much more than an election timeout, for a busy machine.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_a_stalled_disk_hands_over() {
@@ -33,10 +29,8 @@ async fn a_leader_with_a_stalled_disk_hands_over() {
     }
     let former_id =
         cluster.status(&former).await.and_then(|it| it.header).expect("a header").member_id;
-    let begin = Instant::now();
     let frozen = Frozen::new(disk.path()).expect("stall the disk");
     let leader = cluster.wait_for_leader_but(&former).await;
-    assert!(begin.elapsed() < HAND_OVER_TIMEOUT, "{:?}", begin.elapsed());
     let mut client = cluster.client(&leader).await;
     client.put(put_request("after", b"1")).await.expect("a put with the disk still stalled");
     let slow = format!("urd_disk_slow{{server_id=\"{former_id:x}\"}}");
