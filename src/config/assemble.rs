@@ -55,6 +55,7 @@ pub(super) fn config(
         heartbeat_interval: read_milliseconds(settings, "heartbeat-interval")?,
         election_timeout: read_milliseconds(settings, "election-timeout")?,
         is_election_timeout_given: settings.is_set("election-timeout"),
+        leader_silence_timeout: settings.read("leader-silence-timeout", values::duration)?,
         pre_vote: settings.read("pre-vote", values::boolean)?,
         max_request_bytes: max_request_bytes(settings, warnings)?,
         max_txn_ops: read_unsigned(settings, "max-txn-ops")?,
@@ -70,6 +71,7 @@ pub(super) fn config(
         is_arbiter: settings.read("arbiter", values::boolean)?,
         learner_serves_clients: settings.read("learner-serves-clients", values::boolean)?,
         sheds_clients: settings.read("shed-clients", values::boolean)?,
+        shed_delay: settings.read("shed-clients-delay", values::duration)?,
         compress_values: settings.read("compress-values", values::boolean)?,
         snapshot_count: settings.read_zero_as_default("snapshot-count", values::unsigned)?,
         snapshot_catchup_entries: snapshot_catchup_entries(settings)?,
@@ -106,7 +108,7 @@ fn parse_not_negative(text: &str) -> Result<u64, String> {
     u64::try_from(values::integer(text)?).map_err(|_| "must not be negative".to_owned())
 }
 
-/// Reads `--leader-priority`: the healthy member with the highest number leads. An arbiter, which serves no clients, has 0, and
+/// Reads `--leader-priority`: the healthy member with the highest number leads. An arbiter has 0, and
 /// so leads only until another member can.
 fn leader_priority(settings: &FlagValues) -> Result<u32, ConfigFailure> {
     let is_arbiter = settings.read("arbiter", values::boolean)?;

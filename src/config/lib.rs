@@ -129,6 +129,8 @@ pub struct Config {
     pub election_timeout: Duration,
     /// Whether `--election-timeout` was set, and is not the default.
     pub is_election_timeout_given: bool,
+    /// `--leader-silence-timeout`. Zero selects the default of [`Config::silence_min`].
+    pub leader_silence_timeout: Duration,
     /// Whether a pre-vote precedes each election.
     pub pre_vote: bool,
 
@@ -153,12 +155,14 @@ pub struct Config {
     pub unattended: unattended::Unattended,
     /// `--leader-priority`: the healthy member with the highest priority leads.
     pub leader_priority: u32,
-    /// `--arbiter`: the member votes, and serves no clients.
+    /// `--arbiter`: the member votes, but avoids leadership and the traffic of load balancers.
     pub is_arbiter: bool,
     /// `--learner-serves-clients`.
     pub learner_serves_clients: bool,
     /// `--shed-clients`: whether a member that cannot keep up sends its clients to the others.
     pub sheds_clients: bool,
+    /// `--shed-clients-delay`: how long such a member holds back a new gRPC connection.
+    pub shed_delay: Duration,
     /// `--compress-values`: whether this member compresses long values.
     pub compress_values: bool,
     /// `--snapshot-count`: log entries after which a checkpoint begins.
@@ -256,9 +260,12 @@ impl Config {
         self.election_timeout.as_millis() / self.heartbeat_interval.as_millis().max(1)
     }
 
-    /// The shortest time without a message from the leader after which a follower suspects that the leader is lost. If
-    /// `--election-timeout` is set, a follower waits at least that long.
+    /// The shortest time without a message from the leader after which a follower suspects that the leader is lost. Without
+    /// `--leader-silence-timeout`, an explicit `--election-timeout` sets it.
     pub fn silence_min(&self) -> Duration {
+        if !self.leader_silence_timeout.is_zero() {
+            return self.leader_silence_timeout;
+        }
         if self.is_election_timeout_given {
             return self.election_timeout;
         }

@@ -74,10 +74,11 @@ const fn refused(name: &'static str, kind: FlagKind, why: &'static str) -> Flag 
 pub(super) const URD_ONLY_FLAGS: &str = "
     arbiter archive-dir archive-interval archive-recipient archive-retention archive-url audit-log auto-disarm auto-rejoin
     carried-etcd client-cert-allowed-cn client-skip-client-san-verification compress-values cpus enable-console
-    initial-root-password-file io leader-priority learner-serves-clients memory-limit migrate-from migrate-from-cacert
-    migrate-from-cert migrate-from-key migrate-from-password migrate-from-password-file migrate-from-user require-empty-archive
-    reset-when-removed restore-from restore-identity restore-timeline restore-to scrub-interval shards shed-clients survivor-file
-    takeover-after takeover-cacert takeover-cert takeover-key takeover-password takeover-password-file takeover-user v2-history";
+    initial-root-password-file io leader-priority leader-silence-timeout learner-serves-clients memory-limit migrate-from
+    migrate-from-cacert migrate-from-cert migrate-from-key migrate-from-password migrate-from-password-file migrate-from-user
+    require-empty-archive reset-when-removed restore-from restore-identity restore-timeline restore-to scrub-interval shards
+    shed-clients shed-clients-delay survivor-file takeover-after takeover-cacert takeover-cert takeover-key takeover-password
+    takeover-password-file takeover-user v2-history";
 
 const NO_CA_FILE: &str = "etcd has removed it, and ignoring it would accept all clients; use --trusted-ca-file and \
                           --client-cert-auth, or --peer-trusted-ca-file and --peer-client-cert-auth";
@@ -118,6 +119,8 @@ pub(super) const FLAGS: &[Flag] = &[
         "Milliseconds between a leader's heartbeats."),
     used(Member, "election-timeout", Milliseconds, "1000",
         "Milliseconds without a leader before an election; at least 5 heartbeat intervals."),
+    used(Member, "leader-silence-timeout", Duration, "0s",
+        "Suspect a leader after this much silence (0: 300ms, or --election-timeout if that is set)."),
     used(Member, "pre-vote", Bool, "true",
         "Before an election, check whether this member can win it. Avoids needless elections."),
     used(Member, "max-txn-ops", Unsigned, "128", "Maximum number of operations in a transaction."),
@@ -199,11 +202,13 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Clustering, "leader-priority", Unsigned, "1",
         "The healthy member with the highest number leads (0: only until another one can)."),
     used(Clustering, "arbiter", Bool, "false",
-        "Vote and keep the data, but serve no clients, and lead only until another member can."),
+        "Vote and keep the data, but fail /readyz, and lead only until another member can."),
     used(Clustering, "learner-serves-clients", Bool, "false",
         "As a learner, serve reads and watches, and pass writes and renewals on to the leader."),
     used(Clustering, "shed-clients", Bool, "true",
         "Send gRPC clients to the other members while this one's disk keeps it from serving them."),
+    used(Clustering, "shed-clients-delay", Duration, "500ms",
+        "While shedding clients, hold back each new gRPC connection for this long."),
     used(Clustering, "initial-cluster-token", Text, "etcd-cluster",
         "Distinguishes clusters with equal members. Part of the cluster's id."),
     used(Clustering, "strict-reconfig-check", Bool, "true",

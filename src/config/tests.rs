@@ -66,6 +66,23 @@ fn texts(urls: &[impl ToString]) -> Vec<String> {
 }
 
 #[test]
+fn the_tolerated_silence_of_a_leader_has_its_own_flag() {
+    for (arguments, milliseconds) in [
+        ("", 300),
+        ("--heartbeat-interval=200", 600),
+        ("--election-timeout=1000", 1000),
+        ("--leader-silence-timeout=1s", 1000),
+        ("--election-timeout=5000 --leader-silence-timeout=300ms", 300),
+    ] {
+        assert_eq!(config(arguments).silence_min().as_millis(), milliseconds, "{arguments}");
+    }
+    for value in ["199ms", "2s"] {
+        let refusal = failure(&format!("--leader-silence-timeout={value}"), &[]).to_string();
+        assert!(refusal.contains("must be between"), "{refusal}");
+    }
+}
+
+#[test]
 fn defaults_are_etcds() {
     let config = config("");
     assert_eq!(config, Config::default());

@@ -152,6 +152,13 @@ impl Config {
                  --heartbeat-interval[{heartbeat_ms}ms]"
             ));
         }
+        let silence = self.leader_silence_timeout;
+        if !silence.is_zero() && !(2 * heartbeat_ms..=election_ms).contains(&silence.as_millis()) {
+            return invalid(format!(
+                "--leader-silence-timeout[{silence:?}] must be between twice \
+                 --heartbeat-interval[{heartbeat_ms}ms] and --election-timeout[{election_ms}ms]"
+            ));
+        }
         if election_ms > ELECTION_TIMEOUT_MS_MAX {
             return invalid(format!(
                 "--election-timeout[{election_ms}ms] is too long, and should be set less than \
@@ -165,7 +172,7 @@ impl Config {
     fn validate_limits(&self) -> Result<(), ConfigFailure> {
         if self.is_arbiter && self.learner_serves_clients {
             return invalid(
-                "an arbiter serves no clients: remove --arbiter or --learner-serves-clients",
+                "an arbiter is not meant for clients: remove --arbiter or --learner-serves-clients",
             );
         }
         let bytes = self.max_request_bytes;

@@ -138,9 +138,9 @@ impl Connections {
 
     /// Begins or ceases to send gRPC clients to other servers. Their connections get a GOAWAY, and their open calls go on.
     ///
-    /// A new connection gets no frame before its first request. gRPC's clients wait for the server's SETTINGS, and use their
-    /// other endpoints meanwhile. A refusal would make them back off for longer than the fault lasts. Probes do not wait, and are
-    /// served.
+    /// A new connection gets no frame before its first request, for up to [`Options::shed_delay`]. gRPC's clients wait for the
+    /// server's SETTINGS, and use their other endpoints meanwhile. A refusal would make them back off for longer than the fault
+    /// lasts. Probes do not wait, and are served.
     pub fn set_shedding(&self, sheds: bool) {
         if self.is_draining() {
             return;

@@ -28,6 +28,8 @@ pub struct Options {
     pub send_timeout: Duration,
     /// How long the body of a request may take to arrive, if the client has set no deadline.
     pub body_timeout: Duration,
+    /// How long a new gRPC connection is held back while the server sheds clients.
+    pub shed_delay: Duration,
     /// Calls that take longer are [reported](super::Connections::set_slow_calls) to the log of slow requests.
     pub slow_after: Duration,
     /// Interval at which a shard checks the timeouts of its connections.
@@ -48,6 +50,7 @@ impl Default for Options {
             keepalive_timeout: Duration::from_secs(20),
             keepalive_min_time: Duration::from_secs(5),
             send_timeout: Duration::from_secs(60),
+            shed_delay: Duration::ZERO,
             body_timeout: Duration::from_secs(60),
             slow_after: Duration::MAX,
             tick: Duration::from_secs(1),

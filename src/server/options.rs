@@ -60,7 +60,6 @@ fn api_limits(config: &Config) -> ServiceLimits {
         roles: Roles {
             learners_max: config.max_learners,
             learner_serves_clients: config.learner_serves_clients,
-            // An arbiter votes, but serves no clients.
             is_arbiter: config.is_arbiter,
         },
         lease_ttl_min: config.lease_ttl_min(),
@@ -110,6 +109,7 @@ pub fn connection_options(config: &Config, memory: &Arc<MemoryBudget>) -> net::O
         keepalive_min_time: config.grpc_keepalive.min_time,
         keepalive_interval: config.grpc_keepalive.interval,
         keepalive_timeout: config.grpc_keepalive.timeout,
+        shed_delay: config.shed_delay,
         slow_after: config.monitoring.slow_apply.min(config.monitoring.slow_request),
         ..net::Options::default()
     }

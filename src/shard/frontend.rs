@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use urd_api::node::StateAccess;
@@ -74,11 +74,7 @@ impl Frontend {
                 self.connections.drain();
             }
             // The member begins or ceases to send its clients to other members.
-            ToShard::Shed(sheds_clients) => {
-                self.connections.set_shedding(sheds_clients);
-                // While it sheds, requests have a shorter timeout. Fail those that exceed it, so that their clients go elsewhere.
-                self.shard.end_overdue(Instant::now());
-            }
+            ToShard::Shed(sheds_clients) => self.connections.set_shedding(sheds_clients),
             ToShard::Gate(gate) => self.connections.set_gate(gate),
             ToShard::Drain => self.shard.host().spawn(Rc::clone(self).drain()),
             // Nothing to do here: `End` only stops the loop in which a shard receives the log shard's messages.

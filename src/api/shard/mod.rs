@@ -295,17 +295,11 @@ impl<H: ShardHost> Shard<H> {
 
     /// Fails the requests that have timed out. A write that has timed out may still be applied.
     pub fn end_overdue(self: &Rc<Self>, now: Instant) {
-        let is_overdue =
-            |timeout| move |requested_at: Instant| now.duration_since(requested_at) > timeout;
-        // The clients of a member that cannot keep up should try another one soon.
-        let timeout = match self.host.publication().load().sheds_clients {
-            true => self.state.limits.election_timeout / 2,
-            false => self.host.request_timeout(),
-        };
-        let (waiters, reads) = self.batches.borrow_mut().take_overdue(is_overdue(timeout));
+        let timeout = self.host.request_timeout();
+        let is_overdue = |requested_at: Instant| now.duration_since(requested_at) > timeout;
+        let (waiters, reads) = self.batches.borrow_mut().take_overdue(is_overdue);
         let lease_error = timeout_error(/* has_leader */ !self.is_leaderless());
-        // Lease requests always get the full timeout: they do not wait for this member's disk.
-        self.lease_requests.end_overdue(is_overdue(self.host.request_timeout()), Err(lease_error));
+        self.lease_requests.end_overdue(is_overdue, Err(lease_error));
         for waiter in waiters {
             waiter.fail(Unavailable::TimedOut);
         }

@@ -95,7 +95,7 @@ pub(super) async fn serve<S: Service>(
         // Send no frame until the first poll has checked whether this member sends new clients to other members.
         server_preface: ServerPreface::Withheld,
     };
-    let end = poll_fn(|context| connection.poll(context)).await;
+    let end = connection.run().await;
 
     let mut session = calls.session();
     session.close();
@@ -123,8 +123,8 @@ enum ConnectionEnd {
 enum ServerPreface {
     /// The server sheds clients, and has sent no frame yet.
     Withheld,
-    /// The client has sent a request without waiting. A GOAWAY would only make it connect again.
-    ForcedByRequest,
+    /// The client has sent a request without waiting, or has waited long enough. A GOAWAY would only make it connect again.
+    AllowedDuringShedding,
     AllowedBeforeShedding,
 }
 
@@ -165,6 +165,23 @@ impl BodyPieces for IncomingPieces {
 }
 
 impl<S: Service> Connection<'_, S> {
+    /// Serves the connection until it ends. Shedding delays it only for a limited time: the client may have no other endpoint,
+    /// and many calls need no disk.
+    async fn run(&mut self) -> ConnectionEnd {
+        if self.connections.is_shedding() {
+            let delay = self.connections.options().shed_delay;
+            if let Some(end) =
+                urd_runtime::within(delay, poll_fn(|context| self.poll(context))).await
+            {
+                return end;
+            }
+            if self.server_preface == ServerPreface::Withheld {
+                self.server_preface = ServerPreface::AllowedDuringShedding;
+            }
+        }
+        poll_fn(|context| self.poll(context)).await
+    }
+
     /// One run of the connection's task: starts the requests that waited for capacity, receives, and sends. If a limit per poll
     /// stops it, it continues after the shard's other connections. Ready when the connection ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<ConnectionEnd> {
@@ -313,7 +330,7 @@ impl<S: Service> Connection<'_, S> {
         // A member that sheds clients withholds its SETTINGS: gRPC clients wait for them, and use other endpoints meanwhile.
         // This client has not waited, so it is served.
         if self.server_preface == ServerPreface::Withheld {
-            self.server_preface = ServerPreface::ForcedByRequest;
+            self.server_preface = ServerPreface::AllowedDuringShedding;
         }
         let has_grpc = self.served.scope.has_grpc();
         let target = self.calls.session().take_target_before_body(slot, has_grpc);

@@ -10,10 +10,10 @@ sheds() { metric 0 urd_sheds_clients | grep -q " $1\$"; }
 
 # Elections would make the follower write a new term.
 PATIENT=--election-timeout=3000
-start_members 012
+start_members 012 --shed-clients-delay=2s
 eventually are_ready 0 1 2 && eventually elect 1 || wrong "no cluster: $(last_words "$T/m0.log")"
 eventually at 0 put key 0 >/dev/null && eventually are_ready 0 || wrong "no put"
-lease=$(at 1 lease grant 60 | awk '{ print $2 }')
+lease=$(at 1 lease grant 600 | awk '{ print $2 }')
 fsfreeze -f "$T/m0" || wrong "the disk is not frozen"
 for value in 1 2 3; do
     at 0 put key $value >/dev/null || wrong "a follower with a frozen disk takes no put"
@@ -34,8 +34,12 @@ for value in 5 6 7 8 9; do
 done
 ETCDCTL_ENDPOINTS=127.0.0.1:$C,127.0.0.1:$((C + 10)) "$(dirname "$URD")/urdctl" put key 10 >/dev/null 2>&1 || wrong "urdctl uses the frozen member"
 curl -sm 5 "http://127.0.0.1:$((C + 2))/readyz" | grep -q 'sends its clients to the others' || wrong "it is ready while it sheds"
+alone() { etcdctl --dial-timeout 30s --command-timeout 30s "$@" >/dev/null; }
+alone get key --consistency s && alone lease keep-alive --once "$lease" || wrong "a client without another endpoint is locked out"
 etcdctl --dial-timeout 30s --command-timeout 30s put key last >"$T/out" 2>&1 &
 waiting=$!
+# The put waits for longer than an election timeout.
+sleep 5
 fsfreeze -u "$T/m0"
 wait $waiting || wrong "a client of this member alone is not served afterwards: $(last_words "$T/out")"
 sheds 0 || wrong "it still sends its clients away"
