@@ -5,6 +5,8 @@ FLAGS=(--snapshot-count 10 --snapshot-catchup-entries 10 --strict-reconfig-check
 NEW=http://127.0.0.1:$((P + 30))
 is_current() { [ "$(at 2 get last --print-value-only 2>/dev/null)" = put ]; }
 
+# An election could fail the membership change.
+PATIENT=--election-timeout=3000
 start_members 012 "${FLAGS[@]}"
 eventually are_ready 0 1 2 || wrong "the cluster does not start: $(last_words "$T/m0.log")"
 eventually elect 0 || wrong "m0 does not lead"

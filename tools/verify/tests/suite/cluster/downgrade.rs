@@ -50,7 +50,7 @@ async fn a_downgrade_lasts_until_it_is_canceled() {
     }
     let mut cluster = Cluster::start(Program::Subject, 3, &[]);
     let leader = cluster.wait_for_leader().await;
-    let follower = cluster.follower().await;
+    let follower = cluster.other_than(&leader);
     let refused = [
         ("3.x", "etcdserver: wrong downgrade target version format"),
         ("3.5.0", "etcdserver: invalid downgrade target version"),

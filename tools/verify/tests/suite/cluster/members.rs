@@ -36,7 +36,7 @@ async fn the_leader_of_two_is_removed_under_load() {
     for through_itself in [true, false] {
         load.wait_for_progress(100).await;
         let leader = cluster.wait_for_leader().await;
-        let stays = cluster.follower().await;
+        let stays = cluster.other_than(&leader);
         let by = if through_itself { leader.clone() } else { stays.clone() };
         cluster.remove(&by, &leader).await;
         load.set_endpoints(cluster.endpoints());

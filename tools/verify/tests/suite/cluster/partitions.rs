@@ -6,7 +6,9 @@ use tokio_stream::StreamExt;
 use urd_proto::etcdserverpb as pb;
 
 use super::load::Load;
-use crate::harness::{Client, Cluster, Program, get_request, in_network, only_urd, put_request};
+use crate::harness::{
+    Client, Cluster, NO_EARLY_ELECTIONS, Program, get_request, in_network, only_urd, put_request,
+};
 
 fn run(body: impl Future<Output = ()>) {
     let runtime =
@@ -19,7 +21,7 @@ fn an_isolated_leader_serves_no_stale_reads() {
     let test = concat!(module_path!(), "::an_isolated_leader_serves_no_stale_reads");
     in_network(test, 3, |network| {
         run(async {
-            let cluster = Cluster::start_in_network(Program::Subject, network);
+            let cluster = Cluster::start_in_network(Program::Subject, network, &[]);
             let leader = cluster.wait_for_leader().await;
             let mut old = cluster.client(&leader).await;
             old.put(put_request("key", b"old")).await.expect("put");
@@ -80,7 +82,7 @@ fn links_cut_in_one_direction_lose_no_write() {
     let test = concat!(module_path!(), "::links_cut_in_one_direction_lose_no_write");
     in_network(test, 3, |network| {
         run(async {
-            let cluster = Cluster::start_in_network(Program::Subject, network);
+            let cluster = Cluster::start_in_network(Program::Subject, network, &[]);
             let load = Load::start(&cluster, 4);
             load.wait_for_progress(50).await;
             for (from, to) in [(0, 1), (1, 2), (2, 0)] {
@@ -109,9 +111,10 @@ fn a_follower_that_is_cut_from_the_leader_gets_another_one() {
     let test = concat!(module_path!(), "::a_follower_that_is_cut_from_the_leader_gets_another_one");
     in_network(test, 3, |network| {
         run(async {
-            let cluster = Cluster::start_in_network(Program::Subject, network);
+            let cluster =
+                Cluster::start_in_network(Program::Subject, network, &[NO_EARLY_ELECTIONS]);
             let leader = cluster.wait_for_leader().await;
-            let follower = cluster.follower().await;
+            let follower = cluster.other_than(&leader);
             let mut client = cluster.client(&follower).await;
             cluster.network().cut_both(cluster.place(&leader), cluster.place(&follower));
             client.put(put_request("key", b"value")).await.expect("a put during the cut");

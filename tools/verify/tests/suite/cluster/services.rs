@@ -89,9 +89,9 @@ fn etcdctl(cluster: &Cluster, arguments: &[&str]) -> (bool, String) {
 async fn etcdctl_prints_a_cluster_as_with_etcd() {
     let mut printed = Vec::new();
     for program in [Program::Subject, Program::Etcd] {
-        let cluster = Cluster::start(program, 3, &[]);
+        let cluster = Cluster::start(program, 3, &["--election-timeout=2000"]);
         let leader = cluster.wait_for_leader().await;
-        let follower = cluster.follower().await;
+        let follower = cluster.other_than(&leader);
         let id = cluster.status(&follower).await.and_then(|status| status.header);
         let id = format!("{:x}", id.expect("a header").member_id);
         let mut outputs = Vec::new();

@@ -22,8 +22,8 @@ async fn a_member_without_its_directory_does_not_start_again() {
 #[tokio::test]
 async fn a_member_of_another_cluster_is_refused_and_both_members_log_it() {
     let mut cluster = Cluster::start(Program::Subject, 3, &[]);
-    let follower = cluster.follower().await;
     let leader = cluster.wait_for_leader().await;
+    let follower = cluster.other_than(&leader);
     cluster.kill(&follower);
     // A member of another cluster with the same addresses.
     std::fs::remove_dir_all(cluster.data(&follower)).expect("remove a directory of ours");

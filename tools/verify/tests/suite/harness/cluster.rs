@@ -27,6 +27,8 @@ pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const FEW_ENTRIES: &str = "--snapshot-catchup-entries=100";
 /// For tests that an election would disturb. On a busy machine, a leader may be silent for longer than the defaults allow.
 pub(crate) const STEADY_LEADER: &str = "--election-timeout=5000";
+/// For tests that need a steady leader, but also wait for multiples of the election timeout. Only the current Urd has this flag.
+pub(crate) const NO_EARLY_ELECTIONS: &str = "--leader-silence-timeout=1s";
 /// More puts than [`FEW_ENTRIES`], one after the other.
 pub(crate) const MANY_PUTS: usize = 150;
 /// Time for a response on a busy machine.
@@ -71,8 +73,19 @@ impl Cluster {
     }
 
     /// Starts a cluster with each member in a namespace.
-    pub(crate) fn start_in_network(program: Program, network: Network) -> Cluster {
-        Self::start_in(scratch_directory(), program, network.members(), Some(network), &[], &|_| {})
+    pub(crate) fn start_in_network(
+        program: Program,
+        network: Network,
+        arguments: &[&str],
+    ) -> Cluster {
+        Self::start_in(
+            scratch_directory(),
+            program,
+            network.members(),
+            Some(network),
+            arguments,
+            &|_| {},
+        )
     }
 
     fn start_in(
@@ -341,9 +354,11 @@ impl Cluster {
 
     /// Some member that does not lead.
     pub(crate) async fn follower(&self) -> String {
-        let leader = self.wait_for_leader().await;
-        let names = self.names();
-        names.into_iter().find(|name| *name != leader).expect("there is more than one member")
+        self.other_than(&self.wait_for_leader().await)
+    }
+
+    pub(crate) fn other_than(&self, member: &str) -> String {
+        self.names().into_iter().find(|name| name != member).expect("there is more than one member")
     }
 
     /// Adds a member through `by`, starts it without data and waits until it is healthy. Promotes a learner as soon as

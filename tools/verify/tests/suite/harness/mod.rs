@@ -22,7 +22,9 @@ use std::time::{Duration, Instant};
 
 use urd_tools::lab::disk::LoopDisk;
 
-pub(crate) use cluster::{Cluster, FEW_ENTRIES, MANY_PUTS, SETTLE_TIMEOUT, STEADY_LEADER};
+pub(crate) use cluster::{
+    Cluster, FEW_ENTRIES, MANY_PUTS, NO_EARLY_ELECTIONS, SETTLE_TIMEOUT, STEADY_LEADER,
+};
 pub(crate) use grpc::{Client, get_request, put_request};
 pub(crate) use ignore::{has_loop_devices, has_namespaces, ignore};
 pub(crate) use network::{Network, in_network};

@@ -12,8 +12,8 @@ use urd_tools::lab::run;
 
 use crate::harness::grpc::{get_request, put_request};
 use crate::harness::{
-    Client, Cluster, Launch, Program, READY_TIMEOUT, SETTLE_TIMEOUT, Server, assert_logged, http,
-    incompressible, only_urd, scratch_directory, small_disk, wait_until,
+    Client, Cluster, Launch, NO_EARLY_ELECTIONS, Program, READY_TIMEOUT, SETTLE_TIMEOUT, Server,
+    assert_logged, http, incompressible, only_urd, scratch_directory, small_disk, wait_until,
 };
 
 /// Space for the log's first segments (64 MiB each, created in advance) and a little more.
@@ -79,7 +79,7 @@ async fn a_disk_is_reported_full_only_while_it_is() {
 /// Three members, and the name of their leader, whose data are on `disk`. Drop them before the disk: it can be unmounted only
 /// when no member uses it.
 pub(super) async fn led_from(disk: &LoopDisk) -> (Cluster, String) {
-    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    let mut cluster = Cluster::start(Program::Subject, 3, &[NO_EARLY_ELECTIONS]);
     // Moves a follower to the small disk and makes it the leader.
     let name = cluster.follower().await;
     cluster.kill(&name);
