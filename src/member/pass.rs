@@ -353,7 +353,8 @@ impl<W: World> Member<W> {
     /// Makes the applied entries, and this member's state of raft and disk, visible to the readers on all shards.
     fn publish(&mut self) {
         let view = self.driver.publish();
-        let has_leader = self.driver.node().leader().is_some();
+        let leader = self.membership.suspicion.presumed_leader(self.driver.node());
+        let has_leader = leader.is_some();
         self.serving = self.serving.next(ServingFacts {
             has_leader,
             is_outvoted: !has_leader
@@ -367,7 +368,7 @@ impl<W: World> Member<W> {
             view,
             serving: self.serving,
             term: self.driver.node().term(),
-            leader: self.membership.suspicion.presumed_leader(self.driver.node()),
+            leader,
             committed: self.driver.node().committed(),
             sizes: self.driver.statistics(),
             is_disk_full: self.upkeep.space.is_full(),
