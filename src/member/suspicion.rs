@@ -210,6 +210,12 @@ impl Suspicion {
             search.wait_for_other_candidate =
                 (2 * search.wait_for_other_candidate).min(settings.election_timeout);
         }
+        // If most voters seem gone, no election can succeed, and the likely cause is the restart of a shared proxy. The followers
+        // must not depose their leader just because they reconnect to each other first.
+        if driver.members().has_majority(|id| world.is_gone(id)) {
+            search.campaign_at = search.deadline;
+            driver.withdraw_pre_vote_request();
+        }
         if now >= search.campaign_at {
             search.campaign_at = now + PRE_VOTE_INTERVAL;
             driver.campaign()?;

@@ -3,7 +3,7 @@
 use urd_base::ids::MemberId;
 
 use super::cluster::{ELECTION_TIMEOUT, Node, deliver, led_by_1};
-use super::{MOMENT, put, revision};
+use super::{MOMENT, put, revision, take_sent};
 use crate::{MemberEvent, PeerEvent, ShardRequest, ShardResponse};
 
 /// Lets `count` heartbeat intervals pass on all of `nodes`.
@@ -81,7 +81,7 @@ fn a_slow_vote_costs_no_further_term() {
     let [_, mut nodes @ ..] = led_by_1();
     let term = nodes[0].member.driver.node().term();
     for node in &nodes {
-        node.world().gone.set(Some(MemberId(1)));
+        node.world().gone.set(&[MemberId(1)]);
     }
     set_stalled(&mut nodes[0], true);
     nodes[1].work();
@@ -96,11 +96,21 @@ fn a_slow_vote_costs_no_further_term() {
 #[test]
 fn clients_see_a_suspected_leader_for_an_election_timeout() {
     let [_, mut follower, _] = led_by_1();
-    follower.world().gone.set(Some(MemberId(1)));
+    follower.world().gone.set(&[MemberId(1)]);
     for (time, expected) in [(MOMENT, Some(MemberId(1))), (ELECTION_TIMEOUT, None)] {
         follower.advance(time);
         let node = follower.member.driver.node();
         assert_eq!(node.leader(), None);
         assert_eq!(follower.member.membership.suspicion.presumed_leader(node), expected);
     }
+}
+
+#[test]
+fn a_follower_that_has_lost_all_connections_does_not_campaign_early() {
+    let [_, _, mut follower] = led_by_1();
+    follower.world().gone.set(&[MemberId(1), MemberId(2)]);
+    follower.advance(MOMENT);
+    follower.world().gone.set(&[MemberId(1)]);
+    follower.advance(MOMENT);
+    assert_eq!(take_sent(&follower), []);
 }

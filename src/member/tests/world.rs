@@ -33,8 +33,8 @@ pub(super) struct TestWorld {
     pub(super) has_memory_pressure: Cell<bool>,
     /// Whether log writes stay in flight.
     pub(super) holds_writes: Cell<bool>,
-    /// A member that accepts no connections.
-    pub(super) gone: Cell<Option<MemberId>>,
+    /// The members that accept no connections.
+    pub(super) gone: Cell<&'static [MemberId]>,
     writes: RefCell<VecDeque<PendingLogWrite>>,
     jobs: RefCell<VecDeque<Job>>,
     pub(super) messages: RefCell<Vec<Message>>,
@@ -157,7 +157,7 @@ impl World for TestWorld {
     }
 
     fn is_gone(&self, member: MemberId) -> bool {
-        self.gone.get() == Some(member)
+        self.gone.get().contains(&member)
     }
 
     fn report_condition(&self, _: Condition) {}
