@@ -112,8 +112,8 @@ impl Health {
         let is_disk_stuck = self.condition.disk == DiskState::Stuck;
         let has_overdue_request =
             oldest_request_at.is_some_and(|at| now >= at + settings.election_timeout / 2);
-        // A leader with a stuck disk still serves. If the stall lasts, or holds up its followers' writes, it transfers leadership,
-        // and then cannot write the next term.
+        // A leader with a stuck disk still serves. If the stall lasts, or holds up its followers' writes, it transfers
+        // leadership, and then cannot write the next term.
         let stall = settings.failover.heartbeat_interval * driver.disks().write_ticks();
         let must_transfer =
             defers_entries || stall >= settings.election_timeout * TOLERATED_STALL_TIMEOUTS;

@@ -172,8 +172,8 @@ impl Leadership {
             if !self.can_lead(id, progress, rank, node) || is_optional && !allows_optional {
                 continue;
             }
-            // A leader commits with its followers' disks, but as a follower it would first have to write the new term. So a transfer
-            // during a short stall would interrupt its clients for nothing.
+            // A leader commits with its followers' disks, but as a follower it would first have to write the new term. So a
+            // transfer during a short stall would interrupt its clients for nothing.
             let is_only_for_stall = reason == TransferReason::StuckDisk
                 && (rank.has_space, rank.reached_voters)
                     <= (own_rank.has_space, own_rank.reached_voters);
