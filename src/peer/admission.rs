@@ -3,11 +3,14 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_lite::future::or;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
+use urd_base::race::after;
 use urd_base::version::Feature;
 use urd_member::admission::{Card, CardMismatch};
 
+use super::address::PeerEndpoint;
 use super::connection::{BrokenConnection, FrameStream};
 use super::error::RefusalReason;
 use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
@@ -21,6 +24,8 @@ const NON_MEMBER_CONNECTIONS_MAX: usize = 64;
 const UNLISTED_PEERS_MAX: usize = 32;
 /// How long a new process waits while this member asks who is at the recorded address. Earlier releases give up after 3 s.
 const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The most time that slow name lookups add to this. It spans a resolver's usual 5 s for a dead name server.
+const ADDRESS_LOOKUP_MAX: Duration = Duration::from_secs(7);
 
 const _: () = assert!(Card::BYTES_MAX <= limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
 
@@ -120,7 +125,8 @@ impl TransportState {
             return Ok(());
         }
         let asking = Box::pin(peer.process_at_recorded_address(self));
-        let at_address = self.host.within(ADDRESS_CHECK_TIMEOUT, asking).await.and_then(Result::ok);
+        let at_address =
+            or(async { asking.await.ok() }, after(self.address_check_expired(peer), None)).await;
         let verdict = peer.occupant.borrow_mut().claim(process, at_address, peer.is_connected());
         peer.wake_connections();
         let member = peer.id;
@@ -136,6 +142,22 @@ impl TransportState {
             ),
         };
         Err((RefusalReason::Duplicate, text))
+    }
+
+    /// Waits for [`ADDRESS_CHECK_TIMEOUT`], plus the time that a lookup of the peer's names takes. Otherwise a slow resolver
+    /// would make the real member seem gone, and let a clone in. If the caller gives up meanwhile, its next attempt finds the
+    /// verdict.
+    async fn address_check_expired(&self, peer: &RemotePeer) {
+        self.host.sleep(ADDRESS_CHECK_TIMEOUT).await;
+        let addresses = peer.addresses.borrow().clone();
+        let lookups = async {
+            for address in &addresses {
+                if let PeerEndpoint::Tcp { host, port } = &address.endpoint {
+                    self.host.resolve(host, *port).await.ok();
+                }
+            }
+        };
+        self.host.within(ADDRESS_LOOKUP_MAX, lookups).await;
     }
 
     /// Whether the unknown sender of `hello` may have been added by an entry that this member lacks. The sender may then need
