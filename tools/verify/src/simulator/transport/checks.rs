@@ -43,7 +43,7 @@ impl fmt::Display for NetworkViolation {
 /// A bug to plant. Each changes what passes through an interface of the product, and none changes which mishaps are drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum NetworkBug {
-    /// A member closes the connections of members that are not in its own list.
+    /// A member refuses the connections of members that are not in its own list.
     RefuseUnknown,
     /// A member never calls back a peer that cannot dial it, so both directions must work.
     NoCallbacks,

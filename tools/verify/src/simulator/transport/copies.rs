@@ -3,7 +3,7 @@
 //! Each begins in a mended cluster. While its original cannot be reached, a copy cannot be told from a member that has moved,
 //! and `docs/histories.md` promises nothing.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::checks::{Checked, NetworkCheck};
 use super::operator;
@@ -29,11 +29,6 @@ fn take_copy(site: &mut NetworkSite) -> Option<(usize, MachineDirectory)> {
     Some(site.copies.swap_remove(nth))
 }
 
-/// Since when each of `peers` is connected to the member of `machine`.
-fn connections(site: &NetworkSite, peers: &[usize], machine: usize) -> Vec<Option<Instant>> {
-    peers.iter().map(|it| site.server(*it)?.transport.connected_since(site.id(machine))).collect()
-}
-
 /// A new or an old copy of a running member runs at another address for a while. A drill `forces` a new cluster there.
 pub(super) fn run_clone(site: &mut NetworkSite, machine: usize, forces: bool) -> Checked {
     let old = if site.rng.bool() { take_copy(site) } else { None };
@@ -48,7 +43,11 @@ pub(super) fn run_clone(site: &mut NetworkSite, machine: usize, forces: bool) ->
         site.crash(peer);
         site.start(peer, false)?;
     }
-    let is_admitted = |site: &mut NetworkSite| connections_of(site, clone, &peers) > 0;
+    peers.retain(|it| can_dial(site, *it, original));
+    let is_admitted = |site: &mut NetworkSite| {
+        site.server(clone)
+            .is_some_and(|it| peers.iter().any(|peer| it.transport.answers(site.id(*peer))))
+    };
     let duration = Duration::from_millis(site.rng.u64(500..8000));
     if site.run_until(duration, is_admitted)? {
         return NetworkCheck::NoTrace
@@ -57,25 +56,22 @@ pub(super) fn run_clone(site: &mut NetworkSite, machine: usize, forces: bool) ->
     expect_progress(site)?;
     site.crash(clone);
     site.pause(4)?;
-    if !site
-        .run_until(patience(site), |site| !connections(site, &peers, original).contains(&None))?
-    {
+    let is_connected = |site: &mut NetworkSite| {
+        let mut servers = peers.iter().filter_map(|peer| site.server(*peer));
+        servers.all(|it| it.transport.connected_since(site.id(original)).is_some())
+    };
+    if !site.run_until(patience(site), is_connected)? {
         return NetworkCheck::NoTrace
             .fail(format!("machine {original} counts as disconnected after its clone has run"));
     }
     Ok(())
 }
 
-/// To how many of `peers` the process of `machine` is connected.
-fn connections_of(site: &NetworkSite, machine: usize, peers: &[usize]) -> usize {
-    peers.iter().flat_map(|peer| connections(site, &[machine], *peer)).flatten().count()
-}
-
 /// A machine is put back to an earlier copy while the others are a healthy majority. The copy may catch up, wait or exit.
 pub(super) fn start_old_copy(site: &mut NetworkSite) -> Checked {
     let Some((machine, copy)) = take_copy(site) else { return Ok(()) };
     for _ in site.ledger.members.voters().count()..3 {
-        operator::add_member(site)?;
+        operator::add_voter(site)?;
         expect_progress(site)?;
     }
     let id = site.id(machine);
@@ -88,10 +84,15 @@ pub(super) fn start_old_copy(site: &mut NetworkSite) -> Checked {
     site.machines[machine].directory = copy;
     site.machines[machine].is_sound = false;
     site.start(machine, false)?;
-    let voters = site.ledger.members.conf();
+    if site.rng.u32(..3) == 0 {
+        let links = site.members().into_iter().map(|to| ((machine, to), Firewall::Drops));
+        site.network.firewalls.borrow_mut().extend(links);
+    }
     let serves_apart = |site: &NetworkSite| {
         site.server(machine).is_some_and(|it| {
-            it.serves() && it.process.leads() && it.process.view.members().conf() != voters
+            it.serves()
+                && it.process.leads()
+                && it.process.view.members().conf() != site.ledger.members.conf()
         })
     };
     expect_end_of(site, &format!("the old copy on machine {machine} serves"), serves_apart)?;

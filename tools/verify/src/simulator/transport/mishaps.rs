@@ -21,7 +21,7 @@ const MISHAPS: &[Mishap] = &[
     change_address,
     change_members,
     miss_changes,
-    miss_changes,
+    miss_new_voter,
     crash,
     operator::move_leader,
     run_second_process,
@@ -141,21 +141,35 @@ fn change_members(site: &mut NetworkSite, machine: usize) -> Checked {
     }
 }
 
-/// The members or their addresses change while `absent` is down. When it returns, some others may have failed.
+/// The members or their addresses change while `absent` is down.
 fn miss_changes(site: &mut NetworkSite, absent: usize) -> Checked {
     site.note("absences", absent);
     site.crash(absent);
     for _ in 0..site.rng.u32(1..3) {
         let Some(other) = site.rng.choice(site.running()) else { break };
-        // With three members, the cluster refuses another one while one is down.
-        let change = if site.ledger.members.len() > 3 && site.rng.u32(..4) > 0 {
-            change_members
-        } else {
-            change_address
-        };
+        let change = if site.rng.u32(..3) == 0 { change_members } else { change_address };
         change(site, other)?;
         expect_progress(site)?;
     }
+    come_back(site, absent)
+}
+
+fn miss_new_voter(site: &mut NetworkSite, absent: usize) -> Checked {
+    // Three voters refuse to add another while one of them is down.
+    match site.ledger.members.voters().count() {
+        ..3 => return operator::add_voter(site),
+        3 => operator::add_voter(site)?,
+        _ => {}
+    }
+    site.note("absences", absent);
+    site.crash(absent);
+    operator::add_voter(site)?;
+    expect_progress(site)?;
+    come_back(site, absent)
+}
+
+/// `absent` returns when its vote is needed, or when the newest member leads.
+fn come_back(site: &mut NetworkSite, absent: usize) -> Checked {
     let running = site.running();
     if site.rng.bool() {
         let spare = site.ledger.members.voters().count().saturating_sub(1) / 2;

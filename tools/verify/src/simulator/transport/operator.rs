@@ -113,13 +113,21 @@ fn change(
 
 /// Adds a voter, a learner, or a learner that promotes itself.
 pub(super) fn add_member(site: &mut NetworkSite) -> Checked {
+    let choice = site.rng.u32(..3);
+    add(site, choice < 2, choice == 0)
+}
+
+pub(super) fn add_voter(site: &mut NetworkSite) -> Checked {
+    add(site, false, false)
+}
+
+fn add(site: &mut NetworkSite, is_learner: bool, auto_promotes: bool) -> Checked {
     if site.ledger.members.len() >= MEMBERS_MAX {
         return Ok(());
     }
     let machine = site.add_machine(MachineDirectory::empty());
     let address = site.address(machine);
-    let kind = site.rng.u32(..4);
-    let call = OperatorCall::add_member(vec![address.peer_url()], kind < 2, kind == 0);
+    let call = OperatorCall::add_member(vec![address.peer_url()], is_learner, auto_promotes);
     change(site, &call, |members| member_at(members, address).is_some())?;
     start_joiners(site)
 }

@@ -95,7 +95,7 @@ pub(super) fn expect_progress(site: &mut NetworkSite) -> Checked {
             site.ledger.last_put.get(it).min(site.ledger.last_read.get(it)) < Some(&first_call)
                 && leader.is_none_or(|leader| can_talk(site, leader, *it))
         });
-        if leader.is_some() && site.elapsed() >= retry_at {
+        if site.elapsed() >= retry_at {
             retry_at = site.elapsed() + RETRY;
             for machine in &waiting {
                 site.call(*machine, |ledger| ledger.put(8));

@@ -7,7 +7,6 @@ use fastrand::Rng;
 use urd_base::version::SUPPORTED_VERSIONS;
 use urd_member::admission::DiskRecord;
 use urd_member::repair::RestartFacts;
-use urd_member::serving::ServingState;
 use urd_peer::{PeerTransport, TransportOptions};
 use urd_start::member_list;
 use urd_store::history::Mark;
@@ -61,7 +60,7 @@ struct CardSummary {
     disks: usize,
     marks: [Option<Mark>; 2],
     generation: u64,
-    serving: ServingState,
+    is_superseded: bool,
 }
 
 impl SimulatedServer {
@@ -187,7 +186,7 @@ impl SimulatedServer {
             disks: recorded.disks.len(),
             marks: [recorded.marks.last().copied(), published.unapplied_marks.last().copied()],
             generation: members.generation(),
-            serving: published.serving,
+            is_superseded: published.serving.is_superseded(),
         };
         if std::mem::replace(&mut self.shown_card, summary) != summary {
             self.service.record.borrow_mut().update_from_store(recorded);

@@ -135,6 +135,7 @@ impl MemberService {
     /// Finds out whether this process is the one at its member's recorded address.
     pub(super) async fn verify_address(self: Rc<Self>, transport: Rc<PeerTransport>) {
         loop {
+            self.host.sleep(Duration::from_secs(1)).await;
             let listed = self.publication.load().view.members().get(self.own).cloned();
             let verified = listed.as_ref().map(|it| AddressHash::of(&it.peer_ur_ls));
             if verified != self.whereabouts.get().verified
@@ -144,7 +145,6 @@ impl MemberService {
                 self.whereabouts.update(|it| Whereabouts { verified, ..it });
                 transport.show_card();
             }
-            self.host.sleep(Duration::from_secs(1)).await;
         }
     }
 
@@ -251,6 +251,10 @@ impl Handler for MemberService {
     }
 
     fn leader(&self) -> Option<MemberId> {
+        // The transport accepts unknown members only while it has no leader.
+        if self.bug == Some(NetworkBug::RefuseUnknown) {
+            return Some(self.own);
+        }
         self.publication.load().leader
     }
 }

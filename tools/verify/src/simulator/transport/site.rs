@@ -304,11 +304,7 @@ impl NetworkSite {
         let Some(server) = self.server(machine) else { return };
         let backlog = self.network.interface(machine).backlog.replace(Vec::new());
         for (socket, origin) in backlog.unwrap_or_default() {
-            let members = server.process.view.members();
-            let is_unknown = !members.is_empty() && members.get(self.id(origin)).is_none();
-            if !(is_unknown && self.bug == Some(NetworkBug::RefuseUnknown)) {
-                server.transport.serve(Box::new(socket), format!("machine {origin}"), None);
-            }
+            server.transport.serve(Box::new(socket), format!("machine {origin}"), None);
         }
     }
 

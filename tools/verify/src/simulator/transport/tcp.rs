@@ -313,6 +313,8 @@ impl AsyncWrite for SimulatedSocket {
         if own.is_reset || own.is_shut_down || breaks_callbacks && is_hello_of_callback(bytes) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
+        // A full buffer would split a frame into several writes.
+        let buffer_bytes = if hides_progress { usize::MAX } else { buffer_bytes };
         if own.unread.len() == buffer_bytes {
             own.writer = Some(context.waker().clone());
             return Poll::Pending;
