@@ -2,12 +2,17 @@
 
 use std::future::{Future, poll_fn};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
+use futures_lite::StreamExt;
+use futures_lite::future::or;
+use futures_util::stream::FuturesUnordered;
+use urd_base::race::after;
 use urd_client::lookup;
 use urd_client::tls::{HANDSHAKE_RECORD, TlsIdentity};
 use urd_rpc::{ClientInfo, Scope, Service};
@@ -129,9 +134,25 @@ pub async fn check_host(
     if identity.settings().skip_client_san_verification {
         return Ok(());
     }
-    lookup::check_host(certified_hosts, address.ip()).await.map_err(|cause| {
+    let checking = lookup::check_host(certified_hosts, address.ip());
+    let shortcut = after(until_any_name_leads_to(&certified_hosts.dns, address.ip()), Ok(()));
+    Box::pin(or(checking, shortcut)).await.map_err(|cause| {
         format!("{cause}: issue one with this address, or set --{skip_flag} where it connects to")
     })
+}
+
+/// Looks up `names` side by side after a delay, and completes only if one has the address `remote`. The ordinary check takes them
+/// in order, so a name whose server is dead would hide a later one that is in `/etc/hosts`.
+async fn until_any_name_leads_to(names: &[String], remote: IpAddr) {
+    const DELAY: Duration = Duration::from_millis(500);
+    const NAMES_MAX: usize = 8;
+    urd_runtime::sleep(DELAY).await;
+    let names = names.iter().filter(|name| !name.starts_with("*.")).take(NAMES_MAX);
+    let mut lookups: FuturesUnordered<_> = names.map(|name| lookup::addresses(name, 0)).collect();
+    if !lookups.any(|found| found.iter().flatten().any(|it| it.ip().to_canonical() == remote)).await
+    {
+        std::future::pending().await
+    }
 }
 
 /// Waits for the client's TLS handshake. Where TLS is optional, the client may also begin without one.

@@ -14,7 +14,7 @@ use super::address::PeerEndpoint;
 use super::connection::{BrokenConnection, FrameStream};
 use super::error::RefusalReason;
 use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
-use super::occupant::{ProcessId, Rival};
+use super::occupant::ProcessId;
 use super::remote::{RemotePeer, RemotePeers, Standing};
 use super::shared::TransportState;
 
@@ -58,8 +58,13 @@ impl TransportState {
         }
         // A clone is refused before its card counts, so that it leaves no trace.
         let mut is_at_recorded_address = false;
+        if hello.from == self.options.member {
+            return Err(self.refuse_clone(hello.from, process, card.as_ref()));
+        }
         if let Some(peer) = peers.get(hello.from) {
-            self.check_process(&peer, process).await?;
+            if !self.counts_as(&peer, process).await {
+                return Err(self.refuse_clone(peer.id, process, card.as_ref()));
+            }
             is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
         }
         if let Some(card) = &card {
@@ -84,7 +89,9 @@ impl TransportState {
             tracing::info!(member = %hello.from, "accepting a member that was added while this one was away");
             peers.add(self, hello.from, Vec::new(), Standing::Unlisted)
         });
-        self.check_process(&peer, process).await?;
+        if !self.counts_as(&peer, process).await {
+            return Err(self.refuse_clone(peer.id, process, Some(&card)));
+        }
         peer.record_disk(self, &card).await;
         Ok(Caller::Member(peer, process))
     }
@@ -119,29 +126,39 @@ impl TransportState {
         common_version.is_some_and(|version| version.has(feature))
     }
 
-    /// Refuses `process` if another one counts as `peer`.
-    async fn check_process(&self, peer: &RemotePeer, process: ProcessId) -> Result<(), Refused> {
+    /// Finds out whether `process` counts as `peer`.
+    async fn counts_as(&self, peer: &RemotePeer, process: ProcessId) -> bool {
         if peer.occupant.borrow().is(process) {
-            return Ok(());
+            return true;
         }
+        let claimed_at = self.host.now();
         let asking = Box::pin(peer.process_at_recorded_address(self));
         let at_address =
             or(async { asking.await.ok() }, after(self.address_check_expired(peer), None)).await;
-        let verdict = peer.occupant.borrow_mut().claim(process, at_address, peer.is_connected());
+        if let Some(at_address) = at_address {
+            peer.found_at_recorded_address(at_address);
+        } else if peer.is_connected() && !peer.occupant.borrow().is(process) {
+            // The connections of a machine that has lost power stay open, so only a pong proves that the occupant runs.
+            self.host.sleep_until(claimed_at + ADDRESS_CHECK_TIMEOUT).await;
+        }
+        let has_sent_pong = peer.is_connected() && peer.liveness.last_pong.get() > Some(claimed_at);
+        let counts =
+            peer.occupant.borrow_mut().claim(process, at_address.is_some() || has_sent_pong);
         peer.wake_connections();
-        let member = peer.id;
-        let text = match verdict {
-            Ok(()) => return Ok(()),
-            Err(Rival::AtRecordedAddress) => format!(
-                "process {process} is a clone of member {member}: another process has responded at that member's peer URL. Stop \
-                 the clone. To move the member instead, stop the original, and record the new URL with `member update`"
-            ),
-            Err(Rival::Connected) => format!(
-                "process {process} may be a clone of member {member}: another process is still connected as that member. If both \
-                 run, stop one of them"
-            ),
-        };
-        Err((RefusalReason::Duplicate, text))
+        counts
+    }
+
+    /// The refusal of a second process with the id `member`. Only the applied index of its card counts, as a floor for votes.
+    fn refuse_clone(&self, member: MemberId, process: ProcessId, card: Option<&Card>) -> Refused {
+        if let Some(card) = card.filter(|card| self.compare_card(member, card).is_ok()) {
+            self.vote_floor.raise(card.marks.applied, self.host.now());
+        }
+        let text = format!(
+            "process {process} is a clone of member {member}: another process runs as that member, or did so beside this one. \
+             Stop the clone. To keep it instead, stop the other process, restart this one, and record its URL with `member \
+             update`. See docs/network.md"
+        );
+        (RefusalReason::Duplicate, text)
     }
 
     /// Waits for [`ADDRESS_CHECK_TIMEOUT`], plus the time that a lookup of the peer's names takes. Otherwise a slow resolver
@@ -169,7 +186,6 @@ impl TransportState {
         // Without an address, only callbacks reach the sender.
         self.shares_feature(hello, Feature::Callbacks)
             && !self.options.skips_raft_connections
-            && hello.from != own_id
             && card.marks.applied > self.records.card().marks.applied
             && !self.handler.leader().is_some_and(is_listed)
             && unlisted_peers < UNLISTED_PEERS_MAX

@@ -20,7 +20,7 @@ use super::replies::ReplyQueue;
 pub(super) struct Callbacks {
     /// The peer's open connections on which this member can ask, the newest last.
     channels: RefCell<Vec<Rc<ReplyQueue>>>,
-    channel_added: Notify,
+    channels_changed: Notify,
     waiters: RefCell<VecDeque<oneshot::Sender<FrameStream>>>,
     /// The number of callbacks that this member is dialling at the peer's request.
     pub(super) dialling: Cell<usize>,
@@ -29,11 +29,12 @@ pub(super) struct Callbacks {
 impl Callbacks {
     pub(super) fn add_channel(&self, channel: &Rc<ReplyQueue>) {
         self.channels.borrow_mut().push(Rc::clone(channel));
-        self.channel_added.notify_waiters();
+        self.channels_changed.notify_waiters();
     }
 
     pub(super) fn remove_channel(&self, channel: &Rc<ReplyQueue>) {
         self.channels.borrow_mut().retain(|other| !Rc::ptr_eq(other, channel));
+        self.channels_changed.notify_waiters();
     }
 
     pub(super) fn are_possible(&self) -> bool {
@@ -42,12 +43,17 @@ impl Callbacks {
 
     pub(super) async fn wait_until_possible(&self) {
         while !self.are_possible() {
-            self.channel_added.notified().await;
+            self.channels_changed.notified().await;
         }
     }
 
-    /// Asks for a callback, and waits for it. Returns `None` as soon as the peer's connection ends, because the quick detection
-    /// of a crashed leader waits for this.
+    pub(super) async fn wait_until_impossible(&self) {
+        while self.are_possible() {
+            self.channels_changed.notified().await;
+        }
+    }
+
+    /// Asks for a callback, and waits for it. Returns `None` if the connection ends on which this member has asked.
     pub(super) async fn request(&self) -> Option<FrameStream> {
         let channel = self.channels.borrow().last().cloned()?;
         let (waiter, stream) = oneshot::channel();

@@ -27,7 +27,9 @@ pub(super) struct Dialler<'a> {
     pub(super) host: &'a Rc<dyn PeerHost>,
     /// Needed for addresses with TLS.
     pub(super) identity: Option<&'a TlsIdentity>,
-    /// The limit for each step. Name lookups have only the resolver's own limit.
+    /// The limit for a TCP connection to one address. Name lookups have only the resolver's own limit.
+    pub(super) connect_timeout: Duration,
+    /// The limit for each later step.
     pub(super) timeout: Duration,
 }
 
@@ -65,11 +67,13 @@ impl Dialler<'_> {
         // The TLS settings may name a source address, so that it matches this member's certificate.
         let local = self.identity.and_then(|identity| identity.settings().local_address);
         let connect = async |remote: SocketAddr| {
-            let connected = self.host.within(self.timeout, self.host.connect(remote, local)).await;
+            let connected =
+                self.host.within(self.connect_timeout, self.host.connect(remote, local)).await;
             connected.ok_or_else(|| timed_out("connection timed out"))?
         };
         let connected = self.first_success(remotes.into_iter().map(&connect)).await;
         connected.map_err(|mut errors| {
+            self.host.report_failed_dial();
             errors.pop().unwrap_or_else(|| io::Error::other("the host name has no address"))
         })
     }

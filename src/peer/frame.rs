@@ -323,6 +323,11 @@ impl PeerDeframer {
             let highest_version_bytes = [head.get_u8(), head.get_u8()];
             head.advance(1);
             let crc = head.get_u32_le();
+            if self.received.starts_with(b"HTTP/") {
+                return Err(MalformedFrame::Body(
+                    "an HTTP response in place of a frame: a proxy must use HTTP/1.1 and pass the upgrade",
+                ));
+            }
             // Refuse a long body before memory is reserved for it.
             if length > body_bytes_max {
                 return Err(MalformedFrame::Length { found: length, max: body_bytes_max });

@@ -41,6 +41,9 @@ pub trait PeerHost {
         local: Option<IpAddr>,
     ) -> LocalFuture<io::Result<Box<dyn ByteStream>>>;
 
+    /// Called when no address of a peer has accepted a TCP connection, so that the host can log a likely cause.
+    fn report_failed_dial(&self) {}
+
     /// Connects to a unix socket without waiting.
     fn connect_unix(&self, path: &Path) -> io::Result<Box<dyn ByteStream>>;
 }

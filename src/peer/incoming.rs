@@ -231,7 +231,9 @@ impl TransportState {
                     if message.get_msg_type() == MessageType::MsgAppend {
                         peer.traffic.borrow_mut().received_appends += 1;
                     }
-                    self.handler.message(message);
+                    if self.passes_vote_floor(&message) {
+                        self.handler.message(message);
+                    }
                 }
                 // The peer's card, the ids of its raft log and of the members' data directories, has changed. It must still agree.
                 PeerFrameKind::Card => {

@@ -47,6 +47,7 @@ mod tests;
 mod transfer;
 mod transport;
 mod upgrade;
+mod vote_floor;
 
 pub use self::address::{Peer, PeerAddress, PeerEndpoint};
 pub use self::dial::accept_tls;

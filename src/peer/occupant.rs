@@ -2,7 +2,7 @@
 //!
 //! A copy of a data directory has all the ids of its original, so only the address tells the two apart. The process that responds
 //! at the member's recorded address always wins. If none does, the member may have moved, and the first process that connects
-//! counts for as long as it stays connected.
+//! counts for as long as it responds.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -31,15 +31,6 @@ impl fmt::Display for ProcessId {
     }
 }
 
-/// The other process, because of which one is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rival {
-    /// It has responded at the recorded address while the refused process was running.
-    AtRecordedAddress,
-    /// It has connected first, and no process responds at the recorded address.
-    Connected,
-}
-
 /// The process that counts as a peer.
 #[derive(Debug, Default)]
 pub(super) struct Occupant {
@@ -55,42 +46,42 @@ impl Occupant {
         self.process == Some(process)
     }
 
-    pub(super) fn found_at_recorded_address(&mut self, process: ProcessId) {
-        self.process = Some(process);
+    /// Records that `process` has responded at the recorded address. `is_connected` is about the present occupant.
+    pub(super) fn found_at_recorded_address(&mut self, process: ProcessId, is_connected: bool) {
+        // Two processes behind one load balancer must not take turns.
+        if is_connected && self.is_at_recorded_address && self.clones.contains(&process) {
+            return;
+        }
+        if let Some(former) = self.process.replace(process)
+            && is_connected
+        {
+            self.remember_clone(former);
+        }
         self.is_at_recorded_address = true;
         self.clones.retain(|clone| *clone != process);
     }
 
-    /// Decides about a process that has connected to this member. `at_address` is the one that has responded at the recorded
-    /// address since then, and `is_connected` says whether the present occupant has a connection.
-    pub(super) fn claim(
-        &mut self,
-        claimant: ProcessId,
-        at_address: Option<ProcessId>,
-        is_connected: bool,
-    ) -> Result<(), Rival> {
-        if let Some(process) = at_address {
-            self.found_at_recorded_address(process);
-        }
+    /// Decides whether a process that has connected to this member counts. `has_responded` says whether the occupant has shown
+    /// since then that it runs.
+    pub(super) fn claim(&mut self, claimant: ProcessId, has_responded: bool) -> bool {
         if self.is(claimant) {
-            return Ok(());
+            return true;
         }
-        if self.clones.contains(&claimant) {
-            return Err(Rival::AtRecordedAddress);
-        }
-        if at_address.is_some() {
-            if claimant != ProcessId::UNKNOWN {
-                self.clones.push_front(claimant);
-                self.clones.truncate(CLONES_MAX);
-            }
-            return Err(Rival::AtRecordedAddress);
-        }
-        if is_connected {
-            return Err(Rival::Connected);
+        if has_responded || self.clones.contains(&claimant) {
+            self.remember_clone(claimant);
+            return false;
         }
         self.process = Some(claimant);
         self.is_at_recorded_address = false;
-        Ok(())
+        true
+    }
+
+    fn remember_clone(&mut self, process: ProcessId) {
+        if process != ProcessId::UNKNOWN {
+            self.clones.retain(|clone| *clone != process);
+            self.clones.push_front(process);
+            self.clones.truncate(CLONES_MAX);
+        }
     }
 }
 
@@ -100,22 +91,27 @@ mod tests {
 
     const REAL: ProcessId = ProcessId(1);
     const COPY: ProcessId = ProcessId(2);
+    const RESTARTED: ProcessId = ProcessId(3);
 
     #[test]
     fn a_clone_stays_refused_until_it_has_the_recorded_address() {
         let mut occupant = Occupant::default();
-        assert_eq!(occupant.claim(COPY, Some(REAL), false), Err(Rival::AtRecordedAddress));
-        assert_eq!(occupant.claim(COPY, None, false), Err(Rival::AtRecordedAddress));
-        assert!(occupant.is(REAL));
-        assert_eq!(occupant.claim(COPY, Some(COPY), true), Ok(()));
+        assert!(occupant.claim(REAL, false));
+        assert!(!occupant.claim(COPY, true));
+        assert!(!occupant.claim(COPY, false));
+        assert!(occupant.claim(RESTARTED, false) && !occupant.is_at_recorded_address);
+        occupant.found_at_recorded_address(COPY, true);
+        assert!(occupant.claim(COPY, true));
     }
 
     #[test]
-    fn without_a_response_at_the_address_the_first_process_counts_while_it_is_connected() {
+    fn two_processes_at_one_address_do_not_take_turns() {
         let mut occupant = Occupant::default();
-        assert_eq!(occupant.claim(COPY, None, false), Ok(()));
-        assert_eq!(occupant.claim(REAL, None, true), Err(Rival::Connected));
-        assert_eq!(occupant.claim(REAL, None, false), Ok(()));
-        assert!(occupant.is(REAL) && !occupant.is_at_recorded_address);
+        for process in [REAL, COPY, REAL] {
+            occupant.found_at_recorded_address(process, true);
+        }
+        assert!(occupant.is(COPY));
+        occupant.found_at_recorded_address(REAL, false);
+        assert!(occupant.is(REAL));
     }
 }

@@ -63,7 +63,7 @@ impl RemotePeers {
 
 impl RemotePeer {
     /// Keeps the connection for `purpose` open, with backoff between attempts, until the peer is removed. For
-    /// `ConnectionPurpose::Request`, connects only when a request waits to be sent.
+    /// `ConnectionPurpose::Request`, connects only with the control connection, or when a request waits to be sent.
     async fn stay_connected(
         self: &Rc<Self>,
         shared: &Rc<TransportState>,
@@ -188,6 +188,8 @@ impl RemotePeer {
     ) -> Result<(), BrokenConnection> {
         if purpose == ConnectionPurpose::Control {
             self.liveness.record_outgoing_connection(shared.host.now());
+            // Open the connection for requests now, since a firewall may later let only established ones through.
+            self.requests.wake_writer.notify_one();
             // A new connection is logged in etcd's words, because entrypoint scripts wait for that line.
             tracing::info!(
                 "local-member-id" = %shared.options.member,
@@ -363,7 +365,7 @@ impl RemotePeer {
                 return Ok(());
             }
             if !self.requests.has_unsent() {
-                let next_ping_at = shared.host.next_tick(shared.options.ping_interval);
+                let next_ping_at = shared.host.next_tick(shared.options.keepalive_interval());
                 or(self.requests.wake_writer.notified(), shared.host.sleep_until(next_ping_at))
                     .await;
             }

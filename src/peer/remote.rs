@@ -110,7 +110,7 @@ impl RemotePeer {
 
     /// Makes `process` count as the peer, and ends the connections with any other one.
     pub(super) fn found_at_recorded_address(&self, process: ProcessId) {
-        self.occupant.borrow_mut().found_at_recorded_address(process);
+        self.occupant.borrow_mut().found_at_recorded_address(process, self.is_connected());
         self.wake_connections();
     }
 

@@ -1,14 +1,13 @@
 //! Reaches a peer: at one of its recorded addresses, or else by a [callback](super::callbacks).
 
-use std::pin::pin;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_lite::future::or;
-use futures_util::future::{Either, select};
-use tokio::sync::Notify;
 use urd_base::ids::MemberId;
 use urd_base::limits;
+use urd_base::race::after;
 
 use super::address::PeerAddress;
 use super::connection::FrameStream;
@@ -48,6 +47,30 @@ impl TransportState {
         let (_, welcome) = self.dialler().greet_as_non_member(addresses, hello).await?;
         Ok(welcome.process)
     }
+
+    pub(super) async fn is_own_address(&self, addresses: &[PeerAddress]) -> Option<bool> {
+        Some(self.process_at(self.options.member, addresses).await.ok()? == self.process)
+    }
+
+    /// Shows this process's card to any other one at its recorded address, for that one's [floor](super::vote_floor). Ends when
+    /// this process responds there itself.
+    pub(super) async fn show_card_to_original(&self) {
+        let hello = self.hello(self.options.member, ConnectionPurpose::Request);
+        let greeting = Greeting { hello, introduction: &|| self.introduction() };
+        loop {
+            self.host.sleep(limits::PEER_RETRY_MAX).await;
+            let addresses = self.unconfirmed_addresses.borrow().clone().unwrap_or_default();
+            match self.is_own_address(&addresses).await {
+                Some(true) => break,
+                Some(false) => {
+                    let attempts = addresses.iter().map(|it| self.dialler().greet(it, greeting));
+                    self.dialler().first_success(attempts).await.ok();
+                }
+                None => {}
+            }
+        }
+        self.unconfirmed_addresses.take();
+    }
 }
 
 impl RemotePeer {
@@ -57,28 +80,31 @@ impl RemotePeer {
         shared: &TransportState,
         purpose: ConnectionPurpose,
     ) -> Connected {
-        let dial_failed = Notify::new();
-        let dialling = pin!(self.dial(shared, purpose));
-        let calling_back = pin!(async {
-            let is_due = async {
+        let has_dial_failed = Cell::new(false);
+        let dialling = async {
+            let end = match self.dial(shared, purpose).await {
+                Err(end) if !end.is_verdict_of_member() => end,
+                decided => return decided,
+            };
+            has_dial_failed.set(true);
+            // A callback may still come. However, the peer may be unable to dial too, so this member keeps trying.
+            let redialling = Box::pin(self.dial_until_connected(shared, purpose));
+            let timeout = 2 * shared.options.handshake_timeout();
+            let hopeless = or(self.callbacks.wait_until_impossible(), shared.host.sleep(timeout));
+            or(after(hopeless, Err(end)), redialling).await
+        };
+        let calling_back = async {
+            loop {
                 self.callbacks.wait_until_possible().await;
-                if self.occupant.borrow().is_at_recorded_address {
+                if self.occupant.borrow().is_at_recorded_address && !has_dial_failed.get() {
                     shared.host.sleep(CALLBACK_DELAY).await;
                 }
-            };
-            or(dial_failed.notified(), is_due).await;
-            self.connect_by_callback(shared, purpose).await
-        });
-        match select(dialling, calling_back).await {
-            Either::Left((Err(end), calling_back)) if !end.is_verdict_of_member() => {
-                dial_failed.notify_one();
-                // The peer may be unable to dial, too, so this member does not rely on the callback alone.
-                let redialling = Box::pin(self.dial_until_connected(shared, purpose));
-                or(async { calling_back.await.unwrap_or(Err(end)) }, redialling).await
+                if let Some(connected) = self.connect_by_callback(shared, purpose).await {
+                    return connected;
+                }
             }
-            Either::Left((connected, _)) | Either::Right((Some(connected), _)) => connected,
-            Either::Right((None, dialling)) => dialling.await,
-        }
+        };
+        or(dialling, calling_back).await
     }
 
     async fn dial(&self, shared: &TransportState, purpose: ConnectionPurpose) -> Connected {
@@ -114,8 +140,8 @@ impl RemotePeer {
         purpose: ConnectionPurpose,
     ) -> Option<Connected> {
         let timeout = shared.options.handshake_timeout();
-        // A callback that comes later, for example after a slow name lookup, serves the next attempt.
-        let stream = shared.host.within(2 * timeout, self.callbacks.request()).await??;
+        // A callback that comes later, for example after a slow name lookup, serves the next request.
+        let stream = shared.host.within(timeout / 2, self.callbacks.request()).await??;
         let greeting = Greeting {
             hello: shared.hello(self.id, purpose),
             introduction: &|| shared.introduction(),
@@ -133,9 +159,7 @@ impl RemotePeer {
     ) -> Connected {
         let HandshakeReply { stream, card, verdict } = reply;
         if let Some(card) = &card {
-            let is_at_address =
-                route == Route::Dialled || self.occupant.borrow().is_at_recorded_address;
-            shared.records.meet(self.id, card, is_at_address);
+            shared.records.meet(self.id, card, route == Route::Dialled);
         }
         let card = card.unwrap_or_default();
         let comparison = shared.compare_card(self.id, &card);
@@ -151,6 +175,7 @@ impl RemotePeer {
             self.found_at_recorded_address(process);
         }
         self.check_occupant(process)?;
+        self.occupant.borrow_mut().is_at_recorded_address = route == Route::Dialled;
         self.leader_priority.set(leader_priority);
         self.supported_versions.set(Some(supported_versions));
         shared.check_versions(self.id, supported_versions).map_err(ConnectionEnd::Broken)?;

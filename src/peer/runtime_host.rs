@@ -49,6 +49,19 @@ impl PeerHost for RuntimeHost {
         })
     }
 
+    fn report_failed_dial(&self) {
+        static WARN_ONCE: Once = Once::new();
+        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        WARN_ONCE.call_once(|| {
+            if ["HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"].into_iter().any(is_set) {
+                tracing::warn!(
+                    "a member cannot be reached. Unlike etcd, Urd does not use HTTP_PROXY or HTTPS_PROXY between members: if \
+                     only that proxy leads there, allow direct connections, or let the peer URLs name a reverse proxy"
+                );
+            }
+        });
+    }
+
     fn connect_unix(&self, path: &Path) -> io::Result<Box<dyn ByteStream>> {
         Ok(Box::new(TcpStream::connect_unix(path)?))
     }

@@ -21,6 +21,7 @@ use urd_client::tls::TlsIdentity;
 use urd_member::admission::{Card, CardMismatch};
 use urd_member::condition::Condition;
 
+use super::address::PeerAddress;
 use super::dial::Dialler;
 use super::error::PeerRefusal;
 use super::frame::{self, ConnectionPurpose, Hello, PRIORITY_DEFAULT, PeerFrameKind};
@@ -29,6 +30,7 @@ use super::occupant::ProcessId;
 use super::records::DiskRecords;
 use super::refused::LoggedErrors;
 use super::snapshot_reader::{ResumableSnapshot, SnapshotReader};
+use super::vote_floor::VoteFloor;
 
 /// Most messages that are queued for one connection to a peer: far more than raft-rs leaves unacknowledged.
 const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
@@ -94,6 +96,11 @@ impl TransportOptions {
         }
     }
 
+    /// The time between pings that only keep an idle connection open.
+    pub(super) fn keepalive_interval(&self) -> Duration {
+        self.ping_interval.max(PING_INTERVAL_MAX.min(self.silence_max / 4))
+    }
+
     /// The limit for each step of a handshake. It grows with the election timeout, which operators raise for slow networks.
     pub(super) fn handshake_timeout(&self) -> Duration {
         self.silence_max.max(limits::PEER_HANDSHAKE_TIMEOUT)
@@ -150,6 +157,9 @@ pub(super) struct TransportState {
     pub(super) condition: Cell<Option<Condition>>,
     logged_errors: LoggedErrors,
     pub(super) resumable_snapshot: ResumableSnapshot,
+    pub(super) vote_floor: VoteFloor,
+    /// This member's recorded addresses, until it has found itself there.
+    pub(super) unconfirmed_addresses: RefCell<Option<Vec<PeerAddress>>>,
 }
 
 impl TransportState {
@@ -175,6 +185,8 @@ impl TransportState {
             condition: Cell::new(None),
             logged_errors: LoggedErrors::default(),
             resumable_snapshot: ResumableSnapshot::default(),
+            vote_floor: VoteFloor::default(),
+            unconfirmed_addresses: RefCell::default(),
         })
     }
 
@@ -188,10 +200,23 @@ impl TransportState {
         self.logged_errors.should_log(text, self.host.now())
     }
 
+    /// Whether to pass on a message in either direction. Logs if the [`VoteFloor`] blocks it.
+    pub(super) fn passes_vote_floor(&self, message: &Message) -> bool {
+        const BLOCKED: &str = "an election waits, because a clone of a member has committed writes that the candidate lacks. Start \
+            the members that are down, or stop the original and restart the clone in its place. Stopping the clone may lose \
+            these writes. See docs/network.md";
+        let is_blocked = self.vote_floor.blocks(message, || self.host.now());
+        if is_blocked && self.should_log(BLOCKED) {
+            tracing::error!(candidate = %MemberId(message.from), "{BLOCKED}");
+        }
+        !is_blocked
+    }
+
     pub(super) fn dialler(&self) -> Dialler<'_> {
         Dialler {
             host: &self.host,
             identity: self.options.identity.as_deref(),
+            connect_timeout: self.options.handshake_timeout(),
             timeout: self.options.handshake_timeout(),
         }
     }

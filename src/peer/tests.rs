@@ -143,7 +143,7 @@ fn host() -> Rc<dyn PeerHost> {
 }
 
 fn dialler<'a>(host: &'a Rc<dyn PeerHost>, identity: Option<&'a TlsIdentity>) -> Dialler<'a> {
-    Dialler { host, identity, timeout: PATIENCE }
+    Dialler { host, identity, connect_timeout: PATIENCE, timeout: PATIENCE }
 }
 
 async fn ask_once(address: &PeerAddress, kind: u8, body: Bytes) -> Result<Bytes, RequestError> {
@@ -394,7 +394,7 @@ fn a_refused_member_gets_the_reason() {
             ),
             (Hello { to: MemberId(3), ..good }, RefusalReason::WrongMember, "member 1, not 3"),
             (Hello { from: MemberId(4), ..good }, RefusalReason::Unknown, "member 4 is not known"),
-            (Hello { from: MemberId(1), ..good }, RefusalReason::Unknown, "member 1 is not known"),
+            (Hello { from: MemberId(1), ..good }, RefusalReason::Duplicate, "a clone of member 1"),
             (Hello { from: MemberId(5), ..good }, RefusalReason::Removed, "member 5 was removed"),
             (
                 Hello { from: MemberId(5), to: MemberId(3), ..good },

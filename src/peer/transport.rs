@@ -83,7 +83,7 @@ impl PeerTransport {
     /// append is reported to the handler as unreachable, once, before this returns.
     pub fn send(&self, messages: Vec<Message>) {
         let mut unreachable = Vec::new();
-        for message in messages {
+        for message in messages.into_iter().filter(|it| self.shared.passes_vote_floor(it)) {
             let to = MemberId(message.to);
             let Some(peer) = self.peers.get(to) else { continue };
             if !peer.send(&self.shared, message) && !unreachable.contains(&to) {
@@ -102,9 +102,13 @@ impl PeerTransport {
     }
 
     /// Whether the process that responds as this member at `addresses` is this very one. `None` if none does.
+    /// Unless it is, the transport keeps showing its card there from now on.
     pub async fn is_own_address(&self, addresses: &[PeerAddress]) -> Option<bool> {
-        let process = self.shared.process_at(self.shared.options.member, addresses).await.ok()?;
-        Some(process == self.shared.process)
+        let is_own = self.shared.is_own_address(addresses).await;
+        if self.shared.unconfirmed_addresses.replace(Some(addresses.to_vec())).is_none() {
+            self.shared.spawn(async |shared| shared.show_card_to_original().await);
+        }
+        is_own
     }
 
     /// Logs a failed TLS handshake with a client on a peer address, unless the same error was logged lately.
@@ -255,8 +259,7 @@ async fn wait_for_flush(
 }
 
 /// Sends one request to the member that listens at one of `addresses`. The caller need not be a member. An address with TLS
-/// needs `identity`. `kind` is the request's type, which only the receiver's [`Handler::request`] interprets. `timeout` limits
-/// each step of connecting, except for name lookups.
+/// needs `identity`. `kind` is the request's type, which only the receiver's [`Handler::request`] interprets.
 ///
 /// # Errors
 /// Fails with a [`RequestError`] if there is no response, or if the member responds with an error.
@@ -266,7 +269,7 @@ pub async fn request_once(
     identity: Option<&TlsIdentity>,
     kind: u8,
     body: Bytes,
-    timeout: Duration,
+    connect_timeout: Duration,
 ) -> Result<Bytes, RequestError> {
     // The ids 0 mean that the sender is not a member, and accepts any member of any cluster.
     let hello = Hello {
@@ -276,14 +279,14 @@ pub async fn request_once(
         to: MemberId(0),
         purpose: ConnectionPurpose::Request,
     };
-    let dialler = Dialler { host, identity, timeout };
+    let timeout = connect_timeout.max(limits::PEER_HANDSHAKE_TIMEOUT);
+    let dialler = Dialler { host, identity, connect_timeout, timeout };
     let ((mut reader, writer), _) = dialler.greet_as_non_member(addresses, hello).await?;
     let mut request = Vec::new();
     RequestOrResponse { number: 1, kind, body }.encode(&mut request);
     writer.write_frame(PeerFrameKind::Request, &request, timeout).await?;
     reader.body_bytes_max = limits::PEER_REQUEST_BYTES_MAX + RequestOrResponse::HEAD_BYTES;
-    // The member is alive, but its response may wait for a slow disk.
-    match reader.read_frame(timeout.max(limits::PEER_HANDSHAKE_TIMEOUT)).await? {
+    match reader.read_frame(timeout).await? {
         (PeerFrameKind::Response, body) => {
             RequestOrResponse::decode(body).map_err(BrokenConnection::from)?.into_result()
         }

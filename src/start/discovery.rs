@@ -109,7 +109,7 @@ fn ask_each_peer(
         let url = url.to_string();
         // The request runs on a thread that can be abandoned, because a signal cannot interrupt a DNS lookup.
         let certificate = Arc::clone(certificate);
-        let responded = stop.run_until_stopped(2 * wire::RESPONSE_TIMEOUT, move || {
+        let responded = stop.run_until_stopped(wire::REQUEST_TIMEOUT, move || {
             request_members_at(url, &certificate)
         })?;
         match responded.unwrap_or_else(|| Err("no answer in time".to_owned())) {

@@ -1,4 +1,4 @@
-//! HTTP on the peer port: `/version`, `/health`, and `/members`, which scripts use.
+//! HTTP on the peer port: `/version`, `/health`, `/members` and `/raft/probing`, which scripts and load balancers use.
 
 use std::rc::Rc;
 
@@ -18,18 +18,18 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
     super::etcd_peers::warn_if_raft_stream(request);
-    match request.uri().path() {
+    let mut response = match request.uri().path() {
         "/members" if request.method() != Method::GET => method_not_allowed("GET"),
         "/members" => members(&**node),
         "/version" | "/health" => pages::serve(node, request).await,
-        // A member's upgrade is recognized only as the first request of a connection. So a proxy must not reuse this one.
-        "/raft/urd" if request.version() == Version::HTTP_11 => {
-            let mut response = not_found();
-            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-            response
-        }
+        "/raft/probing" => json(StatusCode::OK, "{\"OK\":true}\n".to_owned()),
         _ => redirect_if_unclean(request).unwrap_or_else(not_found),
+    };
+    // A member's upgrade is recognized only as the first request of a connection. So a proxy must not reuse this one.
+    if request.version() == Version::HTTP_11 {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
+    response
 }
 
 /// Answers `/members` at the peer port: a JSON list of all members, for scripts.

@@ -23,6 +23,7 @@ use urd_shard::mesh::uplink::Uplink;
 use urd_shard::mesh::{LogShardEnd, ToShard};
 use urd_shard::table::LOG_SHARD;
 use urd_shard::{MemberShared, ServerShard, new_shard};
+use urd_start::admission::announcements::Announcer;
 use urd_start::admission::disk_file;
 use urd_start::admission::roster::{OpenMember, Roster};
 use urd_start::listeners::peer_port;
@@ -243,6 +244,7 @@ impl LogExecutor {
         roster: &Rc<Roster>,
     ) -> PeerService {
         PeerService {
+            announcer: Announcer::new(&self.prepared.peer_certificate),
             rejoins: Rc::new(Rejoins::new(local_shard, roster, self.prepared.config.auto_rejoin)),
             roster: Rc::clone(roster),
             inbox: Rc::clone(inbox),

@@ -17,6 +17,7 @@ use urd_peer::{Handler, PeerRefusal, RefusalReason, ResponseFuture, SnapshotRead
 use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_shard::mesh::inbox::Inbox;
+use urd_start::admission::announcements::Announcer;
 use urd_start::admission::roster::Roster;
 use urd_start::admission::wire;
 use urd_start::member_list;
@@ -34,6 +35,7 @@ pub struct PeerService {
     pub hasher: Rc<Hasher>,
     pub rejoins: Rc<Rejoins>,
     pub roster: Rc<Roster>,
+    pub announcer: Rc<Announcer>,
 }
 
 impl Handler for PeerService {
@@ -76,6 +78,12 @@ impl Handler for PeerService {
     fn refused(&self, refusal: &PeerRefusal) {
         if refusal.reason == RefusalReason::Removed {
             self.inbox.push_peer(PeerEvent::Removed);
+        }
+        // A process that is not a member yet gives this reason, too.
+        if refusal.reason == RefusalReason::Stopping
+            && let Some(member) = self.shared.publication.load().view.members().get(refusal.peer)
+        {
+            self.announcer.announce(member.clone(), self.admission_response());
         }
     }
 

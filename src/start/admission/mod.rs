@@ -5,6 +5,7 @@
 //! - The leader replaces a member that has lost its disk (`server/log_shard/rejoins`).
 //! - `--force-new-cluster` first makes sure that the majority is lost ([`forcing`]).
 
+pub mod announcements;
 pub mod disk_file;
 pub mod forcing;
 pub mod roster;

@@ -30,6 +30,7 @@ use urd_runtime as runtime;
 use urd_system::SystemError;
 use urd_system::stop::Stop;
 
+use super::announcements::Announcements;
 use super::{disk_file, wire};
 use crate::context::StartContext;
 use crate::data_dir::DataDirError;
@@ -175,6 +176,7 @@ impl Session {
             MemberIdentity { cluster: newcomer.cluster().unwrap_or_default(), member: MemberId(0) };
         let service = Rc::new(NewcomerService {
             newcomer: RefCell::new(newcomer),
+            announcements: RefCell::default(),
             state_dir: self.config.state_dir(),
         });
         // The seed (0) is for the jitter of reconnections, and this transport only accepts connections. With `Anonymous`, its
@@ -213,7 +215,8 @@ impl Session {
                     if request != AdmissionRequest::Status {
                         service.persist_record()?;
                     }
-                    let replies = wire::ask_all(&peers, &request, &self.certificate).await;
+                    let mut replies = wire::ask_all(&peers, &request, &self.certificate).await;
+                    service.announcements.take().fill_in(&peers, &mut replies);
                     peer_errors = replies.iter().filter_map(|reply| reply.clone().err()).collect();
                     let find_own_id = |running: &RunningMember| {
                         self.find_own_id(running).map_err(|error| flags_error = Some(error)).ok()
@@ -353,6 +356,7 @@ impl WaitWarnings {
 /// Serves other newcomers. The transport refuses members, since this process has no id yet.
 struct NewcomerService {
     newcomer: RefCell<Newcomer>,
+    announcements: RefCell<Announcements>,
     state_dir: PathBuf,
 }
 
@@ -368,6 +372,10 @@ impl NewcomerService {
     fn respond(&self, kind: u8, body: &[u8]) -> Result<Bytes, String> {
         if PeerRequestKind::from_byte(kind) != Some(PeerRequestKind::Admission) {
             return Err("this member has not joined the cluster yet".to_owned());
+        }
+        if let Ok(AdmissionResponse::Running(running)) = wire::decode_response(body) {
+            self.announcements.borrow_mut().insert(running);
+            return Ok(Bytes::new());
         }
         let response = self.newcomer.borrow_mut().respond(&wire::decode_request(body)?);
         // The response has this founder's vote on the new cluster, which must be durable before it is sent.

@@ -14,10 +14,10 @@ use urd_runtime as runtime;
 
 use crate::member_list::{self, MemberList};
 
-/// How long a newcomer waits for each step of a connection.
-pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a newcomer waits for a TCP connection to one address.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit for a whole request. It leaves time for a name lookup that meets two dead name servers.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Encodes the response to a process that looks for its cluster: a line of JSON, and then a running member's list of members.
 #[must_use]
@@ -111,6 +111,6 @@ pub(super) async fn send(
     let addresses: Vec<_> = urls.map(|url| member_list::peer_address(&url)).collect();
     let host: Rc<dyn PeerHost> = Rc::new(RuntimeHost);
     let request =
-        request_once(&host, &addresses, Some(certificate), kind as u8, body, RESPONSE_TIMEOUT);
+        request_once(&host, &addresses, Some(certificate), kind as u8, body, CONNECT_TIMEOUT);
     runtime::within(REQUEST_TIMEOUT, Box::pin(request)).await.ok_or(RequestError::TimedOut)?
 }

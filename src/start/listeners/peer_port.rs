@@ -3,10 +3,12 @@
 //! With TLS, members ask for the protocol [`PROTOCOL`] by ALPN. Without TLS, or behind a proxy that terminates it, the first bytes
 //! show whether the connection is a member's.
 
+use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::Semaphore;
 use urd_base::identity::MemberIdentity;
@@ -16,7 +18,7 @@ use urd_config::Config;
 use urd_config::network::PeerTimeouts;
 use urd_net::accept;
 use urd_net::{self as net, ListenerOptions};
-use urd_peer::{self as peer, PROTOCOL, PeerTransport, UPGRADE_REQUEST_START};
+use urd_peer::{self as peer, ByteStream, PROTOCOL, PeerTransport, UPGRADE_REQUEST_START};
 use urd_runtime::{self as runtime, Task, TcpStream};
 
 use super::listen::Listening;
@@ -47,7 +49,7 @@ pub trait PeerHttp {
 struct PeerPort {
     options: ListenerOptions,
     transport: Rc<PeerTransport>,
-    /// Serves HTTP on this port. With `None`, HTTP is not served.
+    /// Serves HTTP on this port. With `None`, only the checks of load balancers get a response.
     http: Option<Rc<dyn PeerHttp>>,
     /// Each TLS handshake holds a permit.
     handshake_permits: Semaphore,
@@ -79,7 +81,7 @@ pub fn transport_options(
 }
 
 /// Spawns a task for each peer listener, which accepts connections until it is cancelled. The `transport` serves those of
-/// members. Without `http`, HTTP connections are closed.
+/// members. Without `http`, other HTTP than a load balancer's check is refused.
 pub fn accept_all(
     listeners: Vec<Listening>,
     transport: &Rc<PeerTransport>,
@@ -138,6 +140,8 @@ impl PeerPort {
             (Protocol::Http, _) | (Protocol::Tls, None) => {
                 if let Some(http) = &self.http {
                     http.serve_plain(stream, self.options.clone()).await;
+                } else {
+                    within_handshake_timeout(pass_check(stream)).await;
                 }
             }
         }
@@ -194,6 +198,8 @@ impl PeerPort {
             tracing::debug!(?address, "rejected connection on peer endpoint: {refusal_reason}");
         } else if let Some(http) = &self.http {
             http.serve_encrypted(stream, self.options.clone()).await;
+        } else {
+            within_handshake_timeout(pass_check(stream)).await;
         }
     }
 }
@@ -201,6 +207,21 @@ impl PeerPort {
 /// The output of `work`, or `None` if it takes longer than a handshake may.
 async fn within_handshake_timeout<T>(work: impl Future<Output = T>) -> Option<T> {
     runtime::within(limits::PEER_HANDSHAKE_TIMEOUT, work).await
+}
+
+/// Responds to a load balancer's check before the store is open, since it would otherwise pass no member on to this process. The
+/// body is empty, so that nobody takes the process for a running member.
+async fn pass_check(mut stream: impl ByteStream) -> io::Result<()> {
+    let mut request = vec![0; 8192];
+    let length = stream.read(&mut request).await?;
+    if let Some(b"/version" | b"/raft/probing") =
+        request[..length].split(|byte| *byte == b' ').nth(1)
+    {
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
+            .await?;
+    }
+    stream.close().await
 }
 
 /// Whether a TLS connection carries the peer protocol.

@@ -11,12 +11,14 @@ global
     maxconn 200
 defaults
     mode http
+    timeout check 5s
     timeout connect 5s
     timeout client 1m
     timeout server 1m
 listen plain
     bind 127.0.0.1:$P
-    server m0 127.0.0.2:$P
+    option httpchk GET /version
+    server m0 127.0.0.2:$P check inter 500
 listen encrypted
     bind 127.0.0.1:$((P + 10)) ssl crt $T/proxy.pem alpn h2,http/1.1
     server m1 127.0.0.2:$((P + 10)) ssl verify none
