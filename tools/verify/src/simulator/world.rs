@@ -147,6 +147,8 @@ pub(super) struct Peers {
     pub(super) own: Option<Condition>,
     /// The verdict that this member has drawn from the cards of its peers.
     pub(super) supersession: Option<Supersession>,
+    /// The peers whose cards have lately disagreed with this member's.
+    pub(super) conflicts: BTreeSet<MemberId>,
     /// This member's id and its real transport, if it has one. That then carries raft's messages, and knows the connections.
     pub(super) transport: Option<(MemberId, Rc<PeerTransport>)>,
 }
@@ -409,6 +411,10 @@ impl World for SimulatedWorld {
             transport.report_condition(condition);
         }
         self.peers.borrow_mut().own = Some(condition);
+    }
+
+    fn has_conflict_with(&self, member: MemberId) -> bool {
+        self.peers.borrow().conflicts.contains(&member)
     }
 
     fn supersession(&self) -> Option<Supersession> {

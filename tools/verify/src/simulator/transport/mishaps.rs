@@ -85,12 +85,12 @@ fn isolate(site: &mut NetworkSite, machine: usize) -> Checked {
     expect_no_leader(site, machine)
 }
 
-/// The links of one machine or of all become narrow, and a client puts a value that needs up to six seconds on each.
+/// The links of one machine or of all become narrow, and a client puts a value that needs up to ten seconds on each.
 fn narrow_link(site: &mut NetworkSite, machine: usize) -> Checked {
-    let rate = site.rng.u32(10_000..30_000);
+    let rate = site.rng.u32(6000..12_000);
     let narrow = if site.rng.bool() { vec![machine] } else { site.members() };
     narrow.iter().for_each(|it| site.network.interface(*it).bytes_per_second = Some(rate));
-    let value_bytes = site.rng.usize(30_000..60_000);
+    let value_bytes = site.rng.usize(45_000..60_000);
     let endpoint = site.rng.choice(site.running()).unwrap_or(machine);
     site.note(
         "narrow links",

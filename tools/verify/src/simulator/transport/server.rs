@@ -162,7 +162,7 @@ impl SimulatedServer {
         self.service.inputs.take().into_iter().for_each(|input| input(process));
         if now >= self.next_tick {
             self.next_tick = now + TICK;
-            process.set_disks(self.service.disks());
+            self.service.report_handshakes(&mut process.world().peers.borrow_mut());
             process.tick(false);
         }
         process.world().peers.borrow_mut().supersession =

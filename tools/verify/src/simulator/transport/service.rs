@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future::poll_once;
@@ -13,7 +13,6 @@ use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tokio::sync::{Mutex, oneshot};
 use urd_api::shard::Publication;
-use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::version::SUPPORTED_VERSIONS;
 use urd_member::admission::{AddressHash, Card, DiskRecord, Whereabouts};
@@ -33,10 +32,14 @@ use super::host::MachineHost;
 use crate::simulator::job::SimulatedJob;
 use crate::simulator::process::Process;
 use crate::simulator::settings::BLOCK;
-use crate::simulator::world::{Effects, OutgoingSnapshot, PeerCall, PeerReply, SentSnapshot};
+use crate::simulator::world::{
+    Effects, OutgoingSnapshot, PeerCall, PeerReply, Peers, SentSnapshot,
+};
 
 /// The server's request timeout with the default election timeout.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// The server forgets a conflict that no handshake has shown for this long.
+const CONFLICT_TIME: Duration = Duration::from_secs(10);
 /// How long a disk takes for a write, or for a step of a job.
 const DISK_TIME: Duration = Duration::from_millis(1);
 
@@ -52,6 +55,8 @@ pub(super) struct MemberService {
     disk: MemoryDisk,
     pub(super) record: RefCell<DiskRecord>,
     whereabouts: Cell<Whereabouts>,
+    /// When each peer's card has last disagreed.
+    conflicts: RefCell<BTreeMap<MemberId, Instant>>,
     pub(super) inputs: RefCell<Vec<MemberInput>>,
     /// The peers' requests that wait for the member, by number.
     requests: RefCell<BTreeMap<u64, oneshot::Sender<Bytes>>>,
@@ -83,6 +88,7 @@ impl MemberService {
             disk,
             record: RefCell::new(record),
             whereabouts: Cell::new(Whereabouts { advertised, verified: None }),
+            conflicts: RefCell::default(),
             inputs: RefCell::default(),
             requests: RefCell::default(),
             next_request: Cell::new(0),
@@ -92,8 +98,12 @@ impl MemberService {
         })
     }
 
-    pub(super) fn disks(&self) -> BTreeMap<MemberId, DiskId> {
-        self.record.borrow().card(self.own, Default::default()).disks
+    /// Tells the member's world which disks and conflicts the handshakes have shown.
+    pub(super) fn report_handshakes(&self, peers: &mut Peers) {
+        let mut conflicts = self.conflicts.borrow_mut();
+        conflicts.retain(|_, at| self.host.executor.now() < *at + CONFLICT_TIME);
+        peers.conflicts = conflicts.keys().copied().collect();
+        peers.disks = self.record.borrow().card(self.own, Default::default()).disks;
     }
 
     fn push(&self, input: impl FnOnce(&mut Process) + 'static) {
@@ -277,8 +287,11 @@ impl DiskRecords for MemberService {
 
     fn record_peer_disk(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded {
         self.record.borrow_mut().record_peer_disk(peer, card);
+        self.conflicts.borrow_mut().remove(&peer);
         Box::pin(ready(Ok(())))
     }
 
-    fn conflict(&self, _: MemberId, _: &str) {}
+    fn conflict(&self, peer: MemberId, _: &str) {
+        self.conflicts.borrow_mut().insert(peer, self.host.executor.now());
+    }
 }
