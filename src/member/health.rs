@@ -25,6 +25,7 @@ const TOLERATED_STALL_TIMEOUTS: u32 = 5;
 #[derive(Default)]
 pub(super) struct Health {
     pub(super) condition: Condition,
+    pub(super) serving: ServingState,
     /// Since when the changes in memory have been at their limit.
     memory_full_since: Option<Instant>,
     /// The limit has held for an election timeout, so the checkpoints do not merely lag.
@@ -54,7 +55,6 @@ impl Health {
         settings: &MemberSettings,
         driver: &mut MemberDriver<W::Disk>,
         upkeep: &MemberUpkeep<W::Disk>,
-        serving: ServingState,
     ) {
         self.observe_memory(world.now(), settings, upkeep.is_memory_full(driver));
         let survey = survey_peers(world, settings, driver.members());
@@ -81,7 +81,7 @@ impl Health {
             is_stopping,
             lacks_space,
             is_serving: takes_clients
-                && serving.may_serve()
+                && self.serving.may_serve()
                 && driver.node().can_read()
                 && !delays_clients,
             lacks_reserve: upkeep.space.lacks_reserve(),

@@ -141,7 +141,6 @@ pub struct Member<W: World> {
     prefetch: Prefetch,
     timings: Timings,
     stopping: Stopping,
-    serving: ServingState,
 }
 
 impl<W: World> Member<W> {
@@ -180,7 +179,6 @@ impl<W: World> Member<W> {
             prefetch: Prefetch::default(),
             timings: Timings::new(now),
             stopping: Stopping::default(),
-            serving: ServingState::default(),
             world,
             settings,
             driver,
@@ -325,13 +323,7 @@ impl<W: World> Member<W> {
     /// Updates this member's health report (its disk's speed, its free space, the voters that it reaches), and sends it to the
     /// peers.
     fn update_condition(&mut self) {
-        self.health.update_condition(
-            &self.world,
-            &self.settings,
-            &mut self.driver,
-            &self.upkeep,
-            self.serving,
-        );
+        self.health.update_condition(&self.world, &self.settings, &mut self.driver, &self.upkeep);
     }
 
     /// The arrival time of the oldest request that waits for raft: a queued write, a proposed write, or a read.
@@ -405,7 +397,7 @@ impl<W: World> Member<W> {
             self.world.send(self.driver.leave_now());
             return Some(if may_leave { MemberEnd::Removed } else { MemberEnd::Stopped });
         }
-        if self.serving.is_superseded() {
+        if self.health.serving.is_superseded() {
             return if self.is_disk_idle() { Some(MemberEnd::Stopped) } else { None };
         }
         let Self { world, settings, driver, stopping, upkeep, leases, .. } = self;
@@ -445,12 +437,12 @@ impl<W: World> Member<W> {
     /// Whether the member admits clients, as of its last pass.
     #[must_use]
     pub fn can_serve(&self) -> bool {
-        self.serving.may_serve()
+        self.health.serving.may_serve()
     }
 
     #[must_use]
     pub fn serving_state(&self) -> ServingState {
-        self.serving
+        self.health.serving
     }
 
     /// Whether this member leads, and has committed an entry in its term.

@@ -355,18 +355,18 @@ impl<W: World> Member<W> {
         let view = self.driver.publish();
         let leader = self.membership.suspicion.presumed_leader(self.driver.node());
         let has_leader = leader.is_some();
-        self.serving = self.serving.next(ServingFacts {
+        self.health.serving = self.health.serving.next(ServingFacts {
             has_leader,
             is_outvoted: !has_leader
                 && view.members().has_majority(|id| self.world.has_conflict_with(id)),
             startup_index: self.driver.startup_index(),
             applied: view.applied(),
-            is_prepared: self.serving.may_serve() || self.world.is_prepared(&view),
+            is_prepared: self.health.serving.may_serve() || self.world.is_prepared(&view),
             supersession: self.world.supersession(),
         });
         let published = Published {
             view,
-            serving: self.serving,
+            serving: self.health.serving,
             term: self.driver.node().term(),
             leader,
             committed: self.driver.node().committed(),

@@ -36,8 +36,7 @@ pub struct Connections {
     delayed_ping_acks: Rc<HeldAcks>,
     slow_calls: RefCell<Option<Rc<SlowCalls>>>,
     handshakes: Rc<Handshakes>,
-    created_at: Instant,
-    tick: Cell<u64>,
+    clock: CoarseClock,
     intake: Cell<Intake>,
     gate: Cell<ClientGate>,
     /// Set when a connection ends.
@@ -46,6 +45,12 @@ pub struct Connections {
     clock_wakeup: Rc<Signal>,
     /// When the clock task wakes by itself. `None` while nothing can time out.
     next_check: Cell<Option<Instant>>,
+}
+
+struct CoarseClock {
+    created_at: Instant,
+    /// The time since then in units of [`Options::tick`], as of the last timeout check.
+    tick: Cell<u64>,
 }
 
 /// How a shard treats connections to the addresses for clients.
@@ -93,8 +98,7 @@ impl Connections {
             delayed_ping_acks: Rc::default(),
             slow_calls: RefCell::default(),
             handshakes: Rc::default(),
-            created_at: Instant::now(),
-            tick: Cell::new(0),
+            clock: CoarseClock { created_at: Instant::now(), tick: Cell::new(0) },
             // The shard takes requests: it neither drains nor sends clients to other members.
             intake: Cell::new(Intake::Open),
             gate: Cell::new(ClientGate::Open),
@@ -204,10 +208,10 @@ impl Connections {
     pub(super) fn register(self: &Rc<Self>) -> OpenConnection {
         if self.count() == 0 {
             // The task that checks timeouts sleeps while there are no connections, so update its stale clock and wake it.
-            self.tick.set(self.tick_at(Instant::now()));
+            self.clock.tick.set(self.tick_at(Instant::now()));
             self.clock_wakeup.set();
         }
-        let control = Rc::new(Control::new(self.tick.get()));
+        let control = Rc::new(Control::new(self.clock.tick.get()));
         let key = self.open_connections.borrow_mut().insert(Rc::clone(&control));
         increase(&self.statistics.accepted, 1);
         OpenConnection {
@@ -220,17 +224,17 @@ impl Connections {
 
     /// A coarse clock: the time since this registry was created, in units of [`Options::tick`], as of the last timeout check.
     pub(super) fn current_tick(&self) -> u64 {
-        self.tick.get()
+        self.clock.tick.get()
     }
 
     /// A coarse clock: the seconds since this registry was created, as of the last timeout check.
     pub(super) fn current_second(&self) -> u64 {
-        let nanos = u128::from(self.tick.get()) * self.options.tick.as_nanos();
+        let nanos = u128::from(self.clock.tick.get()) * self.options.tick.as_nanos();
         u64::try_from(nanos / 1_000_000_000).unwrap_or(u64::MAX)
     }
 
     fn tick_at(&self, now: Instant) -> u64 {
-        let elapsed = now.duration_since(self.created_at).as_nanos();
+        let elapsed = now.duration_since(self.clock.created_at).as_nanos();
         u64::try_from(elapsed / self.options.tick.as_nanos().max(1)).unwrap_or(u64::MAX)
     }
 
@@ -292,7 +296,7 @@ impl Connections {
     fn check_timeouts(&self, now: Instant) -> Option<Duration> {
         let tick = self.tick_at(now);
         // Connection timeouts are counted in ticks, so check them only when a new tick has begun.
-        if tick != self.tick.replace(tick) {
+        if tick != self.clock.tick.replace(tick) {
             for (_, control) in self.open_connections.borrow().iter() {
                 control.ping_if_silent(&self.options, tick);
                 if control.close_if_timed_out(&self.options, tick) {

@@ -109,7 +109,7 @@ impl Roster {
             }
             let addresses: Vec<_> = peer_urls(listed).iter().map(peer_address).collect();
             let is_own = transport.is_own_address(&addresses).await == Some(true);
-            self.verified_address.set(address.filter(|_| is_own));
+            self.verified_address.set(if is_own { address } else { None });
             pause = if is_own { RETRY_PAUSE_MIN } else { RETRY_PAUSE_MAX.min(2 * pause) };
             transport.show_card();
         }

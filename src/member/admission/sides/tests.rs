@@ -50,7 +50,11 @@ impl Process {
         Card {
             log: standing.timeline.map(log),
             disks: self.encounters.sightings.keys().map(|id| (*id, DiskId(id.0))).collect(),
-            marks: TermMarks { applied: 100, term: 3, newest: self.marks.clone() },
+            marks: TermMarks {
+                applied: self.marks.last().unwrap().index,
+                term: 3,
+                newest: self.marks.clone(),
+            },
             standing: Some(Box::new(standing)),
         }
     }
